@@ -346,7 +346,9 @@ impl Naive {
             // `keys.rs` tests these.
             Op::Keys(_) | Op::Grant { .. } => Err(Code::BadArguments),
             // These histories never contain these ops. The tree's unit tests cover them.
-            Op::ConsulKeys(_) | Op::OpenConsulSession { .. } => Err(Code::Unimplemented),
+            Op::ConsulKeys(_) | Op::OpenConsulSession { .. } | Op::OpenTiedConsulSession { .. } => {
+                Err(Code::Unimplemented)
+            }
             // These histories contain no providers, so no session is ever held. `protection.rs`
             // tests that.
             Op::Expire { session, unless_moved_from, why, .. } => {

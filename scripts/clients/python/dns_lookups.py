@@ -42,13 +42,16 @@ class Lookups(DnsTest):
         for node in range(3):
             self.found(both, "web.service.consul", node=node)
             self.found(["AAAA 2001:db8::7"], "com.shop.pay.service.consul", "AAAA", node=node)
-        for name in ("WEB.service.dc1.consul", "_web._tcp.service.consul", "_web._tcp.consul"):
+        for name in ("WEB.service.dc1.consul", "_web._tcp.service.consul", "_web._tcp.consul", "web.query.consul"):
             self.assertEqual(self.dig(name), ("NOERROR", ["qr", "aa", "rd"], both), name)
         self.assertEqual(self.dig("v2.web.service.consul")[2], ["A 10.0.0.6"])
         self.assertEqual(self.dig("_web._blue.service.consul")[2], ["A 10.0.0.5"])
         places = ["SRV 1 65535 80 0a000005.addr.consul.", "SRV 1 65535 81 0a000006.addr.consul."]
         self.assertEqual(self.dig("web.service.consul", "SRV")[2], places)
         self.assertEqual(self.dig("0a000005.addr.consul")[2], ["A 10.0.0.5"])
+
+    def test_the_service_consul_lists_the_nodes(self) -> None:
+        wait_for(lambda: len(self.dig("consul.service.consul", "SRV")[2]) == 3, "all nodes are listed")
 
     def test_a_name_without_such_records_differs_from_one_that_does_not_exist(self):
         self.found(["A 10.0.0.5", "A 10.0.0.6"], "web.service.consul")

@@ -289,6 +289,9 @@ impl Node {
         if matches!(request.op, Op::ConsulKeys(_) | Op::OpenConsulSession { .. }) {
             self.cluster().require(Feature::ConsulKeys).await?;
         }
+        if matches!(request.op, Op::OpenTiedConsulSession { .. }) {
+            self.cluster().require(Feature::ConsulCatalog).await?;
+        }
         if matches!(request.op, Op::SetMode { .. }) {
             self.cluster().require(Feature::Modes).await?;
         }

@@ -158,6 +158,12 @@ impl HealthCheck {
         }
     }
 
+    /// Returns whether the check has neither a TTL nor a probe. Its status changes only when a
+    /// client sets it in Consul's catalog.
+    pub fn is_external(&self) -> bool {
+        self.ttl_ms.is_none() && self.probe.is_none()
+    }
+
     /// Truncates `output` to the stored length, at a character boundary.
     pub fn truncate_output(output: &str) -> &str {
         let mut end = output.len().min(OUTPUT_BYTES_MAX);
@@ -178,8 +184,8 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 pub struct CheckedService {
     /// The service ID, unique within its Consul node.
     pub id: String,
-    /// The address that the instance was registered from. Consul clients assume one agent per host,
-    /// so IDs are only unique per host.
+    /// The address that the instance was registered from, or the name of its node in the catalog.
+    /// Consul clients assume one agent per host, so IDs are only unique per host.
     pub node: String,
     /// The Consul tags.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -320,14 +326,15 @@ impl CheckedService {
     /// Derives an instance's status from its checks and from the status `declared` by its provider
     /// or an operator. This is the only place where the two are combined.
     ///
-    /// A critical check takes the instance out of service if it has a TTL check. Otherwise the
-    /// failure is reflected in its health instead.
+    /// A critical check takes the instance out of service if the check is external, or if the
+    /// instance has a TTL check. Otherwise the failure is reflected in its health instead.
     pub fn status<'a>(&self, declared: &'a str) -> &'a str {
         let is_critical = |check: &&HealthCheck| check.status == CheckStatus::Critical;
         let mut critical = self.checks.iter().filter(is_critical).peekable();
         match declared {
             STATUS_DEFAULT if critical.peek().is_none() => declared,
-            STATUS_DEFAULT if critical.any(|check| check.pending) => STARTING,
+            STATUS_DEFAULT if critical.clone().any(|check| check.pending) => STARTING,
+            STATUS_DEFAULT if critical.any(HealthCheck::is_external) => OUT_OF_SERVICE,
             STATUS_DEFAULT if self.has_ttl() => OUT_OF_SERVICE,
             declared => declared,
         }

@@ -82,7 +82,8 @@ mod tests {
 
     fn check(status: CheckStatus, has_ttl: bool) -> HealthCheck {
         let ttl_ms = has_ttl.then_some(1);
-        HealthCheck { id: "a".to_owned(), status, ttl_ms, ..HealthCheck::default() }
+        let probe = (!has_ttl).then(|| "tcp://10.0.0.7:80".to_owned());
+        HealthCheck { id: "a".to_owned(), status, ttl_ms, probe, ..HealthCheck::default() }
     }
 
     /// Returns the status that clients see, and who determines it. `overridden` is the status set

@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::catalog_node::CONSUL_NODE_KEY;
 use super::checks::{CONSUL, PERSISTENT};
 use super::described::describes_instance;
 use super::edition::Edition;
@@ -63,7 +64,7 @@ impl Protocol {
 /// Returns whether the metadata `key` is only meaningful to clients of the protocol through which
 /// the instance was registered.
 pub fn is_protocol_specific_key(key: &str) -> bool {
-    [CONSUL, EUREKA].contains(&key)
+    [CONSUL, CONSUL_NODE_KEY, EUREKA].contains(&key)
 }
 
 describes_instance! {

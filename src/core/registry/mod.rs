@@ -17,6 +17,7 @@
 //!   not affect the other entries.
 //! - Writing is strict. A provider that registers over HTTP needs a valid name, host and port.
 
+mod catalog_node;
 mod check_results;
 mod checks;
 mod claim;
@@ -35,6 +36,7 @@ mod role;
 
 pub(crate) use described::describes_instance;
 
+pub use catalog_node::{CONSUL_NODE_KEY, CONSUL_NODES, CatalogNode};
 pub use check_results::InstanceCheck;
 pub use checks::{
     CheckRequest, CheckResult, CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE,

@@ -58,7 +58,10 @@ impl Tree {
             Op::Grant { lease, timeout_ms, password } => self.grant(*lease, *timeout_ms, *password),
             Op::ConsulKeys(operations) => self.apply_consul_keys(client, operations),
             Op::OpenConsulSession { id, settings, timeout_ms, password } => {
-                self.open_consul_session(client, (id, settings), *timeout_ms, *password)
+                self.open_consul_session(client, (id, settings), &[], *timeout_ms, *password)
+            }
+            Op::OpenTiedConsulSession { id, settings, ties, timeout_ms, password } => {
+                self.open_consul_session(client, (id, settings), ties, *timeout_ms, *password)
             }
             Op::ApplyOverrides { path } if self.has(Feature::OverridesInWrites) => {
                 self.apply_overrides(path);

@@ -3,12 +3,16 @@
 //! An index must rise whenever the result changes, and must never fall, not even when a key is
 //! deleted. The tree needs no list of deleted keys for that, because a deletion raises the `pzxid`
 //! of the deepest ancestor that remains.
+//!
+//! As in Consul, a missing key or an empty prefix has the index of the whole store.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Tree, Znode};
 use crate::identity::permits;
-use crate::types::{AclId, Code, ConsulEntry, Data, Perms, ZnodePath, Zxid, consul_path_prefixes};
+use crate::types::{
+    AclId, CONSUL_KEYS, Code, ConsulEntry, Data, Perms, ZnodePath, Zxid, consul_path_prefixes,
+};
 
 /// The name of the child that stores a key's [`KeyDetails`].
 pub(super) const DETAILS: &str = "details";
@@ -65,7 +69,7 @@ impl Tree {
         let Ok(path) = ZnodePath::from_consul_key(key) else { return Zxid(1) };
         match self.get(path.as_str()) {
             Some(znode) => self.key_modified(znode),
-            None => self.last_child_change(&path),
+            None => self.consul_store_index(),
         }
     }
 
@@ -73,8 +77,18 @@ impl Tree {
     /// prefix).
     pub fn consul_prefix_index(&self, prefix: &str) -> Zxid {
         let Ok(folder) = ZnodePath::consul_folder(prefix) else { return Zxid(1) };
+        if !self.has_consul_znodes(prefix, 1) {
+            return self.consul_store_index();
+        }
+
         let changes = self.consul_znodes(prefix).map(|(_, znode)| last_change(znode));
         changes.fold(self.last_child_change(&folder), Zxid::max)
+    }
+
+    /// Returns the last transaction that changed any Consul key. It is at least 1.
+    fn consul_store_index(&self) -> Zxid {
+        let root = ZnodePath::parse(CONSUL_KEYS).expect("the path is valid");
+        self.last_child_change(&root).max(self.consul.last_key_change)
     }
 
     /// Returns whether there are at least `count` znodes for the Consul keys with `prefix`.
@@ -138,6 +152,6 @@ impl Tree {
 }
 
 /// Returns the last transaction that changed a znode's data or its list of children.
-fn last_change(znode: &Znode) -> Zxid {
+pub(super) fn last_change(znode: &Znode) -> Zxid {
     znode.mzxid.max(znode.pzxid())
 }

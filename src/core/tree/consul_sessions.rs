@@ -1,5 +1,7 @@
 //! Consul's sessions: how they begin, and what happens to their locks when they end.
 
+use serde::Serialize;
+
 use super::apply::OpClient;
 use super::consul_read::HELD;
 use super::znode::DeletionTime;
@@ -7,11 +9,21 @@ use super::{Lifetime, Tree};
 use crate::limits::CONSUL_LOCK_DELAY_MS_MAX;
 use crate::types::{
     CONSUL_SESSIONS, Code, ConsulSession, CreateMode, Data, Feature, Password, Reply, SessionId,
-    ZnodePath, Zxid, escape_name,
+    SessionTie, ZnodePath, Zxid, escape_name,
 };
 
 /// The parent znode of the lock delays.
 const DELAYS: &str = "/consul/delays";
+
+/// The data of a session's record.
+#[derive(Serialize)]
+struct ConsulSessionRecord<'a> {
+    #[serde(flatten)]
+    settings: &'a ConsulSession,
+    /// Omitted if empty, so that nodes running earlier versions write the same bytes.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    ties: &'a [SessionTie],
+}
 
 impl Tree {
     /// See [`Op::OpenConsulSession`](crate::types::Op::OpenConsulSession).
@@ -19,14 +31,21 @@ impl Tree {
         &mut self,
         client: OpClient<'_>,
         (id, settings): (&str, &ConsulSession),
+        ties: &[SessionTie],
         timeout_ms: u32,
         password: Password,
     ) -> Result<Reply, Code> {
-        if !self.has(Feature::ConsulKeys) {
+        let feature = if ties.is_empty() { Feature::ConsulKeys } else { Feature::ConsulCatalog };
+        if !self.has(feature) {
             return Err(Code::Unimplemented);
         }
+        if !ties.iter().all(|tie| self.is_tie_intact(tie)) {
+            return Err(Code::BadVersion);
+        }
+
         let path = ZnodePath::from_consul_session(id).map_err(|_| Code::BadArguments)?;
-        let json = serde_json::to_vec(settings).map_err(|_| Code::BadArguments)?;
+        let record = ConsulSessionRecord { settings, ties };
+        let json = serde_json::to_vec(&record).map_err(|_| Code::BadArguments)?;
         let ops = self.create_ops(&path, Some(Data::new(&json)), CreateMode::Ephemeral);
 
         let before = self.clone();

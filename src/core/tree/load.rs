@@ -206,6 +206,7 @@ impl Loader {
         tree.recount_providers();
         tree.services = tree.scan_services();
         tree.rebuild_key_index();
+        tree.rebuild_consul_index();
         Ok(tree)
     }
 

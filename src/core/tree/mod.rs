@@ -28,8 +28,10 @@
 
 mod apply;
 mod change;
+mod consul_index;
 mod consul_read;
 mod consul_sessions;
+mod consul_ties;
 mod consul_txn;
 mod counter;
 mod deregister;
@@ -107,6 +109,7 @@ pub use visibility::Visibility;
 pub use watch_resume::ServiceRemovals;
 pub use znode::{Lifetime, Znode};
 
+use consul_index::ConsulIndex;
 use digest::RecordHash;
 use idempotency::Results;
 use keys::KeyIndex;
@@ -148,6 +151,7 @@ pub struct Tree {
     /// Derived from the znodes in service lists.
     services: Services,
     keys: KeyIndex,
+    consul: ConsulIndex,
     watch_history: WatchHistory,
     /// Childless container and TTL znodes, ordered by the time at which they can be deleted.
     due: OrdSet<(DeletionTime, ZnodePath)>,
@@ -241,6 +245,7 @@ impl Tree {
             providers: PathTable::default(),
             services: Services::default(),
             keys: KeyIndex::default(),
+            consul: ConsulIndex::default(),
             watch_history: WatchHistory::default(),
             due: OrdSet::new(),
             zxid: Zxid(0),
@@ -328,6 +333,7 @@ impl Tree {
 
         // Apply the side effects of the op within the same transaction.
         self.reconcile_liveness();
+        self.reconcile_session_ties();
         self.reconcile_health();
         self.reconcile_overrides();
         self.reconcile_hidden_keys();

@@ -372,6 +372,9 @@ impl Tree {
         // `stakes` is the number of providers that each protected service would lose with this
         // session.
         let is_protected = !self.mode().is_strict() || self.are_all_providers_at_stake(id, stakes);
+
+        // Other clients wait for the locks of a Consul session that is tied to the instance.
+        let is_protected = is_protected && !self.has_tied_instance(id);
         let services = stakes.iter().filter(|_| is_protected).filter_map(|(service, providers)| {
             Some((self.protection_state(service.as_str(), now_ms)?, *providers))
         });

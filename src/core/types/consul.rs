@@ -240,6 +240,17 @@ pub struct ConsulSession {
     pub lock_delay_ns: u64,
     /// Whether the session's keys are deleted when it ends, instead of being released.
     pub deletes_keys: bool,
-    /// The ids of the host's checks that the client named. They have no effect.
+    /// The ids in the client's lists `Checks` and `NodeChecks`. Only a [`SessionTie`] makes a check
+    /// end the session.
     pub node_checks: Vec<String>,
+}
+
+/// A health check or a named node without which a Consul session ends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SessionTie {
+    /// The path of an instance, or of the record of a named node.
+    pub target: ZnodePath,
+    /// The id of the target's check that must not be critical. If `None`, the target only has to
+    /// exist.
+    pub check: Option<String>,
 }

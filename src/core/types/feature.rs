@@ -145,6 +145,10 @@ table! {
         LargeDeletions = 6,
         /// A Consul session from a backup cannot release a key or pass `check-session`.
         RestoresEndConsulSessions = 6,
+        /// Consul clients can register named nodes and external checks, and a session ends when one
+        /// of its checks fails. Adds the op
+        /// [`OpenTiedConsulSession`](super::Op::OpenTiedConsulSession).
+        ConsulCatalog = 6,
         /// History can be purged with [`PurgeHistory`](super::Op::PurgeHistory), and policies of
         /// the kind `history` take effect. The tree remembers the access control lists of deleted
         /// znodes, and keeps an empty folder of keys that has a list of its own.

@@ -26,7 +26,7 @@ pub use address::{bare_host, is_ip_address, normalize_host, parse_address};
 pub use code::Code;
 pub use consul::{
     CONSUL_KEYS, CONSUL_SESSIONS, ConsulConflict, ConsulEntry, ConsulFailure, ConsulOperation,
-    ConsulOutcome, ConsulSession, ConsulVerb, is_consul_path,
+    ConsulOutcome, ConsulSession, ConsulVerb, SessionTie, is_consul_path,
 };
 pub(crate) use consul::{consul_path_prefixes, key_path_prefixes};
 pub use data::{Data, Event, EventKind, EventType, Stat};

@@ -6,8 +6,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{
     Acl, AclId, ClusterMode, Code, ConsulOperation, ConsulOutcome, ConsulSession, Data, Event,
-    ImportChange, KeyTxn, KeyTxnReply, Origin, Owner, Requirement, SessionId, Stat, ZnodePath,
-    Zxid, table,
+    ImportChange, KeyTxn, KeyTxnReply, Origin, Owner, Requirement, SessionId, SessionTie, Stat,
+    ZnodePath, Zxid, table,
 };
 
 /// The secret with which a client proves that it owns a session.
@@ -313,6 +313,17 @@ pub enum Op {
         /// Selects each znode whose path, followed by a slash, starts with one of these.
         prefixes: Vec<String>,
     },
+    /// Like `OpenConsulSession`, for a session that ends as soon as one of its `ties` breaks. Needs
+    /// [`Feature::ConsulCatalog`](super::Feature::ConsulCatalog).
+    ///
+    /// Fails with `BadVersion` if a tie is already broken.
+    OpenTiedConsulSession {
+        id: String,
+        settings: Box<ConsulSession>,
+        ties: Box<[SessionTie]>,
+        timeout_ms: u32,
+        password: Password,
+    },
 }
 
 impl Op {
@@ -334,7 +345,10 @@ impl Op {
             Op::Multi(ops) => matches!(ops.first(), Some(Op::OpenSession { .. })),
             op => matches!(
                 op,
-                Op::OpenSession { .. } | Op::Grant { .. } | Op::OpenConsulSession { .. }
+                Op::OpenSession { .. }
+                    | Op::Grant { .. }
+                    | Op::OpenConsulSession { .. }
+                    | Op::OpenTiedConsulSession { .. }
             ),
         }
     }

@@ -84,7 +84,7 @@ impl ObjectFields {
         number.map(Some).ok_or_else(|| format!("{name} is {value}: expected an integer"))
     }
 
-    fn take_bool(&mut self, name: &str) -> Result<bool, String> {
+    pub(super) fn take_bool(&mut self, name: &str) -> Result<bool, String> {
         match self.take(name) {
             None | Some(Value::Bool(false)) => Ok(false),
             Some(Value::Bool(true)) => Ok(true),
@@ -103,7 +103,10 @@ impl ObjectFields {
             .ok_or_else(|| format!("{name} is {value}: expected a duration such as \"10s\""))
     }
 
-    fn take_string_map(&mut self, name: &str) -> Result<BTreeMap<String, String>, String> {
+    pub(super) fn take_string_map(
+        &mut self,
+        name: &str,
+    ) -> Result<BTreeMap<String, String>, String> {
         let Some(value) = self.take(name) else { return Ok(BTreeMap::new()) };
         serde_json::from_value(value)
             .map_err(|_| format!("{name} must be an object with string values"))
@@ -117,7 +120,41 @@ impl ServiceDefinition {
         context: &CheckContext<'_>,
     ) -> Result<ServiceDefinition, String> {
         let mut fields = ObjectFields::from_value(body, "the body")?;
+        let mut definition = ServiceDefinition::parse_without_checks(&mut fields, "Name")?;
 
+        let ServiceDefinition { name, host, service, .. } = &mut definition;
+        let CheckedService { id, node, checks, .. } = service;
+        context.node.clone_into(node);
+        if host.is_empty() {
+            context.node.clone_into(host);
+        }
+
+        let definitions = take_check_definitions(&mut fields)?;
+        let count = definitions.len();
+
+        // Fill in the default IDs and names that Consul would assign.
+        for (index, check) in definitions.into_iter().enumerate() {
+            let mut check =
+                parse_check(ObjectFields::from_value(check, "a check")?, host, context)?;
+            if check.id.is_empty() {
+                let number = if count > 1 { format!(":{}", index + 1) } else { String::new() };
+                check.id = format!("service:{id}{number}");
+            }
+            if check.name.is_empty() {
+                check.name = format!("Service '{name}' check");
+            }
+            checks.push(check);
+        }
+
+        Ok(definition)
+    }
+
+    /// Parses the fields that the agent and catalog endpoints share, with the service's name in
+    /// `name_field`. The node stays empty, and so does the host if there is no `Address`.
+    pub(super) fn parse_without_checks(
+        fields: &mut ObjectFields,
+        name_field: &str,
+    ) -> Result<ServiceDefinition, String> {
         // Reject service mesh registrations.
         for name in ["Connect", "Proxy"] {
             let is_used = fields.take(name).is_some_and(|value| is_non_empty(&value));
@@ -126,9 +163,10 @@ impl ServiceDefinition {
         let is_typical = fields.take_string("Kind")?.is_none_or(|kind| kind == "typical");
         ensure!(is_typical, "Kind: Connect is not enabled");
 
-        let name = fields.take_string("Name")?.ok_or("Missing service name")?;
+        let name = fields.take_string(name_field)?;
+        let name = name.ok_or_else(|| format!("Missing service name in the field {name_field}"))?;
         let id = fields.take_string("ID")?.unwrap_or_else(|| name.clone());
-        let host = fields.take_string("Address")?.unwrap_or_else(|| context.node.to_owned());
+        let host = fields.take_string("Address")?.unwrap_or_default();
         let port = fields.take_u64("Port")?.unwrap_or(0);
         let port = u16::try_from(port).ok().filter(|port| *port != 0).ok_or_else(|| {
             format!(
@@ -144,49 +182,45 @@ impl ServiceDefinition {
         let weight = |number: Option<u64>| number.map(|n| u32::try_from(n).unwrap_or(u32::MAX));
         let passing = weight(weights.take_u64("Passing")?);
 
-        // `Check` and `Checks` are merged into one list.
-        let mut checks = Vec::new();
-        let listed = match fields.take("Checks") {
-            None => Vec::new(),
-            Some(Value::Array(checks)) => checks,
-            Some(_) => return Err("Checks must be a list".to_owned()),
-        };
-        // Some clients send an empty `Check` object when there is no check.
-        let single = fields.take("Check").filter(is_non_empty);
-        let definitions: Vec<Value> = single.into_iter().chain(listed).collect();
-        let count = definitions.len();
-        ensure!(
-            count <= CONSUL_CHECKS_MAX,
-            "Checks has {count} entries: the limit is {CONSUL_CHECKS_MAX}"
-        );
-
-        // Fill in the default IDs and names that Consul would assign.
-        for (index, check) in definitions.into_iter().enumerate() {
-            let mut check =
-                parse_check(ObjectFields::from_value(check, "a check")?, &host, context)?;
-            if check.id.is_empty() {
-                let number = if count > 1 { format!(":{}", index + 1) } else { String::new() };
-                check.id = format!("service:{id}{number}");
-            }
-            if check.name.is_empty() {
-                check.name = format!("Service '{name}' check");
-            }
-            checks.push(check);
-        }
-
         let service = CheckedService {
             id,
-            node: context.node.to_owned(),
+            node: String::new(),
             tags,
-            tagged_addresses: parse_tagged_addresses(&mut fields)?,
+            tagged_addresses: parse_tagged_addresses(fields)?,
             enable_tag_override: fields.take_bool("EnableTagOverride")?,
             warning_weight: weight(weights.take_u64("Warning")?),
-            checks,
+            checks: Vec::new(),
         };
         let meta = fields.take_string_map("Meta")?;
         let weight = passing.map(|weight| weight.saturating_mul(WEIGHT_SCALE));
         Ok(ServiceDefinition { name, host, port, weight, meta, service })
     }
+}
+
+/// Takes the fields `Check` and `Checks`, and merges them into one list.
+pub(super) fn take_check_definitions(fields: &mut ObjectFields) -> Result<Vec<Value>, String> {
+    let listed = match fields.take("Checks") {
+        None => Vec::new(),
+        Some(Value::Array(checks)) => checks,
+        Some(_) => return Err("Checks must be a list".to_owned()),
+    };
+    // Some clients send an empty `Check` object when there is no check.
+    let single = fields.take("Check").filter(is_non_empty);
+    let definitions: Vec<Value> = single.into_iter().chain(listed).collect();
+    let count = definitions.len();
+    ensure!(
+        count <= CONSUL_CHECKS_MAX,
+        "Checks has {count} entries: the limit is {CONSUL_CHECKS_MAX}"
+    );
+
+    Ok(definitions)
+}
+
+/// Takes the `Status` of a check, which is critical by default.
+pub(super) fn take_check_status(fields: &mut ObjectFields) -> Result<CheckStatus, String> {
+    let Some(status) = fields.take_string("Status")? else { return Ok(CheckStatus::Critical) };
+    CheckStatus::parse(&status)
+        .ok_or_else(|| format!("Status is {status:?}: expected passing, warning or critical"))
 }
 
 /// Returns the `ServiceID` of a check definition.
@@ -304,12 +338,7 @@ fn parse_check_settings(
         "TTL must be at most {}s (sessions.timeout_ms_max)",
         context.ttl_ms_max / 1_000
     );
-    let status = match fields.take_string("Status")? {
-        None => CheckStatus::Critical,
-        Some(status) => CheckStatus::parse(&status).ok_or_else(|| {
-            format!("Status is {status:?}: expected passing, warning or critical")
-        })?,
-    };
+    let status = take_check_status(&mut fields)?;
     let after_ms = fields.take_duration_ms("DeregisterCriticalServiceAfter")?.filter(|ms| *ms > 0);
     let deregister_after_ms = after_ms.map(|ms| ms.max(DEREGISTER_AFTER_MS_MIN));
     let notes = fields.take_string("Notes")?.unwrap_or_default();

@@ -11,8 +11,8 @@ use roost_cluster::node::reach_of;
 use roost_core::limits::{CONSUL_VALUE_BYTES_MAX, KEY_RANGE_BYTES_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
-    ConsulConflict, ConsulEntry, ConsulOperation, ConsulVerb, Data, Error, PathError, SessionId,
-    ZnodePath, Zxid, hash,
+    CONSUL_KEYS, ConsulConflict, ConsulEntry, ConsulOperation, ConsulVerb, Data, Error, PathError,
+    SessionId, ZnodePath, Zxid, hash,
 };
 use roost_core::watch::WatchKind;
 
@@ -60,9 +60,7 @@ async fn get_key(request: &ConsulRequest, is_raw: bool) -> Result<Response, Cons
             .consul_entry(key, authority)
             .map_err(|code| ServiceError::unreadable(tree, authority, path.as_str(), code))?;
 
-        // The index of a missing key also rises when its neighbours come and go.
-        let content_hash = entry.is_none().then_some(0);
-        Ok(QueryResult { value: entry, index: tree.consul_index(key), content_hash })
+        Ok(QueryResult { value: entry, index: tree.consul_index(key), content_hash: None })
     };
     let (entry, headers) = store::query(request, &path, read).await?;
 
@@ -92,14 +90,18 @@ async fn list(request: &ConsulRequest, names_only: bool) -> Result<Response, Con
     let read_entries = |tree: &Tree| {
         let entries = tree.consul_entries(prefix, &request.caller.authority);
         let versions: Vec<_> = entries.iter().map(|entry| (&entry.key, entry.modified)).collect();
-        let content_hash = Some(hash(&versions));
+
+        // A query for an empty prefix returns whenever the index rises. Spring Cloud Consul polls
+        // its prefixes in turn, so it would otherwise be stuck here while another one changes.
+        let content_hash = tree.has_consul_znodes(prefix, 1).then(|| hash(&versions));
         QueryResult { value: entries, index: tree.consul_prefix_index(prefix), content_hash }
     };
     let read = |tree: &Tree| {
         let is_large = tree.has_consul_znodes(prefix, SMALL_MAX);
         Ok(if is_large { in_place(|| read_entries(tree)) } else { read_entries(tree) })
     };
-    let (entries, headers) = store::query(request, &folder, read).await?;
+    let watched = nearest_folder(&request.server.node.local(), folder);
+    let (entries, headers) = store::query(request, &watched, read).await?;
 
     // The root always exists, so listing the names in an empty store succeeds.
     let lists_root = names_only && prefix.is_empty();
@@ -128,6 +130,18 @@ async fn list(request: &ConsulRequest, names_only: bool) -> Result<Response, Con
     };
     let site = request.caller.client_network();
     Ok(headers.add_to(build_response(&request.server.node, site, bytes, build).await?))
+}
+
+/// Returns `folder` if it contains anything, or else its nearest ancestor that does. As in Consul,
+/// a query for an empty prefix wakes up when one of the keys closest to it changes.
+fn nearest_folder(tree: &Tree, mut folder: ZnodePath) -> ZnodePath {
+    while folder.as_str() != CONSUL_KEYS
+        && tree.get(folder.as_str()).is_none_or(|znode| znode.num_children() == 0)
+        && let Some(parent) = folder.parent()
+    {
+        folder = parent;
+    }
+    folder
 }
 
 /// Returns the distinct keys of the sorted `entries`, each cut after the first `separator` that

@@ -13,8 +13,11 @@
 //! | `read` | health, catalog and status endpoints |
 //! | `agent` | agent endpoints, which show what the client's own host has registered |
 //! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
+//! | `catalog`, `catalog_definition` | registration on named nodes |
+//! | `nodes`, `node_copy` | nodes without instances, and what an instance stores about its node |
 //! | `kv`, `session`, `txn` | keys, sessions and transactions |
 //! | `store` | what those three share: consistency, blocking queries and status codes |
+//! | `session_checks` | the node and the checks to which a session is tied |
 //! | `model`, `response` | instance JSON, response headers and errors |
 //! | `interface` | configuration section and startup |
 //!
@@ -23,6 +26,8 @@
 //! (`src/cluster/node/instances/health/checks.rs`). See `docs/CONSUL.md` for the manual.
 
 mod agent;
+mod catalog;
+mod catalog_definition;
 mod definition;
 mod duration;
 mod filter;
@@ -30,12 +35,15 @@ mod interface;
 mod kv;
 pub mod limits;
 mod model;
+mod node_copy;
+mod nodes;
 mod query_options;
 mod read;
 mod registrations;
 mod request;
 mod response;
 mod session;
+mod session_checks;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -188,6 +196,8 @@ fn router(server: Arc<ConsulServer>) -> Router {
             "/v1/catalog/service/{*name}",
             get(erased!(|request| read::service(request, read::render_catalog))),
         )
+        .route("/v1/catalog/register", put(erased!(catalog::register)))
+        .route("/v1/catalog/deregister", put(erased!(catalog::deregister)))
         .route("/v1/catalog/nodes", get(erased!(read::nodes)))
         .route("/v1/catalog/node/{*node}", get(erased!(read::node)))
         .route(
@@ -297,17 +307,15 @@ fn unsupported_endpoint(path: &str) -> ConsulError {
             (StatusCode::INTERNAL_SERVER_ERROR, message)
         }
         ("acl", _) => (StatusCode::UNAUTHORIZED, "ACL support disabled"),
-        ("query", _) => (unsupported, "roost does not support prepared queries"),
+        ("query", _) => (
+            unsupported,
+            "roost does not support prepared queries, but its DNS serves SERVICE.query.consul",
+        ),
         ("event", _) => (unsupported, "roost does not support Consul events"),
         ("agent", "maintenance") => (
             unsupported,
             "roost does not support node maintenance mode: use service maintenance mode instead",
         ),
-        ("catalog", "register" | "deregister") => {
-            let message =
-                "the catalog is read-only: register instances with PUT /v1/agent/service/register";
-            (unsupported, message)
-        }
         _ => (StatusCode::NOT_FOUND, "Invalid URL path: not a recognized HTTP API endpoint"),
     };
 

@@ -7,11 +7,13 @@ use serde_json::{Value, json};
 use sha1::{Digest, Sha1};
 
 use roost_core::registry::{
-    CheckStatus, CheckedService, Health, HealthCheck, OUT_OF_SERVICE, STATUS_DEFAULT, StatusSource,
+    CatalogNode, CheckStatus, CheckedService, Health, HealthCheck, OUT_OF_SERVICE, STATUS_DEFAULT,
+    StatusSource,
 };
-use roost_core::types::map_of;
+use roost_core::types::{Zxid, map_of};
 
 use super::definition::WEIGHT_SCALE;
+use super::node_copy::NodeCopy;
 use crate::services::Registered;
 
 /// A health check as Consul clients see it.
@@ -22,9 +24,26 @@ pub(super) struct Check {
     pub(super) status: CheckStatus,
     pub(super) notes: String,
     pub(super) output: String,
-    /// `ttl`, `http`, `tcp`, `grpc` or `maintenance`. Empty for the other checks that roost
-    /// synthesizes.
+    /// `ttl`, `http`, `tcp`, `grpc` or `maintenance`. Empty for external checks, and for the other
+    /// checks that roost synthesizes.
     pub(super) kind: String,
+    /// Whether the check belongs to the instance's node.
+    pub(super) is_node_check: bool,
+}
+
+impl From<&HealthCheck> for Check {
+    fn from(check: &HealthCheck) -> Check {
+        let scheme = check.probe.as_deref().and_then(|probe| Some(probe.split_once("://")?.0));
+        Check {
+            id: check.id.clone(),
+            name: check.name.clone(),
+            status: check.status,
+            notes: check.notes.clone(),
+            output: check.output.clone(),
+            kind: scheme.or(check.ttl_ms.map(|_| "ttl")).unwrap_or_default().to_owned(),
+            is_node_check: false,
+        }
+    }
 }
 
 /// An instance's registration data, without its checks.
@@ -32,8 +51,10 @@ pub(super) struct Check {
 pub(super) struct ConsulInstance {
     pub(super) service: String,
     pub(super) id: String,
-    /// The Consul node name: the host that registered the instance.
+    /// The Consul node name: a named node, or the host that registered the instance.
     pub(super) node: String,
+    /// The node's own fields, if the instance was registered through the catalog.
+    pub(super) named_node: Option<Box<CatalogNode>>,
     /// The site in which the instance runs, unless that is this one.
     pub(super) site: Option<String>,
     pub(super) address: String,
@@ -53,7 +74,7 @@ pub(super) struct ConsulInstance {
 pub(super) struct CatalogEntry {
     pub(super) instance: ConsulInstance,
     pub(super) checks: Vec<Check>,
-    /// Whether the instance was registered through the Consul API of this site.
+    /// Whether the instance was registered through the agent endpoints of this site.
     pub(super) is_native: bool,
     /// Whether the instance is draining. It is then left out of the lists of its service, because
     /// consumers such as Spring Cloud Consul call instances regardless of their checks.
@@ -72,7 +93,15 @@ impl CatalogEntry {
 
         let status = (&*instance.status, registered.status_by);
         let reason = || registered.status_reason().map(str::to_owned);
-        let checks = visible_checks(&id, &record.checks, status, registered.health.0, reason);
+        let mut checks = visible_checks(&id, &record.checks, status, registered.health.0, reason);
+
+        let node_copy = NodeCopy::from_metadata(&instance.metadata);
+        if let Some(copy) = &node_copy {
+            for check in &mut checks {
+                check.is_node_check = copy.check_ids.contains(&check.id);
+            }
+        }
+        let is_from_agent = is_native && node_copy.is_none();
 
         // Round up, so that a small weight does not become 0.
         let passing = instance.weight.div_ceil(WEIGHT_SCALE);
@@ -85,6 +114,7 @@ impl CatalogEntry {
             tags: CheckedService::instance_tags(instance),
             meta: record.client_metadata(&instance.metadata),
             node: if record.node.is_empty() { instance.host.clone() } else { record.node },
+            named_node: node_copy.map(|copy| Box::new(copy.node)),
             tagged_addresses: record.tagged_addresses,
             weight: instance.weight,
             weights: (passing, record.warning_weight.unwrap_or(1).min(passing)),
@@ -97,10 +127,29 @@ impl CatalogEntry {
         CatalogEntry {
             instance: listed,
             checks,
-            is_native: is_native && instance.site.is_none(),
+            is_native: is_from_agent && instance.site.is_none(),
             is_draining: instance.status == "draining",
             create_index: registered.stat.czxid.0,
             modify_index: modified,
+        }
+    }
+
+    /// Creates an entry that has only a node and its checks.
+    pub(super) fn for_node(mut node: CatalogNode, created: Zxid, modified: Zxid) -> CatalogEntry {
+        let node_check = |check| Check { is_node_check: true, ..Check::from(&check) };
+        let checks = node.checks.drain(..).map(node_check).collect();
+
+        let instance = ConsulInstance {
+            node: node.name.clone(),
+            named_node: Some(Box::new(node)),
+            ..ConsulInstance::default()
+        };
+        CatalogEntry {
+            instance,
+            checks,
+            create_index: created.0,
+            modify_index: modified.0,
+            ..CatalogEntry::default()
         }
     }
 
@@ -138,8 +187,9 @@ impl CatalogEntry {
             instance: listed, create_index: created, modify_index: modified, ..
         } = self;
         json!({
-            "ID": node_id(&listed.node), "Node": listed.node, "Address": listed.address, "Datacenter": self.datacenter(datacenter),
-            "TaggedAddresses": {}, "NodeMeta": {}, "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
+            "ID": listed.node_id(), "Node": listed.node, "Address": listed.node_address(), "Datacenter": self.datacenter(datacenter),
+            "TaggedAddresses": listed.node_tagged_addresses(), "NodeMeta": listed.node_meta(),
+            "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
             "ServiceAddress": listed.address, "ServicePort": listed.port, "ServiceMeta": listed.meta,
             "ServiceTaggedAddresses": listed.tagged_addresses_json(), "ServiceWeights": listed.weights_json(),
             "ServiceEnableTagOverride": listed.enable_tag_override, "CreateIndex": created, "ModifyIndex": modified,
@@ -147,25 +197,27 @@ impl CatalogEntry {
     }
 
     pub(super) fn checks_json(&self) -> Vec<Value> {
-        let CatalogEntry {
-            instance: listed, create_index: created, modify_index: modified, ..
-        } = self;
-        let json = |check: &Check| {
-            json!({
-                "Node": listed.node, "CheckID": check.id, "Name": check.name, "Status": check.status.name(), "Notes": check.notes,
-                "Output": check.output, "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
-                "Type": check.kind, "Definition": {}, "CreateIndex": created, "ModifyIndex": modified,
-            })
-        };
-        self.checks.iter().map(json).collect()
+        self.checks.iter().map(|check| self.check_json(check)).collect()
+    }
+
+    pub(super) fn check_json(&self, check: &Check) -> Value {
+        let owner = if check.is_node_check { &ConsulInstance::default() } else { &self.instance };
+        json!({
+            "Node": self.instance.node, "CheckID": check.id, "Name": check.name, "Status": check.status.name(), "Notes": check.notes,
+            "Output": check.output, "ServiceID": owner.id, "ServiceName": owner.service, "ServiceTags": owner.tags,
+            "Type": check.kind, "Definition": {}, "CreateIndex": self.create_index, "ModifyIndex": self.modify_index,
+        })
     }
 
     /// Renders the instance's host as a Consul node.
     pub(super) fn node_json(&self, datacenter: &str) -> Value {
-        let (ConsulInstance { node, address, .. }, created) = (&self.instance, self.create_index);
+        let listed = &self.instance;
+        let modified =
+            if listed.named_node.is_some() { self.modify_index } else { self.create_index };
         json!({
-            "ID": node_id(node), "Node": node, "Address": address, "Datacenter": self.datacenter(datacenter),
-            "TaggedAddresses": {}, "Meta": {}, "CreateIndex": created, "ModifyIndex": created,
+            "ID": listed.node_id(), "Node": listed.node, "Address": listed.node_address(), "Datacenter": self.datacenter(datacenter),
+            "TaggedAddresses": listed.node_tagged_addresses(), "Meta": listed.node_meta(),
+            "CreateIndex": self.create_index, "ModifyIndex": modified,
         })
     }
 
@@ -192,7 +244,26 @@ fn gcd(mut a: u32, mut b: u32) -> u32 {
     a
 }
 
+static EMPTY_MAP: BTreeMap<String, String> = BTreeMap::new();
+
 impl ConsulInstance {
+    fn node_id(&self) -> String {
+        let chosen = self.named_node.as_ref().and_then(|node| node.id.clone());
+        chosen.unwrap_or_else(|| node_id(&self.node))
+    }
+
+    fn node_address(&self) -> &str {
+        self.named_node.as_ref().map_or(&self.address, |node| &node.address)
+    }
+
+    fn node_tagged_addresses(&self) -> &BTreeMap<String, String> {
+        self.named_node.as_ref().map_or(&EMPTY_MAP, |node| &node.tagged_addresses)
+    }
+
+    pub(super) fn node_meta(&self) -> &BTreeMap<String, String> {
+        self.named_node.as_ref().map_or(&EMPTY_MAP, |node| &node.meta)
+    }
+
     fn tagged_addresses_json(&self) -> Value {
         let address = |(name, (address, port)): (&String, &(String, u16))| {
             (name.clone(), json!({ "Address": address, "Port": port }))
@@ -232,18 +303,7 @@ fn visible_checks(
     health: Health,
     reason: impl FnOnce() -> Option<String>,
 ) -> Vec<Check> {
-    let mut checks = Vec::new();
-    for check in registered {
-        let kind = check.probe.as_deref().and_then(|probe| probe.split_once("://"));
-        checks.push(Check {
-            id: check.id.clone(),
-            name: check.name.clone(),
-            status: check.status,
-            notes: check.notes.clone(),
-            output: check.output.clone(),
-            kind: kind.map_or("ttl", |(scheme, _)| scheme).to_owned(),
-        });
-    }
+    let mut checks: Vec<Check> = registered.iter().map(Check::from).collect();
 
     // A status that does not come from the checks is shown as an extra critical check.
     if status != STATUS_DEFAULT && status_by != StatusSource::Checks {

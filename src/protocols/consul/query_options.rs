@@ -1,5 +1,7 @@
 //! Query parameters: which entries a client wants, and how long it will block for a change.
 
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
 use roost_core::limits::POLL_ANSWERED_MS_MAX;
@@ -39,9 +41,8 @@ pub(super) struct QueryOptions {
     /// The tags that an entry must all have.
     pub(super) tags: Vec<String>,
     pub(super) filter: Option<Filter>,
-    /// Whether `?node-meta` was given. Nodes have no metadata in roost, so such a query matches
-    /// nothing.
-    pub(super) has_node_meta: bool,
+    /// The metadata that an entry's node must have.
+    node_meta: Vec<(String, String)>,
     pub(super) datacenter: Option<String>,
     pub(super) token: Option<String>,
     /// All remaining parameters.
@@ -69,19 +70,21 @@ impl QueryOptions {
                         options.wait_ms = wait_ms.min(POLL_ANSWERED_MS_MAX);
                     }
                 }
-                "stale" if parse_bool(&name, &value)? => {
-                    options.consistency = ConsistencyMode::Stale
-                }
-                "consistent" if parse_bool(&name, &value)? => {
-                    options.consistency = ConsistencyMode::Consistent;
-                }
+                // Consul ignores the values of these two, and Python clients send `None`.
+                "stale" | "consistent" if parse_bool(&name, &value) == Ok(false) => {}
+                "stale" if options.consistency == ConsistencyMode::Consistent => {}
+                "stale" => options.consistency = ConsistencyMode::Stale,
+                "consistent" => options.consistency = ConsistencyMode::Consistent,
                 "passing" => options.passing_only = parse_bool(&name, &value)?,
                 "tag" => options.tags.push(value),
                 "filter" if !value.is_empty() => {
                     let filter = Filter::parse(&value);
                     options.filter = Some(filter.map_err(|reason| filter_error(&reason))?);
                 }
-                "node-meta" => options.has_node_meta = true,
+                "node-meta" => {
+                    let (key, value) = value.split_once(':').unwrap_or((&value, ""));
+                    options.node_meta.push((key.to_owned(), value.to_owned()));
+                }
                 "dc" if !value.is_empty() => options.datacenter = Some(value),
                 "token" if !value.is_empty() => options.token = Some(value),
                 "ns" | "partition" | "peer" if !matches!(value.as_str(), "" | "default") => {
@@ -104,12 +107,17 @@ impl QueryOptions {
 
     /// Returns whether neither `?filter` nor `?node-meta` was given.
     pub(super) fn is_unfiltered(&self) -> bool {
-        self.filter.is_none() && !self.has_node_meta
+        self.filter.is_none() && self.node_meta.is_empty()
     }
 
-    /// Returns whether a response element passes `?filter` and `?node-meta`.
+    /// Returns whether a node with the metadata `meta` passes `?node-meta`.
+    pub(super) fn matches_node(&self, meta: &BTreeMap<String, String>) -> bool {
+        self.node_meta.iter().all(|(key, value)| meta.get(key) == Some(value))
+    }
+
+    /// Returns whether a response element passes `?filter`.
     pub(super) fn matches(&self, entry: &Value) -> bool {
-        !self.has_node_meta && self.filter.as_ref().is_none_or(|filter| filter.matches(entry))
+        self.filter.as_ref().is_none_or(|filter| filter.matches(entry))
     }
 
     /// Returns the value of a parameter that has no field of its own.
@@ -163,7 +171,15 @@ mod tests {
         assert_eq!(parse(&[("wait", "1h")]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert_eq!(parse(&[]).unwrap().wait_ms, POLL_ANSWERED_MS_MAX);
         assert!(!parse(&[("passing", "false")]).unwrap().passing_only);
-        assert!(!parse(&[("node-meta", "rack:1")]).unwrap().matches(&Value::Null));
+        assert!(!parse(&[("node-meta", "rack:1")]).unwrap().matches_node(&BTreeMap::new()));
+    }
+
+    #[test]
+    fn consistency_flags_count_unless_they_are_false() {
+        let mode = |pairs: &[(&str, &str)]| parse(pairs).unwrap().consistency;
+        assert_eq!(mode(&[("stale", "None")]), ConsistencyMode::Stale);
+        assert_eq!(mode(&[("stale", "False")]), ConsistencyMode::Default);
+        assert_eq!(mode(&[("consistent", "None"), ("stale", "None")]), ConsistencyMode::Consistent);
     }
 
     #[test]

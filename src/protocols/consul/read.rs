@@ -13,6 +13,7 @@ use roost_core::types::{hash, map_of};
 
 use super::definition::WEIGHT_SCALE;
 use super::model::{CatalogEntry, Check, weight_unit};
+use super::nodes::{KnownNodes, NodeScope};
 use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
 use super::response::{ConsulError, json as answer_json};
@@ -58,7 +59,8 @@ pub(super) fn render_catalog(entry: &CatalogEntry, datacenter: &str) -> Vec<Valu
 }
 
 pub(super) fn render_checks(entry: &CatalogEntry, _: &str) -> Vec<Value> {
-    entry.checks_json()
+    let checks = entry.checks.iter().filter(|check| !check.is_node_check);
+    checks.map(|check| entry.check_json(check)).collect()
 }
 
 fn render_node(entry: &CatalogEntry, datacenter: &str) -> Vec<Value> {
@@ -115,12 +117,13 @@ pub(super) fn render_instances(
     (hasher.finish(), Value::Array(body))
 }
 
-/// Returns whether `entry` passes `?passing` and `?tag`.
+/// Returns whether `entry` passes `?passing`, `?tag` and `?node-meta`.
 fn is_selected(options: &QueryOptions, entry: &CatalogEntry) -> bool {
     let has_tag =
         |tag: &String| entry.instance.tags.iter().any(|actual| actual.eq_ignore_ascii_case(tag));
     (!options.passing_only || entry.status() == CheckStatus::Passing)
         && options.tags.iter().all(has_tag)
+        && options.matches_node(entry.instance.node_meta())
 }
 
 fn registrations_digest(digests: &Digests) -> u64 {
@@ -138,18 +141,19 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
     // Without a filter, the tag index has the whole result.
     let is_linked = || sites::links(&request.server.node.local()).next().is_some();
     if request.options.is_unfiltered() && !(request.omits_failover && is_linked()) {
-        let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+        let snapshot = |index: &ServiceIndex<VisibleInstances>, _: &KnownNodes| {
             let digest = index.projection.digests.registrations;
             let tags = index.projection.tags();
             move || (Some(digest), json!(tags))
         };
-        return wait::query_all(request, registrations_digest, snapshot).await;
+        return wait::query_all(request, NodeScope::None, registrations_digest, snapshot).await;
     }
 
-    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
+    let snapshot = |index: &ServiceIndex<VisibleInstances>, _: &KnownNodes| {
         let mut entries = visible_instances::all(index);
         move || {
             entries.retain(|entry| request.covers(entry));
+            entries.retain(|entry| request.options.matches_node(entry.instance.node_meta()));
             entries
                 .retain(|entry| request.options.matches(&entry.catalog_json(&request.datacenter)));
 
@@ -165,43 +169,66 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
             (Some(hash(&content)), json!(body))
         }
     };
-    wait::query_all(request, registrations_digest, snapshot).await
+    wait::query_all(request, NodeScope::None, registrations_digest, snapshot).await
 }
 
-/// Handles `GET /v1/catalog/nodes`: the hosts that have registered instances. A blocking query
-/// returns when a host appears or disappears.
+/// Handles `GET /v1/catalog/nodes`. A blocking query returns when a host appears or disappears, or
+/// when a named node changes.
 pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
     validate_filter(&request.options, render_node)?;
 
-    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let hosts = index.projection.one_per_host(|entry| request.covers(entry));
+    let snapshot = |index: &ServiceIndex<VisibleInstances>, nodes: &KnownNodes| {
+        let mut hosts = nodes.entries();
+        hosts.extend(index.projection.one_per_host(|entry| request.covers(entry)));
         move || {
-            let mut nodes: Vec<Value> =
-                hosts.iter().map(|entry| entry.node_json(&request.datacenter)).collect();
-            nodes.retain(|node| request.options.matches(node));
-            let names: Vec<Option<&str>> = nodes.iter().map(|node| node["Node"].as_str()).collect();
-            (Some(hash(&names)), json!(nodes))
+            // The sort is stable, so a node's record takes precedence over its instances.
+            hosts.sort_by(|a, b| a.instance.node.cmp(&b.instance.node));
+            hosts.dedup_by(|a, b| a.instance.node == b.instance.node);
+
+            let mut content = Vec::new();
+            let mut body = Vec::new();
+            for entry in &hosts {
+                let node = entry.node_json(&request.datacenter);
+                let options = &request.options;
+                if options.matches_node(entry.instance.node_meta()) && options.matches(&node) {
+                    content.push((&entry.instance.node, &entry.instance.named_node));
+                    body.push(node);
+                }
+            }
+            (Some(hash(&content)), Value::Array(body))
         }
     };
-    wait::query_all(request, registrations_digest, snapshot).await
+    wait::query_all(request, NodeScope::All, registrations_digest, snapshot).await
 }
 
-/// Handles `GET /v1/catalog/node/{node}`: a host and its instances, or `null` if it has none.
+/// Handles `GET /v1/catalog/node/{node}`: a node and its instances, or `null` if it is unknown.
 pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError> {
     let request = &request;
-    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let mut entries = index.projection.on_host(&request.path_param);
+    let snapshot = |index: &ServiceIndex<VisibleInstances>, nodes: &KnownNodes| {
+        let nodes = nodes.entries();
+        let mut entries = on_requested_node(request, index, &nodes);
         entries.retain(|entry| request.covers(entry));
         move || {
-            let node = entries.first().map(|first| first.node_json(&request.datacenter));
+            let first = nodes.first().or(entries.first());
+            let node = first.map(|first| first.node_json(&request.datacenter));
             let services =
                 entries.iter().map(|entry| (entry.instance.id.clone(), entry.service_json()));
             let services: BTreeMap<String, Value> = map_of(services);
             (None, json!(node.map(|node| json!({ "Node": node, "Services": services }))))
         }
     };
-    wait::query_all(request, registrations_digest, snapshot).await
+    wait::query_all(request, NodeScope::Requested, registrations_digest, snapshot).await
+}
+
+/// Returns the instances on the node in the URL, whose entry in `nodes` has its exact spelling.
+fn on_requested_node(
+    request: &ConsulRequest,
+    index: &ServiceIndex<VisibleInstances>,
+    nodes: &[Arc<CatalogEntry>],
+) -> Vec<Arc<CatalogEntry>> {
+    let name = nodes.first().map_or(&request.path_param, |node| &node.instance.node);
+    index.projection.on_host(name)
 }
 
 /// Handles `GET /v1/health/state/{state}`: all checks with the given status.
@@ -215,40 +242,48 @@ pub(super) async fn health_state(request: ConsulRequest) -> Result<Response, Con
         })?),
     };
 
-    let select = |index: &ServiceIndex<VisibleInstances>| match state {
-        None | Some(CheckStatus::Passing) => visible_instances::all(index),
-        Some(CheckStatus::Warning | CheckStatus::Critical) => index.projection.not_passing(),
-    };
-    query_checks(&request, select, state).await
+    query_checks(&request, NodeScope::Named, state).await
 }
 
 /// Handles `GET /v1/health/node/{node}`: all checks on a host.
 pub(super) async fn health_node(request: ConsulRequest) -> Result<Response, ConsulError> {
-    let select =
-        |index: &ServiceIndex<VisibleInstances>| index.projection.on_host(&request.path_param);
-    query_checks(&request, select, None).await
+    query_checks(&request, NodeScope::Requested, None).await
 }
 
-/// Responds with the checks of the instances that `select` returns, optionally only those with
+/// Responds with the checks on the requested node or on all nodes, optionally only those with
 /// `status`.
 async fn query_checks(
     request: &ConsulRequest,
-    select: impl Fn(&ServiceIndex<VisibleInstances>) -> Vec<Arc<CatalogEntry>>,
+    node_scope: NodeScope,
     status: Option<CheckStatus>,
 ) -> Result<Response, ConsulError> {
     validate_filter(&request.options, render_checks)?;
 
-    let snapshot = |index: &ServiceIndex<VisibleInstances>| {
-        let mut instances = select(index);
-        instances.retain(|entry| request.covers(entry));
+    let snapshot = |index: &ServiceIndex<VisibleInstances>, nodes: &KnownNodes| {
+        let mut entries = nodes.entries();
+        let instances = match (node_scope, status) {
+            (NodeScope::Requested, _) => on_requested_node(request, index, &entries),
+            (_, None | Some(CheckStatus::Passing)) => visible_instances::all(index),
+            (_, Some(_)) => index.projection.not_passing(),
+        };
+        entries.extend(instances.into_iter().filter(|entry| request.covers(entry)));
+
         move || {
-            let has_status =
-                |check: &Value| status.is_none_or(|status| check["Status"] == status.name());
-            let checks = instances.iter().flat_map(|entry| entry.checks_json());
-            let matching =
-                checks.filter(|check| has_status(check) && request.options.matches(check));
+            entries.retain(|entry| request.options.matches_node(entry.instance.node_meta()));
+
+            // Each instance repeats the checks of its node.
+            let mut node_checks = BTreeSet::new();
+            let checks = entries
+                .iter()
+                .flat_map(|entry| entry.checks.iter().map(move |check| (entry, check)))
+                .filter(|(_, check)| status.is_none_or(|status| check.status == status))
+                .filter(|&(entry, check)| {
+                    !check.is_node_check || node_checks.insert((&entry.instance.node, &check.id))
+                })
+                .map(|(entry, check)| entry.check_json(check));
+            let matching = checks.filter(|check| request.options.matches(check));
             (None, matching.collect())
         }
     };
-    wait::query_all(request, |digests| digests.checks, snapshot).await
+    wait::query_all(request, node_scope, |digests| digests.checks, snapshot).await
 }

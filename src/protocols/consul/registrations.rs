@@ -1,16 +1,22 @@
 //! Looks up Consul registrations by host and ID. Clients refer to their instances and checks only
 //! by IDs, which are unique per host.
+//!
+//! The requests of a client behind NAT can arrive from several addresses. An ID that is unknown on
+//! the caller's host therefore stands for another host's registration, if that is unambiguous.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use roost_cluster::node::Consistency;
 use roost_core::access::Right;
 use roost_core::identity::superuser;
-use roost_core::registry::CheckedService;
+use roost_core::registry::{CONSUL_NODE_KEY, CheckedService, HealthCheck, Protocol};
 use roost_core::tree::Tree;
-use roost_core::types::{ZnodePath, Zxid};
+use roost_core::types::{ZnodePath, Zxid, bare_host};
 
+use super::definition::ServiceDefinition;
+use super::node_copy::NodeCopy;
 use super::request::ConsulRequest;
 use super::response::ConsulError;
 use crate::services::{Projection, Registered};
@@ -20,7 +26,11 @@ use crate::services::{Projection, Registered};
 pub(super) struct ConsulRegistration {
     pub(super) path: ZnodePath,
     pub(super) host: String,
+    port: u64,
+    service: String,
     pub(super) record: CheckedService,
+    /// Present if the instance was registered through the catalog.
+    node_copy: Option<NodeCopy>,
 }
 
 impl ConsulRegistration {
@@ -28,8 +38,43 @@ impl ConsulRegistration {
     fn read(tree: &Tree, path: &ZnodePath) -> Option<ConsulRegistration> {
         let (data, record, _) = tree.checked(path)?;
         tree.own_session(path.as_str())?;
-        let host = data["host"].as_str()?.to_owned();
-        Some(ConsulRegistration { path: path.clone(), host, record })
+        let (list, _) = tree.layouts().entry_at(path)?;
+
+        Some(ConsulRegistration {
+            path: path.clone(),
+            host: data["host"].as_str()?.to_owned(),
+            port: data["port"].as_u64()?,
+            service: list.service.to_string(),
+            record,
+            node_copy: NodeCopy::from_registered_json(&data),
+        })
+    }
+
+    /// Iterates over the instance's checks, without those of its node.
+    pub(super) fn own_checks(&self) -> impl Iterator<Item = &HealthCheck> {
+        let node_checks = self.node_copy.as_ref().map_or(&[][..], |copy| &copy.check_ids);
+        self.record.checks.iter().filter(move |check| !node_checks.contains(&check.id))
+    }
+
+    pub(super) fn is_modifiable_by(&self, request: &ConsulRequest) -> bool {
+        let tree = request.server.node.local();
+        tree.may(&request.caller.authority, self.path.as_str(), Right::Register)
+    }
+
+    /// Returns whether a request from another address can come from this instance's application.
+    ///
+    /// Many applications deregister their ID before they register it, or take a 404 for a heartbeat
+    /// as the sign to register again. Neither must affect a replica with the same ID elsewhere.
+    fn may_be_behind_nat(&self) -> bool {
+        let ConsulRegistration { host, port, service, record, .. } = self;
+        if *host == record.node {
+            return false;
+        }
+
+        // A host name does not reveal whether there is NAT. Rule out the IDs that Consul and
+        // Spring Cloud give to every replica by default.
+        let is_default_id = record.id == *service || record.id == format!("{service}-{port}");
+        host.parse::<IpAddr>().is_ok() || !is_default_id
     }
 }
 
@@ -42,10 +87,20 @@ pub(super) enum IdKind {
     Check,
 }
 
-/// A node name, and a service or check ID on that node.
-type RegistrationKey = (String, IdKind, String);
+/// Something by which registrations are looked up.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum RegistrationKey {
+    /// A node name.
+    Node(String),
+    /// A service or check ID, on any node.
+    Id(IdKind, String),
+    /// A service or check ID, and the name of its node.
+    IdOnNode(IdKind, String, String),
+    /// A service ID, and the host and port of its instance.
+    IdAtAddress(String, String, u16),
+}
 
-/// An index of all Consul registrations, by each of their IDs.
+/// An index of all Consul registrations, by each of their keys.
 #[derive(Default)]
 pub(super) struct Registrations(BTreeSet<(RegistrationKey, ZnodePath)>);
 
@@ -59,8 +114,27 @@ impl Projection for Registrations {
         let Some(CheckedService { node, id, checks, .. }) = &registered.checked else {
             return Vec::new();
         };
-        let checks = checks.iter().map(|check| (node.clone(), IdKind::Check, check.id.clone()));
-        [(node.clone(), IdKind::Service, id.clone())].into_iter().chain(checks).collect()
+        if registered.protocol() != Protocol::Consul || registered.instance.site.is_some() {
+            return Vec::new();
+        }
+
+        // An instance in the catalog has no application that could send requests from elsewhere.
+        let is_from_agent = !registered.instance.metadata.contains_key(CONSUL_NODE_KEY);
+
+        let mut keys = vec![RegistrationKey::Node(node.clone())];
+        let check_ids = checks.iter().map(|check| (IdKind::Check, &check.id));
+        for (kind, id) in check_ids.chain([(IdKind::Service, id)]) {
+            keys.push(RegistrationKey::IdOnNode(kind, id.clone(), node.clone()));
+            keys.extend(is_from_agent.then(|| RegistrationKey::Id(kind, id.clone())));
+        }
+        keys.extend(is_from_agent.then(|| {
+            RegistrationKey::IdAtAddress(
+                id.clone(),
+                registered.instance.host.clone(),
+                registered.instance.port,
+            )
+        }));
+        keys
     }
 
     /// Keeps all instances, because a client may also modify one that is hidden from discovery.
@@ -86,42 +160,107 @@ impl Projection for Registrations {
     }
 }
 
-/// Finds the registration with `id` that the caller may modify. Other callers may be using the same
-/// ID.
+/// Returns up to `limit` registrations with `key` that `is_wanted` accepts, from the local state.
+async fn lookup(
+    request: &ConsulRequest,
+    key: &RegistrationKey,
+    limit: usize,
+    is_wanted: impl Fn(&ConsulRegistration) -> bool,
+) -> Vec<ConsulRegistration> {
+    let index = request.server.registrations.all(&[superuser()], "").await;
+    let tree = request.server.node.local();
+
+    let entries = index.projection.0.range((key.clone(), ZnodePath::root())..);
+    entries
+        .take_while(|(other, _)| other == key)
+        .filter_map(|(_, path)| ConsulRegistration::read(&tree, path))
+        .filter(is_wanted)
+        .take(limit)
+        .collect()
+}
+
+/// Returns all registrations on the node `name`, regardless of the caller's permissions.
+pub(super) async fn on_node(request: &ConsulRequest, name: &str) -> Vec<ConsulRegistration> {
+    lookup(request, &RegistrationKey::Node(name.to_owned()), usize::MAX, |_| true).await
+}
+
+/// Finds the registration with `id` on the caller's host that the caller may modify. Other callers
+/// may be using the same ID.
 ///
 /// A miss is confirmed with a linearizable read, because clients re-register after a 404.
-pub(super) async fn find(
+async fn find_on_own_host(
     request: &ConsulRequest,
     kind: IdKind,
     id: &str,
 ) -> Result<Option<ConsulRegistration>, ConsulError> {
-    let node = &request.server.node;
-    let first = ((request.node_name.clone(), kind, id.to_owned()), ZnodePath::root());
-    let lookup = async || {
-        let index = request.server.registrations.all(&[superuser()], "").await;
-        let tree = node.local();
-        let candidates =
-            index.projection.0.range(first.clone()..).take_while(|(key, _)| *key == first.0);
-        let may_modify =
-            |path: &&ZnodePath| tree.may(&request.caller.authority, path.as_str(), Right::Register);
-        let mut paths = candidates.map(|(_, path)| path).filter(may_modify);
-        paths.find_map(|path| ConsulRegistration::read(&tree, path))
-    };
-
-    if let Some(registration) = lookup().await {
+    let key = RegistrationKey::IdOnNode(kind, id.to_owned(), request.node_name.clone());
+    let may_modify = |it: &ConsulRegistration| it.is_modifiable_by(request);
+    if let Some(registration) = lookup(request, &key, 1, may_modify).await.pop() {
         return Ok(Some(registration));
     }
 
-    node.read(Consistency::Linearizable, Zxid(0)).await?;
-    Ok(lookup().await)
+    request.server.node.read(Consistency::Linearizable, Zxid(0)).await?;
+    Ok(lookup(request, &key, 1, may_modify).await.pop())
 }
 
-/// Like [`find`], but fails with 404 if there is no such registration.
+/// Finds the registration that `new` replaces: the one with its ID on the caller's host, or else
+/// the same instance as it was registered from another address.
+pub(super) async fn find_previous(
+    request: &ConsulRequest,
+    new: &ServiceDefinition,
+) -> Result<Option<ConsulRegistration>, ConsulError> {
+    let id = &new.service.id;
+    if let Some(previous) = find_on_own_host(request, IdKind::Service, id).await? {
+        return Ok(Some(previous));
+    }
+
+    // A loopback address means a different instance on every host.
+    let host = bare_host(&new.host);
+    if host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()) {
+        return Ok(None);
+    }
+
+    let key = RegistrationKey::IdAtAddress(id.clone(), host.to_owned(), new.port);
+    let is_same = |it: &ConsulRegistration| {
+        it.service == new.name && it.may_be_behind_nat() && it.is_modifiable_by(request)
+    };
+    Ok(lookup(request, &key, 1, is_same).await.pop())
+}
+
+/// Finds the registration with `id` that the caller may have made from another address. Fails with
+/// 404 unless there is exactly one.
+pub(super) async fn find_behind_nat(
+    request: &ConsulRequest,
+    kind: IdKind,
+    id: &str,
+) -> Result<ConsulRegistration, ConsulError> {
+    let key = RegistrationKey::Id(kind, id.to_owned());
+    let mut found = lookup(request, &key, 2, |it| it.is_modifiable_by(request)).await;
+
+    let hint = match found.pop() {
+        None => "",
+        Some(_) if !found.is_empty() => " Several other hosts have registered this ID.",
+        Some(only) if only.may_be_behind_nat() => return Ok(only),
+        Some(_) => {
+            " Another host has registered this ID. Behind NAT, register a unique ID and the \
+             instance's own Address."
+        }
+    };
+
+    let label = if kind == IdKind::Check { "check" } else { "service" };
+    let mut err = ConsulError::unknown_id(label, id);
+    err.text.push_str(hint);
+    Err(err)
+}
+
+/// Returns the registration that the caller means by `id`. Fails with 404 if there is none.
 pub(super) async fn require(
     request: &ConsulRequest,
     kind: IdKind,
     id: &str,
 ) -> Result<ConsulRegistration, ConsulError> {
-    let label = if kind == IdKind::Check { "check" } else { "service" };
-    find(request, kind, id).await?.ok_or_else(|| ConsulError::unknown_id(label, id))
+    match find_on_own_host(request, kind, id).await? {
+        Some(registration) => Ok(registration),
+        None => find_behind_nat(request, kind, id).await,
+    }
 }

@@ -48,6 +48,11 @@ impl ConsulError {
         ConsulError::new(StatusCode::BAD_REQUEST, text)
     }
 
+    /// Creates an error with the status 500, which Consul uses when its servers reject a request.
+    pub(super) fn internal(text: impl Into<String>) -> ConsulError {
+        ConsulError::new(StatusCode::INTERNAL_SERVER_ERROR, text)
+    }
+
     /// Creates the error for an unknown ID. `kind` is `service` or `check`. The wording is
     /// Consul's, because clients match on it.
     pub(super) fn unknown_id(kind: &str, id: &str) -> ConsulError {

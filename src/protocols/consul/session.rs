@@ -17,13 +17,11 @@ use super::duration;
 use super::limits::{CONSUL_BODY_BYTES_MAX, CONSUL_SESSION_TTL_MS_MAX, CONSUL_SESSION_TTL_MS_MIN};
 use super::request::ConsulRequest;
 use super::response::{ConsulError, json as json_response};
+use super::session_checks::{resolve_ties, take_check_ids, take_node_checks};
 use super::store::{self, QueryResult};
 use super::write::{RawBody, parse_json};
 use crate::services::{ServiceError, write};
 
-/// The check with which Consul ties a session to its host's agent. roost has no agents, so this
-/// check never fails.
-const AGENT_CHECK: &str = "serfHealth";
 const LOCK_DELAY_DEFAULT_NS: u64 = 15_000_000_000;
 /// The timeout of the lease of a session without a TTL. The leader extends such a lease itself.
 const TIMEOUT_WITHOUT_TTL_MS: u32 = 600_000;
@@ -34,29 +32,37 @@ pub(super) async fn create(
     body: RawBody<CONSUL_BODY_BYTES_MAX>,
 ) -> Result<Response, ConsulError> {
     let body = if body.bytes.is_empty() { Value::Null } else { parse_json(&body.bytes)? };
-    let mut settings = parse_settings(body)
+    let (mut settings, service_checks) = parse_settings(body)
         .map_err(|reason| ConsulError::bad_request(format!("Invalid session: {reason}")))?;
 
     let timeout_ms = lease_timeout_ms(&settings.ttl)?;
     settings.expires = timeout_ms.is_some();
-    if settings.node.is_empty() {
-        settings.node.clone_from(&request.node_name);
-    }
-    check_node(&request, &settings.node).await?;
+    let ties = resolve_ties(&request, &mut settings, &service_checks).await?;
 
     let node = &request.server.node;
     let id = format_uuid(node.sessions().new_password());
-    let op = Op::OpenConsulSession {
-        id: id.clone(),
-        settings: Box::new(settings),
-        timeout_ms: timeout_ms.unwrap_or(TIMEOUT_WITHOUT_TTL_MS),
-        password: node.sessions().new_password(),
+    let response = json!({ "ID": id });
+
+    let settings = Box::new(settings);
+    let timeout_ms = timeout_ms.unwrap_or(TIMEOUT_WITHOUT_TTL_MS);
+    let password = node.sessions().new_password();
+    let op = if ties.is_empty() {
+        Op::OpenConsulSession { id, settings, timeout_ms, password }
+    } else {
+        Op::OpenTiedConsulSession { id, settings, ties: ties.into(), timeout_ms, password }
     };
-    write::submit(node, request.caller.for_next_request(), op).await?;
-    Ok(json_response(&json!({ "ID": id })))
+
+    match write::submit(node, request.caller.for_next_request(), op).await {
+        Ok(_) => Ok(json_response(&response)),
+        Err(err) if err.has_code(Code::BadVersion) => Err(ConsulError::internal(
+            "a check of the session has just become critical or was deregistered",
+        )),
+        Err(err) => Err(err.into()),
+    }
 }
 
-fn parse_settings(body: Value) -> Result<ConsulSession, String> {
+/// Returns the settings of a new session, and the IDs in its `ServiceChecks`.
+fn parse_settings(body: Value) -> Result<(ConsulSession, Vec<String>), String> {
     let body = if body.is_null() { json!({}) } else { body };
     let mut fields = ObjectFields::from_value(body, "the body")?;
 
@@ -71,7 +77,7 @@ fn parse_settings(body: Value) -> Result<ConsulSession, String> {
             .ok_or_else(|| format!("LockDelay is {value}: expected a duration such as 15s"))?,
     };
 
-    Ok(ConsulSession {
+    let settings = ConsulSession {
         name: fields.take_string("Name")?.unwrap_or_default(),
         node: fields.take_string("Node")?.unwrap_or_default(),
         ttl: fields.take_string("TTL")?.unwrap_or_default(),
@@ -79,7 +85,8 @@ fn parse_settings(body: Value) -> Result<ConsulSession, String> {
         lock_delay_ns,
         deletes_keys,
         node_checks: take_node_checks(&mut fields)?,
-    })
+    };
+    Ok((settings, take_check_ids(&mut fields, "ServiceChecks")?.unwrap_or_default()))
 }
 
 /// Parses a duration, or a number. As in Consul, a number below 1000 means seconds, and any other
@@ -91,29 +98,6 @@ fn parse_lock_delay_ns(value: &Value) -> Option<u64> {
 
     let number = value.as_f64().filter(|number| *number >= 0.0)?;
     Some((if number < 1_000.0 { number * 1e9 } else { number }) as u64)
-}
-
-/// Takes the session's lists of checks. Any check but the agent's is rejected, because the client
-/// would rely on it to release its locks.
-fn take_node_checks(fields: &mut ObjectFields) -> Result<Vec<String>, String> {
-    let mut has_list = false;
-    let mut has_agent_check = false;
-
-    for name in ["Checks", "NodeChecks", "ServiceChecks"] {
-        let Some(list) = fields.take(name) else { continue };
-        let checks = list.as_array().ok_or_else(|| format!("{name} must be a list"))?;
-        if let Some(check) = checks.iter().find(|check| **check != AGENT_CHECK) {
-            return Err(format!(
-                "{name} contains {check}, but roost cannot tie a session to a health check: give \
-                 the session a TTL instead"
-            ));
-        }
-
-        has_list |= name != "ServiceChecks";
-        has_agent_check |= !checks.is_empty();
-    }
-
-    Ok(if has_agent_check || !has_list { vec![AGENT_CHECK.to_owned()] } else { Vec::new() })
 }
 
 /// Returns the timeout of the lease for a session's `ttl`, or `None` if the session has no TTL.
@@ -139,22 +123,6 @@ fn lease_timeout_ms(ttl: &str) -> Result<Option<u32>, ConsulError> {
     }
 }
 
-/// Checks that `name` is the client's own host, or a host that has registered instances.
-async fn check_node(request: &ConsulRequest, name: &str) -> Result<(), ConsulError> {
-    if name == request.node_name {
-        return Ok(());
-    }
-
-    let catalog = request.server.catalogue.all(&request.caller.authority, "").await;
-    if catalog.projection.on_host(name).is_empty() {
-        return Err(ConsulError::bad_request(format!(
-            "Missing node registration: {name:?} is unknown, and your own node is {:?}",
-            request.node_name
-        )));
-    }
-    Ok(())
-}
-
 fn format_uuid(bytes: [u8; 16]) -> String {
     let hex = format!("{:032x}", u128::from_be_bytes(bytes));
     [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
@@ -167,7 +135,7 @@ pub(super) async fn renew(request: ConsulRequest) -> Result<Response, ConsulErro
     let not_found =
         || ConsulError::new(StatusCode::NOT_FOUND, format!("Session id '{id}' not found"));
 
-    let lease = find_lease(&request).await?.ok_or_else(not_found)?;
+    let lease = find_lease(&request, id).await?.ok_or_else(not_found)?;
     node.access().record_client(lease, &request.caller.authority);
 
     // A session from before a restore ends. Its client may believe that it holds locks that are
@@ -184,9 +152,33 @@ pub(super) async fn renew(request: ConsulRequest) -> Result<Response, ConsulErro
 
 /// Handles `PUT /v1/session/destroy/{id}`, which also succeeds if the session has already ended.
 pub(super) async fn destroy(request: ConsulRequest) -> Result<Response, ConsulError> {
+    destroy_by_id(&request, &request.path_param).await?;
+    Ok(json_response(&json!(true)))
+}
+
+/// Destroys all sessions of the node `name`.
+pub(super) async fn destroy_on_node(
+    request: &ConsulRequest,
+    name: &str,
+) -> Result<(), ConsulError> {
+    let tree = request.server.node.local();
+    let Some(parent) = tree.get(CONSUL_SESSIONS) else { return Ok(()) };
+    let ids: Vec<&str> = work_on(parent.num_children(), || {
+        let is_on_node =
+            |id: &&str| tree.consul_session(id).is_some_and(|(_, session)| session.node == name);
+        parent.children().map(ZnodePath::name).filter(is_on_node).collect()
+    });
+
+    for id in ids {
+        destroy_by_id(request, id).await?;
+    }
+    Ok(())
+}
+
+async fn destroy_by_id(request: &ConsulRequest, id: &str) -> Result<(), ConsulError> {
     let node = &request.server.node;
 
-    if let Some(session) = find_lease(&request).await? {
+    if let Some(session) = find_lease(request, id).await? {
         // The end of the session releases or deletes its keys, so the caller must be able to write
         // them, including those that were just locked through another node.
         let view = node.read(Consistency::Linearizable, Zxid(0)).await?;
@@ -203,14 +195,13 @@ pub(super) async fn destroy(request: ConsulRequest) -> Result<Response, ConsulEr
             return Err(ServiceError::from_failure(&failure, applied.zxid).into());
         }
     }
-    Ok(json_response(&json!(true)))
+    Ok(())
 }
 
-/// Returns the lease of the request's session, or `None` if the session has ended. Fails unless the
+/// Returns the lease of the session `id`, or `None` if the session has ended. Fails unless the
 /// caller may use sessions.
-async fn find_lease(request: &ConsulRequest) -> Result<Option<SessionId>, ConsulError> {
+async fn find_lease(request: &ConsulRequest, id: &str) -> Result<Option<SessionId>, ConsulError> {
     let node = &request.server.node;
-    let id = &request.path_param;
     let path = ZnodePath::from_consul_session(id).unwrap_or_else(|_| sessions_path());
     let authority = &request.caller.authority;
     node.access().permit_at(SessionId::NONE, authority, path.as_str(), Right::Register)?;
@@ -280,7 +271,14 @@ fn readable_sessions<'a>(
 
 fn session_json(tree: &Tree, id: &str) -> Option<Value> {
     let (_, session) = tree.consul_session(id).filter(|_| !tree.is_restored_consul_session(id))?;
-    let stat = tree.get(ZnodePath::from_consul_session(id).ok()?.as_str())?.stat();
+    let path = ZnodePath::from_consul_session(id).ok()?;
+    let stat = tree.get(path.as_str())?.stat();
+
+    let checks = tree.session_ties(&path).into_iter().filter_map(|tie| tie.check);
+    let service_checks: Vec<Value> = checks
+        .filter(|id| !session.node_checks.contains(id))
+        .map(|id| json!({ "ID": id, "Namespace": "" }))
+        .collect();
 
     Some(json!({
         "ID": id,
@@ -290,7 +288,7 @@ fn session_json(tree: &Tree, id: &str) -> Option<Value> {
         "Behavior": if session.deletes_keys { "delete" } else { "release" },
         "TTL": session.ttl,
         "NodeChecks": session.node_checks,
-        "ServiceChecks": null,
+        "ServiceChecks": (!service_checks.is_empty()).then_some(service_checks),
         "CreateIndex": stat.czxid.0,
         "ModifyIndex": stat.mzxid.0,
     }))

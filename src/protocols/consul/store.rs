@@ -53,7 +53,7 @@ pub(super) struct QueryResult<T> {
     pub(super) value: T,
     /// Rises whenever the result changes.
     pub(super) index: Zxid,
-    /// A hash of the result, if its index can also rise while the result stays the same.
+    /// A hash of the result, if a higher index alone must not end a blocking query.
     pub(super) content_hash: Option<u64>,
 }
 

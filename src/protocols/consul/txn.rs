@@ -23,12 +23,27 @@ use super::write::{RawBody, parse_json};
 use crate::http_server::build_response;
 use crate::services::ServiceError;
 
+/// A well-formed operation, or the reason why its key or verb is invalid. Consul reports that like
+/// a condition that was not met.
+type ParsedOperation = Result<ConsulOperation, String>;
+
 /// Handles `PUT /v1/txn`. A transaction that only reads needs no log entry.
 pub(super) async fn run(
     request: ConsulRequest,
     body: RawBody<CONSUL_TXN_BYTES_MAX>,
 ) -> Result<Response, ConsulError> {
-    let operations = parse_operations(parse_json(&body.bytes)?)?;
+    let mut operations = Vec::new();
+    let mut errors = Vec::new();
+    for (index, parsed) in parse_operations(parse_json(&body.bytes)?)?.into_iter().enumerate() {
+        match parsed {
+            Ok(operation) => operations.push(operation),
+            Err(reason) => errors.push(json!({ "OpIndex": index, "What": reason })),
+        }
+    }
+    if !errors.is_empty() {
+        return Ok(conflict_response(&errors));
+    }
+
     if operations.iter().any(|operation| operation.verb.is_write()) {
         let outcome = store::submit(&request, operations.clone()).await?;
         return respond(&request, &operations, outcome).await;
@@ -59,8 +74,7 @@ async fn respond(
         Ok(entries) => entries,
         Err(failures) => {
             let errors = failures.iter().filter_map(|failure| failure_json(failure, operations));
-            let body = json!({ "Results": null, "Errors": errors.collect::<Vec<_>>() });
-            return Ok((StatusCode::CONFLICT, json_response(&body)).into_response());
+            return Ok(conflict_response(&errors.collect::<Vec<_>>()));
         }
     };
 
@@ -71,6 +85,11 @@ async fn respond(
     };
     let site = request.caller.client_network();
     Ok(build_response(&request.server.node, site, bytes, build).await?)
+}
+
+fn conflict_response(errors: &[Value]) -> Response {
+    let body = json!({ "Results": null, "Errors": errors });
+    (StatusCode::CONFLICT, json_response(&body)).into_response()
 }
 
 /// Renders a failure. Clients match on `doesn't exist`, `index is stale` and `missing session`.
@@ -97,7 +116,7 @@ fn failure_json(failure: &ConsulFailure, operations: &[ConsulOperation]) -> Opti
 }
 
 /// Parses the body of a transaction, and validates its keys and the sizes of its values.
-fn parse_operations(body: Value) -> Result<Vec<ConsulOperation>, ConsulError> {
+fn parse_operations(body: Value) -> Result<Vec<ParsedOperation>, ConsulError> {
     let Value::Array(items) = body else {
         return Err(ConsulError::bad_request("the body must be a JSON array of operations"));
     };
@@ -112,10 +131,8 @@ fn parse_operations(body: Value) -> Result<Vec<ConsulOperation>, ConsulError> {
             |reason: String| ConsulError::bad_request(format!("operation {index}: {reason}"));
         let operation = parse_operation(item).map_err(invalid)?;
 
-        if !operation.verb.takes_prefix() {
-            key_path(&operation.key).map_err(|err| invalid(err.text))?;
-        }
-        if operation.verb.value().is_some_and(|value| value.len() > CONSUL_VALUE_BYTES_MAX) {
+        let value = operation.as_ref().ok().and_then(|operation| operation.verb.value());
+        if value.is_some_and(|value| value.len() > CONSUL_VALUE_BYTES_MAX) {
             let what = "a value in the transaction, in bytes,";
             return Err(Error::TooLarge { what, limit: CONSUL_VALUE_BYTES_MAX as u64 }.into());
         }
@@ -124,7 +141,7 @@ fn parse_operations(body: Value) -> Result<Vec<ConsulOperation>, ConsulError> {
     Ok(operations)
 }
 
-fn parse_operation(item: Value) -> Result<ConsulOperation, String> {
+fn parse_operation(item: Value) -> Result<ParsedOperation, String> {
     let mut item = ObjectFields::from_value(item, "it")?;
     if ["Node", "Service", "Check"].iter().any(|kind| item.take(kind).is_some()) {
         return Err("roost supports only KV operations in a transaction".to_owned());
@@ -152,7 +169,12 @@ fn parse_operation(item: Value) -> Result<ConsulOperation, String> {
         "delete" => ConsulVerb::Delete,
         "delete-cas" => ConsulVerb::DeleteCas { index },
         "delete-tree" => ConsulVerb::DeleteTree,
-        other => return Err(format!("unknown KV verb {other:?}")),
+        other => return Ok(Err(format!("unknown KV verb {other:?}"))),
     };
-    Ok(ConsulOperation { key, verb })
+
+    Ok(match key_path(&key).err().filter(|_| !verb.takes_prefix()) {
+        None => Ok(ConsulOperation { key, verb }),
+        Some(_) if key.is_empty() => Err("Must provide key".to_owned()),
+        Some(err) => Err(err.text),
+    })
 }

@@ -22,12 +22,14 @@ use tokio::time::{Instant, timeout};
 
 use roost_cluster::node::{ClientStream, Consistency, Node, View};
 use roost_core::access::Right;
+use roost_core::registry::CONSUL_NODES;
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Zxid, hash};
+use roost_core::types::{Code, ZnodePath, Zxid, hash};
 
 use super::ConsulServer;
 use super::limits::CONSUL_ANSWERS_KNOWN_MAX;
 use super::model::CatalogEntry;
+use super::nodes::{KnownNodes, NodeScope};
 use super::query_options::ConsistencyMode;
 use super::read::{Renderer, render_instances};
 use super::request::ConsulRequest;
@@ -86,6 +88,7 @@ pub(super) struct Query<'a> {
     immediate: Option<(Arc<Tree>, QueryMeta)>,
     known: KnownResult,
     consistency: ConsistencyMode,
+    node_scope: NodeScope,
     /// The subscriptions, by service name. `None` stands for all services.
     subscriber: ChangeSubscriber<Option<Arc<str>>>,
     /// When to respond even if nothing has changed.
@@ -108,6 +111,7 @@ impl<'a> Query<'a> {
                 content_hash: None,
             },
             consistency: request.options.consistency,
+            node_scope: NodeScope::None,
             subscriber: ChangeSubscriber::new(node, request.caller.for_next_request(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
             _waiting: None,
@@ -115,20 +119,32 @@ impl<'a> Query<'a> {
     }
 
     /// Creates a query that blocks if the client sent an index, and responds immediately otherwise.
-    async fn new(request: &'a ConsulRequest, interval: Duration) -> Result<Query<'a>, ConsulError> {
+    async fn new(
+        request: &'a ConsulRequest,
+        interval: Duration,
+        node_scope: NodeScope,
+    ) -> Result<Query<'a>, ConsulError> {
         let server = &request.server;
-        let mut query = Query::blocking(request, interval);
+        let mut query = Query { node_scope, ..Query::blocking(request, interval) };
         let (tree, meta) = Box::pin(read_state(request, query.consistency)).await?;
         match request.options.index {
             None => query.immediate = Some((tree, meta)),
             Some(index) => {
                 query.known.content_hash =
-                    server.response_hashes.get(request.cache_key(&tree), index);
+                    server.response_hashes.get(query.response_key(&tree), index);
                 let stream = server.node.access().track_stream(&request.caller.authority);
                 query._waiting = Some((server.blocking_queries.clone(), stream));
             }
         }
         Ok(query)
+    }
+
+    /// Returns the key of this query in [`ResponseHashes`]. Clients that see the same services can
+    /// still see different nodes.
+    fn response_key(&self, tree: &Tree) -> u64 {
+        let ConsulRequest { node_name, caller, .. } = self.request;
+        let viewer = (self.node_scope != NodeScope::None).then_some((node_name, &caller.authority));
+        hash(&(self.request.cache_key(tree), viewer))
     }
 
     /// Creates a blocking query for an agent endpoint, which is subscribed to all services. It
@@ -154,6 +170,10 @@ impl<'a> Query<'a> {
 
         if is_blocking {
             self.subscriber.subscribe(name.clone(), &self.request.namespace, name.as_deref())?;
+        }
+        if is_blocking && self.node_scope != NodeScope::None {
+            let records = ZnodePath::parse(CONSUL_NODES).expect("the path is valid");
+            self.subscriber.subscribe_subtree(Some(CONSUL_NODES.into()), &records)?;
         }
         Ok(())
     }
@@ -215,7 +235,7 @@ impl<'a> Query<'a> {
         };
 
         // Remember what was sent at this index, for comparison when the client blocks on it.
-        server.response_hashes.record(self.request.cache_key(&tree), body.index, body.content_hash);
+        server.response_hashes.record(self.response_key(&tree), body.index, body.content_hash);
         Ok(Some(body.to_response(meta)))
     }
 }
@@ -225,7 +245,7 @@ pub(super) async fn query_service(
     request: &ConsulRequest,
     render: Renderer,
 ) -> Result<Response, ConsulError> {
-    let mut query = Query::new(request, Duration::ZERO).await?;
+    let mut query = Query::new(request, Duration::ZERO, NodeScope::None).await?;
     loop {
         // Consul service names are case-insensitive.
         let mut names = request.server.catalogue.find_ignoring_case_in(
@@ -285,30 +305,35 @@ async fn read_services(
     Ok(request.server.response_cache.build(key, instances.len(), build).await)
 }
 
-/// Runs a query across all services.
+/// Runs a query across all services, and the nodes in `node_scope`.
 ///
 /// `digest` selects a hash that changes whenever the result does. `snapshot` copies what the result
 /// needs out of the catalog, and returns a closure that builds the body after the catalog is
 /// released. That closure also returns a content hash, or `None` to use the hash of the body.
 pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
     request: &ConsulRequest,
+    node_scope: NodeScope,
     digest: fn(&Digests) -> u64,
-    snapshot: impl Fn(&ServiceIndex<VisibleInstances>) -> Make,
+    snapshot: impl Fn(&ServiceIndex<VisibleInstances>, &KnownNodes) -> Make,
 ) -> Result<Response, ConsulError> {
-    let mut query = Query::new(request, WAKEUP_INTERVAL).await?;
+    let mut query = Query::new(request, WAKEUP_INTERVAL, node_scope).await?;
     loop {
         query.subscribe(None)?;
 
         let view =
             request.server.catalogue.all(&request.caller.authority, &request.namespace).await;
-        let index = view.last_change().0;
-        let key = (request.cache_key_for(&view.visibility), digest(&view.projection.digests));
+        let nodes = KnownNodes::read(request, node_scope, &view.projection);
+        let index = view.last_change().max(nodes.index).0;
+        let key = (
+            request.cache_key_for(&(&view.visibility, nodes.digest())),
+            digest(&view.projection.digests),
+        );
         let cached = request.server.response_cache.get(key);
 
         // On a cache miss, copy out what is needed to build the body.
-        let cached = cached.ok_or_else(|| (snapshot(&view), view.projection.len()));
+        let cached = cached.ok_or_else(|| (snapshot(&view, &nodes), view.projection.len()));
         // Release the catalog before building the body, so that other clients can use it.
-        drop(view);
+        drop((view, nodes));
 
         let result = match cached {
             Ok(result) => result,

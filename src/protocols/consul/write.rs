@@ -14,6 +14,7 @@ use serde_json::Value;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
+use roost_core::types::escape_name;
 use roost_net::text::{strip_bom, syntax_error};
 
 use super::ConsulServer;
@@ -22,7 +23,7 @@ use super::definition::{
 };
 use super::limits::CONSUL_BODY_BYTES_MAX;
 use super::query_options::parse_bool;
-use super::registrations::{IdKind, find, require};
+use super::registrations::{ConsulRegistration, IdKind, find_previous, require};
 use super::request::ConsulRequest;
 use super::response::ConsulError;
 use crate::http_server::{BODY_TIMED_OUT, BodyBudget, BodyError, try_read_body};
@@ -59,8 +60,8 @@ impl<const BYTES_MAX: usize> FromRequest<Arc<ConsulServer>> for RawBody<BYTES_MA
 
 /// A JSON request body. It counts against the memory limit for bodies until it is dropped.
 pub(super) struct JsonBody {
-    body: Value,
-    _budget: BodyBudget,
+    pub(super) body: Value,
+    pub(super) _budget: BodyBudget,
 }
 
 impl FromRequest<Arc<ConsulServer>> for JsonBody {
@@ -115,24 +116,35 @@ pub(super) async fn register(
     let node = &request.server.node;
     let definition =
         with_check_context(&request, |context| ServiceDefinition::parse(body, context)).await;
-    let definition = definition
+    let mut definition = definition
         .map_err(|reason| ConsulError::bad_request(format!("Invalid service: {reason}")))?;
-    let ServiceDefinition { name, host, port, weight, meta: mut metadata, mut service } =
-        definition;
 
     // Carry the check results over from an earlier registration.
-    let existing = find(&request, IdKind::Service, &service.id).await?;
+    let existing = find_previous(&request, &definition).await?;
     let replace_checks = match request.options.param("replace-existing-checks") {
         Some(value) => {
             parse_bool("replace-existing-checks", value).map_err(ConsulError::bad_request)?
         }
         None => false,
     };
-    let existing_checks = existing.as_ref().map_or(&[][..], |previous| &previous.record.checks[..]);
-    service.inherit_results(existing_checks, replace_checks, node.local().cluster_ms());
+    let known: Vec<_> = existing.iter().flat_map(|it| it.own_checks()).cloned().collect();
+    definition.service.inherit_results(&known, replace_checks, node.local().cluster_ms());
+
+    store_instance(&request, definition, existing.as_ref()).await?;
+    Ok(StatusCode::OK)
+}
+
+/// Registers an instance in place of the `previous` one with its ID.
+pub(super) async fn store_instance(
+    request: &ConsulRequest,
+    definition: ServiceDefinition,
+    previous: Option<&ConsulRegistration>,
+) -> Result<(), ConsulError> {
+    let node = &request.server.node;
+    let ServiceDefinition { name, host, port, weight, meta: mut metadata, service } = definition;
     service.store(&mut metadata);
 
-    let id = Some(CheckedService::znode_name(&service.id, &service.node));
+    let id = Some(CheckedService::znode_name(&service.id, &escape_name(&service.node).to_string()));
     let registration = Registration {
         service: Some(name),
         id,
@@ -145,11 +157,11 @@ pub(super) async fn register(
     let path =
         services::register(node, &request.caller, registration, service.timeout_ms()).await?;
 
-    // The same ID may have been registered under another service name. Remove that instance.
-    if let Some(previous) = existing.filter(|previous| previous.path != path) {
-        services::remove(node, &request.caller, &[previous.path]).await?;
+    // The same ID may have been registered under another service name or from another address.
+    if let Some(previous) = previous.filter(|previous| previous.path != path) {
+        services::remove(node, &request.caller, std::slice::from_ref(&previous.path)).await?;
     }
-    Ok(StatusCode::OK)
+    Ok(())
 }
 
 /// Handles `PUT /v1/agent/service/deregister/{id}`.

@@ -107,7 +107,8 @@ async fn find_exact(
     ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).ok()?;
     let service = catalogue.service(authority, namespace, name).await.ok()??;
 
-    let targets = if scope.omits_failover && service.instances().any(|it| !it.is_local) {
+    let omits_failover = scope.omits_failover && !query.is_prepared;
+    let targets = if omits_failover && service.instances().any(|it| !it.is_local) {
         let local: Vec<_> = service.instances().filter(|it| it.is_local).cloned().collect();
         routable_targets(&local)
     } else {

@@ -4,6 +4,8 @@
 //! |---|---|
 //! | `NAME.service`, `TAG.NAME.service` | the instances' addresses, and for SRV queries their ports too |
 //! | `_NAME._tcp`, `_NAME._TAG` | the same, in RFC 2782 syntax |
+//! | `NAME.query`, `_NAME._tcp.query` | the same, always with failover instances |
+//! | `consul.service` | the members of the cluster |
 //! | `HEX.addr` | the address encoded in the hex digits; SRV records use it as their target |
 //!
 //! These are the names of Consul's DNS interface. Each may be followed by a datacenter, which is
@@ -15,7 +17,7 @@
 //! networks may send queries.
 //!
 //! - `name` parses query names.
-//! - `directory` finds a service and its instances.
+//! - `directory` finds a service and its instances, and `members` lists the cluster itself.
 //! - `answer` builds the response: records, negative answers and truncation.
 //! - `serve` runs the listeners, and `datagram` wraps the UDP socket.
 //! - `interface` has the configuration section and starts the server.
@@ -25,6 +27,7 @@ mod datagram;
 mod directory;
 mod interface;
 pub mod limits;
+mod members;
 mod name;
 mod serve;
 #[cfg(test)]
@@ -43,6 +46,7 @@ use crate::services::Catalogue;
 use answer::Zone;
 use directory::Targets;
 use limits::DNS_CONNECTIONS_MAX;
+use members::MemberDirectory;
 
 pub use answer::parse_domain;
 pub use interface::{ABOUT, Section};
@@ -58,6 +62,7 @@ pub struct DnsServer {
     /// The networks that may send queries.
     networks: Vec<Network>,
     catalogue: Catalogue<Targets>,
+    members: MemberDirectory,
     metrics: DnsMetrics,
 
     /// Throttles log messages about refused queries.
@@ -96,6 +101,7 @@ impl DnsServer {
             datacenters,
             networks,
             catalogue,
+            members: MemberDirectory::default(),
             metrics: meters,
             refused_log: refused,
             connections,

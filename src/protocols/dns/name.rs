@@ -21,6 +21,8 @@ pub(super) enum DnsQuestion {
 pub(super) struct ServiceQuery {
     pub(super) service: String,
     pub(super) tag: Option<String>,
+    /// Whether the name is that of a prepared query, with which Consul clients ask for failover.
+    pub(super) is_prepared: bool,
 }
 
 impl DnsQuestion {
@@ -42,6 +44,7 @@ impl DnsQuestion {
                 [name @ .., last] if last.starts_with('_') => parse_rfc2782(name, last),
                 _ => parse_standard(names),
             },
+            Some([names @ .., kind]) if label_eq(kind, "query") => parse_prepared(names),
             Some([name @ .., last]) if last.starts_with('_') => parse_rfc2782(name, last),
             Some(_) => DnsQuestion::Invalid,
         }
@@ -65,6 +68,13 @@ pub(super) fn split_datacenter<'a>(labels: &'a [&'a str]) -> (&'a [&'a str], Opt
         {
             (labels, None)
         }
+        // A datacenter can also be called `query`.
+        [.., kind, last]
+            if label_eq(last, "query") && !label_eq(kind, "service") && !label_eq(kind, "addr") =>
+        {
+            (labels, None)
+        }
+        [kind] if label_eq(kind, "query") => (labels, None),
         [rest @ .., datacenter] => (rest, Some(*datacenter)),
         [] => (labels, None),
     }
@@ -80,19 +90,42 @@ fn parse_rfc2782(name: &[&str], protocol: &str) -> DnsQuestion {
     let name = name.join(".");
     let Some(service) = name.strip_prefix('_') else { return DnsQuestion::Parent };
     let tag = Some(protocol[1..].to_owned()).filter(|tag| !label_eq(tag, "tcp"));
-    DnsQuestion::Service(vec![ServiceQuery { service: service.to_owned(), tag }])
+    DnsQuestion::Service(vec![ServiceQuery {
+        service: service.to_owned(),
+        tag,
+        is_prepared: false,
+    }])
 }
 
 /// Parses `name` or `tag.name`. A service name may contain dots, so the whole name is the first
 /// candidate.
 fn parse_standard(names: &[&str]) -> DnsQuestion {
-    let mut candidates = vec![ServiceQuery { service: names.join("."), tag: None }];
+    let mut candidates =
+        vec![ServiceQuery { service: names.join("."), tag: None, is_prepared: false }];
     if let Some((tag, name)) = names.split_first()
         && !name.is_empty()
     {
-        candidates.push(ServiceQuery { service: name.join("."), tag: Some((*tag).to_owned()) });
+        candidates.push(ServiceQuery {
+            service: name.join("."),
+            tag: Some((*tag).to_owned()),
+            is_prepared: false,
+        });
     }
     DnsQuestion::Service(candidates)
+}
+
+/// Parses the name of a prepared query, `name` or `_name._tcp`, which stands for that service.
+fn parse_prepared(names: &[&str]) -> DnsQuestion {
+    let service = match names {
+        [] => None,
+        [name @ .., last] if last.starts_with('_') => {
+            name.join(".").strip_prefix('_').map(str::to_owned)
+        }
+        _ => Some(names.join(".")),
+    };
+    service.map_or(DnsQuestion::Parent, |service| {
+        DnsQuestion::Service(vec![ServiceQuery { service, tag: None, is_prepared: true }])
+    })
 }
 
 /// Encodes `address` as a label of hex digits.
@@ -127,6 +160,7 @@ mod tests {
         let to_query = |(service, tag): &(&str, Option<&str>)| ServiceQuery {
             service: (*service).to_owned(),
             tag: tag.map(str::to_owned),
+            is_prepared: false,
         };
         DnsQuestion::Service(candidates.iter().map(to_query).collect())
     }
@@ -145,6 +179,15 @@ mod tests {
         let dotted = [("com.shop.Pay", None), ("shop.Pay", Some("com"))];
         assert_eq!(parse("com.shop.Pay.service"), service(&dotted));
         assert_eq!(parse("_com.shop.Pay._tcp"), service(&[("com.shop.Pay", None)]));
+    }
+
+    #[test]
+    fn prepared_query_stands_for_the_service_with_its_name() {
+        let web = ServiceQuery { service: "web".to_owned(), tag: None, is_prepared: true };
+        for name in ["web.query", "web.QUERY.dc1", "web.query.dc1.dc", "_web._tcp.query"] {
+            assert_eq!(parse(name), DnsQuestion::Service(vec![web.clone()]), "{name}");
+        }
+        assert_eq!(split_datacenter(&["web", "service", "query"]).1, Some("query"));
     }
 
     #[test]
@@ -168,6 +211,8 @@ mod tests {
             "",
             "service",
             "addr",
+            "query",
+            "_tcp.query",
             "dc1",
             "service.dc1",
             "dc1.dc",
@@ -178,7 +223,8 @@ mod tests {
             assert_eq!(parse(parent), DnsQuestion::Parent, "{parent:?}");
         }
 
-        for invalid in ["web", "web.service.dc2", "web.query", "h1.node", "web.service.dc2.dc"] {
+        for invalid in ["web", "web.service.dc2", "web.query.dc2", "h1.node", "web.service.dc2.dc"]
+        {
             assert_eq!(parse(invalid), DnsQuestion::Invalid, "{invalid:?}");
         }
     }

@@ -22,10 +22,13 @@ use roost_net::panics::for_one_client;
 use roost_net::process::ConnectionClass;
 
 use super::DnsServer;
-use super::answer::{Transport, Zone, empty_response, encode, format_error_response, is_query};
+use super::answer::{
+    Lookup, Transport, Zone, empty_response, encode, format_error_response, is_query,
+};
 use super::datagram::DnsSocket;
 use super::directory;
 use super::limits::{DNS_IDLE_MS_MAX, DNS_QUERY_BYTES_MAX};
+use super::members::MemberDirectory;
 
 /// The delay after a socket error, for example when no file descriptors are left.
 const ERROR_BACKOFF: Duration = Duration::from_millis(50);
@@ -40,8 +43,10 @@ pub async fn serve(
     if let Ok(address) = tcp.local_addr() {
         tracing::info!(%address, domain = %server.zone.domain, "serving DNS");
     }
-    let serving =
-        async { tokio::join!(serve_udp(&server, udp), serve_tcp(&server, tcp, &shutdown)) };
+    let serving = async {
+        let refreshing = server.members.refresh(&server.node);
+        tokio::join!(serve_udp(&server, udp), serve_tcp(&server, tcp, &shutdown), refreshing)
+    };
     shutdown.run_until_cancelled(serving).await;
 }
 
@@ -180,8 +185,16 @@ impl DnsServer {
             };
 
             let candidates = zone.service_candidates(&request);
-            let lookup =
+            let is_for_members =
+                scope.namespace.is_empty() && candidates.iter().any(MemberDirectory::serves);
+            let mut lookup =
                 directory::find(&self.catalogue, &tree, &authority, scope, candidates).await;
+
+            // A registered service with the same name takes precedence.
+            if is_for_members && !matches!(&lookup, Lookup::Service(targets) if !targets.is_empty())
+            {
+                lookup = self.members.lookup(&self.node);
+            }
             zone.respond(&request, tree.zxid(), lookup)
         } else {
             self.metrics.failed.fetch_add(1, Relaxed);

@@ -16,7 +16,7 @@ pub(super) fn missing_consul_permission(
 ) -> Option<(String, Right)> {
     let access = root.access();
     match op {
-        Op::OpenConsulSession { id, .. } => {
+        Op::OpenConsulSession { id, .. } | Op::OpenTiedConsulSession { id, .. } => {
             let is_met = access.may(authority, &format!("{CONSUL_SESSIONS}/{id}"), Right::Register);
             (!is_met).then(|| (CONSUL_SESSIONS.to_owned(), Right::Register))
         }

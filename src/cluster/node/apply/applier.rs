@@ -17,7 +17,9 @@ use roost_core::registry::{Health, HealthRecord, health_record_target, is_health
 use roost_core::session::ExpiryQueue;
 use roost_core::system::{SUSPECTS, Suspect};
 use roost_core::tree::Tree;
-use roost_core::types::{Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid};
+use roost_core::types::{
+    CONSUL_SESSIONS, Error, Event, EventKind, NodeId, Op, Outcome, Reply, Txn, Zxid,
+};
 use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
 use roost_net::clock::Clock;
 
@@ -267,7 +269,8 @@ impl Applier {
                 Op::OpenSession { .. }
                 | Op::AttachSession { .. }
                 | Op::Grant { .. }
-                | Op::OpenConsulSession { .. },
+                | Op::OpenConsulSession { .. }
+                | Op::OpenTiedConsulSession { .. },
                 Reply::Session { session, timeout_ms },
             ) => {
                 expiry.insert(*session, *timeout_ms, now_ms);
@@ -286,8 +289,8 @@ impl Applier {
         }
     }
 
-    /// Updates the expiry queue when a system znode shows that a session is no longer suspect, or
-    /// that its provider is dead.
+    /// Updates the expiry queue when a system znode shows that a session is no longer suspect, that
+    /// its provider is dead, or that a failed check has ended it.
     fn update_expiry_for_records(&self, tree: &Tree, events: &[Event], now_ms: u64) {
         for event in events {
             let path = event.path.as_str();
@@ -296,6 +299,10 @@ impl Applier {
                     && let Some(session) = Suspect::session_from_path(&event.path)
                 {
                     self.expiry.lock().end_hold(session, now_ms);
+                } else if event.path.parent_str() == Some(CONSUL_SESSIONS)
+                    && tree.session(event.stat.ephemeral_owner).is_none()
+                {
+                    self.expiry.lock().remove(event.stat.ephemeral_owner);
                 }
             } else if is_health_path(path)
                 && let Some(finding) = event.data.as_deref().and_then(HealthRecord::read)

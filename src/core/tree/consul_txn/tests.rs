@@ -272,6 +272,7 @@ proptest! {
             }
             before = after;
         }
+        prop_assert_eq!(query_results(&via_snapshot(&tree)), before);
 
         run(&mut tree, vec![("", ConsulVerb::DeleteTree)]).unwrap();
         prop_assert_eq!(tree.descendants(CONSUL_KEYS).count(), 0);

@@ -15,7 +15,6 @@ async fn unsupported_features_fail_instead_of_returning_empty_results() {
     let bed = TestBed::new().await;
     for (request_line, status, expected) in [
         ("GET /v1/query", 501, "prepared queries"),
-        ("PUT /v1/catalog/register", 501, "read-only"),
         ("GET /v1/connect/ca/roots", 500, "Connect must be enabled"),
         ("GET /v1/health/connect/web", 500, "Connect must be enabled"),
         ("GET /v1/acl/tokens", 401, "ACL support disabled"),

@@ -1,5 +1,6 @@
 //! Tests the Consul API as clients see it, against an in-memory single-node cluster.
 
+mod catalog;
 mod datacenters;
 mod guards;
 mod statements;

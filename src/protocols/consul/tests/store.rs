@@ -25,7 +25,7 @@ impl TestBed {
     }
 
     /// Waits until a blocking query has begun.
-    async fn wait_for_blocking_query(&self) {
+    pub(super) async fn wait_for_blocking_query(&self) {
         while Arc::strong_count(&self.server.blocking_queries) == 1 {
             tokio::task::yield_now().await;
         }
@@ -81,7 +81,7 @@ async fn errors_have_the_status_and_wording_that_clients_expect() {
         (long_key.as_str(), "", 400, "the limit is 4096"),
         (deepest_key.as_str(), "", 200, "true"),
         (too_deep_key.as_str(), "", 400, "65 segments, the limit is 64"),
-        ("PUT /v1/txn", too_deep_txn.as_str(), 400, "65 segments, the limit is 64"),
+        ("PUT /v1/txn", too_deep_txn.as_str(), 409, "65 segments, the limit is 64"),
         ("PUT /v1/kv/a?cas=0&acquire=s", "", 400, "Conflicting flags"),
         ("PUT /v1/kv/a?flags=-1", "", 400, "flags"),
         ("PUT /v1/kv/a?cas=7", "", 200, "false"),
@@ -90,13 +90,14 @@ async fn errors_have_the_status_and_wording_that_clients_expect() {
         ("PUT /v1/kv/a?release=s", "", 200, "false"),
         ("PUT /v1/kv/a", too_large.as_str(), 413, "is too large"),
         ("PUT /v1/session/create", r#"{"TTL":"25h"}"#, 500, "Invalid Session TTL"),
-        ("PUT /v1/session/create", r#"{"Checks":["service:web"]}"#, 400, "health check"),
-        ("PUT /v1/session/create", r#"{"Node":"elsewhere"}"#, 400, "elsewhere"),
+        ("PUT /v1/session/create", r#"{"Checks":["service:web"]}"#, 500, "Missing check"),
+        ("PUT /v1/session/create", r#"{"Node":"elsewhere"}"#, 500, "elsewhere"),
         ("PUT /v1/session/renew/a/..", "", 404, "not found"),
         ("PUT /v1/session/destroy/s", "", 200, "true"),
         ("GET /v1/session/info/s", "", 200, "[]"),
         ("PUT /v1/txn", r#"[{"Node":{}}]"#, 400, "only KV"),
-        ("PUT /v1/txn", r#"[{"KV":{"Verb":"x","Key":"a"}}]"#, 400, "unknown KV verb"),
+        ("PUT /v1/txn", r#"[{"KV":{"Verb":"x","Key":"a"}}]"#, 409, "unknown KV verb"),
+        ("PUT /v1/txn", r#"[{"KV":{"Verb":"set"}}]"#, 409, "Must provide key"),
         ("PUT /v1/txn", r#"[{"KV":{"Verb":"get","Key":"a"}}]"#, 409, "doesn't exist"),
         ("PUT /v1/txn", r#"[{"KV":{"Verb":"lock","Key":"a"}}]"#, 409, "missing session"),
         ("PUT /v1/txn", too_many.as_str(), 413, "is too large"),
@@ -157,6 +158,27 @@ async fn a_blocking_query_returns_only_when_its_result_changes() {
     };
     let (released, ()) = tokio::join!(bed.get(&uri), ending);
     assert!(released.index() > index && released.json()[0].get("Session").is_none());
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn an_empty_prefix_has_the_index_of_the_whole_store() {
+    let bed = TestBed::new().await;
+    bed.set("config/shop/color", "red").await;
+    let index = bed.get("/v1/kv/config/shop,dev/?recurse").await.index();
+
+    let uri = format!("/v1/kv/config/shop,dev/?recurse&index={index}");
+    let change = async {
+        bed.wait_for_blocking_query().await;
+        bed.set("config/shop/color", "blue").await;
+    };
+    let (woken, ()) = tokio::join!(bed.get(&uri), change);
+    let latest = bed.get("/v1/kv/config/shop/color").await.index();
+    assert_eq!((woken.status, woken.index()), (404, latest));
+
+    // Spring Cloud Consul keeps sending its first index for as long as it gets 404.
+    assert_eq!(bed.get(&uri).await.index(), latest);
+    assert_eq!(bed.get(&format!("/v1/kv/missing?index={index}")).await.index(), latest);
     bed.node.stop().await;
 }
 

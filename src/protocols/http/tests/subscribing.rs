@@ -68,7 +68,9 @@ const CONSUL_READ_ROUTES: [(&str, &str); 18] = [
 ];
 
 /// The Consul routes with which clients modify their own registrations or read one by ID.
-const CONSUL_REGISTRATION_ROUTES: [&str; 11] = [
+const CONSUL_REGISTRATION_ROUTES: [&str; 13] = [
+    "/v1/catalog/register",
+    "/v1/catalog/deregister",
     "/v1/agent/service/{*id}",
     "/v1/agent/health/service/id/{*id}",
     "/v1/agent/service/register",
