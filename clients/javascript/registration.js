@@ -36,6 +36,7 @@ export class Registration extends Stream {
     // By this key, each node knows that the registration belongs to this request.
     this.holders = before?.holders ?? new Holders(this.place);
     this.headers["Idempotency-Key"] = before?.headers["Idempotency-Key"] ?? this.holders.join();
+    this.headers["Roost-Run-Id"] = this.holders.runId;
     present.set(this.place, this);
     if (before) {
       before.token = undefined;
@@ -152,7 +153,8 @@ export class Registration extends Stream {
     this.body = { ...before, ...JSON.parse(JSON.stringify({ weight, status, metadata })) };
     if (!this.token) return this.sendAgain();
     try {
-      await this.registry.ask(this.token, "POST", `${this.service}/providers`, { body: { ...this.body, ...this.chosen } });
+      const options = { body: { ...this.body, ...this.chosen }, headers: { "Roost-Run-Id": this.holders.runId } };
+      await this.registry.ask(this.token, "POST", `${this.service}/providers`, options);
     } catch (error) {
       if (error instanceof RoostError && !error.isTemporary) {
         this.body = before;
@@ -180,7 +182,13 @@ export class Registration extends Stream {
     const path = `${this.service}/providers/${encodeURIComponent(this.id)}/drain`;
     const body = { deadline_ms: timeout + grace + 1_000, wait_ms: Math.max(Math.round(timeout * 0.9), 1) };
     try {
-      await this.registry.ask(this.token, "POST", path, { body, timeout });
+      const text = await this.registry.ask(this.token, "POST", path, { body, timeout });
+      const { lagging, unknown = [], unreachable = [], caveats = [] } = JSON.parse(text || "{}");
+
+      const warn = reason => log(`calls to ${this.id} may continue: ${reason}`);
+      if (lagging || unknown.length) warn("not every consumer has confirmed the drain in time");
+      for (const { consumer, message } of unreachable) warn(`cannot reach ${consumer}: ${message}`);
+      for (const caveat of caveats) warn(caveat);
     } catch (error) {
       log(`cannot tell the consumers of ${this.id} that it stops: ${error.message}`);
     }

@@ -174,12 +174,16 @@ class Registry {
   }
 
   /** Sends a request of a session to one node after the other until one answers. */
-  async ask(token, method, path, { body, timeout = ANSWER_MS } = {}) {
+  async ask(token, method, path, { body, headers, timeout = ANSWER_MS } = {}) {
     const ends = Date.now() + timeout;
     for (let left = this.endpoints.length - 1; ; left--) {
       try {
         const options = { body, timeout: Math.max(ends - Date.now(), 100), isUrgent: true };
-        return void (await this.send(method, path, { ...options, headers: { "Roost-Session": token } })).resume();
+        const response = await this.send(method, path, { ...options, headers: { ...headers, "Roost-Session": token } });
+
+        let text = "";
+        for await (const piece of response) text += piece;
+        return text;
       } catch (error) {
         const isRefused = error instanceof RoostError && (!error.isTemporary || error.status === 410);
         if (isRefused || !left || Date.now() >= ends) throw error;

@@ -12,6 +12,8 @@ import { threadId } from "node:worker_threads";
  */
 export class Holders {
   isLast = true;
+  /** Identifies this run of the provider. Unlike the key, it changes when all holders were killed, which ends a drain. */
+  runId = randomUUID();
 
   constructor(place) {
     this.place = place;
@@ -23,11 +25,17 @@ export class Holders {
     try {
       this.directory = join(privateDirectory(), nameOf(this.place));
       mkdirSync(this.directory, { recursive: true, mode: 0o700 });
-      for (const name of namesIn(this.directory)) {
-        if (name !== "key" && !isRunning(name)) rmSync(join(this.directory, name), { force: true });
-      }
-      const own = join(this.directory, `${process.pid}-${startOf(process.pid)}-${threadId}`);
+
+      // Workers that start simultaneously compute the same generation, because the old files are removed last.
+      const names = namesIn(this.directory).filter(name => name !== "key");
+      const killed = names.filter(name => !isRunning(name));
+      const running = names.find(name => !killed.includes(name));
+      const generation = running ? generationOf(running) : Math.max(0, ...killed.map(generationOf)) + 1;
+
+      const own = join(this.directory, `${process.pid}-${startOf(process.pid)}-${threadId}-${generation}`);
       writeFileSync(own, key, { mode: 0o600 });
+      for (const name of killed) rmSync(join(this.directory, name), { force: true });
+
       const common = join(this.directory, "key");
       try {
         linkSync(own, common);
@@ -36,6 +44,7 @@ export class Holders {
       }
       const found = readFileSync(common, "utf8");
       this.own = own;
+      this.runId = createHash("sha256").update(`${found} ${generation}`).digest("hex").slice(0, 16);
       return found;
     } catch {
       return key; // Without a private directory, nothing is shared.
@@ -77,6 +86,11 @@ function startOf(pid) {
 
 function namesIn(directory) {
   return attempt(() => readdirSync(directory)) ?? [];
+}
+
+/** Returns the number in a holder's file name that counts how often the provider has started with the current key. */
+function generationOf(name) {
+  return Number(name.split("-")[3]) || 0;
 }
 
 function isRunning(name) {

@@ -221,6 +221,15 @@ fn print_warnings(args: &DrainArgs, reports: &[DrainReport]) {
     for line in lines {
         eprintln!("roost: warning: cannot reach {}", escape_controls(&line));
     }
+
+    // Without a wait, the command makes no claim that the calls have stopped.
+    if !args.no_wait {
+        let caveats: BTreeSet<&String> =
+            reports.iter().flat_map(|report| &report.caveats).collect();
+        for caveat in caveats {
+            eprintln!("roost: warning: {}", escape_controls(caveat));
+        }
+    }
 }
 
 /// Returns a client whose timeout allows for a long poll of up to `wait`.
@@ -364,6 +373,16 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     }
 }
 
+/// Asks the cluster for the path of an instance whose id is abbreviated, such as a Consul
+/// `ServiceID` without its node.
+async fn resolve_short_id(client: &Client, service: &str, id: &str) -> Result<String, CliError> {
+    match client.preview_drain(Some(service), id).await {
+        Ok(preview) => Ok(preview.progress.path),
+        Err(error) if error.is("no_node") => Err(local(format!("{service} has no instance {id}"))),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Cancels the drains of the selected instances.
 async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliError> {
     let client = args.client(context);
@@ -373,14 +392,10 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
             let listed = listed.map_err(|error| {
                 instance_error(error, client.namespace(), Some(service), instance)
             })?;
-            let found = listed.providers.into_iter().find(|provider| {
-                // The znode of an etcd key has a name that starts with `=`, which the user may
-                // omit.
-                let etcd_id = provider.id.strip_prefix('=').filter(|_| provider.layout == "etcd");
-                provider.id == *instance || etcd_id == Some(instance)
-            });
-            let missing = || local(format!("{service} has no instance {instance}"));
-            vec![found.ok_or_else(missing)?.path]
+            match listed.providers.into_iter().find(|provider| provider.id == *instance) {
+                Some(provider) => vec![provider.path],
+                None => vec![resolve_short_id(&client, service, instance).await?],
+            }
         }
         (Some(path), None) if path.starts_with('/') => vec![path.clone()],
         (Some(id), None) => return Err(not_a_path_error(id)),

@@ -213,8 +213,55 @@ async fn a_command_gets_its_signal_after_the_drain_or_after_a_second_signal() {
             render.release();
         }
         assert_eq!(process.wait_for_exit().await.code(), Some(128 + 15));
-        assert_eq!(provider_count(&client, "web").await, 0);
+        let has_warned = is_repeated && process.output().contains("exiting without waiting");
+        assert!(has_warned || provider_count(&client, "web").await == 0);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drained_command_stays_drained_and_a_second_signal_does_not_wait_for_a_hung_registry() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.client_from(0);
+    let shell = Shell { endpoints: cluster.endpoints() };
+    let addr = format!("127.0.0.1:{}", cluster.ports.get(10));
+    let line = format!(
+        "run --service web --id a --addr {addr} --check tcp://{addr} --check-interval 50ms \
+         --check-fail 2/2 -- sleep 600"
+    );
+    let args: Vec<&str> = line.split(' ').collect();
+
+    let listener = TcpListener::bind(&addr).await.unwrap();
+    let log = create_log(cluster.dir.path(), "run");
+    let mut process = Process::roost(&args, &cluster.endpoints(), &log);
+    process.wait_for_output("registered a").await;
+    shell.ok("drain --service web a --force --deadline 1h").await;
+
+    drop(listener);
+    process.wait_for_output("deregistered a").await;
+    let _listener = TcpListener::bind(&addr).await.unwrap();
+    let listed = async || client.service("web").await.ok()?.providers.pop();
+    assert_eq!(eventually("the instance is back", listed).await.status, "draining");
+
+    // Two signals of the same kind could be merged into one.
+    cluster.nodes[0].process().signal(Signal::SIGSTOP);
+    process.signal(Signal::SIGTERM);
+    process.signal(Signal::SIGINT);
+    process.wait_for_exit().await;
+    assert!(process.output().contains("exiting without waiting"), "{}", process.output());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_does_not_report_success_while_consumers_may_be_reconnecting() {
+    let mut cluster = Cluster::start(1).await;
+    let shell = Shell { endpoints: cluster.endpoints() };
+    shell.ok(r#"create --parents /services/web/providers/a '{"host":"10.0.0.1","port":80}'"#).await;
+    cluster.nodes[0].kill9();
+    cluster.nodes[0].spawn();
+    cluster.wait_until_all_ready().await;
+
+    let result = shell.run("drain --service web a --force --deadline 100ms").await;
+    assert!(result.err.contains("reconnecting after an outage of node 1"), "{result:?}");
+    assert!(result.err.contains("not every consumer has confirmed the drain"), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -81,7 +81,9 @@ async fn assert_matches_nothing(shell: &Shell, line: &str) {
 
 async fn check_drain(shell: &Shell) {
     let drain = "drain --service web 10.0.0.6:80 --deadline 1h --reason 'a restart'";
-    assert_eq!(shell.ok(drain).await, "0 consumers notified, 0 not yet\n");
+    let result = shell.run(drain).await;
+    assert_eq!((result.code, &*result.out), (0, "0 consumers notified, 0 not yet\n"));
+    assert!(result.err.contains("cannot tell whether this client has restarted"), "{result:?}");
     eventually("the instance is draining", async || {
         (find_provider(shell, "10.0.0.6").await?["status"] == "draining").then_some(())
     })
@@ -103,8 +105,9 @@ async fn check_drain(shell: &Shell) {
     .await;
     shell.fails(4, &format!("drain {path} --end"), &["no_node", "not draining"]).await;
 
-    let drained = shell.ok("drain --ip 10.0.0.6 --deadline 1h --reason 'the host restarts'").await;
-    assert_eq!(drained, format!("draining {path}: 0 consumers notified, 0 not yet\n"));
+    let drained = shell.run("drain --ip 10.0.0.6 --deadline 1h --reason 'the host restarts'").await;
+    assert_eq!(drained.code, 0, "{drained:?}");
+    assert_eq!(drained.out, format!("draining {path}: 0 consumers notified, 0 not yet\n"));
     eventually("the instance is draining", async || (status().await == "draining").then_some(()))
         .await;
     assert_eq!(shell.ok("drain --selector zone=b --end --reason 'it is back'").await, ended);

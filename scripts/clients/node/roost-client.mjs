@@ -607,6 +607,30 @@ const tests = {
     assert.deepEqual(await listed('js-changing'), {});
   },
 
+  async 'a drained provider stays drained in a new session, but not after it was killed'() {
+    const url = `http://${NODES[0]}/v1/services/js-drained`;
+    const status = async () => (await (await fetch(url)).json()).providers[0].status;
+    const drain = () => fetch(`${url}/providers/a/drain`, { method: 'POST', body: '{"wait":"none"}' });
+    const program = `
+      import * as roost from "roost-registry";
+      await roost.register("js-drained", { port: 9001, id: "a", ttl: 4000 });
+      await fetch("${url}/providers/a/drain", { method: "POST", body: '{"wait":"none"}' });
+      process.kill(process.pid, "SIGKILL");`;
+    const child = spawn(process.execPath, ['--input-type=module', '-e', program], { stdio: 'inherit' });
+    await waitFor(() => child.signalCode === 'SIGKILL', 'the end of the first run');
+
+    const registration = await roost.register('js-drained', { port: 9001, id: 'a', ttl: 4000 });
+    assert.equal(await status(), 'up');
+
+    await registration.update({ weight: 7 });
+    await drain();
+    const { session, token } = registration;
+    await registration.registry.ask(token, 'DELETE', `/v1/sessions/${session}`);
+    await waitFor(() => registration.session !== session, 'a new session');
+    assert.equal(await status(), 'draining');
+    await registration.close();
+  },
+
   async 'a frozen program is removed and comes back'() {
     const program = `
       import * as roost from "roost-registry";

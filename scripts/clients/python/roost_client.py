@@ -608,6 +608,34 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
         self.assertGreaterEqual(time.monotonic() - began, 1)
         self.assertEqual(len(listed("py-leaving")), 1)
 
+    def test_a_drained_provider_stays_drained_in_a_new_session_until_it_restarts(self) -> None:
+        registry = roost._stream.Registry()
+
+        def status() -> str:
+            with registry.send("GET", "/v1/services/py-drained") as response:
+                return json.load(response)["providers"][0]["status"]
+
+        with roost.register("py-drained", port=9001, id="a", ttl=4) as registration:
+            registration.update(weight=7)
+            registry.send("POST", "/v1/services/py-drained/providers/a/drain", {"wait": "none"}).close()
+            session = registration._session
+            registry.ask(registration._token, "DELETE", f"/v1/sessions/{session}")
+            wait_for(lambda: registration._session != session, "a new session")
+            self.assertEqual(status(), "draining")
+
+        with roost.register("py-drained", port=9001, id="a"):
+            self.assertEqual(status(), "up")
+
+    def test_a_drain_warns_if_a_consumer_has_not_confirmed_it(self) -> None:
+        registration = roost.register("py-unconfirmed", port=9001).start()
+        watch = {"services": [{"name": "py-unconfirmed"}]}
+        stream = roost._stream.Registry().send("POST", "/v1/watch", watch, {"Roost-Receipt": "1"})
+
+        with stream, self.assertLogs("roost", "WARNING") as logs:
+            registration.drain(timeout=1, grace=0)
+        # On a busy machine, the request may time out before the report arrives.
+        self.assertRegex(logs.output[0], "not every consumer has confirmed|cannot tell the consumers")
+
     def test_a_server_that_is_not_registered_says_why(self):
         with contextlib.ExitStack() as stack:
             stack.enter_context(nodes(lambda _: None))

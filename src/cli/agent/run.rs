@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
 use roost_client::client::{Error, encode_element};
@@ -27,13 +27,15 @@ use roost_client::sdk::{
 use roost_net::threads::spawn;
 
 use super::super::args::GlobalArgs;
-use super::super::output::{CliError, local};
+use super::super::output::{CliError, escape_controls, local};
 use super::args::RunArgs;
 use super::{check, registry};
 
 /// The longest that a termination signal is delayed after the drain, while the command is being
 /// deregistered.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long deregistering may delay the exit after a second termination signal.
+const HURRIED_EXIT_TIMEOUT: Duration = Duration::from_millis(250);
 /// If the command still accepts connections this long after a termination signal, it is registered
 /// again. Some applications merely reload on that signal.
 const REREGISTER_DELAY: Duration = Duration::from_secs(60);
@@ -103,9 +105,18 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
 
     // The command has exited, so deregister it.
     command.stop.cancel();
-    // The task exits once the token is cancelled. It could only fail by panicking, and then there
-    // is nothing to clean up.
-    let _ = registration_task.await;
+    tokio::select! {
+        // The task exits once the token is cancelled. It could only fail by panicking, and then
+        // there is nothing to clean up.
+        _ = registration_task => {}
+        () = signals.wait_for_hurried_exit() => {
+            let text = format!(
+                "exiting without waiting for the registry; the registration expires within {} ms",
+                args.timeout_ms
+            );
+            command.log_event("left_behind", None, &text);
+        }
+    }
     if let Some(check_task) = check_task {
         check_task.abort();
     }
@@ -232,12 +243,22 @@ impl RegisteredCommand {
                 _ = skips_drain.wait_for(|skips_drain| *skips_drain) => {}
             }
         };
-        let left = registrar.shutdown_until(self.drain, interrupt).await;
+        let (left, reports) = registrar.shutdown_until(self.drain, interrupt).await;
 
-        for (_, progress) in left.iter().flat_map(|left| &left.drained) {
-            if progress.lagging > 0 || !progress.unknown.is_empty() {
+        if reports.is_empty() {
+            self.log_event("not_drained", None, "calls may continue: the drain did not complete");
+        }
+        for report in reports {
+            if report.progress.lagging > 0 || !report.progress.unknown.is_empty() {
                 let text = "some consumers may not have been notified within --drain-timeout";
                 self.log_event("not_drained", None, text);
+            }
+            for found in report.unreachable {
+                let text = format!("cannot reach {}: {}", found.consumer, found.message);
+                self.log_event("not_drained", None, &escape_controls(&text));
+            }
+            for caveat in report.caveats {
+                self.log_event("drain_caveat", None, &escape_controls(&caveat));
             }
         }
         left
@@ -265,6 +286,7 @@ impl RegisteredCommand {
         mut health: watch::Receiver<bool>,
     ) {
         let mut terminating = self.is_terminating.subscribe();
+        let mut run_id = rand::random();
         loop {
             tokio::select! {
                 biased;
@@ -275,7 +297,12 @@ impl RegisteredCommand {
             // Stay registered until one of the conditions no longer holds.
             self.is_registered.send_replace(true);
             let services = vec![self.service.clone()];
-            let registrar = Registrar::start(std::slice::from_ref(&registry), services, &options);
+            let registrar = Registrar::start_with_run_id(
+                std::slice::from_ref(&registry),
+                services,
+                &options,
+                run_id,
+            );
             tokio::select! {
                 () = self.stop.cancelled() => {}
                 _ = health.wait_for(|is_healthy| !*is_healthy) => {}
@@ -286,6 +313,8 @@ impl RegisteredCommand {
             // A command that has exited or fails its check cannot serve requests during a drain.
             let is_terminating = *terminating.borrow();
             let withdrawals = if is_terminating && !self.stop.is_cancelled() {
+                // A command that outlives its signal has reloaded, which counts as a restart.
+                run_id = rand::random();
                 self.drain(registrar).await
             } else {
                 registrar.withdraw().await
@@ -369,6 +398,8 @@ impl RegisteredCommand {
 struct Signals {
     listeners: Vec<(Signal, tokio::signal::unix::Signal)>,
     has_terminal: bool,
+    /// How many termination signals have arrived since the command was started or has reloaded.
+    terminations: usize,
 }
 
 impl Signals {
@@ -378,18 +409,30 @@ impl Signals {
             Err(err) => Err(local(format!("cannot handle {kind}: {err}"))),
         };
         let listeners = FORWARDED.into_iter().map(listen).collect::<Result<_, CliError>>()?;
-        Ok(Signals { listeners, has_terminal: std::io::stdin().is_terminal() })
+        Ok(Signals { listeners, has_terminal: std::io::stdin().is_terminal(), terminations: 0 })
     }
 
     async fn next(&mut self) -> Signal {
         let listeners = &mut self.listeners;
-        poll_fn(|context| {
+        let received = poll_fn(|context| {
             let received = listeners.iter_mut().find_map(|(kind, listener)| {
                 listener.poll_recv(context).is_ready().then_some(*kind)
             });
             received.map_or(Poll::Pending, Poll::Ready)
         })
-        .await
+        .await;
+
+        self.terminations += usize::from(TERMINATION_SIGNALS.contains(&received));
+        received
+    }
+
+    /// Waits for the second termination signal, unless it has already arrived, and then just long
+    /// enough for a healthy registry to deregister the command.
+    async fn wait_for_hurried_exit(&mut self) {
+        while self.terminations < 2 {
+            self.next().await;
+        }
+        sleep(HURRIED_EXIT_TIMEOUT).await;
     }
 
     /// Forwards signals to `child` until it exits.
@@ -412,6 +455,9 @@ impl Signals {
                 // The command has outlived a termination signal, so it may merely have reloaded.
                 () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
                     let is_reregistered = command.reregister_if_listening().await;
+                    if is_reregistered {
+                        self.terminations = 0;
+                    }
                     reregister_at = (!is_reregistered).then(|| Instant::now() + REREGISTER_DELAY);
                     continue;
                 }

@@ -85,8 +85,18 @@ impl Client {
         service: &str,
         registration: &Registration,
     ) -> Result<Registered, Error> {
+        self.register_run(service, registration, None).await
+    }
+
+    /// Like [`register`](Client::register), with the ID of this run of the provider.
+    pub(crate) async fn register_run(
+        &self,
+        service: &str,
+        registration: &Registration,
+        run_id: Option<u64>,
+    ) -> Result<Registered, Error> {
         let call = Call::write(Method::POST, self.service_url(service) + "/providers");
-        self.send(&call.json(registration)).await
+        self.send(&call.header("Roost-Run-Id", run_id).json(registration)).await
     }
 
     /// Deregisters a provider. Without `force`, the provider must belong to this client's session.

@@ -16,7 +16,7 @@ use super::registrar::{
 };
 use super::registry::Registry;
 use super::sessions::SessionStore;
-use crate::client::model::{Drained, Registered, Registration};
+use crate::client::model::{DrainReport, Registered, Registration};
 use crate::client::{Client, Error, Refusal};
 
 /// The minimum timeout for a call, however short the TTL is.
@@ -172,6 +172,8 @@ pub(super) struct Keeper {
     /// The zxid of the last successful registration.
     zxid: u64,
     drained: DrainedCount,
+    /// Lets the registry recognize a drained provider that registers again.
+    run_id: u64,
     incarnations: Incarnations,
     backoff: Backoff,
 }
@@ -184,6 +186,7 @@ impl Keeper {
         states: (watch::Sender<States>, usize),
         updates: mpsc::Receiver<Update>,
         incarnations: Incarnations,
+        run_id: u64,
     ) -> Keeper {
         Keeper {
             registry,
@@ -199,6 +202,7 @@ impl Keeper {
             previous_tokens: Vec::new(),
             zxid: 0,
             drained: DrainedCount::default(),
+            run_id,
             incarnations,
             // After a registry outage, providers should register again within a fifth of their TTL.
             backoff: Backoff::up_to(options.ttl / 5),
@@ -210,7 +214,7 @@ impl Keeper {
     pub(super) async fn run(
         mut self,
         mut shutdown: watch::Receiver<Option<ShutdownOptions>>,
-    ) -> Left {
+    ) -> (Left, Vec<DrainReport>) {
         tokio::select! {
             // A step can be cancelled at any point. At worst, a session stays open until it times
             // out.
@@ -220,10 +224,16 @@ impl Keeper {
 
         let (options, registry) = (*shutdown.borrow_and_update(), self.registry.name().to_owned());
         let mut left = Left { registry, drained: Vec::new(), error: None };
+        let mut reports = Vec::new();
         if let Some(session) = self.session.take() {
             if let Some(options) = options {
                 tokio::select! {
-                    drained = self.drain(&session, options) => left.drained = drained,
+                    drained = self.drain(&session, options) => {
+                        for (service, report) in drained {
+                            left.drained.push((service, report.progress.clone()));
+                            reports.push(report);
+                        }
+                    }
                     Ok(()) = shutdown.changed() => {}
                 }
             }
@@ -234,7 +244,7 @@ impl Keeper {
         }
 
         self.set_state(RegistrationState::Left);
-        left
+        (left, reports)
     }
 
     /// Runs steps forever, sleeping between them for as long as each step requests. An update cuts
@@ -323,7 +333,7 @@ impl Keeper {
 
         let client = client.with_session(&session.token);
         let provider = self.entries[index].provider.clone();
-        match register(&client, &provider, &self.previous_tokens).await {
+        match register(&client, &provider, self.run_id, &self.previous_tokens).await {
             Ok(response) => {
                 session.record_renewal(now, None);
                 self.zxid = response.zxid;
@@ -446,7 +456,7 @@ impl Keeper {
         &self,
         session: &ActiveSession,
         options: ShutdownOptions,
-    ) -> Vec<(String, Drained)> {
+    ) -> Vec<(String, DrainReport)> {
         let client = self.registry.client();
         let registered = self.entries.iter().filter(|entry| entry.is_registered);
         let providers: Vec<ServiceProvider> =
@@ -503,13 +513,14 @@ fn with_provider_context(provider: &ServiceProvider, refusal: Refusal) -> Refusa
 async fn register(
     client: &Client,
     provider: &ServiceProvider,
+    run_id: u64,
     previous_tokens: &[String],
 ) -> Result<Registered, Error> {
     let mut previous_tokens = previous_tokens.iter().rev();
     let mut takes_over = previous_tokens.next().cloned();
     loop {
         let registration = Registration { takes_over, ..provider.registration.clone() };
-        let result = client.register(&provider.name, &registration).await;
+        let result = client.register_run(&provider.name, &registration, Some(run_id)).await;
         match (result, previous_tokens.next()) {
             (Err(error), Some(token)) if error.is("node_exists") => {
                 takes_over = Some(token.clone())

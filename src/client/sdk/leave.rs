@@ -9,7 +9,7 @@ use roost_core::limits::POLL_WAIT_MS_MAX;
 
 use super::registrar::{ServiceProvider, ShutdownOptions};
 use super::registry::Registry;
-use crate::client::model::{Drain, Drained, Registration};
+use crate::client::model::{Drain, DrainReport, Registration};
 use crate::client::{Client, Error};
 
 /// The timeout for closing the session, on top of the time spent draining.
@@ -22,7 +22,7 @@ pub(super) async fn drain_all(
     token: &str,
     providers: &[ServiceProvider],
     options: ShutdownOptions,
-) -> Vec<(String, Drained)> {
+) -> Vec<(String, DrainReport)> {
     let mut tasks = JoinSet::new();
     for provider in providers.iter().cloned() {
         let client = client.with_session(token).with_timeout(options.drain);
@@ -44,7 +44,7 @@ async fn drain_one(
     client: &Client,
     provider: &ServiceProvider,
     options: ShutdownOptions,
-) -> Option<Drained> {
+) -> Option<DrainReport> {
     let deadline = options.drain + options.grace;
     let deadline_ms = u64::try_from(deadline.as_millis()).unwrap_or(u64::MAX).max(1);
     // Wait less than this client's timeout, so that the response with the number of unnotified
@@ -57,7 +57,7 @@ async fn drain_one(
         reason: None,
     };
 
-    match client.drain(&provider.name, &provider.id(), &drain).await {
+    match client.drain_and_report(Some(&provider.name), &provider.id(), &drain).await {
         Ok(drained) => Some(drained),
         Err(Error::Refused(_)) => {
             let status = Some("draining".to_owned());

@@ -13,7 +13,7 @@ use super::keeper::{Keeper, Update, is_permanent};
 use super::registry::Registry;
 use super::sessions::SessionStore;
 use crate::client::Error;
-use crate::client::model::{Drained, Registration};
+use crate::client::model::{DrainReport, Drained, Registration};
 
 /// The timeout for registering or updating a provider, in methods that take no timeout argument.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -148,7 +148,7 @@ pub struct Registrar {
     /// Signals the keepers to shut down. The value holds the drain options, or `None` to skip
     /// draining.
     shutdown_tx: watch::Sender<Option<ShutdownOptions>>,
-    keepers: Vec<JoinHandle<Left>>,
+    keepers: Vec<JoinHandle<(Left, Vec<DrainReport>)>>,
     /// The current registrations. The lock is held until an update has been sent to every keeper,
     /// so that all keepers see updates in the same order.
     providers: Arc<Mutex<Vec<ServiceProvider>>>,
@@ -180,6 +180,18 @@ impl Registrar {
         providers: Vec<ServiceProvider>,
         options: &RegistrarOptions,
     ) -> Registrar {
+        Registrar::start_with_run_id(registries, providers, options, rand::random())
+    }
+
+    /// Like [`start`](Registrar::start), for a process that withdraws its providers and registers
+    /// them again later. If it passes the same random `run_id` each time, a drained provider stays
+    /// drained.
+    pub fn start_with_run_id(
+        registries: &[Registry],
+        providers: Vec<ServiceProvider>,
+        options: &RegistrarOptions,
+        run_id: u64,
+    ) -> Registrar {
         let initial_state = |registry: &Registry| {
             (Arc::from(registry.name()), RegistrationState::Registering(None))
         };
@@ -205,6 +217,7 @@ impl Registrar {
                 (states.clone(), index),
                 receiver,
                 incarnations.clone(),
+                run_id,
             );
             keepers.push(tokio::spawn(keeper.run(shutdown_rx.clone())));
             updates.push(sender);
@@ -357,16 +370,16 @@ impl Registrar {
     ///
     /// Takes at most the durations in `options` plus about ten seconds.
     pub async fn shutdown(mut self, options: ShutdownOptions) -> Vec<Left> {
-        self.stop_keepers(Some(options)).await
+        self.stop_keepers(Some(options)).await.0
     }
 
     /// Like [`shutdown`](Registrar::shutdown), but stops waiting for the consumers and deregisters
-    /// immediately once `interrupt` completes.
+    /// immediately once `interrupt` completes. Also returns the full report of each drain.
     pub async fn shutdown_until(
         mut self,
         options: ShutdownOptions,
         interrupt: impl Future<Output = ()>,
-    ) -> Vec<Left> {
+    ) -> (Vec<Left>, Vec<DrainReport>) {
         let shutdown_tx = self.shutdown_tx.clone();
         let mut stopping = std::pin::pin!(self.stop_keepers(Some(options)));
         tokio::select! {
@@ -382,17 +395,24 @@ impl Registrar {
     /// Deregisters immediately and closes the session, without draining. Use it for a provider that
     /// no longer works.
     pub async fn withdraw(mut self) -> Vec<Left> {
-        self.stop_keepers(None).await
+        self.stop_keepers(None).await.0
     }
 
-    async fn stop_keepers(&mut self, options: Option<ShutdownOptions>) -> Vec<Left> {
+    async fn stop_keepers(
+        &mut self,
+        options: Option<ShutdownOptions>,
+    ) -> (Vec<Left>, Vec<DrainReport>) {
         self.shutdown_tx.send_replace(options);
-        let mut left = Vec::new();
+
+        let mut all_left = Vec::new();
+        let mut all_reports = Vec::new();
         for keeper in self.keepers.drain(..) {
             // A keeper that panicked has nothing to report.
-            left.extend(keeper.await);
+            let Ok((left, reports)) = keeper.await else { continue };
+            all_left.push(left);
+            all_reports.extend(reports);
         }
-        left
+        (all_left, all_reports)
     }
 }
 

@@ -110,6 +110,7 @@ pub use watching::channel::{Channel, ChannelWatches};
 pub use watching::consumers::{SubscriberInfo, SubscriberList};
 pub use watching::recent::{RecentChange, ZxidStream};
 pub use watching::subscription::{Delivery, ResetReason, Subscription, WatchList};
+pub use watching::unconnected::{PollingApi, UnconnectedConsumers};
 
 /// Why a node is not ready to serve clients.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -235,6 +236,7 @@ struct Inner {
     sessions: SessionsState,
     watching: SubscriptionBudget,
     staleness: Staleness,
+    polls: Mutex<watching::unconnected::RecentPolls>,
     monitoring: MonitoringState,
 
     /// Requests that a test has queued to be submitted just ahead of the next write.

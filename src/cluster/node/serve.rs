@@ -139,6 +139,9 @@ impl Handler for PeerDispatcher {
             CallKind::Receipt => respond_now(member, &payload, |node, (id, zxid)| {
                 node.watching().record_local_receipt(id, zxid)
             }),
+            CallKind::Unconnected => respond_now(member, &payload, |node, list: String| {
+                node.watching().local_unconnected(&list)
+            }),
             CallKind::ImportProgress => {
                 respond_now(member, &payload, |node, ()| node.instances().local_import_progress())
             }

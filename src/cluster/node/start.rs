@@ -249,7 +249,8 @@ impl Node {
                 instances: InstancesState { prober: options.prober, ..Default::default() },
                 sessions: SessionsState::new(&clock, options.timeouts_ms),
                 watching: Default::default(),
-                staleness: Staleness::new(clock.now_ms()),
+                staleness: Staleness::new(clock.now_ms(), restarted_ms.is_some()),
+                polls: Mutex::default(),
                 monitoring: MonitoringState::new(directory, options.surroundings, start_ms),
                 #[cfg(any(test, feature = "testing"))]
                 rivals: Mutex::default(),

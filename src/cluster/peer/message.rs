@@ -78,6 +78,8 @@ table! {
         Receipt = 31,
         /// Asks what linked sites have last reported to a node about their imports.
         ImportProgress = 32,
+        /// Asks a node about the consumers of a list that poll or may be reconnecting.
+        Unconnected = 33,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -170,7 +170,7 @@ pub struct Drained {
     /// The number of connected subscribers that have not been notified yet.
     pub lagging: u64,
     /// Nodes whose subscribers could not be counted, because the node is unreachable, is lagging,
-    /// or has loaded a snapshot since the drain started.
+    /// has loaded a snapshot since the drain started, or is waiting for them to reconnect.
     #[serde(default)]
     pub unknown: Vec<u64>,
     /// A warning if the drain leaves the service without any instance that receives traffic.

@@ -92,6 +92,10 @@ pub struct DrainReport {
     /// count as notified.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<UnreachableConsumer>,
+    /// Further reasons why the instance may still get calls, which waiting cannot rule out. For
+    /// example, some consumers poll, and never confirm a drain.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub caveats: Vec<String>,
 }
 
 /// The time that a framework's consumers need to act on a drain.

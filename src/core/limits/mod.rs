@@ -180,6 +180,14 @@ pub const EPHEMERALS_SEEN_MAX: usize = 1_000;
 /// Maximum number of drains for which a node tracks the subscribers to notify. The oldest are
 /// evicted first.
 pub const DRAINS_MAX: usize = 4_096;
+/// How long a drained process may be without a session and still be recognized, in ms. After that,
+/// it counts as restarted.
+pub const ABSENT_RUN_MS_MAX: u64 = 86_400_000;
+/// Maximum length of a run ID, in bytes. A longer one is rejected with 400.
+pub const RUN_ID_BYTES_MAX: usize = 64;
+/// Maximum number of services for which a node remembers the latest poll. Beyond that, a poll
+/// counts for every service.
+pub const POLLED_SERVICES_MAX: usize = 65_536;
 /// Maximum number of subscribers that a response reports for one list. The rest are omitted.
 pub const FOLLOWERS_MAX: usize = 10_000;
 /// Maximum number of previous passwords that remain valid for a user. Keeping another one is

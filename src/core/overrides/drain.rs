@@ -2,9 +2,10 @@
 
 use super::configurators::is_same_provider;
 use super::effects::{InstanceLocation, locate_instance};
+use crate::limits::ABSENT_RUN_MS_MAX;
 use crate::system::{DRAINS, Drain};
 use crate::tree::{Lifetime, Tree};
-use crate::types::{Op, SessionId, ZnodePath};
+use crate::types::{CreateMode, Op, SessionId, ZnodePath};
 
 /// Returns whether the instance of a drain that started at `path` is still registered.
 pub fn is_registered(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
@@ -47,26 +48,41 @@ pub(super) fn has_successor(tree: &Tree, path: &ZnodePath, drain: &Drain) -> boo
         .any(|other| is_newer(other) && is_same_provider(path, other))
 }
 
-/// Yields the ops that delete overdue drains that are no longer needed. Their records have no TTL.
+/// Yields the ops that delete overdue drains that are no longer needed, or give them a TTL.
 pub(super) fn cleanup_ops(tree: &Tree) -> impl Iterator<Item = Op> {
     let records = tree.get(DRAINS).into_iter().flat_map(|parent| parent.children());
+    records.filter_map(|record| cleanup_op(tree, record))
+}
 
-    records.filter_map(|record| {
-        let znode =
-            tree.get(record.as_str()).filter(|znode| znode.lifetime() == Lifetime::Persistent)?;
-        let (target, drain) = read_drain(tree, record).filter(|(_, drain)| drain.is_overdue)?;
+fn cleanup_op(tree: &Tree, record: &ZnodePath) -> Option<Op> {
+    let znode = tree.get(record.as_str())?;
+    let (target, drain) = read_drain(tree, record).filter(|(_, drain)| drain.is_overdue)?;
+    let is_persistent = znode.lifetime() == Lifetime::Persistent;
+    let has_session = drain.session.parse().is_ok_and(|session| tree.session(session).is_some());
+    let has_registration = is_registered(tree, &target, &drain);
 
-        let is_needed = if target.key().is_some() || znode.bytes().is_some_and(Drain::is_lasting) {
-            drain.session.parse().is_ok_and(|session| tree.session(session).is_some())
-        } else {
-            is_registered(tree, &target, &drain)
-        };
+    // Matching on the zxid ensures that this cannot delete a drain that starts in the meantime.
+    let delete = Op::Deregister { candidates: vec![(record.clone(), znode.stat().czxid)] };
 
-        if is_needed {
-            return None;
-        }
+    if tree.drained_run(&target).is_none() {
+        let is_lasting = target.key().is_some() || znode.bytes().is_some_and(Drain::is_lasting);
+        let is_needed = if is_lasting { has_session } else { has_registration };
+        return (is_persistent && !is_needed).then_some(delete);
+    }
 
-        // Matching on the zxid ensures that this cannot delete a drain that starts in the meantime.
-        Some(Op::Deregister { candidates: vec![(record.clone(), znode.stat().czxid)] })
-    })
+    // Another run has taken the place of the drained one.
+    if !has_registration && tree.get(target.as_str()).is_some() {
+        return Some(delete);
+    }
+
+    // A run without a session may have exited, or may merely be paused or unhealthy. Its record has
+    // a TTL for as long as that is unknown.
+    let mode = match (has_session || has_registration, is_persistent) {
+        (true, false) => CreateMode::Persistent,
+        (false, true) => CreateMode::Ttl(ABSENT_RUN_MS_MAX),
+        _ => return None,
+    };
+    let unless_cancelled = Op::Check { path: record.clone(), version: None };
+    let create = tree.create_op(record, znode.data().cloned(), mode);
+    Some(Op::Multi(vec![unless_cancelled, delete, create]))
 }

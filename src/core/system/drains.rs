@@ -34,6 +34,46 @@ pub struct Drain {
     pub is_overdue: bool,
 }
 
+/// The field of a registration that identifies one run of its provider. It stays the same when the
+/// process opens another session, and changes when the process restarts.
+pub const RUN_ID_FIELD: &str = "roost_run_id";
+
+/// The field that marks a registration that a heartbeat has created. A restart of its provider may
+/// look like just another heartbeat, so its drain ends at the deadline.
+pub const BY_HEARTBEAT_FIELD: &str = "roost_by_heartbeat";
+
+/// Returns the run ID in the `data` of a registration.
+pub fn read_run_id(data: &[u8]) -> Option<String> {
+    let json: serde_json::Value = serde_json::from_slice(data).ok()?;
+    json[RUN_ID_FIELD].as_str().map(str::to_owned)
+}
+
+/// The additional fields in the drain record of an instance that has a run ID.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+pub struct DrainedRun {
+    /// The run that is drained, in whichever session it registers.
+    pub run_id: String,
+    /// Whether the provider has drained itself because it is about to exit. The record then need
+    /// not outlive the deadline.
+    pub is_exiting: bool,
+}
+
+impl DrainedRun {
+    /// Reads the fields from the `data` of a drain record.
+    pub fn read(data: &[u8]) -> Option<DrainedRun> {
+        serde_json::from_slice(data).ok()
+    }
+
+    /// Encodes the record of `drain` with these fields.
+    pub fn to_data(&self, drain: &Drain) -> Vec<u8> {
+        let mut json = serde_json::json!(drain);
+        json["run_id"] = self.run_id.as_str().into();
+        json["is_exiting"] = self.is_exiting.into();
+        json[LASTING_FIELD] = drain.is_overdue.into();
+        json.to_string().into_bytes()
+    }
+}
+
 /// The field that marks the record of a drain whose target an operator has confirmed.
 const CONFIRMED_FIELD: &str = "is_confirmed";
 /// The field that marks the record of an overdue drain that lasts as long as its session.

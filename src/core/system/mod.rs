@@ -16,7 +16,7 @@ use crate::registry::HealthRecord;
 
 pub use crate::policy::pointer_to;
 pub use backup::{BACKUP, LastBackup};
-pub use drains::{DRAINS, Drain};
+pub use drains::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, RUN_ID_FIELD, read_run_id};
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
 pub use sites::{

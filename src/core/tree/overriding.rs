@@ -17,7 +17,10 @@ use super::{Lifetime, Tree, Znode};
 use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
-use crate::system::{DRAINS, Drain, EVACUATION_OVERRIDE, Effect, Patched, set_at_pointer};
+use crate::system::{
+    DRAINS, Drain, DrainedRun, EVACUATION_OVERRIDE, Effect, Patched, RUN_ID_FIELD, read_run_id,
+    set_at_pointer,
+};
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
 
 /// One registration of an instance. A restart creates another one, even at the same path.
@@ -50,6 +53,9 @@ impl Tree {
             return data;
         }
         let Some(written) = data.as_deref().and_then(parse_object) else { return data };
+        if let Some(run_id) = written[RUN_ID_FIELD].as_str() {
+            self.end_drain_of_earlier_run(incarnation, run_id);
+        }
 
         // The owner always writes its own values, even if they equal those of an override. Any
         // other client has probably read the overridden data and changed a part of it, so the
@@ -212,7 +218,8 @@ impl Tree {
         }
 
         if let Some((_, drain)) = self.drain_at(incarnation.path)
-            && drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
+            && (drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
+                || self.is_drained_run(incarnation.path, entry.data))
         {
             selected.push((drain.name(), Overrides::draining()));
         }
@@ -251,6 +258,29 @@ impl Tree {
         let record = Drain::record_path(path).ok()?;
         let drain = Drain::read(self.get(record.as_str())?.data()?)?;
         Some((record, drain))
+    }
+
+    /// Returns the run that is drained at `path`, if its registration had a run ID.
+    pub fn drained_run(&self, path: &ZnodePath) -> Option<DrainedRun> {
+        let record = Drain::record_path(path).ok().filter(|_| self.has(Feature::RunIds))?;
+        DrainedRun::read(self.get(record.as_str())?.bytes()?)
+    }
+
+    /// Returns whether a registration with `data` comes from the run that is drained at `path`.
+    pub fn is_drained_run(&self, path: &ZnodePath, data: Option<&[u8]>) -> bool {
+        self.drained_run(path).is_some_and(|run| data.and_then(read_run_id) == Some(run.run_id))
+    }
+
+    /// Ends the drain of a registration that a restarted process has taken over together with its
+    /// session.
+    fn end_drain_of_earlier_run(&mut self, incarnation: Incarnation<'_>, run_id: &str) {
+        let Incarnation { path, czxid, owner } = incarnation;
+        if self.drained_run(path).is_some_and(|run| run.run_id != run_id)
+            && let Some((record, drain)) = self.drain_at(path)
+            && drain.applies_to(path, czxid, owner)
+        {
+            self.remove_record(&record);
+        }
     }
 
     /// Ends the drain of a key that now belongs to another lease.

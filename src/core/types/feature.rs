@@ -159,6 +159,10 @@ table! {
         /// Nodes can pass on the receipts of subscribers, and ask each other how far linked sites
         /// have got. Earlier versions do not understand those requests.
         Receipts = 6,
+        /// A drain follows the [run ID](crate::system::RUN_ID_FIELD) of its instance from one
+        /// session to the next, and nodes can ask each other about consumers that are not
+        /// connected.
+        RunIds = 6,
     }
 
     /// Returns the feature level that activates the feature.

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use roost_cluster::node::PollingApi;
 use roost_core::registry::{CheckedService, Health, retain_callable};
 use roost_core::sites::SiteScope;
 use roost_core::tree::Tree;
@@ -106,6 +107,7 @@ async fn find_exact(
     let namespace = scope.namespace.as_str();
     ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).ok()?;
     let service = catalogue.service(authority, namespace, name).await.ok()??;
+    catalogue.node().watching().record_poll(PollingApi::Dns, Some((namespace, name)));
 
     let omits_failover = scope.omits_failover && !query.is_prepared;
     let targets = if omits_failover && service.instances().any(|it| !it.is_local) {

@@ -251,6 +251,23 @@ pub(super) fn parse_registration(
     Ok((registration, u32::try_from(timeout_ms).unwrap_or(u32::MAX)))
 }
 
+/// How far the time of a client's last change may be from the node's clock, in ms, for its
+/// timestamps to count as real. A script may send the same ones after every restart.
+const TIMESTAMP_TOLERANCE_MS: u64 = 600_000;
+
+/// Returns a value that identifies the run of the client's process, if the registration has one.
+///
+/// The Java client sets `lastUpdatedTimestamp` once, when it starts, and advances
+/// `lastDirtyTimestamp` before each registration. Other clients set both together, or neither.
+pub(super) fn parse_run_id(fields: &InstanceFields, wall_ms: u64) -> Option<String> {
+    let timestamp = |name| string_field(fields, name)?.parse::<u64>().ok();
+    let started_ms = timestamp("lastUpdatedTimestamp")?;
+    let changed_ms = timestamp("lastDirtyTimestamp")?;
+
+    let is_real = changed_ms.abs_diff(wall_ms) <= TIMESTAMP_TOLERANCE_MS;
+    (is_real && (1..changed_ms).contains(&started_ms)).then(|| started_ms.to_string())
+}
+
 /// Returns a scalar field as a trimmed string, or `None` if it is missing or empty.
 fn string_field(fields: &InstanceFields, name: &str) -> Option<String> {
     let value = fields.get(name).filter(|value| !value.is_object() && !value.is_array())?;

@@ -5,9 +5,11 @@ use std::time::Duration;
 use axum::http::HeaderMap;
 use axum::response::Response;
 
+use roost_cluster::node::PollingApi;
 use roost_core::types::{Code, Zxid, hash};
 
 use super::format::Format;
+use super::instance::service_name;
 use super::page::{self, ListedApplications};
 use super::request::Query;
 use super::{EurekaServer, accepted_format, increment};
@@ -64,6 +66,8 @@ pub(super) async fn read(
     query: &Query,
     headers: &HeaderMap,
 ) -> Result<Response, ServiceError> {
+    record_poll(server, query);
+
     increment(&server.reads);
     check_readiness(&server.node)?;
     confirm_if_strict(&server.node).await?;
@@ -98,6 +102,16 @@ pub(super) async fn read(
     let build = || EurekaPage::new(render_body(query, format, version, &listed), takes_gzip);
     let page = server.response_cache.build(key, instances, build).await;
     Ok(page.text.to_response(format.content_type()))
+}
+
+/// Records the poll, so that a drain can warn about this consumer.
+fn record_poll(server: &EurekaServer, query: &Query) {
+    let name = match query {
+        Query::App(app) => Some(service_name(app)),
+        Query::All | Query::Delta | Query::Vip(_) | Query::SecureVip(_) => None,
+        Query::Instance(..) => return,
+    };
+    server.node.watching().record_poll(PollingApi::Eureka, name.as_deref().map(|name| ("", name)));
 }
 
 fn render_body(

@@ -4,11 +4,12 @@ use axum::extract::Request;
 
 use roost_cluster::node::Node;
 use roost_core::registry::to_native_path;
+use roost_core::system::RUN_ID_FIELD;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, SessionId, ZnodePath};
 
 use super::format::parse_instance;
-use super::instance::{parse_registration, service_name, stored_last_dirty};
+use super::instance::{parse_registration, parse_run_id, service_name, stored_last_dirty};
 use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
@@ -54,8 +55,11 @@ pub(super) async fn register(
     let body = read_body(request, &server.bodies, label, EUREKA_BODY_BYTES_MAX).await?;
 
     let fields = parse_instance(&body).map_err(ServiceError::bad_request)?;
-    let (registration, timeout_ms) =
+    let (mut registration, timeout_ms) =
         parse_registration(app, &fields).map_err(ServiceError::bad_arguments)?;
+    if let Some(run_id) = parse_run_id(&fields, server.node.wall_ms()) {
+        registration.more.insert(RUN_ID_FIELD.to_owned(), run_id.into());
+    }
 
     // The catalog only knows the changes since it was built. Build it before many instances
     // register, or their clients would have to fetch full lists.

@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use percent_encoding::percent_decode;
 use serde_json::{Value, json};
 
+use roost_cluster::node::PollingApi;
 use roost_core::identity::{Credentials, Peer};
 use roost_core::types::{Code, Error};
 
@@ -340,12 +341,15 @@ impl NacosRequest<'_> {
         let mut code = 10_200;
 
         // An instance without a port is never stored, so there is nothing to renew.
-        if instance.has_port() && !services::renew(node, &self.caller, &path).await? {
-            // Some clients register only through full beats, so one may come from a new process.
-            if !full_beat.is_empty() {
-                register(self.server, &self.caller, &name, instance, Liveness::Heartbeats).await?;
-            } else if !renew_drained(node, &self.caller, &path) {
+        if instance.has_port()
+            && !services::renew(node, &self.caller, &path).await?
+            && !renew_drained(node, &self.caller, &path)
+        {
+            if full_beat.is_empty() {
                 code = 20_404;
+            } else {
+                register(self.server, &self.caller, &name, instance, Liveness::OnlyHeartbeats)
+                    .await?;
             }
         }
 
@@ -407,6 +411,9 @@ impl NacosRequest<'_> {
             instance["service"] = instance["serviceName"].clone();
             return Ok(json_response(self.version, &instance.to_string()));
         }
+
+        let service = (name.namespace.as_str(), name.service.as_str());
+        self.server.node().watching().record_poll(PollingApi::NacosHttp, Some(service));
 
         let build = || {
             if self.version == ApiVersion::V3 {

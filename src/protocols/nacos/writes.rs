@@ -3,6 +3,7 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
+use roost_core::system::BY_HEARTBEAT_FIELD;
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
@@ -19,6 +20,8 @@ pub(super) enum Liveness {
     Connection(u32),
     /// By sending heartbeats.
     Heartbeats,
+    /// By sending heartbeats, one of which has also registered the instance.
+    OnlyHeartbeats,
 }
 
 /// Returns the path at which an instance is registered, or would be. The cluster is ignored when
@@ -57,6 +60,9 @@ pub(super) async fn register(
     let path = instance_path(&tree, name, &instance)?;
     let mut registration = instance.into_registration(name)?;
     registration.id = Some(path.name().to_owned());
+    if liveness == Liveness::OnlyHeartbeats {
+        registration.more.insert(BY_HEARTBEAT_FIELD.to_owned(), true.into());
+    }
 
     let timeout_ms = match liveness {
         // A persistent instance depends on its health check instead of its client. Registering it
@@ -71,17 +77,19 @@ pub(super) async fn register(
             checked.timeout_ms()
         }
         Liveness::Connection(timeout_ms) => timeout_ms,
-        Liveness::Heartbeats
+        Liveness::Heartbeats | Liveness::OnlyHeartbeats
             if node.cluster().wait_for_feature(Feature::InstancesOutlivePrograms).await =>
         {
             registration.removed_after_ms = Some(grace_ms);
             u32::try_from(unhealthy_ms).unwrap_or(u32::MAX)
         }
         // During a rolling upgrade, the instance stays healthy until it is removed.
-        Liveness::Heartbeats => u32::try_from(unhealthy_ms + grace_ms).unwrap_or(u32::MAX),
+        Liveness::Heartbeats | Liveness::OnlyHeartbeats => {
+            u32::try_from(unhealthy_ms + grace_ms).unwrap_or(u32::MAX)
+        }
     };
 
-    let path = if is_ephemeral && liveness != Liveness::Heartbeats {
+    let path = if is_ephemeral && matches!(liveness, Liveness::Connection(_)) {
         register_connected(node, caller, registration, timeout_ms).await?
     } else {
         services::register(node, caller, registration, timeout_ms).await?

@@ -129,6 +129,10 @@ async fn count_lagging(
     let lists: Vec<(ZnodePath, Zxid)> = std::mem::take(pending).into_iter().collect();
     let mut counts = BTreeMap::new();
 
+    // Which nodes are waiting for their subscribers to reconnect does not depend on the list.
+    let Some((first, _)) = lists.first() else { return counts };
+    let reconnecting = node.watching().unconnected(first.as_str()).await.reconnecting.len();
+
     for chunk in lists.chunks(CONCURRENT_QUERIES) {
         let mut queries = Vec::new();
         for (list, _) in chunk {
@@ -138,7 +142,7 @@ async fn count_lagging(
         for (subscribers, (list, zxid)) in join_all(queries).await.iter().zip(chunk) {
             // A node that does not respond may have consumers, so it counts as one.
             let behind = subscribers.all.iter().filter(|subscriber| subscriber.upto < *zxid);
-            let lagging = behind.count() + subscribers.unknown.len();
+            let lagging = behind.count() + subscribers.unknown.len() + reconnecting;
             if lagging == 0 {
                 continue;
             }

@@ -5,7 +5,9 @@ from __future__ import annotations
 import atexit
 import contextlib
 import errno
+import hashlib
 import http.client
+import json
 import multiprocessing.process
 import os
 import secrets
@@ -220,7 +222,9 @@ class Registration(Stream):
             self._session = self._token = ""
         self._pid, self.ended = os.getpid(), None
         # The workers of a server have one address. They share the registration, which ends with the last of them.
-        self._headers["Idempotency-Key"] = self._holders.join()
+        key = self._headers["Idempotency-Key"] = self._holders.join()
+        # The key changes when all workers have exited, which is when a drain should end. Unlike the key, the run ID is public.
+        self._registry.headers["Roost-Run-Id"] = hashlib.sha256(key.encode()).hexdigest()[:16]
         before, _present[self._place] = _present.get(self._place), self
         if before is not None and before is not self:
             before._give_up()
@@ -292,9 +296,17 @@ class Registration(Stream):
         path = f"{self._service}/providers/{urllib.parse.quote(str(self.id), safe='')}/drain"
         times = {"deadline_ms": round((timeout + grace + 1) * 1000), "wait_ms": max(round(timeout * 900), 1)}
         try:
-            self._registry.ask(self._token, "POST", path, times, timeout)
-        except (RoostError, OSError, http.client.HTTPException) as error:
+            report = json.loads(self._registry.ask(self._token, "POST", path, times, timeout) or "{}")
+        except (RoostError, OSError, ValueError, http.client.HTTPException) as error:
             log.warning("cannot tell the consumers of %s that it stops: %s", self.id, error)
+            return
+
+        if report.get("lagging") or report.get("unknown"):
+            log.warning("calls to %s may continue: not every consumer has confirmed the drain in time", self.id)
+        for found in report.get("unreachable", []):
+            log.warning("calls to %s may continue: cannot reach %s: %s", self.id, found["consumer"], found["message"])
+        for caveat in report.get("caveats", []):
+            log.warning("calls to %s may continue: %s", self.id, caveat)
 
     def drain_on_signal(self, *signals: int, grace: float = 1) -> Registration:
         """Drains when the program gets one of these signals (default: SIGTERM and SIGINT), and only then passes it on to the

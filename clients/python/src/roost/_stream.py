@@ -56,6 +56,8 @@ class Registry:
         self.endpoints = list(
             {one: _url(one) for one in given if one} or {one: _url(one) for one in ENDPOINTS_DEFAULT.split(",")}
         )
+        # Additional headers for every request except heartbeats.
+        self.headers: dict[str, str] = {}
         # So that many clients do not all begin at the first node.
         random.shuffle(self.endpoints)
         # Addresses that have failed, the last one last, and the present one. One name may stand for all nodes.
@@ -153,7 +155,7 @@ class Registry:
         """Sends a request to the present node. `began` gets the socket before the answer comes."""
         endpoint = self.endpoints[0]
         url = _url(endpoint)
-        headers = {"Connection": "close", **self._login(), **headers}
+        headers = {"Connection": "close", **self._login(), **self.headers, **headers}
         connection = self._connect(url)
         found = connection.sock
         began(found)
@@ -210,13 +212,18 @@ class Registry:
             _detach(self._kept[1].sock)
             self._kept = None
 
-    def ask(self, token: str, method: str, path: str, body: Optional[object] = None, timeout: float = ANSWER_S) -> None:
-        """Sends a request of a session to one node after the other until one answers. Errors: a refusal; nobody answers."""
+    def ask(self, token: str, method: str, path: str, body: Optional[object] = None, timeout: float = ANSWER_S) -> bytes:
+        """Sends a request of a session to each node in turn until one responds, and returns the response body.
+
+        Raises an error if the request is rejected, or if no node responds."""
         ends = time.monotonic() + timeout
-        for left in reversed(range(len(self.endpoints))):
+        left = len(self.endpoints)
+        while True:
+            left -= 1
             try:
                 patience_s = max(ends - time.monotonic(), 0.1)
-                return self.send(method, path, body, {"Roost-Session": token}, patience_s).close()
+                with self.send(method, path, body, {"Roost-Session": token}, patience_s) as response:
+                    return response.read()
             except (RoostError, OSError, http.client.HTTPException) as error:
                 if isinstance(error, RoostError) and not error.is_temporary or error_status(error) == 410:
                     raise

@@ -117,6 +117,7 @@ async fn expired_session_is_replaced_and_providers_are_registered_again() {
         (states, 0),
         mpsc::channel(1).1,
         Incarnations::default(),
+        1,
     );
 
     let mut history = Vec::new();

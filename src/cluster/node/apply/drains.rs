@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
-use roost_core::limits::DRAINS_MAX;
+use roost_core::limits::{DRAINS_MAX, SUBSCRIPTIONS_MAX};
 use roost_core::registry::{NativePath, is_health_path};
 use roost_core::system::Drain;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
@@ -119,6 +119,21 @@ impl Drains {
             };
             waiting.receipts.extend(waiting.streams.iter().filter_map(|id| receipts.id(*id)));
             waiting.streams.retain(|id| receipts.id(*id).is_none());
+        }
+    }
+
+    /// Makes the drains in `lists` that started after `since` wait for a receipt with `id`. Its
+    /// client has just connected, and may have been away when they started. Cost: O(drains).
+    pub(crate) fn await_late_receipt(&mut self, id: u64, since: Zxid, lists: &HashSet<&str>) {
+        for key in self.order.iter().rev() {
+            let Some(waiting) = self.waiting.get_mut(key).filter(|it| it.zxid > since) else {
+                return;
+            };
+
+            let is_subscribed = key.0.parent_str().is_some_and(|list| lists.contains(list));
+            if is_subscribed && waiting.receipts.len() < SUBSCRIPTIONS_MAX {
+                waiting.receipts.insert(id);
+            }
         }
     }
 

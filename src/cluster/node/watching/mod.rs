@@ -8,6 +8,7 @@
 //! | `staleness` | tells subscribers when no quorum confirms this node's state |
 //! | `subscription` | delivers changes to one subscriber, or a snapshot if it has fallen too far behind |
 //! | `consumers` | lists the subscribers of a znode across all nodes |
+//! | `unconnected` | the consumers that have no subscription, because they poll or are reconnecting |
 
 pub(super) mod channel;
 pub(super) mod consumers;
@@ -15,6 +16,7 @@ mod receipts;
 pub(super) mod recent;
 pub(super) mod staleness;
 pub(super) mod subscription;
+pub(super) mod unconnected;
 
 use std::time::Duration;
 

@@ -49,11 +49,21 @@ struct History {
     quorum_at_ms: u64,
     /// The number of consecutive checks that disagreed with the verdict.
     disagreements: u32,
+    /// Whether this node has served clients before, in this process or an earlier one.
+    has_served: bool,
+    /// When the state last became current after a restart or an outage.
+    recovered_at_ms: Option<u64>,
 }
 
 impl Staleness {
-    pub(crate) fn new(now_ms: u64) -> Staleness {
-        let history = History { current_at_ms: None, quorum_at_ms: now_ms, disagreements: 0 };
+    pub(crate) fn new(now_ms: u64, is_restart: bool) -> Staleness {
+        let history = History {
+            current_at_ms: None,
+            quorum_at_ms: now_ms,
+            disagreements: 0,
+            has_served: is_restart,
+            recovered_at_ms: None,
+        };
         Staleness {
             verdict: ordered_watch::channel(Verdict::Behind).0,
             history: Mutex::new(history),
@@ -64,7 +74,12 @@ impl Staleness {
         *self.verdict.borrow()
     }
 
-    fn publish(&self, history: &mut History, verdict: Verdict) {
+    fn publish(&self, history: &mut History, verdict: Verdict, now_ms: u64) {
+        if verdict == Verdict::Current && self.verdict() != Verdict::Current {
+            history.recovered_at_ms = history.has_served.then_some(now_ms);
+            history.has_served = true;
+        }
+
         history.disagreements = 0;
         self.verdict.send_if_modified(|previous| std::mem::replace(previous, verdict) != verdict);
     }
@@ -121,6 +136,17 @@ impl NodeWatching<'_> {
         history.current_at_ms.map(|at_ms| self.node.now_ms().saturating_sub(at_ms))
     }
 
+    /// Returns the milliseconds since a restart or an outage last kept subscribers away from this
+    /// node, which is 0 while it still does. Returns `None` if that has never happened.
+    pub(super) fn since_outage_ms(self) -> Option<u64> {
+        let is_stale = self.is_stale();
+        let history = self.node.inner.staleness.history.lock();
+        if is_stale {
+            return history.has_served.then_some(0);
+        }
+        history.recovered_at_ms.map(|at_ms| self.node.now_ms().saturating_sub(at_ms))
+    }
+
     /// Waits until this node has applied every write that was acknowledged before the call.
     ///
     /// This is a linearizable read that outlasts an election, but fails with `NoLeader` as soon as
@@ -141,7 +167,7 @@ impl NodeWatching<'_> {
 
         // Otherwise the new subscriber would be told that the state that it just got is stale.
         if staleness.verdict() != Verdict::Current {
-            staleness.publish(&mut staleness.history.lock(), Verdict::Current);
+            staleness.publish(&mut staleness.history.lock(), Verdict::Current, self.node.now_ms());
         }
         Ok(())
     }
@@ -153,7 +179,7 @@ impl NodeWatching<'_> {
             let mut history = staleness.history.lock();
             let verdict = history.check(self.node);
             if verdict < staleness.verdict() {
-                staleness.publish(&mut history, verdict);
+                staleness.publish(&mut history, verdict, self.node.now_ms());
             }
         }
         staleness.verdict()
@@ -175,7 +201,7 @@ pub(super) async fn run(node: Node) {
         }
 
         if history.disagreements >= CONSECUTIVE_CHECKS {
-            staleness.publish(&mut history, verdict);
+            staleness.publish(&mut history, verdict, node.now_ms());
         }
     }
 }

@@ -271,11 +271,18 @@ impl Subscription {
     /// Makes the subscriber count as notified of a change only once it has sent a
     /// [receipt](crate::node::NodeWatching::record_receipt) with `id`. Has no effect while a member
     /// could not accept that receipt.
-    pub fn expect_receipts(&self, id: u64) {
-        let tree = self.node.local();
-        if tree.has(Feature::Receipts) {
-            self.list.applier.subscribers.lock().receipts.expect(self.list.id, id, tree.zxid());
+    ///
+    /// The client has seen the instances in `lists` up to `since`, so the drains that have started
+    /// after that wait for it too.
+    pub fn expect_receipts(&self, id: u64, lists: &[&ZnodePath], since: Zxid) {
+        if !self.node.local().has(Feature::Receipts) {
+            return;
         }
+
+        let lists = lists.iter().map(|list| list.as_str()).collect();
+        let mut subscribers = self.list.applier.subscribers.lock();
+        subscribers.receipts.expect(self.list.id, id, since);
+        subscribers.drains.await_late_receipt(id, since, &lists);
     }
 
     /// Returns a handle to the set of things that the subscription watches.

@@ -33,7 +33,7 @@ fn report_response(
     zxid: Zxid,
     status: ConsumerStatus,
 ) -> HttpResult {
-    let ConsumerStatus { progress, delay, unreachable } = status;
+    let ConsumerStatus { progress, delay, unreachable, caveats } = status;
     let DrainProgress { notified, lagging, unknown } = progress;
     let progress = Drained {
         path: path.to_string(),
@@ -43,7 +43,7 @@ fn report_response(
         warning: admin::drain_warning(tree, path),
         zxid: zxid.0,
     };
-    answer::ok(zxid, &DrainReport { progress, delay, unreachable: unreachable.consumers })
+    answer::ok(zxid, &DrainReport { progress, delay, unreachable: unreachable.consumers, caveats })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

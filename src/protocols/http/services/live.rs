@@ -23,6 +23,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Data, Error, Event, EventKind, Password, SessionId, Zxid};
 use roost_core::watch::{Filter, WatchKind};
 
+use super::run_id::RunId;
 use super::{ServiceUrl, check_fields};
 use crate::http::events::{EventSource, stream_events, write_event};
 use crate::http::extract::parse_body;
@@ -55,6 +56,7 @@ const TIMEOUT_MS_DEFAULT: u32 = 15_000;
     params(("timeout_ms" = Option<u32>, Query, description = "How long the registration outlives the request, in ms. Default: 15000"),
         ("Idempotency-Key" = Option<String>, Header, description = "A random string. Repeating the request with the same key resumes the registration, \
              on any node"),
+        ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
         ("Roost-Session" = Option<String>, Header, description = "The session that owns the registration. Default: a new session")),
     request_body(content = Registration, description = "As JSON, as a form, or in the query. Default for `host`: the client's address"),
     responses((status = 200, description = "Events `registered`, `alive`, `waiting`, `problem` and `ended`",
@@ -65,12 +67,13 @@ pub(crate) async fn register_live(
     uri: Uri,
     wire: Option<Extension<SocketHandle>>,
     presence: Option<Extension<Presence>>,
-    mut caller: Caller,
+    (mut caller, run_id): (Caller, RunId),
     RawData(body): RawData,
 ) -> HttpResult {
     let (registration, timeout_ms) = parse_request(parse_query(&uri, Ok)?, &body, &caller)?;
     check_fields(&server, &registration).await?;
-    let entry = NewRegistration::for_provider(server.node(), url.apply_to(registration)?).await?;
+    let registration = run_id.add_to(url.apply_to(registration)?);
+    let entry = NewRegistration::for_provider(server.node(), registration).await?;
     let timeout_ms = server.node().sessions().negotiate_timeout_ms(timeout_ms);
 
     // A `Children` watch reports the deletion of the registration, but not changes to its data.

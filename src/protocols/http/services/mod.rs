@@ -10,6 +10,7 @@ pub(crate) mod live;
 pub(crate) mod metadata;
 pub(crate) mod receipts;
 pub(crate) mod registrations;
+mod run_id;
 pub(crate) mod stream;
 pub(crate) mod subscribers;
 pub(crate) mod versions;

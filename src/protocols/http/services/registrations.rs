@@ -12,6 +12,7 @@ use roost_core::api::{Deregistered, Deregistration, Done, Registered, Registrati
 use roost_core::registry::Consumer;
 use roost_core::types::{ZnodePath, Zxid};
 
+use super::run_id::RunId;
 use super::{ServiceUrl, check_fields, split_namespace};
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
@@ -86,6 +87,7 @@ const IF_MATCH_HINT: &str = "only the session that owns a registration can repla
 /// Registers an instance. If the session has already registered it, its data is replaced.
 #[utoipa::path(post, path = "/v1/services/{name}/providers", tag = "services",
     params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no instance has this ID"),
+        ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
         ("Roost-Session" = String, Header, description = "The session that owns the registration")),
     request_body = Registration,
     responses((status = 201, description = "The instance was registered", body = Registered),
@@ -94,13 +96,15 @@ pub(crate) async fn register_provider(
     PathParam(url): PathParam<ServiceUrl>,
     if_match: IfMatch,
     if_none_match: IfNoneMatch,
+    run_id: RunId,
     BodyRequest { server, caller, body }: BodyRequest<Registration>,
 ) -> HttpResult {
     if_match.ensure_absent(IF_MATCH_HINT)?;
     let create_only = if_none_match.is_create_only()?;
 
     check_fields(&server, &body).await?;
-    let entry = NewRegistration::for_provider(server.node(), url.apply_to(body)?).await?;
+    let registration = run_id.add_to(url.apply_to(body)?);
+    let entry = NewRegistration::for_provider(server.node(), registration).await?;
     register_one(&server, &caller, entry, create_only).await
 }
 
@@ -129,17 +133,19 @@ pub(crate) async fn register_consumer(
 
 /// Registers several instances atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/register", tag = "services",
-    params(("Roost-Session" = String, Header, description = "The session that owns the registrations")),
+    params(("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
+        ("Roost-Session" = String, Header, description = "The session that owns the registrations")),
     request_body = Register,
     responses((status = 200, description = "All instances were registered", body = AllRegisteredBody)))]
 pub(crate) async fn register(
+    run_id: RunId,
     BodyRequest { server, caller, body }: BodyRequest<Register>,
 ) -> HttpResult {
     let mut entries = Vec::with_capacity(body.providers.len());
     let mut paths = BTreeSet::new();
     for (index, registration) in body.providers.into_iter().enumerate() {
         check_fields(&server, &registration).await.map_err(|err| err.with_index(index))?;
-        let entry = NewRegistration::for_provider(server.node(), registration).await;
+        let entry = NewRegistration::for_provider(server.node(), run_id.add_to(registration)).await;
         let entry = entry.map_err(|err| err.with_index(index))?;
         if !paths.insert(entry.path.clone()) {
             let message = format!("{} appears twice in this request", entry.path);

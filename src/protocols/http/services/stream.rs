@@ -98,7 +98,7 @@ pub(crate) async fn watch_services(
         server.node().subscribe_by_snapshot(watched, &lists, resume_from, caller.turn())?;
     let subscription = subscription.with_client(&caller.authority)?;
     if let Some(id) = receipt_id {
-        subscription.expect_receipts(id);
+        subscription.expect_receipts(id, &lists, resume_from.unwrap_or(Zxid(0)));
     }
 
     let stream = ServicesStream {

@@ -95,14 +95,14 @@ fn is_disabled(tree: &Tree) -> bool {
     configured(tree, "consumer").get("disabled").is_some_and(|disabled| disabled == "true")
 }
 
-async fn drain(api: &TestApi, path: &str, deadline_ms: u64) -> Value {
+pub(super) async fn drain(api: &TestApi, path: &str, deadline_ms: u64) -> Value {
     let body = json!({"instance": path, "deadline_ms": deadline_ms, "wait": "none"});
     let response = api.post("/v1/drain", body.to_string()).await;
     assert_eq!(response.status, 200, "{}", response.text());
     response.json()
 }
 
-async fn wait_until(node: &Node, what: &str, condition: impl Fn(&Tree) -> bool) {
+pub(super) async fn wait_until(node: &Node, what: &str, condition: impl Fn(&Tree) -> bool) {
     let mut zxids = node.watching().zxids();
     let waiting = async {
         while !condition(&node.local()) {
@@ -113,7 +113,7 @@ async fn wait_until(node: &Node, what: &str, condition: impl Fn(&Tree) -> bool) 
 }
 
 /// Drains the instance at `path`, and waits until the deadline has removed it.
-async fn drain_past_deadline(api: &TestApi, path: &str) {
+pub(super) async fn drain_past_deadline(api: &TestApi, path: &str) {
     drain(api, path, 1).await;
     wait_until(&api.node, "the instance is removed", |tree| tree.get(path).is_none()).await;
 }
@@ -244,7 +244,7 @@ async fn a_drain_waits_for_the_cache_of_spring_cloud_and_reports_what_is_left() 
 }
 
 /// Returns the path of the first instance of `service`.
-fn first_instance(node: &Node, service: &str) -> String {
+pub(super) fn first_instance(node: &Node, service: &str) -> String {
     let tree = node.local();
     let list = tree.get(&format!("/services/{service}/providers")).unwrap();
     list.children().next().unwrap().to_string()
@@ -271,7 +271,7 @@ async fn spring_cloud_consul_does_not_find_a_draining_instance() {
 }
 
 #[tokio::test]
-async fn a_drained_eureka_client_is_told_to_register_again_only_if_it_may_have_restarted() {
+async fn a_eureka_client_stays_drained_until_it_restarts() {
     let ports = start_listeners(Node::in_memory().await).await;
     let Listeners { api, eureka, .. } = &ports;
     let body = json!({"instance": {
@@ -294,10 +294,28 @@ async fn a_drained_eureka_client_is_told_to_register_again_only_if_it_may_have_r
     assert!(get(*eureka, "/eureka/apps/SHOP").await.contains("<status>UP</status>"));
 
     // The process restarts before the deadline.
-    drain(api, &path, 3_000).await;
+    let report = drain(api, &path, 600_000).await;
+    assert!(report["caveats"][0].as_str().unwrap().contains("ends if it registers again"));
     register().await;
-    wait_until(&api.node, "the instance is removed", |tree| tree.get(&path).is_none()).await;
-    assert!(heartbeat().await.starts_with("HTTP/1.1 404"));
+    assert!(get(*eureka, "/eureka/apps/SHOP").await.contains("<status>UP</status>"));
+
+    // The Java client also registers when its health changes, but reveals when it started.
+    let now_ms = api.node.wall_ms();
+    let is_up_after_registering = async |started_ms: u64, changed_ms: u64| {
+        let mut body = body.clone();
+        body["instance"]["lastUpdatedTimestamp"] = started_ms.into();
+        body["instance"]["lastDirtyTimestamp"] = changed_ms.into();
+        send_request(*eureka, "POST /eureka/apps/SHOP", &body.to_string()).await;
+        get(*eureka, "/eureka/apps/SHOP").await.contains("<status>UP</status>")
+    };
+    assert!(is_up_after_registering(now_ms + 1, now_ms + 2).await);
+    assert_eq!(drain(api, &path, 600_000).await["caveats"], Value::Null);
+    assert!(!is_up_after_registering(now_ms + 1, now_ms + 3).await);
+
+    drain_past_deadline(api, &path).await;
+    assert!(heartbeat().await.starts_with("HTTP/1.1 200"));
+    assert!(!is_up_after_registering(now_ms + 1, now_ms + 4).await);
+    assert!(is_up_after_registering(now_ms + 5, now_ms + 6).await);
     api.stop.cancel();
 }
 
@@ -339,6 +357,65 @@ async fn a_nacos_client_stays_drained_when_it_reconnects_but_not_when_it_restart
     wait_until(&api.node, "the session ends", |tree| tree.session(session).is_none()).await;
     let mut restarted = start_nacos_provider(&server, "shop", json!({})).await;
     assert_eq!(nacos_hosts(&mut restarted, "shop").await.len(), 1);
+}
+
+#[tokio::test]
+async fn a_nacos_http_client_stays_drained_until_it_restarts() {
+    let api = TestApi::new().await;
+    let server = NacosTestServer::start(api.node.clone());
+    let send = async |line: &str| {
+        let response = send_request(server.http_address, line, "").await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+        response
+    };
+    let is_listed =
+        async || send("GET /nacos/v1/ns/instance/list?serviceName=shop").await.contains("10.0.0.7");
+    let register = "POST /nacos/v1/ns/instance?serviceName=shop&ip=10.0.0.7&port=80";
+    let beat = utf8_percent_encode(r#"{"ip":"10.0.0.7","port":80}"#, &ESCAPED);
+    let full_beat = format!("PUT /nacos/v1/ns/instance/beat?serviceName=shop&beat={beat}");
+
+    // If a beat has registered the instance, any later one may come from a new process.
+    send(&full_beat).await;
+    let path = first_instance(&api.node, "shop");
+    drain_past_deadline(&api, &path).await;
+    send(&full_beat).await;
+    assert!(is_listed().await);
+
+    send(register).await;
+    let report = drain(&api, &path, 600_000).await;
+    assert!(report["caveats"][0].as_str().unwrap().starts_with("Nacos HTTP clients poll"));
+    send(&full_beat).await;
+    assert!(!is_listed().await);
+    send(register).await;
+    assert!(is_listed().await);
+
+    drain_past_deadline(&api, &path).await;
+    send(&full_beat).await;
+    assert!(!is_listed().await);
+    send(register).await;
+    assert!(is_listed().await);
+}
+
+#[tokio::test]
+async fn a_drain_finds_a_consul_instance_by_its_service_id_unless_that_is_ambiguous() {
+    let ports = start_listeners(Node::in_memory().await).await;
+    let Listeners { api, consul, .. } = &ports;
+    let body = json!({"Name": "shop", "ID": "shop-1", "Address": "10.0.0.7", "Port": 80});
+    send_request(*consul, "PUT /v1/agent/service/register", &body.to_string()).await;
+    let path = first_instance(&api.node, "shop");
+    let drain_id =
+        async |id: &str| api.post(&format!("/v1/services/shop/providers/{id}/drain"), "{}").await;
+
+    assert_eq!(drain_id("shop").await.status, 404);
+    assert_eq!(drain_id("shop-1").await.json()["path"], path);
+
+    let data = api.node.local().registered(&ZnodePath::parse(&path).unwrap()).unwrap().to_string();
+    let session = open_session(&api.node).await;
+    let other = "/services/shop/providers/shop-1@192.0.2.1";
+    create(&api.node, session, other, &data.replace("127.0.0.1", "192.0.2.1")).await;
+    let response = drain_id("shop-1").await;
+    assert!(response.status == 400 && response.text().contains("shop-1@192.0.2.1"));
+    api.stop.cancel();
 }
 
 #[tokio::test]

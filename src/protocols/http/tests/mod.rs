@@ -7,6 +7,7 @@ mod backup;
 mod checks;
 mod document;
 mod drain;
+mod drained_runs;
 mod expiry;
 mod frameworks;
 mod health;

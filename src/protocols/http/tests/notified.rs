@@ -140,7 +140,7 @@ async fn start_client(ports: &Listeners, name: &str) -> Running {
             run(client.read())
         }
         "DNS" => {
-            super::subscribing::count_dns_addresses(*dns).await;
+            super::subscribing::count_dns_addresses(*dns, "shop").await;
             run(async {})
         }
         _ => {
@@ -229,6 +229,8 @@ async fn a_drain_counts_every_consumer() {
         let drained = ports.api.send(&drain, &[("roost-session", &token)], body).await.json();
         let counts = (&drained["notified"], &drained["lagging"]);
         assert_eq!(counts, (&json!(u64::from(is_notified)), &json!(0)), "{name}");
+        let has_caveat = drained["caveats"].to_string().contains("clients poll this service");
+        assert_eq!(has_caveat, !is_notified, "{name}");
 
         ports.api.stop.cancel();
         ports.api.node.stop().await;

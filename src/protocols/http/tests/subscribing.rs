@@ -238,10 +238,11 @@ pub(super) async fn send_request(address: SocketAddr, request_line: &str, body: 
 }
 
 /// Returns the number of addresses to which the DNS server resolves the test service.
-pub(super) async fn count_dns_addresses(server: SocketAddr) -> usize {
+pub(super) async fn count_dns_addresses(server: SocketAddr, service: &str) -> usize {
     let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let mut query = Message::query();
-    query.add_query(Query::query(Name::from_ascii("web.service.consul.").unwrap(), RecordType::A));
+    let name = Name::from_ascii(format!("{service}.service.consul.")).unwrap();
+    query.add_query(Query::query(name, RecordType::A));
     socket.send_to(&query.to_vec().unwrap(), server).await.unwrap();
 
     let mut bytes = [0; 4_096];
@@ -316,7 +317,7 @@ async fn revealing_operations(
         }
     }
 
-    if count_dns_addresses(*dns).await > 0 {
+    if count_dns_addresses(*dns, "web").await > 0 {
         revealing.insert("DNS".to_owned());
     }
 

@@ -298,6 +298,7 @@ async fn unsupported_requests_and_missing_parameters_are_named_in_the_error() {
 /// A node that serves Nacos clients on real sockets.
 pub(crate) struct NacosTestServer {
     pub(super) server: NacosServer,
+    pub(crate) http_address: SocketAddr,
     address: SocketAddr,
     serving: JoinHandle<std::io::Result<()>>,
 }
@@ -306,6 +307,7 @@ impl NacosTestServer {
     pub(crate) fn start(node: Node) -> NacosTestServer {
         let [http, grpc] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
         let address = grpc.local_addr().unwrap();
+        let http_address = http.local_addr().unwrap();
         let [http, grpc] = [http, grpc].map(|listener| {
             listener.set_nonblocking(true).unwrap();
             TcpListener::from_std(listener).unwrap().into()
@@ -313,7 +315,7 @@ impl NacosTestServer {
 
         let server = NacosServer::new(node, CancellationToken::new());
         let serving = tokio::spawn(serve(http, grpc, server.clone()));
-        NacosTestServer { server, address, serving }
+        NacosTestServer { server, http_address, address, serving }
     }
 
     pub(crate) async fn connect(&self) -> Client {

@@ -7,10 +7,11 @@
 use std::slice;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join, join_all};
 
 use roost_cluster::node::{
-    self, ActiveDrain, Consistency, DrainProgress, DrainRequest, Node, find_drain, on_behalf,
+    self, ActiveDrain, Consistency, DrainProgress, DrainRequest, Node, UnconnectedConsumers,
+    find_drain, on_behalf,
 };
 use roost_core::access::Right;
 use roost_core::api::{Deregistration, Drain, DrainDelay, DrainMany, DrainedMany, NotDrained};
@@ -20,6 +21,7 @@ use roost_core::sites::imported_message;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, ZnodePath, Zxid};
 
+use super::caveats::{ended_caveat, polling_caveat, restart_caveat, with_reconnect_delay};
 use super::deregister::select_registrations;
 use super::frameworks::{FrameworkConsumers, UnreachableConsumers};
 use super::harm::unserved_services;
@@ -35,6 +37,7 @@ pub(crate) struct ConsumerStatus {
     pub(crate) progress: DrainProgress,
     pub(crate) delay: Option<DrainDelay>,
     pub(crate) unreachable: UnreachableConsumers,
+    pub(crate) caveats: Vec<String>,
 }
 
 /// Drains an instance, which is listed as `draining` with a weight of 0 and removed at the
@@ -61,21 +64,22 @@ pub(crate) async fn drain(
     };
 
     let frameworks = FrameworkConsumers::new(&node.local(), &path);
-    let mut unreachable = frameworks.find_unreachable(node).await;
+    let unreachable = frameworks.find_unreachable(node).await;
 
     let draining = start_drain(node, caller, path, deadline_ms, body.reason).await?;
-    let started_us = node.now_micros();
-    let progress = wait_until_notified(node, &draining, wait_ms).await;
-    let delay = frameworks.wait(node, 0, (started_us, wait_ms)).await;
-    unreachable.consumers.extend(unreachable_sites(node, &draining).await);
-    Ok((draining, ConsumerStatus { progress, delay, unreachable }))
+    let mut status = wait_for_status(node, &draining, &frameworks, 0, wait_ms).await;
+    status.unreachable = unreachable;
+    status.unreachable.consumers.extend(unreachable_sites(node, &draining).await);
+    Ok((draining, status))
 }
 
 /// Returns what a drain of the instance at `path` would wait for, and whom it could not reach.
 pub(crate) async fn preview_drain(node: &Node, path: &ZnodePath) -> ConsumerStatus {
     let frameworks = FrameworkConsumers::new(&node.local(), path);
     let unreachable = frameworks.find_unreachable(node).await;
-    ConsumerStatus { delay: frameworks.delay_after(0), unreachable, ..ConsumerStatus::default() }
+    let unconnected = node.watching().unconnected(path.parent_str().unwrap_or_default()).await;
+    let delay = with_reconnect_delay(frameworks.delay_after(0), &unconnected);
+    ConsumerStatus { delay, unreachable, ..ConsumerStatus::default() }
 }
 
 /// Waits like [`drain`] for a drain that has already started, for `wait_ms` at most.
@@ -84,7 +88,6 @@ pub(crate) async fn wait_for_consumers(
     draining: &ActiveDrain,
     wait_ms: u64,
 ) -> ConsumerStatus {
-    let started_us = node.now_micros();
     let (frameworks, age_ms) = {
         let tree = node.local();
         let record = find_drain(&tree, &draining.path).map(|(record, _)| record);
@@ -93,13 +96,34 @@ pub(crate) async fn wait_for_consumers(
         (FrameworkConsumers::new(&tree, &draining.path), age_ms)
     };
 
-    // The time that consumers need to be notified does not count towards their delay.
-    let progress = wait_until_notified(node, draining, wait_ms).await;
-    let delay = frameworks.wait(node, age_ms, (started_us, wait_ms)).await;
+    let mut status = wait_for_status(node, draining, &frameworks, age_ms, wait_ms).await;
+    status.unreachable = frameworks.find_unreachable(node).await;
+    status.unreachable.consumers.extend(unreachable_sites(node, draining).await);
+    status
+}
 
-    let mut unreachable = frameworks.find_unreachable(node).await;
-    unreachable.consumers.extend(unreachable_sites(node, draining).await);
-    ConsumerStatus { progress, delay, unreachable }
+/// Waits for the subscribers and then for their framework, in a drain that started `age_ms` ago.
+/// The caller fills in the unreachable consumers.
+async fn wait_for_status(
+    node: &Node,
+    draining: &ActiveDrain,
+    frameworks: &FrameworkConsumers,
+    age_ms: u64,
+    wait_ms: u64,
+) -> ConsumerStatus {
+    let started_us = node.now_micros();
+    // The deadline may remove the registration during the wait.
+    let restart = restart_caveat(&node.local(), &draining.path);
+
+    // The time that consumers need to be notified does not count towards their delay.
+    let (progress, unconnected) = wait_until_notified(node, draining, wait_ms).await;
+    let delay = frameworks.wait(node, age_ms, (started_us, wait_ms)).await;
+    let delay = with_reconnect_delay(delay, &unconnected);
+
+    let polling = unconnected.polling.into_iter().filter(|api| !frameworks.waits_for(*api));
+    let mut caveats: Vec<String> = polling.map(polling_caveat).collect();
+    caveats.extend(ended_caveat(&node.local(), &draining.path).or(restart));
+    ConsumerStatus { progress, delay, caveats, ..ConsumerStatus::default() }
 }
 
 /// Starts a drain like [`drain`], without waiting for subscribers to be notified.
@@ -154,21 +178,28 @@ fn describe_failure(code: Code, path: &ZnodePath) -> String {
 }
 
 /// Waits until all subscribers have been notified of a drain, or for `wait_ms` at most, and returns
-/// the progress.
-pub(crate) async fn wait_until_notified(
+/// the progress. A node counts as unknown while its subscribers may be reconnecting.
+async fn wait_until_notified(
     node: &Node,
     draining: &ActiveDrain,
     wait_ms: u64,
-) -> DrainProgress {
+) -> (DrainProgress, UnconnectedConsumers) {
+    let list = draining.path.parent_str().unwrap_or_default();
     let deadline_us = node.now_micros() + wait_ms.min(POLL_ANSWERED_MS_MAX) * 1_000;
     loop {
-        let mut progress = node.instances().drain_progress(draining).await;
+        let (unconnected, mut progress) =
+            join(node.watching().unconnected(list), node.instances().drain_progress(draining))
+                .await;
+        progress.unknown.extend(unconnected.reconnecting.keys().chain(&unconnected.unknown));
+        progress.unknown.sort_unstable();
+        progress.unknown.dedup();
+
         let sites = site_progress(node, draining).await;
         progress.lagging += sites.iter().map(|(_, progress)| progress.lagging()).sum::<u64>();
         let is_complete = progress.lagging == 0 && progress.unknown.is_empty();
         let remaining_us = deadline_us.saturating_sub(node.now_micros());
         if is_complete || remaining_us == 0 {
-            return progress;
+            return (progress, unconnected);
         }
         tokio::time::sleep(PROGRESS_POLL_INTERVAL.min(Duration::from_micros(remaining_us))).await;
     }

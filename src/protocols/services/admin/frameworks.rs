@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use roost_cluster::node::{Node, find_drain};
+use roost_cluster::node::{Node, PollingApi, find_drain};
 use roost_core::api::{DrainDelay, UnreachableConsumer};
 use roost_core::limits::{DUBBO_CLIENTS_SEEN_MAX, POLL_ANSWERED_MS_MAX};
 use roost_core::overrides::{DrainRules, drain_rules};
@@ -115,6 +115,11 @@ impl FrameworkConsumers {
             load_balancer: instance.metadata.get("loadbalance").cloned(),
             undrained_list: undrained_application_list(tree, list.namespace, path, &instance),
         }
+    }
+
+    /// Returns whether the delay includes the polling interval of the clients of `api`.
+    pub(crate) fn waits_for(&self, api: PollingApi) -> bool {
+        api == PollingApi::Eureka && matches!(self.delay, Some(EUREKA_DELAY | SPRING_EUREKA_DELAY))
     }
 
     /// Returns what is left of the consumers' delay after `elapsed_ms`.

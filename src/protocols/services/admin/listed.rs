@@ -1,10 +1,10 @@
 //! Resolves the name of a service to its registrations, so that operator commands act on what
 //! `roost service get` lists, in any layout and namespace.
 
-use roost_cluster::node::on_behalf;
+use roost_cluster::node::{may_drain, on_behalf};
 use roost_core::access::Right;
 use roost_core::policy::Pattern;
-use roost_core::registry::{Category, LayoutKind, native_directory};
+use roost_core::registry::{Category, CheckedService, LayoutKind, native_directory};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{AclId, ZnodePath};
 
@@ -49,7 +49,8 @@ pub(super) fn has_id(path: &ZnodePath, id: &str) -> bool {
 ///
 /// # Errors
 ///
-/// Fails if no instance is found and the names are not valid in that path.
+/// Fails if no instance is found and the names are not valid in that path, or if `id` is the ID
+/// of a Consul service on several nodes.
 pub(crate) fn find_instance(
     tree: &Tree,
     authority: &[AclId],
@@ -64,8 +65,44 @@ pub(crate) fn find_instance(
 
     match find_in_lists(tree, authority, Selection::new(namespace, service), id) {
         Some(path) => Ok(path),
-        None => Ok(native_path?),
+        None => match find_by_consul_id(tree, authority, (namespace, service), id).as_slice() {
+            [] => Ok(native_path?),
+            [path] => Ok(path.clone()),
+            [first, second, ..] => Err(ServiceError::bad_arguments(format!(
+                "several Consul nodes have an instance {id}: use its full id, such as {} or {}",
+                first.name(),
+                second.name()
+            ))),
+        },
     }
+}
+
+/// Returns the local instances whose Consul `ServiceID` is `id`. It is only unique within a node.
+fn find_by_consul_id(
+    tree: &Tree,
+    authority: &[AclId],
+    (namespace, service): (&str, &str),
+    id: &str,
+) -> Vec<ZnodePath> {
+    let Ok(list) = native_directory(namespace, service, "providers") else { return Vec::new() };
+    let Some(parent) = tree.get(list.as_str()) else { return Vec::new() };
+    let prefix = format!("{list}/{}", CheckedService::znode_name(id, ""));
+
+    parent
+        .children_after(&prefix)
+        .take_while(|path| path.as_str().starts_with(&prefix))
+        .filter(|path| tree.checked(path).is_some_and(|(_, checked, _)| checked.id == id))
+        .filter(|path| tree.get(path.as_str()).is_some_and(|znode| znode.site().is_none()))
+        .filter(|path| may_know(tree, authority, path))
+        .cloned()
+        .collect()
+}
+
+/// Returns whether a client may learn that the instance at `path` exists.
+fn may_know(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+    tree.is_discoverable(path, authority)
+        || tree.may(authority, path.as_str(), Right::Steer)
+        || may_drain(tree, authority, path)
 }
 
 fn find_in_lists(
@@ -81,9 +118,10 @@ fn find_in_lists(
     for (list_path, list) in view.selection.lists(tree) {
         for name in [id.to_owned(), format!("={id}")] {
             let Ok(path) = list_path.child(&name) else { continue };
-            let may_know = tree.is_discoverable(&path, authority)
-                || tree.may(authority, path.as_str(), Right::Steer);
-            if may_know && has_id(&path, id) && view.registered_at(path.as_str()).is_some() {
+            if may_know(tree, authority, &path)
+                && has_id(&path, id)
+                && view.registered_at(path.as_str()).is_some()
+            {
                 found.push((list.layout.rank(), path));
             }
         }

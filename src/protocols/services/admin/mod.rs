@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `overrides` | overrides one instance's status, weight and metadata for Consul, Eureka and Nacos clients |
 //! | `drain` | takes instances out of rotation without failing requests |
+//! | `caveats` | what a drain cannot know or has not achieved |
 //! | `site_drain` | how far a drain has got in linked sites |
 //! | `frameworks` | the delays of third-party consumers, and which of them a drain cannot reach |
 //! | `deregister` | removes registrations of any session, and blocks them from coming back |
@@ -15,6 +16,7 @@
 //! | `fleet` | the condition of all services, and their incidents |
 //! | `restart` | whether a node can be restarted safely |
 
+mod caveats;
 mod deregister;
 mod drain;
 mod ending;

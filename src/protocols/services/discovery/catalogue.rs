@@ -68,6 +68,10 @@ impl<B: Projection> Catalogue<B> {
         }))
     }
 
+    pub(crate) fn node(&self) -> &Node {
+        &self.0.node
+    }
+
     /// Looks up a service in this node's latest state. Returns `None` if it does not exist. Fails
     /// if the client may not read it or subscribe to it.
     pub(crate) async fn service(

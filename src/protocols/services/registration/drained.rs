@@ -4,16 +4,18 @@
 //! session therefore stays open without a znode, and the provider's heartbeats keep renewing it as
 //! if nothing had happened. The drain ends with that session.
 //!
-//! roost's own libraries learn of a drain from their heartbeats, and do not register again.
+//! roost's own libraries learn of a drain from their heartbeats, and do not register again. If they
+//! miss it or lose their session, their run ID keeps the new registration drained.
 
-use roost_cluster::node::{Node, find_drain};
+use roost_cluster::node::{Node, find_drain, on_behalf};
 use roost_core::access::Right;
 use roost_core::overrides;
-use roost_core::system::{DRAINS, Drain};
+use roost_core::system::{DRAINS, Drain, read_run_id};
 use roost_core::tree::Tree;
-use roost_core::types::{SessionId, ZnodePath};
+use roost_core::types::{Code, Op, SessionId, ZnodePath};
 
-use crate::services::Caller;
+use super::in_session::{NewRegistration, owner_of};
+use crate::services::{Caller, ServiceError, write};
 
 /// Returns the session of the provider whose registration at `path` a drain has removed.
 pub(crate) fn drained_session(tree: &Tree, path: &ZnodePath) -> Option<SessionId> {
@@ -31,11 +33,30 @@ pub(crate) fn is_drained(tree: &Tree, path: &ZnodePath) -> bool {
     find_drain(tree, path).is_some_and(is_registered) || drained_session(tree, path).is_some()
 }
 
-/// Returns whether the instance at `path` is draining, and has not been written since.
-pub(super) fn is_unchanged_since_drain(tree: &Tree, path: &ZnodePath) -> bool {
-    let record = find_drain(tree, path).and_then(|(record, _)| tree.get(record.as_str()));
-    let znodes = record.zip(tree.get(path.as_str()));
-    znodes.is_some_and(|(record, instance)| instance.stat().mzxid <= record.stat().czxid)
+/// Ends the drain of the instance that `entry` replaces, unless both have the same run ID.
+///
+/// Eureka and Nacos libraries that send heartbeats register when they start, and when a heartbeat
+/// is rejected. A drain rejects none, so this registration is taken for a restart.
+pub(super) async fn end_drain_on_restart(
+    node: &Node,
+    caller: &Caller,
+    entry: &NewRegistration,
+) -> Result<(), ServiceError> {
+    let tree = node.local();
+    let Some((record, _)) = find_drain(&tree, &entry.path) else { return Ok(()) };
+
+    let run_id = read_run_id(&entry.data);
+    let registered = tree.get(entry.path.as_str()).and_then(|znode| read_run_id(znode.bytes()?));
+    if run_id.is_some() && run_id == registered {
+        return Ok(());
+    }
+
+    let mut caller = caller.for_next_request().with_reason(Some("the instance has restarted"))?;
+    caller.authority.push(on_behalf());
+    match write::submit(node, caller, Op::Delete { path: record, version: None }).await {
+        Err(err) if !err.has_code(Code::NoNode) => Err(err),
+        _ => Ok(()),
+    }
 }
 
 /// Records a heartbeat for an instance that is not registered. Returns whether a drain has removed
@@ -55,7 +76,9 @@ pub(crate) fn count_draining(tree: &Tree, session: SessionId) -> usize {
     let Some((drains, owner)) = tree.get(DRAINS).zip(tree.session(session)) else { return 0 };
     let is_draining = |record: &ZnodePath| {
         overrides::read_drain(tree, record).is_some_and(|(path, drain)| {
-            drain.session == session.to_string() && overrides::is_registered(tree, &path, &drain)
+            let is_own =
+                drain.session == session.to_string() || owner_of(tree, &path) == Some(session);
+            is_own && overrides::is_registered(tree, &path, &drain)
         })
     };
 

@@ -12,12 +12,13 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::registry::{
-    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, Protocol, STATUS_DEFAULT,
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, PERSISTENT, Protocol,
+    STATUS_DEFAULT,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
 
-use super::drained::{drained_session, is_unchanged_since_drain};
+use super::drained::{drained_session, end_drain_on_restart};
 use super::in_session::{
     NewRegistration, declared_registration, owner_of, provider_path, register_in_session,
     set_timeout, unchanged_incarnation,
@@ -105,6 +106,14 @@ async fn register_with_retries(
 ) -> Result<ZnodePath, ServiceError> {
     let id = registration.id.as_deref().unwrap_or_default();
     let protocol = Protocol::detect(id, &registration.metadata);
+
+    // Consul clients repeat their registrations routinely, and a Eureka client that is shutting
+    // down registers once more to report that.
+    let may_be_restart = !is_connected
+        && matches!(protocol, Protocol::Eureka | Protocol::Nacos)
+        && !id.ends_with(PERSISTENT)
+        && registration.status.as_deref().is_none_or(|status| status == STATUS_DEFAULT);
+
     let checked = CheckedService::from_metadata(&registration.metadata);
     if let Some(checked) = &checked {
         let declared_status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
@@ -118,6 +127,11 @@ async fn register_with_retries(
     check_register_permission(node, caller, &entry.path)?;
     if let Some(checked) = &checked {
         check_feature_level(node, checked).await?;
+    }
+
+    // Do this first, or the deadline could remove the new registration.
+    if may_be_restart && owner_if_same_protocol(&node.local(), &entry.path, protocol).is_some() {
+        end_drain_on_restart(node, caller, &entry).await?;
     }
 
     let timeout_ms = node.sessions().negotiate_timeout_ms(timeout_ms);
@@ -170,11 +184,8 @@ async fn try_register(
             .await;
     }
 
-    // If nothing has changed, the request is just a heartbeat. During a drain it may also be a
-    // restart. Writing it once makes the drain end at its deadline.
-    let may_be_restart = !is_connected && is_unchanged_since_drain(&tree, &entry.path);
+    // If nothing has changed, the request is just a heartbeat.
     let is_unchanged = old_timeout_ms == Some(timeout_ms)
-        && !may_be_restart
         && unchanged_incarnation(&tree, caller.session, entry).is_some()
         && node.sessions().renew(caller.session).await?;
     if is_unchanged {

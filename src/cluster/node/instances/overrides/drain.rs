@@ -14,7 +14,7 @@
 //!
 //! Some clients register again as soon as their registration is removed. The record therefore
 //! outlives the deadline as an *overdue* drain, and such a client stays drained until its session
-//! or lease ends.
+//! or lease ends. If its registration has a run ID, it stays drained in later sessions too.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol};
-use roost_core::system::{DRAINS, Drain};
+use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, read_run_id};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,
@@ -238,7 +238,9 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
     let may = |right| tree.may(&leaving.authority, path.as_str(), right);
     let is_permitted = may(Right::Steer) || may(Right::Register);
     let missing_code = if is_permitted { Code::NoNode } else { Code::NoAuth };
-    let znode = tree.get(path.as_str()).ok_or(missing_code)?;
+    let Some(znode) = tree.get(path.as_str()) else {
+        return plan_exit(tree, leaving, wall_ms).filter(|_| is_permitted).ok_or(missing_code);
+    };
 
     if path.is_root() {
         return Err(Code::BadArguments);
@@ -263,8 +265,13 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
     };
 
     let mut ops = vec![Op::Check { path: path.clone(), version: Some(znode.stat().version) }];
-    let is_instance = tree.is_instance(path, znode);
-    let data = Data::new(&if is_instance { drain.to_data() } else { drain.to_confirmed_data() });
+    let run_id = znode.bytes().and_then(read_run_id).filter(|_| tree.has(Feature::RunIds));
+    let is_exiting = znode.ephemeral_owner() == Some(leaving.session);
+    let data = Data::new(&match run_id {
+        _ if !tree.is_instance(path, znode) => drain.to_confirmed_data(),
+        Some(run_id) => DrainedRun { run_id, is_exiting }.to_data(&drain),
+        None => drain.to_data(),
+    });
     let mode = CreateMode::Ttl(leaving.deadline_ms);
     // Replace an earlier drain that was recorded under another path, since its deadline no longer
     // applies.
@@ -276,6 +283,24 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
 
     let draining = ActiveDrain { path: path.clone(), czxid, zxid: Zxid(0) };
     Ok((draining, Op::Multi(overrides::dedup_creates(ops))))
+}
+
+/// Like [`plan`], for a provider that drains itself after an earlier drain has removed its
+/// registration. That drain is renewed, because some consumers may still not have confirmed it.
+fn plan_exit(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Option<(ActiveDrain, Op)> {
+    let record = Drain::record_path(&leaving.path).ok()?;
+    let (path, earlier) = read_drain(tree, &record)?;
+    if earlier.session != leaving.session.to_string() {
+        return None;
+    }
+
+    let run = DrainedRun { is_exiting: true, ..tree.drained_run(&path)? };
+    let expires_at_ms = wall_ms.saturating_add(leaving.deadline_ms);
+    let drain = Drain { expires_at_ms, is_overdue: false, ..earlier };
+
+    let mode = CreateMode::Ttl(leaving.deadline_ms);
+    let ops = tree.replace_ops(&record, Data::new(&run.to_data(&drain)), mode);
+    Some((ActiveDrain { path, czxid: Zxid(drain.czxid), zxid: Zxid(0) }, Op::Multi(ops)))
 }
 
 /// Splits the `due` znodes into drain records and the rest. Returns the ops that handle the drains'
@@ -294,7 +319,7 @@ pub(crate) fn split_due_drains(tree: &Tree, due: Vec<ZnodePath>) -> (Vec<Op>, Ve
 }
 
 /// Returns the op for a drain whose record is due.
-fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain) -> Op {
+fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: Drain) -> Op {
     // A client may set a new deadline before this op is applied. The new record would have the same
     // version, so check that it is still due instead.
     let mut ops = vec![Op::CheckDue { path: record.clone() }];
@@ -302,12 +327,21 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain
     let record_data = tree.get(record.as_str()).and_then(|znode| znode.bytes());
     let is_confirmed = drain.is_overdue || record_data.is_some_and(Drain::is_confirmed);
 
-    let mut lifetime = None;
+    // A run stays drained even if it is not registered at the moment.
+    let run = tree.drained_run(target).filter(|run| !run.is_exiting);
+    let mut lifetime = run.clone().filter(|_| !drain.is_overdue).map(OverdueLifetime::Run);
+
     if let InstanceLocation::At(path, znode) = overrides::locate_instance(tree, target, &drain)
         && tree.named_claim(&path, znode).is_some()
         && (is_confirmed || tree.is_instance(&path, znode))
     {
-        lifetime = overdue_lifetime(tree, record, &path, znode, &drain);
+        lifetime =
+            run.map(OverdueLifetime::Run).or_else(|| overdue_lifetime(tree, &path, znode, &drain));
+
+        // A run may have opened another session since the drain started.
+        if let Some(owner) = znode.ephemeral_owner() {
+            drain.session = owner.to_string();
+        }
 
         if !drain.is_overdue {
             ops.push(Op::Deregister { candidates: vec![(path, znode.stat().czxid)] });
@@ -323,6 +357,7 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, drain: Drain
                 }
                 OverdueLifetime::Registration => (overdue.to_data(), CreateMode::Persistent),
                 OverdueLifetime::Session => (overdue.to_lasting_data(), CreateMode::Persistent),
+                OverdueLifetime::Run(run) => (run.to_data(&overdue), CreateMode::Persistent),
             };
             ops.extend(tree.replace_ops(record, Data::new(&data), mode));
         }
@@ -339,13 +374,14 @@ enum OverdueLifetime {
     Registration,
     /// For as long as the session, which belongs to a single run of the process.
     Session,
+    /// Until another run registers, or this one has been without a session for a long time.
+    Run(DrainedRun),
 }
 
-/// Returns how long a drain's `record` outlives the deadline that has just passed, or `None` if the
+/// Returns how long a drain's record outlives the deadline that has just passed, or `None` if the
 /// drain ends now. The instance is still registered at `path`.
 fn overdue_lifetime(
     tree: &Tree,
-    record: &ZnodePath,
     path: &ZnodePath,
     znode: &Znode,
     drain: &Drain,
@@ -375,14 +411,11 @@ fn overdue_lifetime(
         return Some(OverdueLifetime::Window);
     }
 
-    // A client that sends heartbeats and has registered during the drain may have restarted. It
-    // shares the session of its predecessor, so only the registration's zxid shows that.
     let instance = instance?;
-    let is_same_run = znode.stat().mzxid <= tree.get(record.as_str())?.stat().czxid;
     let is_lasting = match Protocol::detect(path.name(), &instance.metadata) {
         Protocol::Nacos if path.name().ends_with(PERSISTENT) => false,
-        Protocol::Nacos if instance.removed_after_ms.is_none() => true,
-        Protocol::Nacos | Protocol::Eureka => is_same_run,
+        Protocol::Nacos => tree.registered(path)?.get(BY_HEARTBEAT_FIELD).is_none(),
+        Protocol::Eureka => true,
         // A new registration is an explicit request, and it ends the drain.
         Protocol::Roost | Protocol::Consul => false,
     };

@@ -1,0 +1,145 @@
+//! The consumers that have no subscription at the moment, and so cannot confirm a drain.
+//!
+//! After a restart or an outage, a node does not know which of its subscribers will come back, so a
+//! drain gives them time to do so. Other consumers only poll. A drain cannot wait for those, but it
+//! can tell the operator that they exist.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use roost_core::limits::POLLED_SERVICES_MAX;
+use roost_core::types::{Feature, NodeId};
+
+use crate::node::NodeWatching;
+use crate::peer::CallKind;
+
+/// How long subscribers get to reconnect, in ms. roost's own clients back off for up to 10 s.
+const RECONNECT_MS: u64 = 11_000;
+/// How long a poll is remembered, in ms. This is twice the default interval of Eureka clients.
+const POLL_MEMORY_MS: u64 = 60_000;
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// An API whose clients cannot subscribe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum PollingApi {
+    /// DNS.
+    Dns,
+    /// The Eureka API.
+    Eureka,
+    /// The HTTP API of Nacos.
+    NacosHttp,
+}
+
+/// What the nodes know about the consumers of a service that have no subscription.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UnconnectedConsumers {
+    /// The nodes whose subscribers may still be reconnecting, and for how many more milliseconds.
+    pub reconnecting: BTreeMap<NodeId, u64>,
+    /// The nodes that did not respond.
+    pub unknown: Vec<NodeId>,
+    /// The APIs through which the service was polled within the last minute.
+    pub polling: BTreeSet<PollingApi>,
+}
+
+/// When each service was last polled on this node.
+#[derive(Default)]
+pub(crate) struct RecentPolls {
+    /// Keyed by the hash of the service's name, or by `None` for a poll of all services.
+    polled_at_ms: BTreeMap<(Option<u64>, PollingApi), u64>,
+    pruned_at_ms: u64,
+}
+
+impl RecentPolls {
+    fn record(&mut self, api: PollingApi, service: Option<u64>, now_ms: u64) {
+        if now_ms >= self.pruned_at_ms + POLL_MEMORY_MS {
+            self.polled_at_ms.retain(|_, at_ms| now_ms < *at_ms + POLL_MEMORY_MS);
+            self.pruned_at_ms = now_ms;
+        }
+
+        let service = service.filter(|_| self.polled_at_ms.len() < POLLED_SERVICES_MAX);
+        self.polled_at_ms.insert((service, api), now_ms);
+    }
+
+    fn apis(&self, service: Option<u64>, now_ms: u64) -> Vec<PollingApi> {
+        let is_recent =
+            |key| self.polled_at_ms.get(&key).is_some_and(|at_ms| now_ms < at_ms + POLL_MEMORY_MS);
+        [PollingApi::Dns, PollingApi::Eureka, PollingApi::NacosHttp]
+            .into_iter()
+            .filter(|api| is_recent((service, *api)) || is_recent((None, *api)))
+            .collect()
+    }
+}
+
+/// Hashes a namespace and a service name, so that a repeated poll allocates nothing.
+fn hash_service(service: (&str, &str)) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    service.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl NodeWatching<'_> {
+    /// Records that a client has polled `service`, which is a namespace and a name, or all services
+    /// if it is `None`.
+    pub fn record_poll(self, api: PollingApi, service: Option<(&str, &str)>) {
+        let service = service.map(hash_service);
+        let now_ms = self.node.now_ms();
+        self.node.inner.polls.lock().record(api, service, now_ms);
+    }
+
+    /// Asks every member about the unconnected consumers of the instances in `list`. Costs one call
+    /// per member. While older members remain, only this node's consumers are covered.
+    pub async fn unconnected(self, list: &str) -> UnconnectedConsumers {
+        let local = Some(self.local_unconnected(list));
+        let responses = if self.node.local().has(Feature::RunIds) {
+            self.node.query_members(CallKind::Unconnected, &list, QUERY_TIMEOUT, local).await
+        } else {
+            vec![(self.node.id(), local)]
+        };
+
+        let mut found = UnconnectedConsumers::default();
+        for (id, response) in responses {
+            let Some((reconnect_ms, polling)) = response else {
+                found.unknown.push(id);
+                continue;
+            };
+            if reconnect_ms > 0 {
+                found.reconnecting.insert(id, reconnect_ms);
+            }
+            found.polling.extend(polling);
+        }
+        found
+    }
+
+    /// Returns how much longer this node's subscribers may need to reconnect, in ms, and the APIs
+    /// through which the service of `list` is polled here.
+    pub(crate) fn local_unconnected(self, list: &str) -> (u64, Vec<PollingApi>) {
+        let reconnect_ms = self.since_outage_ms().map_or(0, |ms| RECONNECT_MS.saturating_sub(ms));
+
+        let tree = self.node.local();
+        let list = tree.layouts().list_at(list);
+        let service = list.map(|list| hash_service((list.namespace, &list.service)));
+        (reconnect_ms, self.node.inner.polls.lock().apis(service, self.node.now_ms()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_poll_counts_for_its_own_service_and_is_forgotten_after_a_minute() {
+        let mut polls = RecentPolls::default();
+        polls.record(PollingApi::Dns, Some(1), 0);
+        polls.record(PollingApi::Eureka, None, 1);
+
+        assert_eq!(polls.apis(Some(1), 1), [PollingApi::Dns, PollingApi::Eureka]);
+        assert_eq!(polls.apis(Some(2), 1), [PollingApi::Eureka]);
+        assert_eq!(polls.apis(Some(1), POLL_MEMORY_MS), [PollingApi::Eureka]);
+
+        polls.record(PollingApi::Eureka, None, POLL_MEMORY_MS);
+        assert_eq!(polls.polled_at_ms.len(), 1);
+    }
+}
