@@ -1,5 +1,7 @@
 //! The `roost-jepsen` command line interface.
 
+mod publish;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -15,12 +17,13 @@ use crate::ap::{self, Form};
 use crate::fault::{Kit, Net};
 use crate::history::load;
 use crate::history::registry::TimedEvent;
-use crate::report::{self, Comparison, Results, SystemInfo};
+use crate::report;
 use crate::run::{RunResult, run};
 use crate::schedule::{Family, Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
+use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
 /// The targets that run when `--target` is not given.
 const TARGETS: [&str; 6] = ["roost", "ap-described", "ap-careful", "rnacos", "zookeeper", "etcd"];
@@ -31,16 +34,6 @@ const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consu
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
 const DEFAULT_FAMILIES: &str = "network,process";
-/// The default fault families of `compare --publish`.
-const DEFAULT_PUBLISH_FAMILIES: &str = "network,process,clock";
-
-/// How many times `compare --publish` attempts a run before it gives up.
-const PUBLISH_ATTEMPTS: usize = 3;
-
-/// The metadata file in the directory of a published comparison.
-const COMPARISON_FILE: &str = "comparison.json";
-/// The metrics of all runs of a published comparison.
-const RESULTS_FILE: &str = "results.jsonl";
 /// The results of the runs with two sites. A comparison in the same directory includes them.
 const SITES_FILE: &str = "sites.json";
 
@@ -64,12 +57,16 @@ enum Verb {
         run: RunArgs,
         /// Run only the registry workload, with several seeds, and write `comparison.html`, a page
         /// with everything that others need to verify and reproduce the comparison. Takes about
-        /// targets x scenarios x seeds x duration.
+        /// targets x scenarios x seeds x duration / jobs.
         #[arg(long, conflicts_with_all = ["schedule", "workload"])]
         publish: bool,
         /// Number of consecutive seeds in a published comparison, starting at `--seed`.
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
         seeds: u64,
+        /// Number of runs of a published comparison that may overlap. Each has its own cluster and
+        /// mostly waits, but too many of them distort the results.
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
+        jobs: u8,
     },
     /// Run two linked roost clusters with faults within and between them, and write `sites.html`.
     /// A published comparison in the same directory gets the results as a section.
@@ -183,7 +180,7 @@ struct SitesArgs {
     /// The random seed for the faults and the workload.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Duration of each workload. Before it, only the link is cut for about 10 s.
+    /// Duration of each workload. An evacuation and a cut of the link precede it.
     #[arg(long, default_value = "60s", value_parser = parse_ms)]
     duration: u64,
     /// Session timeout.
@@ -235,7 +232,7 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
 async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Run(args) => run_all(&args, &args.workload).await,
-        Verb::Compare { run, publish: true, seeds } => publish(&run, seeds).await,
+        Verb::Compare { run, publish: true, seeds, jobs } => publish(&run, seeds, jobs).await,
         Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
         Verb::Sites(args) => run_sites(&args).await,
         Verb::Schedule { scenario, seed, nodes, duration, faults, net } => {
@@ -451,155 +448,6 @@ async fn run_sites(args: &SitesArgs) -> Result<bool, String> {
     Ok(results.iter().all(SitesResult::is_success))
 }
 
-/// Runs the registry workload in each scenario with `seeds` consecutive seeds, and writes the
-/// comparison page.
-async fn publish(args: &RunArgs, seeds: u64) -> Result<bool, String> {
-    if !(1..=9).contains(&args.nodes) {
-        return Err("--nodes: expected 1 to 9".into());
-    }
-
-    let systems = select_systems(args)?;
-    let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
-    let families = select_families(faults, args.seed, args.net)?;
-    let mut about = Comparison {
-        command: command_line(),
-        machine: describe_machine(),
-        systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
-        ..Comparison::default()
-    };
-
-    let scenarios: BTreeSet<Scenario> = match args.scenario.as_str() {
-        "all" => Scenario::ALL.into(),
-        names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
-    };
-    let mut schedules = Vec::new();
-    for seed in args.seed..args.seed + seeds {
-        for scenario in &scenarios {
-            schedules.push(make_schedule(*scenario, seed, args.nodes, args.duration, &families)?);
-        }
-    }
-
-    let mut is_good = true;
-    for schedule in schedules {
-        println!("{schedule}");
-
-        let label = format!("seed {} in the scenario {}", schedule.seed, schedule.scenario);
-        let dir = runs_dir(&args.out, &schedule);
-        std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
-        write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
-
-        let mut results = Vec::new();
-        for system in &systems {
-            println!("{} with {label} …", system.name());
-            let schedule = if system.heeds_clocks() {
-                schedule.clone()
-            } else {
-                schedule.without(&[Family::Clock, Family::Rate])
-            };
-
-            let name = system.name();
-            // Some systems occasionally fail to start, so retry. If every attempt fails, the runs
-            // of the other systems are still valid.
-            for _ in 0..PUBLISH_ATTEMPTS {
-                let system = Arc::clone(system);
-                let workload = Workload::Registry;
-                match run(system, &schedule, workload, args.timeout, args.net, &dir).await {
-                    Ok(result) => {
-                        print_result(&result);
-                        results.push(result);
-                        break;
-                    }
-                    Err(reason) => {
-                        println!("  the run failed: {reason}");
-                        about.failed.push(format!("{name} with {label}: {reason}"));
-                    }
-                }
-            }
-        }
-
-        is_good &= results.len() == systems.len() && results.iter().all(RunResult::is_success);
-        write_file(&dir.join("summary.json"), &to_json(&results)?)?;
-        about.schedules.push(schedule.to_string());
-
-        // Update the page after every schedule, so that an interrupted comparison still has one.
-        write_file(&args.out.join(COMPARISON_FILE), &to_json(&about)?)?;
-        write_comparison(&args.out)?;
-    }
-    Ok(is_good)
-}
-
-/// Returns the directory of a comparison in `out` that has the runs under `schedule`.
-fn runs_dir(out: &Path, schedule: &Schedule) -> PathBuf {
-    match schedule.scenario {
-        Scenario::Random => out.join(format!("seed-{}", schedule.seed)),
-        named => out.join(format!("{named}-seed-{}", schedule.seed)),
-    }
-}
-
-/// Writes the comparison page from the files in `dir`. Returns whether every run completed and all
-/// guarantees held.
-fn write_comparison(dir: &Path) -> Result<bool, String> {
-    let path = dir.join(COMPARISON_FILE);
-    let with_path = |reason: String| format!("{}: {reason}", path.display());
-    let text = std::fs::read_to_string(&path).map_err(|err| with_path(err.to_string()))?;
-    let mut about: Comparison =
-        serde_json::from_str(&text).map_err(|err| with_path(err.to_string()))?;
-    about.sites = load_sites_results(dir)?;
-
-    let mut results = Vec::new();
-    for schedule in &about.schedules {
-        let schedule: Schedule = schedule.parse().map_err(with_path)?;
-        results.extend(load_results(&runs_dir(dir, &schedule))?);
-    }
-
-    let page = dir.join("comparison.html");
-    write_file(&page, &report::comparison(&about, &results))?;
-    println!("comparison: {}", page.display());
-
-    let file = dir.join(RESULTS_FILE);
-    write_file(&file, &Results::new(&about, &results).to_lines().map_err(|err| err.to_string())?)?;
-    render(&file)?;
-
-    let runs = about.systems.len() * about.schedules.len();
-    Ok(results.len() == runs && results.iter().all(RunResult::is_success))
-}
-
-/// Writes the tables and the chart next to the results `file`.
-fn render(file: &Path) -> Result<(), String> {
-    let with_path = |reason: String| format!("{}: {reason}", file.display());
-    let text = std::fs::read_to_string(file).map_err(|err| with_path(err.to_string()))?;
-    let results: Results = text.parse().map_err(with_path)?;
-
-    let [tables, chart] = ["md", "svg"].map(|extension| file.with_extension(extension));
-    write_file(&tables, &report::markdown(&results))?;
-    write_file(&chart, &report::chart(&results))?;
-    println!("tables: {}\nchart: {}", tables.display(), chart.display());
-    Ok(())
-}
-
-fn describe_system(system: &dyn System) -> SystemInfo {
-    SystemInfo {
-        name: system.name(),
-        version: system.version(),
-        settings: system.settings(),
-        needs_majority: system.needs_majority(),
-    }
-}
-
-/// Returns the command that reproduces this invocation in a clone of the repository.
-fn command_line() -> String {
-    let arguments: Vec<String> = std::env::args().skip(1).collect();
-    format!(
-        "cargo build --release && cargo run --release -p roost-jepsen -- {}",
-        arguments.join(" ")
-    )
-}
-
-fn describe_machine() -> String {
-    let cores = std::thread::available_parallelism().map_or(0, usize::from);
-    format!("All runs used one machine with {cores} cores.")
-}
-
 fn to_json(value: &impl Serialize) -> Result<String, String> {
     serde_json::to_string_pretty(value).map_err(|err| err.to_string())
 }
@@ -640,18 +488,6 @@ fn print_sites_result(result: &SitesResult) {
     for sentence in report::describe_sites(result) {
         println!("  {sentence}");
     }
-}
-
-/// Returns the results of the runs with two sites in `dir`, if there were any.
-fn load_sites_results(dir: &Path) -> Result<Vec<SitesResult>, String> {
-    let path = dir.join(SITES_FILE);
-    if !path.is_file() {
-        return Ok(Vec::new());
-    }
-
-    let text =
-        std::fs::read_to_string(&path).map_err(|err| format!("{}: {err}", path.display()))?;
-    serde_json::from_str(&text).map_err(|err| format!("{}: {err}", path.display()))
 }
 
 fn load_results(dir: &Path) -> Result<Vec<RunResult>, String> {

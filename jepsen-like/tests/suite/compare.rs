@@ -75,15 +75,24 @@ fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
 #[test]
 fn a_comparison_over_several_seeds_is_one_page_that_can_be_regenerated() {
     let dir = tempfile::tempdir().unwrap();
-    let arguments =
-        ["compare", "--publish", "--seeds=2", "--seed=3", "--duration=6s", "--target=ap-careful"];
+    let arguments = [
+        "compare",
+        "--publish",
+        "--seeds=2",
+        "--jobs=2",
+        "--seed=3",
+        "--duration=6s",
+        "--target=ap-careful",
+    ];
     // Such a short run may be inconclusive, which does not matter here.
     let (code, output) = run(dir.path(), &arguments);
     assert_ne!(code, 2, "{output}");
 
     let page = dir.path().join("comparison.html");
     let written = fs::read_to_string(&page).unwrap();
-    for part in ["ap-careful", "schedule seed 3 ", "schedule seed 4 ", "--publish --seeds=2"] {
+    for part in
+        ["ap-careful", "schedule seed 3 ", "schedule seed 4 ", "--publish --seeds=2", "2 at a time"]
+    {
         assert!(written.contains(part), "{part} is missing: {written}");
     }
 

@@ -1,0 +1,256 @@
+//! Runs a comparison over several scenarios and seeds, and writes the files that publish it.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use futures::{StreamExt, stream};
+use tokio::sync::Mutex;
+
+use super::{
+    RunArgs, SITES_FILE, load_results, make_schedule, print_result, select_families,
+    select_systems, to_json, write_file,
+};
+use crate::fault::Net;
+use crate::report::{self, Comparison, Results, SystemInfo};
+use crate::run::{RunResult, Testbed};
+use crate::schedule::{Family, Scenario, Schedule};
+use crate::sites::SitesResult;
+use crate::target::System;
+use crate::workload::Workload;
+
+/// The default fault families of `compare --publish`.
+const DEFAULT_PUBLISH_FAMILIES: &str = "network,process,clock";
+
+/// How many times `compare --publish` attempts a run before it gives up.
+const PUBLISH_ATTEMPTS: usize = 3;
+
+/// The metadata file in the directory of a published comparison.
+pub(super) const COMPARISON_FILE: &str = "comparison.json";
+/// The metrics of all runs of a published comparison.
+const RESULTS_FILE: &str = "results.jsonl";
+
+/// Runs the registry workload in each scenario with `seeds` consecutive seeds, and writes the
+/// comparison page. Up to `jobs` runs overlap.
+pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool, String> {
+    if !(1..=9).contains(&args.nodes) {
+        return Err("--nodes: expected 1 to 9".into());
+    }
+
+    let systems = select_systems(args)?;
+    let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
+    let families = select_families(faults, args.seed, args.net)?;
+    let mut about = Comparison {
+        command: command_line(),
+        machine: describe_machine(jobs),
+        systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
+        ..Comparison::default()
+    };
+
+    let scenarios: BTreeSet<Scenario> = match args.scenario.as_str() {
+        "all" => Scenario::ALL.into(),
+        names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
+    };
+    let mut schedules = Vec::new();
+    for seed in args.seed..args.seed + seeds {
+        for scenario in &scenarios {
+            schedules.push(make_schedule(*scenario, seed, args.nodes, args.duration, &families)?);
+        }
+    }
+
+    let starting = Arc::new(Mutex::new(()));
+    let mut planned = Vec::new();
+    for schedule in &schedules {
+        let dir = runs_dir(&args.out, schedule);
+        std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
+        write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
+
+        planned.extend(systems.iter().map(|system| PlannedRun {
+            system: Arc::clone(system),
+            schedule: schedule.clone(),
+            timeout_ms: args.timeout,
+            net: args.net,
+            dir: dir.clone(),
+            starting: Arc::clone(&starting),
+        }));
+    }
+
+    // The outcomes arrive in the order of the plan, even if the runs overlap.
+    let tasks = stream::iter(planned).map(|run| tokio::spawn(run.execute()));
+    let mut outcomes = tasks.buffered(jobs.into()).chunks(systems.len());
+
+    let mut all_results = Vec::new();
+    for schedule in &schedules {
+        let mut results = Vec::new();
+        for outcome in outcomes.next().await.unwrap_or_default() {
+            let outcome = outcome.map_err(|err| format!("a task failed: {err}"))?;
+            results.extend(outcome.result);
+            about.failed.extend(outcome.failures);
+        }
+
+        let dir = runs_dir(&args.out, schedule);
+        write_file(&dir.join("summary.json"), &to_json(&results)?)?;
+        all_results.extend(load_results(&dir)?);
+        about.schedules.push(schedule.to_string());
+
+        // Update the page after every schedule, so that an interrupted comparison still has one.
+        write_file(&args.out.join(COMPARISON_FILE), &to_json(&about)?)?;
+        write_pages(&args.out, about.clone(), &all_results)?;
+    }
+    Ok(is_success(&about, &all_results))
+}
+
+/// One system under one schedule.
+struct PlannedRun {
+    system: Arc<dyn System>,
+    schedule: Schedule,
+    timeout_ms: u64,
+    net: Net,
+    dir: PathBuf,
+    /// Held while a cluster starts. That takes far more CPU time than the run itself, so clusters
+    /// that started together would disturb the runs in progress.
+    starting: Arc<Mutex<()>>,
+}
+
+struct RunOutcome {
+    /// `None` if every attempt failed.
+    result: Option<RunResult>,
+    /// Why the failed attempts failed.
+    failures: Vec<String>,
+}
+
+impl PlannedRun {
+    /// Some systems occasionally fail to start, so this retries. If every attempt fails, the runs
+    /// of the other systems are still valid.
+    async fn execute(self) -> RunOutcome {
+        let Schedule { seed, scenario, .. } = self.schedule;
+        let label = format!("{} with seed {seed} in the scenario {scenario}", self.system.name());
+
+        let mut failures = Vec::new();
+        for _ in 0..PUBLISH_ATTEMPTS {
+            println!("starting {label} …");
+            match self.attempt().await {
+                Ok(result) => {
+                    println!("{label}:");
+                    print_result(&result);
+                    return RunOutcome { result: Some(result), failures };
+                }
+                Err(reason) => {
+                    println!("{label} failed: {reason}");
+                    failures.push(format!("{label}: {reason}"));
+                }
+            }
+        }
+        RunOutcome { result: None, failures }
+    }
+
+    async fn attempt(&self) -> Result<RunResult, String> {
+        let system = Arc::clone(&self.system);
+        let schedule = if system.heeds_clocks() {
+            self.schedule.clone()
+        } else {
+            self.schedule.without(&[Family::Clock, Family::Rate])
+        };
+
+        let starting = self.starting.lock().await;
+        let mut testbed = Testbed::start(system, &schedule, Workload::Registry, self.net).await?;
+        drop(starting);
+
+        let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
+        testbed.check_nodes(&mut result).await;
+        Ok(result)
+    }
+}
+
+/// Returns the directory of a comparison in `out` that has the runs under `schedule`.
+fn runs_dir(out: &Path, schedule: &Schedule) -> PathBuf {
+    match schedule.scenario {
+        Scenario::Random => out.join(format!("seed-{}", schedule.seed)),
+        named => out.join(format!("{named}-seed-{}", schedule.seed)),
+    }
+}
+
+/// Writes the comparison page from the files in `dir`. Returns whether every run completed and all
+/// guarantees held.
+pub(super) fn write_comparison(dir: &Path) -> Result<bool, String> {
+    let path = dir.join(COMPARISON_FILE);
+    let with_path = |reason: String| format!("{}: {reason}", path.display());
+    let text = std::fs::read_to_string(&path).map_err(|err| with_path(err.to_string()))?;
+    let about: Comparison =
+        serde_json::from_str(&text).map_err(|err| with_path(err.to_string()))?;
+
+    let mut results = Vec::new();
+    for schedule in &about.schedules {
+        let schedule: Schedule = schedule.parse().map_err(with_path)?;
+        results.extend(load_results(&runs_dir(dir, &schedule))?);
+    }
+
+    write_pages(dir, about.clone(), &results)?;
+    Ok(is_success(&about, &results))
+}
+
+/// Writes the comparison page, the results file, the tables and the chart.
+fn write_pages(dir: &Path, mut about: Comparison, results: &[RunResult]) -> Result<(), String> {
+    about.sites = load_sites_results(dir)?;
+    let page = dir.join("comparison.html");
+    write_file(&page, &report::comparison(&about, results))?;
+    println!("comparison: {}", page.display());
+
+    let file = dir.join(RESULTS_FILE);
+    write_file(&file, &Results::new(&about, results).to_lines().map_err(|err| err.to_string())?)?;
+    render(&file)
+}
+
+/// Returns whether every run completed and all guarantees held.
+fn is_success(about: &Comparison, results: &[RunResult]) -> bool {
+    let runs = about.systems.len() * about.schedules.len();
+    results.len() == runs && results.iter().all(RunResult::is_success)
+}
+
+/// Writes the tables and the chart next to the results `file`.
+pub(super) fn render(file: &Path) -> Result<(), String> {
+    let with_path = |reason: String| format!("{}: {reason}", file.display());
+    let text = std::fs::read_to_string(file).map_err(|err| with_path(err.to_string()))?;
+    let results: Results = text.parse().map_err(with_path)?;
+
+    let [tables, chart] = ["md", "svg"].map(|extension| file.with_extension(extension));
+    write_file(&tables, &report::markdown(&results))?;
+    write_file(&chart, &report::chart(&results))?;
+    println!("tables: {}\nchart: {}", tables.display(), chart.display());
+    Ok(())
+}
+
+fn describe_system(system: &dyn System) -> SystemInfo {
+    SystemInfo {
+        name: system.name(),
+        version: system.version(),
+        settings: system.settings(),
+        needs_majority: system.needs_majority(),
+    }
+}
+
+/// Returns the command that reproduces this invocation in a clone of the repository.
+fn command_line() -> String {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    format!(
+        "cargo build --release && cargo run --release -p roost-jepsen -- {}",
+        arguments.join(" ")
+    )
+}
+
+fn describe_machine(jobs: u8) -> String {
+    let cores = std::thread::available_parallelism().map_or(0, usize::from);
+    format!("All runs used one machine with {cores} cores, {jobs} at a time.")
+}
+
+/// Returns the results of the runs with two sites in `dir`, if there were any.
+fn load_sites_results(dir: &Path) -> Result<Vec<SitesResult>, String> {
+    let path = dir.join(SITES_FILE);
+    if !path.is_file() {
+        return Ok(Vec::new());
+    }
+
+    let text =
+        std::fs::read_to_string(&path).map_err(|err| format!("{}: {err}", path.display()))?;
+    serde_json::from_str(&text).map_err(|err| format!("{}: {err}", path.display()))
+}
