@@ -257,7 +257,12 @@ mod tests {
 
     #[tokio::test]
     async fn os_error_code_is_preserved_for_every_probe_kind() {
-        let addr = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
+        // A bound socket that does not listen refuses connections, and no other test can take its
+        // port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let addr = socket.local_addr().unwrap();
+
         for probe in [format!("tcp://{addr}"), format!("http://{addr}/"), format!("grpc://{addr}")]
         {
             let failure = probe.parse::<Probe>().unwrap().run().await.unwrap_err();
