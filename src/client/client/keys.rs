@@ -6,7 +6,7 @@ use super::call::Call;
 use super::error::Error;
 use super::model::{
     Done, Encoding, KeyDetail, KeyList, KeyName, KeySaved, KeyStore, KeysDeleted,
-    NACOS_DEFAULT_NAMESPACE,
+    NACOS_DEFAULT_NAMESPACE, Purged,
 };
 use super::request::Client;
 
@@ -159,7 +159,7 @@ impl Client {
     }
 
     /// Purges past values on all nodes. Current values stay.
-    pub async fn purge(&self, target: Purge<'_>, reason: Option<&str>) -> Result<Done, Error> {
+    pub async fn purge(&self, target: Purge<'_>, reason: Option<&str>) -> Result<Purged, Error> {
         let call = Call::write(Method::POST, "/v1/purge").param("reason", reason);
         let call = match target {
             Purge::Key(name) => with_name(call, "key", name),

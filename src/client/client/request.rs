@@ -16,7 +16,7 @@ use roost_net::probe::{authorization_from_url, full_body, strip_credentials};
 use roost_net::tls::TlsFiles;
 
 use super::attempt::{FailedAttempt, Round, classify_error_response};
-use super::call::{Call, RetryPolicy};
+use super::call::{Call, RetryPolicy, encode_element};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
 use super::transport::{Transport, read};
@@ -41,6 +41,8 @@ pub struct Client {
     owner: Arc<[String]>,
     /// The namespace for service calls. Empty for the default namespace.
     namespace: Arc<str>,
+    /// The reason that the audit log records for writes.
+    reason: Option<Arc<str>>,
     reads: ReadOptions,
     /// Whether to fail fast: try each endpoint once, without backing off and retrying.
     fail_fast: bool,
@@ -109,6 +111,7 @@ impl Client {
             credentials: None,
             owner: Arc::default(),
             namespace: Arc::from(""),
+            reason: None,
             reads: ReadOptions::default(),
             fail_fast: false,
         })
@@ -123,6 +126,12 @@ impl Client {
     /// every request renews the session.
     pub fn with_session(&self, token: &str) -> Client {
         Client { token: Some(Arc::from(token)), ..self.clone() }
+    }
+
+    /// Returns a client whose writes the audit log records with `reason`. Nodes before version
+    /// 0.7.0 ignore it.
+    pub fn with_reason(&self, reason: Option<&str>) -> Client {
+        Client { reason: reason.map(Arc::from), ..self.clone() }
     }
 
     /// Returns a client that uses `files` for `https` endpoints, overriding the environment. The
@@ -294,8 +303,10 @@ impl Client {
         // Older versions only read the first `Roost-Owner` header.
         let owner = self.owner.iter().filter(|_| is_private(endpoint));
         let owner = owner.map(|credential| ("Roost-Owner", credential.clone()));
+        let reason = self.reason.as_ref().map(|reason| ("Roost-Reason", encode_element(reason)));
 
-        let headers = call.headers.iter().cloned().chain(token).chain(login).chain(owner);
+        let headers =
+            call.headers.iter().cloned().chain(token).chain(login).chain(owner).chain(reason);
         let request = Request::builder().method(&call.method).uri(url);
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }

@@ -26,7 +26,7 @@ use imbl::OrdMap;
 
 use crate::identity::is_super;
 use crate::policy::{Fields, Pattern};
-use crate::types::{AclId, Zxid};
+use crate::types::{AclId, Zxid, key_label, key_pattern};
 
 pub use grant::{Grant, GrantError, Grantee, Right};
 pub use user::{InvalidName, StoredPassword, Token, User, check_name, is_valid_token_id};
@@ -272,11 +272,29 @@ impl Access {
     /// Builds the error message for a client that lacks `right` on `path`, which may be a pattern.
     /// The message suggests the narrowest grant that would allow the request.
     pub fn denial_message(&self, authority: &[AclId], path: &str, right: Right) -> String {
-        let (right, pattern) = match path {
+        self.denial_message_with_scope(authority, path, right, path)
+    }
+
+    /// Like [`Access::denial_message`], but suggests a grant on `scope`, which contains `path`.
+    pub(crate) fn denial_message_with_scope(
+        &self,
+        authority: &[AclId],
+        path: &str,
+        right: Right,
+        scope: &str,
+    ) -> String {
+        let (right, pattern) = match scope {
             path if is_access_path(path) => (Right::Administer, "/".to_owned()),
             path if path == "/" || path.contains('*') => (right, path.to_owned()),
             path => (right, format!("{path}/**")),
         };
+
+        // Unlike a path, the name of a key can contain control characters.
+        let is_printable = |label: &String| !label.contains(char::is_control);
+        let label = if path.contains('*') { key_pattern(path) } else { key_label(path) };
+        let path = label.filter(is_printable).unwrap_or_else(|| path.to_owned());
+        let pattern = key_pattern(&pattern).filter(is_printable).unwrap_or(pattern);
+        let pattern = pattern.replace('\'', r"'\''");
 
         let remedy = match self.primary_grantee(authority) {
             Some(who) => format!(

@@ -38,6 +38,17 @@ pub struct Edit {
     pub previous: Option<EditValue>,
 }
 
+/// The result of a purge.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct Purged {
+    /// Whether the name matches anything that exists, or whose change the node remembers. If not,
+    /// the name is probably wrong. The purge is applied in either case.
+    pub matched: bool,
+    /// The zxid of the purge.
+    pub zxid: u64,
+}
+
 /// One version of a znode's value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]

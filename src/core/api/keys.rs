@@ -1,5 +1,8 @@
 //! etcd keys, Consul keys and Nacos entries, under the names that their own clients use.
 
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::znodes::encode_data;
@@ -108,6 +111,9 @@ impl KeyName {
     /// Returns whether the znode at `path` with `data` shows that it is part of a Consul lock or
     /// semaphore: a key that a session holds now, or has held since the key was created.
     pub fn is_lock_part(path: &ZnodePath, data: Option<&[u8]>) -> bool {
+        if path.consul_key().is_some() {
+            return lists_semaphore_holders(data.unwrap_or_default());
+        }
         if KeyName::owner_of_part(path).is_none_or(|key| key.consul_key().is_none()) {
             return false;
         }
@@ -201,6 +207,17 @@ impl std::fmt::Display for KeyName {
     }
 }
 
+/// Returns whether a Consul value has the form in which a semaphore lists its holders. No session
+/// acquires that key, and only Consul's Go client marks it with flags.
+fn lists_semaphore_holders(value: &[u8]) -> bool {
+    let Ok(fields) = serde_json::from_slice::<BTreeMap<String, IgnoredAny>>(value) else {
+        return false;
+    };
+
+    let has_field = |name: &str| fields.keys().any(|field| field.eq_ignore_ascii_case(name));
+    has_field("Limit") && has_field("Holders")
+}
+
 fn invalid(reason: String) -> PathError {
     PathError { reason }
 }
@@ -217,7 +234,7 @@ pub struct KeyInfo {
     pub key: String,
     /// The encoding of `key`.
     pub key_encoding: Encoding,
-    /// The znode that stores the key. Use it for grants, watches and the list of edits.
+    /// The znode that stores the key. Use it for watches and the list of edits.
     pub path: String,
     /// The zxid of the key's last change: etcd's `mod_revision`, or Consul's `ModifyIndex`.
     pub revision: u64,

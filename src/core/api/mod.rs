@@ -40,7 +40,7 @@ pub use cluster::{
     Checkup, Cluster, DigestAnswer, Finding, Member, MemberStatus, NewAddresses, NodeStatus,
     RecordBackup, Urgency,
 };
-pub use edits::{Edit, EditValue, Edits};
+pub use edits::{Edit, EditValue, Edits, Purged};
 pub use fleet::{
     ActionRequest, Cause, Condition, EffectReason, IncidentAction, LabelShare, ServiceInstances,
     VersionShare,

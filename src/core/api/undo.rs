@@ -110,11 +110,12 @@ pub struct Undo {
     /// `GET /v1/history`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletion: Option<u64>,
-    /// Up to 1000 znodes to restore, for example from a backup.
+    /// Up to 50,000 znodes to restore, for example from a backup. A node before version 0.7.0
+    /// accepts 1000.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub znodes: Option<Vec<FormerZnode>>,
     /// The next sequence number for sequential children, keyed by parent path. Used with `znodes`,
-    /// and limited to 2000 entries. A counter that is already higher is never lowered.
+    /// and limited to twice as many entries. A counter that is already higher is never lowered.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub counters: BTreeMap<String, u32>,
     /// The reason to record in the audit log.

@@ -116,8 +116,11 @@ pub const BULK_EDITS_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of transactions whose versions of values a node keeps. High-volume writers get as
 /// many again. The oldest are evicted first.
 pub const EDITS_TXNS_MAX: usize = 10_000;
-/// Maximum number of deleted znodes restored in one transaction. Larger deletions take several
-/// transactions, and a request that lists more znodes is rejected with 400.
+/// Maximum number of znodes in a request that restores them from a backup. A request that lists
+/// more is rejected with 400.
+pub const RESTORE_REQUEST_ZNODES_MAX: usize = 50_000;
+/// Number of znodes or keys in each transaction of a restore that is too large for a single one.
+/// Larger restores take more transactions.
 pub const RESTORED_AT_ONCE_MAX: usize = 1_000;
 /// Maximum total size of the data and paths restored in one transaction, in bytes. Larger restores
 /// take several transactions.
@@ -296,9 +299,10 @@ pub const PEER_BACKOFF_MS_MAX: u64 = 500;
 /// Maximum memory for the transactions that a node retains for resuming watch streams, in bytes.
 /// The oldest are evicted first.
 pub const RING_BYTES_MAX: usize = 32 << 20;
-/// Entries in each of the tables that summarize past changes: for etcd watches, of purges, and of
-/// the ACLs of deleted znodes. A full table evicts its older half. A watch that needs an evicted
-/// entry is canceled as compacted, and past values that it may have guarded become unreadable.
+/// Entries in each of the tables that summarize past changes: for etcd watches, of purges, of
+/// deleted Consul locks, and of the ACLs of deleted znodes. A full table evicts its older half. A
+/// watch that needs an evicted entry is canceled as compacted, and past values that it may have
+/// guarded become unreadable.
 pub const WATCH_HISTORY_ENTRIES_MAX: usize = 65_536;
 /// Maximum total size of the names in each of those tables, in bytes. Exceeding it also triggers an
 /// eviction.

@@ -109,6 +109,7 @@ impl Tree {
 
         self.update_derived_state(path, Some(&znode), None);
         self.record_deleted_acl(path, &znode);
+        self.record_deleted_lock(path, &znode);
         self.events.push(self.build_event(EventKind::Deleted, path, &znode));
         true
     }

@@ -139,6 +139,20 @@ impl Tree {
         empty
     }
 
+    /// Like [`Tree::empty_folders`], without the namespaces that could be a client's chroot.
+    ///
+    /// A ZooKeeper client does not tell the server about its chroot, and cannot create it again.
+    /// Any namespace could be one, as long as such a client has a session.
+    pub fn empty_folders_except_chroots(&self) -> Vec<EmptyFolder> {
+        let mut empty = self.empty_folders();
+        if self.sessions().any(|(_, session)| session.owner().is_some()) {
+            empty.retain(|folder| {
+                FolderOwner::from_path(&folder.root) == Some(FolderOwner::Service)
+            });
+        }
+        empty
+    }
+
     /// See [`Op::RemoveFolders`](crate::types::Op::RemoveFolders).
     pub(super) fn remove_folders(&mut self, roots: &[ZnodePath], selected_at: Zxid) -> Reply {
         let before = self.clone();

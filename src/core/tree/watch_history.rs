@@ -13,7 +13,8 @@
 //! Each table is complete after the revision that is stored under the empty name. A full table
 //! evicts its older half. The tables are part of snapshots and of the digest.
 //!
-//! `past.rs` keeps two more tables of this form, `Purges` and `DeletedAcls`.
+//! `past.rs` keeps two more tables of this form, `Purges` and `DeletedAcls`, and `former_locks.rs`
+//! keeps `DeletedLocks`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -48,12 +49,15 @@ pub(super) enum HistoryKind {
     ForgottenDeletions,
     Purges,
     DeletedAcls,
+    DeletedLocks,
 }
 
-use HistoryKind::{DeletedAcls, ForgottenDeletions, Purges, RemovedInstances, ReplacedValues};
+use HistoryKind::{
+    DeletedAcls, DeletedLocks, ForgottenDeletions, Purges, RemovedInstances, ReplacedValues,
+};
 
-const KINDS: [HistoryKind; 5] =
-    [ReplacedValues, RemovedInstances, ForgottenDeletions, Purges, DeletedAcls];
+const KINDS: [HistoryKind; 6] =
+    [ReplacedValues, RemovedInstances, ForgottenDeletions, Purges, DeletedAcls, DeletedLocks];
 
 #[derive(Clone, Default)]
 struct HistoryTable {

@@ -151,7 +151,8 @@ table! {
         ConsulCatalog = 6,
         /// History can be purged with [`PurgeHistory`](super::Op::PurgeHistory), and policies of
         /// the kind `history` take effect. The tree remembers the access control lists of deleted
-        /// znodes, and keeps an empty folder of keys that has a list of its own.
+        /// znodes and the names of deleted Consul locks, and keeps an empty folder of keys that has
+        /// a list of its own.
         GuardedHistory = 6,
         /// Nodes can ask each other for the clients that they have seen so far, and for the
         /// sessions of those clients. Earlier versions do not understand that request.

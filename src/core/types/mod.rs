@@ -12,6 +12,7 @@ mod hash;
 mod ids;
 mod import;
 mod key;
+mod key_label;
 mod key_state;
 mod key_txn;
 mod map;
@@ -37,6 +38,9 @@ pub use ids::{Digest, NodeId, Origin, Owner, SessionId, Zxid};
 pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_SHIFT};
 pub use import::{IMPORTED_LEASE, ImportChange, ReportedHealth, imported_from, registering_owner};
 pub use key::{KEYS, KeyRange, KeyValue, is_below_keys};
+pub use key_label::{
+    display_path, is_key_label, key_label, key_pattern, parse_path_or_label, znode_pattern,
+};
 pub use key_state::{KeyState, KeyTransition, Reappearance};
 pub use key_txn::{
     CompareTarget, KeyChange, KeyCondition, KeyOrder, KeyPage, KeyProjection, KeyQuery, KeyReply,

@@ -20,6 +20,7 @@ use roost_core::limits::{
 use roost_core::tree::Tree;
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid,
+    parse_path_or_label, znode_pattern,
 };
 
 use super::{
@@ -431,6 +432,7 @@ pub(crate) async fn set_grant(
     let caller = caller.with_reason(body.reason.as_deref())?;
 
     let SetGrant { may, pattern, to, .. } = body;
+    let pattern = znode_pattern(&pattern)?;
     let fields = json!({ "may": may, "pattern": pattern, "to": to });
     let grant = Grant::parse(fields.to_string().as_bytes())?;
     for grantee in &grant.to {
@@ -494,7 +496,7 @@ pub(crate) async fn test_access(
     let who = body.who.parse::<Grantee>().and_then(|who| who.validate().map(|()| who));
     let who = who.map_err(|reason| invalid("who", reason))?;
     let right = body.may.parse::<Right>().map_err(|reason| invalid("may", reason))?;
-    let path = ZnodePath::parse(&body.path)?;
+    let path = parse_path_or_label(&body.path)?;
 
     let view = server.latest().await?;
     let access = view.tree.access();

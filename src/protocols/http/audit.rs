@@ -6,7 +6,7 @@ use roost_cluster::node::AuditLine;
 use roost_core::access::{Right, is_access_path};
 use roost_core::system::is_automatic_record;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, ZnodePath, Zxid};
+use roost_core::types::{AclId, ZnodePath, Zxid, key_label};
 
 use super::{HttpResult, QueryRequest, ServiceError, answer, read};
 
@@ -31,7 +31,7 @@ pub(crate) struct AuditParams {
     #[serde(default)]
     done: bool,
     /// Return only entries that contain all of these words, ignoring case. Searches the path,
-    /// action, result, client, reason, policy and rule.
+    /// key name, action, result, client, reason, policy and rule.
     #[serde(default)]
     text: String,
     /// The maximum number of entries, from 1 to 10000. Default: 10000.
@@ -162,7 +162,8 @@ pub(super) fn is_by_people(line: &AuditLine) -> bool {
 
 /// Returns whether the entry contains all `words`, which must be lowercase.
 fn contains_all_words(line: &AuditLine, words: &[&str]) -> bool {
-    let optional = [&line.session, &line.set_by, &line.reason, &line.rule, &line.why];
+    let key = key_label(&line.path);
+    let optional = [&key, &line.session, &line.set_by, &line.reason, &line.rule, &line.why];
     let mut text = format!("{} {} {} {}", line.path, line.op, line.result, line.who.join(" "));
     for part in optional.into_iter().flatten() {
         text += &format!(" {part}");

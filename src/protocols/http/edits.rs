@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use roost_cluster::node;
-use roost_core::api::{Done, Edit, EditValue, Edits, Encoding, KeyStore};
+use roost_cluster::node::{self, Node};
+use roost_core::api::{Edit, EditValue, Edits, Encoding, KeyStore, Purged};
+use roost_core::tree::Tree;
 use roost_core::types::{Data, EventKind, Op, ZnodePath};
 
 use super::keys::key_name;
@@ -124,7 +125,8 @@ pub(crate) struct PurgeParams {
 }
 
 impl PurgeParams {
-    fn to_op(&self) -> Result<Op, ServiceError> {
+    /// Returns the subtree that contains everything to purge, and how the purged paths start.
+    fn scope(&self) -> Result<(ZnodePath, Vec<String>), ServiceError> {
         let namespace = self.namespace.as_deref();
         let root = match (self.store, &self.key, &self.prefix, &self.path) {
             (Some(store), Some(key), None, None) => {
@@ -138,7 +140,7 @@ impl PurgeParams {
             (Some(store), None, Some(prefix), None) => {
                 let name = key_name(store, namespace, prefix, self.key_encoding)?;
                 let root = name.subtree_root()?;
-                return Ok(Op::PurgeHistory { root, prefixes: name.path_prefixes()? });
+                return Ok((root, name.path_prefixes()?));
             }
             (None, None, None, Some(path)) if namespace.is_none() => ZnodePath::parse(path)?,
             _ => {
@@ -150,7 +152,7 @@ impl PurgeParams {
 
         // The subtree of a key holds its attributes.
         let prefixes = vec![format!("{}/", root.as_str().trim_end_matches('/'))];
-        Ok(Op::PurgeHistory { root, prefixes })
+        Ok((root, prefixes))
     }
 }
 
@@ -159,11 +161,36 @@ impl PurgeParams {
 /// No request returns those values afterwards, and their changes cannot be undone. Current values
 /// stay. Copies can remain in the nodes' files and in backups.
 #[utoipa::path(post, path = "/v1/purge", tag = "keys", params(PurgeParams),
-    responses((status = 200, description = "The past values were purged", body = Done)))]
+    responses((status = 200, description = "The past values were purged", body = Purged)))]
 pub(crate) async fn purge(
     QueryRequest { server, caller, params }: QueryRequest<PurgeParams>,
 ) -> HttpResult {
-    let op = params.to_op()?;
+    let (root, prefixes) = params.scope()?;
     let caller = caller.with_reason(params.reason.as_deref())?;
-    answer::done(write::submit(server.node(), caller, op).await?.1)
+    let tree = server.latest().await?.tree;
+    let matched = matches_anything(server.node(), &tree, &root, &prefixes);
+
+    // Purge even without a match, because another node may remember more than this one.
+    let op = Op::PurgeHistory { root, prefixes };
+    let (_, zxid) = write::submit(server.node(), caller, op).await?;
+    answer::ok(zxid, &Purged { matched, zxid: zxid.0 })
+}
+
+/// Returns whether a purge covers a znode that exists, or whose edit or deletion `node` remembers.
+fn matches_anything(node: &Node, tree: &Tree, root: &ZnodePath, prefixes: &[String]) -> bool {
+    let is_covered = |path: &ZnodePath| {
+        let path = path.as_str();
+        prefixes
+            .iter()
+            .any(|prefix| path.starts_with(prefix) || prefix.strip_suffix('/') == Some(path))
+    };
+    let covers_deletion = |deletion: &node::Deletion| {
+        deletion.znodes().any(|znode| is_covered(&znode.path))
+            || deletion.forgotten_znodes().any(|znode| is_covered(&znode.path))
+    };
+
+    tree.get(root.as_str())
+        .is_some_and(|znode| is_covered(root) || znode.children().any(is_covered))
+        || !node.monitoring().edits(is_covered, 1).0.is_empty()
+        || node.monitoring().deletions_including_forgotten().0.iter().any(covers_deletion)
 }

@@ -8,7 +8,7 @@ use axum::body::Body;
 use axum::extract::{FromRequest, FromRequestParts, Path, Request};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri, header};
-use percent_encoding::percent_decode_str;
+use percent_encoding::{percent_decode, percent_decode_str};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -31,6 +31,7 @@ pub(crate) use crate::services::Caller;
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("roost-session");
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
+const REASON: HeaderName = HeaderName::from_static("roost-reason");
 const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Extracts the znode path that follows `/v1/<collection>` in the URL.
@@ -305,7 +306,9 @@ impl FromRequestParts<HttpServer> for Caller {
             }
         }
 
-        Ok(Caller { session, idempotency_key, ..Caller::new(authority) })
+        let reason = parts.headers.get(REASON).filter(|_| !parts.method.is_safe());
+        let reason = reason.map(|reason| percent_decode(reason.as_bytes()).decode_utf8_lossy());
+        Caller { session, idempotency_key, ..Caller::new(authority) }.with_reason(reason.as_deref())
     }
 }
 

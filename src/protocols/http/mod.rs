@@ -30,6 +30,7 @@ mod audit;
 mod backup;
 mod cluster;
 mod console;
+mod deletions;
 mod dto;
 mod edits;
 mod error;

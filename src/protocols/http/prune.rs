@@ -20,8 +20,9 @@ const PASSES: usize = 2;
 
 /// Removes the folders of services and namespaces that are empty, whatever their age.
 ///
-/// Folders with data, an ACL, a quota, a policy or a subscriber are kept. `POST /v1/undo` restores
-/// the removed ones.
+/// Folders with data, an ACL, a quota, a policy or a subscriber are kept. So are all namespaces
+/// while a ZooKeeper client has a session, because one could be its chroot. `POST /v1/undo`
+/// restores the removed folders.
 #[utoipa::path(post, path = "/v1/prune", tag = "services", request_body = Prune,
     responses((status = 200, description = "What was removed", body = Pruned)))]
 pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prune>) -> HttpResult {
@@ -63,7 +64,8 @@ pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prun
 
 /// Returns the empty services and namespaces in `tree` that have no subscribers.
 async fn find_unused(node: &Node, tree: Arc<Tree>) -> Result<Vec<ZnodePath>, ServiceError> {
-    let empty = blocking::run(move || tree.empty_folders()).await.map_err(|_| Error::Stopping)?;
+    let selecting = blocking::run(move || tree.empty_folders_except_chroots());
+    let empty = selecting.await.map_err(|_| Error::Stopping)?;
     let roots: Vec<ZnodePath> = empty.into_iter().map(|folder| folder.root).collect();
 
     node.instances().unwatched_folders(&roots).await.map_err(|member| {

@@ -12,9 +12,9 @@ use super::services::{
 };
 use super::sites::{self, evacuations, export, links};
 use super::{
-    HttpServer, access, audit, backup, cluster, edits, history, incidents, keys, mode, multi,
-    openapi, operation, overrides, overview, policies, policy_trial, preview, protection, prune,
-    remark, search, sessions, undo, watch, znodes,
+    HttpServer, access, audit, backup, cluster, deletions, edits, history, incidents, keys, mode,
+    multi, openapi, operation, overrides, overview, policies, policy_trial, preview, protection,
+    prune, remark, search, sessions, undo, watch, znodes,
 };
 use crate::http_server::erased;
 
@@ -75,7 +75,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .limited(routes!(keys::list_keys, keys::delete_keys))
         .limited(routes!(keys::get_key, keys::put_key, keys::delete_key))
         .limited(routes!(keys::get_key_path))
-        .limited(routes!(undo::get_deletions))
+        .limited(routes!(deletions::get_deletions))
         .limited(routes!(edits::get_edits))
         .limited(routes!(edits::purge))
         .limited(routes!(undo::get_emptied))

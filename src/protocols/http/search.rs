@@ -7,7 +7,7 @@ use roost_core::api::{Provider, Stat};
 use roost_core::limits::{SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
 use roost_core::registry::{Instance, List};
 use roost_core::tree::{Lists, Tree, Znode};
-use roost_core::types::{AclId, SessionId, ZnodePath};
+use roost_core::types::{AclId, SessionId, ZnodePath, key_label};
 
 use super::services::json::to_provider;
 use super::{HttpResult, ReadParams, ReadRequest, ServiceError, answer, long_read, read};
@@ -354,8 +354,8 @@ impl<'a> Search<'a> {
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
 pub(crate) struct ZnodeSearchParams {
-    /// The words to search for, ignoring case. Each word must occur in the znode's path or in the
-    /// first 4 KiB of its data.
+    /// The words to search for, ignoring case. Each word must occur in the znode's path, in the
+    /// name of its key, or in the first 4 KiB of its data.
     text: String,
     /// Search only under this path. Default: `/`.
     below: Option<String>,
@@ -415,7 +415,9 @@ pub(crate) async fn search_znodes(
             let data =
                 znode.data().map_or(&[][..], |data| &data[..data.len().min(SEARCHED_BYTES_MAX)]);
             text.clear();
-            write!(text, "{path} {}", String::from_utf8_lossy(data)).expect("writing to a string");
+            let key = key_label(path.as_str()).unwrap_or_default();
+            write!(text, "{path} {key} {}", String::from_utf8_lossy(data))
+                .expect("writing to a string");
             words.lowercase(&mut text);
 
             let may_read = || {

@@ -1,4 +1,4 @@
-//! Lists recent deletions, restores them, and previews what a deletion would take from services.
+//! Undoes changes, restores znodes, and previews what a deletion would take from services.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -6,81 +6,17 @@ use std::str::FromStr;
 use serde::Deserialize;
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{self, DeletedZnode, Node};
+use roost_cluster::node::{DeletedZnode, Node};
 use roost_core::access::Right;
-use roost_core::api::{Deletion, Deletions, Emptied, FormerZnode, Mode, NotRestored, Undone};
-use roost_core::limits::RESTORED_AT_ONCE_MAX;
-use roost_core::registry::EntryRole;
+use roost_core::api::{Emptied, FormerZnode, Mode, NotRestored, Undone};
+use roost_core::limits::RESTORE_REQUEST_ZNODES_MAX;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, Op, SessionId, ZnodePath, Zxid};
+use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
 
 use super::dto::{CreateOptions, acl_from_rules, decode_data};
 use super::service_override::is_additional_part;
 use super::{BodyRequest, Caller, HttpResult, QueryRequest, ServiceError, answer, long_read, read};
 use crate::services::admin::{self, Impact, Overwrites, RestoreRequest};
-
-const DEFAULT_LIMIT: usize = 100;
-
-#[derive(Debug, Deserialize, IntoParams)]
-#[into_params(parameter_in = Query)]
-pub(crate) struct DeletionsParams {
-    /// Return only deletions that include this path or a znode under it.
-    path: Option<String>,
-    /// The maximum number of deletions, from 1 to 10000. Default: 100.
-    limit: Option<usize>,
-}
-
-/// Lists what clients have deleted in the last 12 hours, and how much of it can be restored.
-#[utoipa::path(get, path = "/v1/deletions", tag = "znodes", params(DeletionsParams),
-    responses((status = 200, description = "The deletions that this node retains", body = Deletions)))]
-pub(crate) async fn get_deletions(
-    QueryRequest { server, caller, params }: QueryRequest<DeletionsParams>,
-) -> HttpResult {
-    let limit = read::page_limit(Some(params.limit.unwrap_or(DEFAULT_LIMIT)))?;
-    let below = ZnodePath::parse(params.path.as_deref().unwrap_or("/"))?;
-    let tree = server.node().local();
-    let (all, since_ms) = server.node().monitoring().deletions();
-
-    let includes_path = |deletion: &&node::Deletion| {
-        let mut inside = deletion.values().filter(|(znode, _)| below.contains(znode.path.as_str()));
-        inside.any(|(_, value)| tree.may_read_past(value, &caller.authority))
-    };
-    let shown = all
-        .iter()
-        .filter(includes_path)
-        .filter_map(|deletion| describe(server.node(), &tree, &caller.authority, deletion));
-    let body = Deletions { deletions: shown.take(limit).collect(), since_ms, zxid: tree.zxid().0 };
-    answer::ok(tree.zxid(), &body)
-}
-
-/// Describes the part of a deletion that the client may see. Returns `None` if it may see nothing.
-fn describe(
-    node: &Node,
-    tree: &Tree,
-    authority: &[AclId],
-    deletion: &node::Deletion,
-) -> Option<Deletion> {
-    let visible = deletion.values().filter(|(_, value)| tree.may_read_past(*value, authority));
-    let visible: Vec<&DeletedZnode> = visible.map(|(znode, _)| znode).collect();
-    if visible.is_empty() {
-        return None;
-    }
-
-    let is_instance = |znode: &&DeletedZnode| {
-        admin::deleted_znode_role(tree, znode, Some(deletion)) == EntryRole::Instance
-    };
-    Some(Deletion {
-        deletion: deletion.zxid(),
-        at_ms: deletion.at_ms(),
-        path: ZnodePath::common_ancestor(visible.iter().map(|znode| &znode.path)).to_owned(),
-        znodes: visible.len() as u64,
-        instances: visible.iter().copied().filter(is_instance).count() as u64,
-        missing: admin::count_restorable(node, tree, deletion, &visible) as u64,
-        partial: deletion.is_partial,
-        by: deletion.by(),
-        reason: deletion.reason().map(str::to_owned),
-    })
-}
 
 /// A request to restore znodes. Specify exactly one of `deletion` and `znodes`.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -89,11 +25,11 @@ pub(crate) struct UndoBody {
     /// A deletion ID from `GET /v1/deletions`, or the zxid of a change from `GET /v1/edits` or
     /// `GET /v1/history`.
     deletion: Option<u64>,
-    /// Up to 1000 znodes to restore, for example from a backup. Send a key together with its
+    /// Up to 50,000 znodes to restore, for example from a backup. Send a key together with its
     /// children.
     znodes: Option<Vec<FormerZnode>>,
     /// The next sequence number for sequential children, keyed by parent path. Used with `znodes`,
-    /// and limited to 2000 entries. A counter that is already higher is never lowered.
+    /// and limited to 100,000 entries. A counter that is already higher is never lowered.
     #[serde(default)]
     counters: BTreeMap<String, u32>,
     /// Restore only what is at or under this path. Its missing ancestors come back without data.
@@ -187,30 +123,50 @@ fn from_deletion(
     let tree = node.local();
     let hidden =
         deletion.values().filter(|(_, value)| !tree.may_read_past(*value, &caller.authority));
-    let hidden: BTreeSet<ZnodePath> =
-        hidden.map(|(znode, _)| admin::item_path(&znode.path)).collect();
+    let hidden: Vec<&DeletedZnode> = hidden.map(|(znode, _)| znode).collect();
+    let forgotten: Vec<DeletedZnode> = deletion.forgotten_znodes().collect();
+    let unavailable = || hidden.iter().copied().chain(&forgotten);
+
+    let left_out: BTreeSet<ZnodePath> =
+        unavailable().map(|znode| admin::item_path(&znode.path)).collect();
     let readable =
-        deletion.znodes().filter(|znode| !hidden.contains(&admin::item_path(&znode.path)));
-    let znodes: Vec<DeletedZnode> = readable.cloned().collect();
-    let paths: BTreeSet<&ZnodePath> = znodes.iter().map(|znode| &znode.path).collect();
+        || deletion.znodes().filter(|znode| !left_out.contains(&admin::item_path(&znode.path)));
+    let paths: BTreeSet<&ZnodePath> = readable().map(|znode| &znode.path).collect();
     let counters = deletion.counters().filter(|(path, _)| paths.contains(path));
     let counters = counters.map(|(path, next)| (path.clone(), next)).collect();
 
+    // A folder above the caller's grants has to come back too, and must not lose its ACL.
+    let ancestors: BTreeSet<&str> =
+        paths.iter().flat_map(|path| path.self_and_ancestors()).collect();
+    let is_ancestor = |znode: &DeletedZnode| ancestors.contains(znode.path.as_str());
+    let folders = unavailable()
+        .filter(|znode| is_ancestor(znode) && tree.get(znode.path.as_str()).is_none())
+        .map(|znode| DeletedZnode { data: None, ..znode.clone() });
+    let znodes = readable().cloned().chain(folders).collect();
+
+    let is_lost = |znode: &DeletedZnode| {
+        let is_bare_folder = is_ancestor(znode) && znode.data.is_none();
+        root.contains(znode.path.as_str()) && !is_bare_folder
+    };
     let mut reasons = Vec::new();
     if deletion.is_partial {
-        reasons.push("this node retains only part of the deletion: restore it from a backup");
+        reasons
+            .push(("this node retains only part of the deletion: restore it from a backup", true));
     }
-    if hidden.iter().any(|path| root.contains(path.as_str())) {
-        reasons.push("the deletion includes znodes that you may not read");
+    if hidden.iter().copied().any(is_lost) {
+        reasons.push(("the deletion includes znodes that you may not read", true));
+    }
+    if forgotten.iter().any(is_lost) {
+        reasons.push(("the deletion includes values that were purged or not kept", false));
     }
 
     // A client that may read none of the deleted znodes must learn nothing about the deletion.
     let inside = || paths.iter().copied().filter(|path| root.contains(path.as_str()));
     let mut omissions = Vec::new();
     if inside().next().is_some() {
-        for reason in reasons {
+        for (reason, failed) in reasons {
             let path = ZnodePath::common_ancestor(inside()).to_owned();
-            omissions.push(NotRestored { path, message: reason.to_owned(), failed: true });
+            omissions.push(NotRestored { path, message: reason.to_owned(), failed });
         }
     }
 
@@ -226,9 +182,9 @@ fn from_backup(
     znodes: Vec<FormerZnode>,
     counters: BTreeMap<String, u32>,
 ) -> Result<RestoreRequest, ServiceError> {
-    read::in_range("the number of znodes", znodes.len(), 0..=RESTORED_AT_ONCE_MAX)?;
+    read::in_range("the number of znodes", znodes.len(), 0..=RESTORE_REQUEST_ZNODES_MAX)?;
     // Each znode can have a counter, and so can its parent.
-    read::in_range("the number of counters", counters.len(), 0..=2 * RESTORED_AT_ONCE_MAX)?;
+    read::in_range("the number of counters", counters.len(), 0..=2 * RESTORE_REQUEST_ZNODES_MAX)?;
 
     let parse = |(index, znode)| parse_former_znode(znode).map_err(|err| err.with_index(index));
     let znodes: Vec<DeletedZnode> =

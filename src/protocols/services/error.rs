@@ -5,7 +5,9 @@ use std::borrow::Cow;
 
 use roost_core::access::Right;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, Error, Failure, PathError, Zxid, truncate_message};
+use roost_core::types::{
+    AclId, Code, Error, Failure, PathError, Zxid, display_path, truncate_message,
+};
 
 /// How long a client should wait before retrying when the session limit has been reached, in ms.
 const SESSION_LIMIT_RETRY_MS: u64 = 1_000;
@@ -99,11 +101,12 @@ impl ServiceError {
         right: Right,
     ) -> ServiceError {
         let message = if tree.access().may(authority, path, right) {
+            let path = display_path(path);
             format!(
                 "you may not perform this operation on {path}: denied by its access control list"
             )
         } else {
-            tree.access().denial_message(authority, path, right)
+            tree.denial_message(authority, path, right)
         };
         ServiceError::with_message(Code::NoAuth, message)
     }

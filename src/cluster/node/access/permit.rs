@@ -192,7 +192,7 @@ impl NodeAccess<'_> {
         right: Right,
         multi_index: Option<u32>,
     ) -> Error {
-        let reason = self.node.local().access().denial_message(actor.1, action.1, right);
+        let reason = self.node.local().denial_message(actor.1, action.1, right);
         self.record_rejection(actor, action, &reason);
         Error::NotPermitted { why: reason, multi_index }
     }

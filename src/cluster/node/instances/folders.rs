@@ -61,16 +61,8 @@ async fn scan(
     let selected_at = tree.zxid();
     let cluster_ms = node.cluster_ms();
     let selecting = blocking::run(move || {
-        let mut empty = tree.empty_folders();
+        let mut empty = tree.empty_folders_except_chroots();
         empty.retain(|folder| tree.removes_when_abandoned(&folder.root));
-
-        // A ZooKeeper client does not tell the server about its chroot, and cannot create it again.
-        // Any namespace could be one, as long as such a client has a session.
-        if tree.sessions().any(|(_, session)| session.owner().is_some()) {
-            empty.retain(|folder| {
-                FolderOwner::from_path(&folder.root) == Some(FolderOwner::Service)
-            });
-        }
         empty
     });
     let mut empty = selecting.await.unwrap_or_default();

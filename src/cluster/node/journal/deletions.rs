@@ -14,8 +14,8 @@ use roost_core::identity::{client_display_name, request_reason};
 use roost_core::registry::CheckedService;
 use roost_core::tree::{Lifetime, PastValue, Tree, Znode};
 use roost_core::types::{
-    AclId, AclList, CreateMode, Data, Event, EventKind, Feature, NodeId, Op, SessionId, ZnodePath,
-    Zxid,
+    Acl, AclId, AclList, CreateMode, Data, Event, EventKind, Feature, NodeId, Op, Perms, SessionId,
+    ZnodePath, Zxid,
 };
 
 use super::change::AppliedChange;
@@ -33,6 +33,8 @@ const GROUP_GAP_MS_MAX: u64 = 60_000;
 const FULL_BATCH_ZNODES: usize = 200;
 /// The estimated memory that a znode needs besides its path and data, in bytes.
 const ZNODE_BYTES: usize = 150;
+/// The scheme of the ACL entry that marks a znode whose value was dropped. Clients cannot use it.
+const FORGOTTEN_SCHEME: &str = "forgotten";
 
 /// A deleted znode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +49,22 @@ pub struct DeletedZnode {
     pub mode: CreateMode,
     /// The session that owned the znode, if it was ephemeral.
     pub session: SessionId,
+}
+
+impl DeletedZnode {
+    /// Drops the value after a purge, or under a `history` policy. The path remains, so that an
+    /// undo does not mistake an earlier deletion for the latest one.
+    ///
+    /// Nodes exchange this type in a fixed format, so the mark is a last entry in the ACL.
+    fn forget(&mut self) {
+        let mark = Acl { perms: Perms(0), id: AclId::new(FORGOTTEN_SCHEME, "") };
+        self.acl = self.acl.iter().cloned().chain([mark]).collect();
+        self.data = None;
+    }
+
+    fn is_forgotten(&self) -> bool {
+        self.acl.last().is_some_and(|rule| rule.id.scheme == FORGOTTEN_SCHEME)
+    }
 }
 
 /// Information that cannot be added to [`DeletedZnode`], because released versions exchange that
@@ -113,6 +131,11 @@ impl TxnDeletions {
         self.znodes.len() > 1 || next.znodes.len() == 1
     }
 
+    /// Yields the znodes that still have their values.
+    fn restorable(&self) -> impl Iterator<Item = &DeletedZnode> {
+        self.znodes.iter().filter(|znode| !znode.is_forgotten())
+    }
+
     /// Returns the deepest path that contains all of the deleted znodes.
     fn common_root(&self) -> &str {
         ZnodePath::common_ancestor(self.znodes.iter().map(|znode| &znode.path))
@@ -150,16 +173,25 @@ impl Deletion {
         request_reason(&self.parts.first()?.authority)
     }
 
-    /// Yields the deleted znodes.
+    /// Yields the deleted znodes that still have their values.
     pub fn znodes(&self) -> impl Iterator<Item = &DeletedZnode> {
-        self.parts.iter().flat_map(|part| &part.znodes)
+        self.parts.iter().flat_map(|part| part.restorable())
+    }
+
+    /// Yields the deleted znodes whose values were purged or not kept, without data.
+    pub fn forgotten_znodes(&self) -> impl Iterator<Item = DeletedZnode> {
+        let znodes = self.parts.iter().flat_map(|part| &part.znodes);
+        znodes.filter(|znode| znode.is_forgotten()).map(|znode| {
+            let without_mark = &znode.acl[..znode.acl.len() - 1];
+            DeletedZnode { acl: without_mark.into(), ..znode.clone() }
+        })
     }
 
     /// Like [`Deletion::znodes`], with what [`Tree::may_read_past`] needs to know about each.
     pub fn values(&self) -> impl Iterator<Item = (&DeletedZnode, PastValue<'_>)> {
         self.parts.iter().flat_map(|part| {
             let zxid = Zxid(part.at.zxid);
-            let znodes = part.znodes.iter();
+            let znodes = part.restorable();
             znodes.map(move |znode| (znode, PastValue { path: &znode.path, acl: &znode.acl, zxid }))
         })
     }
@@ -241,12 +273,20 @@ impl SharedRecord for TxnDeletions {
     }
 
     fn paths(&self) -> impl Iterator<Item = &ZnodePath> {
-        self.znodes.iter().map(|znode| &znode.path)
+        self.restorable().map(|znode| &znode.path)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.znodes.is_empty()
     }
 
     fn retain(&mut self, is_kept: impl Fn(&ZnodePath) -> bool) {
-        for znode in self.znodes.extract_if(.., |znode| !is_kept(&znode.path)) {
-            self.bytes = self.bytes.saturating_sub(znode.data.map_or(0, |data| data.len()));
+        for znode in &mut self.znodes {
+            if !znode.is_forgotten() && !is_kept(&znode.path) {
+                let freed = znode.data.as_ref().map_or(0, |data| data.len());
+                self.bytes = self.bytes.saturating_sub(freed);
+                znode.forget();
+            }
         }
     }
 }
@@ -385,6 +425,13 @@ impl NodeMonitoring<'_> {
     /// Returns what clients have deleted in the last few hours, newest first, and the Unix time in
     /// milliseconds from which the list is complete.
     pub fn deletions(self) -> (Vec<Deletion>, u64) {
+        let (mut deletions, since_ms) = self.deletions_including_forgotten();
+        deletions.retain(|deletion| deletion.znodes().next().is_some());
+        (deletions, since_ms)
+    }
+
+    /// Like [`NodeMonitoring::deletions`], with those whose values were all purged or not kept.
+    pub fn deletions_including_forgotten(self) -> (Vec<Deletion>, u64) {
         self.node.inner.applier.journal.deletions(self.node.wall_ms())
     }
 

@@ -8,6 +8,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use roost_core::identity::request_reason;
 use roost_core::types::{AclId, NodeId, Op, SessionId, Txn, Zxid};
 
 use super::Journal;
@@ -105,6 +106,7 @@ impl Journal {
     ) {
         let line = AuditLine {
             who: identity_names(authority),
+            reason: request_reason(authority).map(str::to_owned),
             policy: record.addresses.clone(),
             result: failure.unwrap_or(record.result()),
             ..self.local_line(zxid, wall_ms, record.action.name(), &record.path())

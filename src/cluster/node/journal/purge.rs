@@ -28,9 +28,7 @@ pub(super) fn forgets_history(change: &AppliedChange<'_>) -> bool {
 pub(super) fn without_forgotten<T: SharedRecord>(mut record: T, tree: &Tree) -> Option<T> {
     let zxid = Zxid(record.position().zxid);
     record.retain(|path| tree.has_history(path, zxid));
-
-    let is_empty = record.paths().next().is_none();
-    (!is_empty).then_some(record)
+    (!record.is_empty()).then_some(record)
 }
 
 /// Like [`without_forgotten`], but copies the record only if it has to change.

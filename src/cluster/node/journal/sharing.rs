@@ -28,6 +28,11 @@ pub(super) trait SharedRecord: Clone {
     /// Iterates over the znodes whose values the record holds.
     fn paths(&self) -> impl Iterator<Item = &ZnodePath>;
 
+    /// Returns whether the record has nothing left that is worth keeping.
+    fn is_empty(&self) -> bool {
+        self.paths().next().is_none()
+    }
+
     /// Removes the values of the znodes that `is_kept` rejects.
     fn retain(&mut self, is_kept: impl Fn(&ZnodePath) -> bool);
 }

@@ -46,3 +46,19 @@ async fn pruning_leaves_out_the_services_that_an_acl_hides() {
     let as_owner = api.send("POST /v1/prune", &[owner], "{}").await;
     assert_eq!(as_owner.json()["removed"], json!(["/ns/red/services/old"]));
 }
+
+#[tokio::test]
+async fn pruning_keeps_a_namespace_that_could_be_the_chroot_of_a_zookeeper_client() {
+    let api = TestApi::new().await;
+    let channel = api.node.open_channel(Vec::new()).unwrap();
+    let owner = Some(channel.owner());
+    let open = Op::OpenSession { timeout_ms: 600_000, password: [7; 16], owner };
+    api.node.submit_ok(SessionId::NONE, open).await;
+
+    let list = ZnodePath::parse("/ns/red/services/old/providers").unwrap();
+    let ops = api.node.local().create_missing_ops(&[list]);
+    api.node.submit_ok(SessionId::NONE, Op::Multi(ops)).await;
+
+    let pruned = api.post("/v1/prune", "{}").await;
+    assert_eq!(pruned.json()["removed"], json!(["/ns/red/services/old"]));
+}

@@ -10,7 +10,7 @@ use serde_json::json;
 use roost_cluster::node::{Node, testing};
 use roost_core::access::{GRANTS, LOGINS, Right, TOKENS, USERS};
 use roost_core::identity::superuser;
-use roost_core::types::{CreateMode, Data, Op, SessionId, Txn};
+use roost_core::types::{CreateMode, Data, Op, SessionId, Txn, znode_pattern};
 
 use crate::http_server::testing::{TestResponse, send};
 use crate::services::write;
@@ -154,6 +154,7 @@ pub(crate) async fn check_permissions(
 
         let mut grants = Vec::new();
         for (right, pattern) in recommended_grants(&rejection) {
+            let pattern = znode_pattern(pattern).unwrap();
             let grant =
                 json!({"may": right, "pattern": pattern, "to": [format!("user:{STRANGER}")]});
             let path = testing::path(&format!("{GRANTS}/advice-{}", grants.len()));

@@ -10,8 +10,8 @@ use roost_core::api::{KeyName, KeyStore, NotRestored};
 use roost_core::policy;
 use roost_core::tree::{Tree, Znode, permits};
 use roost_core::types::{
-    Acl, AclId, AclList, CreateMode, Data, EventKind, Op, Perms, ZnodePath, is_below_keys,
-    is_consul_path,
+    Acl, AclId, AclList, CreateMode, Data, EventKind, Op, Perms, ZnodePath, Zxid, is_below_keys,
+    is_consul_path, key_label,
 };
 
 use super::overwrites::ValueChange;
@@ -156,11 +156,19 @@ impl Planner<'_> {
             return false;
         }
 
-        let current =
-            self.tree.descendants(path.as_str()).map(|(path, znode)| (path, znode.data()));
+        // The key may have been a lock only between then and now. A backup can be of any age.
+        let overwritten_at = item.changes.first().map(|change| change.last.zxid);
+        let deleted_at = self.request.deletion.as_ref().and_then(|deletion| deletion.zxids().min());
+        if self.tree.was_lock_since(path, Zxid(overwritten_at.or(deleted_at).unwrap_or(0))) {
+            return true;
+        }
+
+        let current = self.tree.subtree(path.as_str()).map(|(path, znode)| (path, znode.data()));
         let deleted = item.znodes.iter().map(|znode| (&znode.path, znode.data.as_ref()));
         let written = item.changes.iter().map(|change| (change.path(), change.last.data.as_ref()));
-        let mut parts = current.chain(deleted).chain(written);
+        let replaced =
+            item.changes.iter().map(|change| (change.path(), change.first.previous.as_ref()));
+        let mut parts = current.chain(deleted).chain(written).chain(replaced);
         parts.any(|(path, data)| KeyName::is_lock_part(path, data.map(|data| &data[..])))
     }
 
@@ -181,8 +189,9 @@ impl Planner<'_> {
     /// is or was private, returns that folder's access control list. A new key would get it too.
     fn guarding_acl(&self, znode: &DeletedZnode) -> Option<AclList> {
         let is_public = |acl: &[Acl]| permits(acl, &[], Perms::READ);
-        let is_among_keys = |path: &str| is_consul_path(path) || is_below_keys(path);
-        if !is_public(&znode.acl) || !is_among_keys(znode.path.as_str()) {
+        let is_among_keys =
+            |path: &str| is_consul_path(path) || is_below_keys(path) || key_label(path).is_some();
+        if !is_public(&znode.acl) || !is_among_keys(item_path(&znode.path).as_str()) {
             return None;
         }
 
