@@ -15,6 +15,7 @@ use roost_net::text;
 
 use super::confirm::{self, Reminder};
 use super::output::{CliError, format_time, path_error, table_with_heading};
+use super::path_style::table_with_keys;
 use super::{Context, explain, parse, warn_password_whitespace};
 
 #[derive(Debug, Subcommand)]
@@ -87,7 +88,9 @@ pub enum AccessCommand {
         /// Permission to grant: read, follow, register, write, steer, operate or administer.
         permission: String,
         /// Path pattern. * matches one path element, and a trailing ** matches the rest. A lone /
-        /// means the cluster itself.
+        /// means the cluster itself. For keys, write consul:app/**, etcd:/config/db or
+        /// nacos:GROUP/**.
+        #[arg(value_parser = parse::pattern)]
         pattern: String,
         /// Grantee: user:NAME, group:NAME, x509:SUBJECT or anyone. Repeat the flag or separate
         /// values with commas.
@@ -129,7 +132,7 @@ pub enum AccessCommand {
         who: String,
         /// Permission to check: read, follow, register, write, steer, operate or administer.
         permission: String,
-        /// Path to check.
+        /// Path to check, or a key such as consul:app/port.
         path: String,
     },
 }
@@ -501,7 +504,7 @@ fn format_access(access: &Access) -> String {
         (access.users.is_empty(), table_with_heading(["USER", "GROUPS", "SASL"], users)),
         (
             access.grants.is_empty(),
-            table_with_heading(["GRANT", "PERMISSION", "PATTERN", "TO"], grants),
+            table_with_keys(["GRANT", "PERMISSION", "PATTERN", "TO"], grants),
         ),
         (access.tokens.is_empty(), table_with_heading(["TOKEN", "USER", "EXPIRES"], tokens)),
     ] {

@@ -34,6 +34,7 @@ use super::policy::{AuditArgs, PolicyCommand};
 use super::prepare::PrepareArgs;
 use super::protection::ProtectionCommand;
 use super::prune::PruneArgs;
+use super::reason;
 use super::restore::RestoreArgs;
 use super::service::{InstanceArgs, NamespaceArgs};
 use super::session::SessionCommand;
@@ -70,6 +71,10 @@ pub struct Args {
 impl Args {
     /// Builds the complete clap command tree.
     pub fn command_tree() -> clap::Command {
+        reason::attach(Args::tree_without_reasons())
+    }
+
+    fn tree_without_reasons() -> clap::Command {
         // In `create`, `-e` means ephemeral, as in zkCli, so `--endpoint` cannot have a short form
         // there. An argument with the same id replaces the global one.
         let endpoint = Arg::new("endpoint")
@@ -88,7 +93,7 @@ impl Args {
     /// exits.
     pub fn from_command_line() -> Args {
         let words: Vec<OsString> = std::env::args_os().collect();
-        let tree = Args::command_tree();
+        let tree = Args::tree_without_reasons();
         if words.len() < 2 {
             println!("{}", guess::overview(&tree));
             std::process::exit(0);
@@ -100,14 +105,20 @@ impl Args {
             std::process::exit(usage_error.exit_code().into());
         }
 
-        let matches = tree.try_get_matches().unwrap_or_else(|err| {
+        Args::parse_words(tree, &words).unwrap_or_else(|err| {
             // The error quotes the argument that it rejects.
             if err.use_stderr() && err.to_string().contains(roost_net::text::NO_BREAK_SPACE) {
                 eprintln!("roost: {}", roost_net::text::NO_BREAK_SPACE_HINT);
             }
             err.exit()
-        });
-        Args::from_arg_matches(&matches).unwrap_or_else(|err| err.exit())
+        })
+    }
+
+    fn parse_words(tree: clap::Command, words: &[OsString]) -> Result<Args, clap::Error> {
+        let (matches, reason) = reason::parse(tree, words)?;
+        let mut args = Args::from_arg_matches(&matches)?;
+        args.global.reason = reason;
+        Ok(args)
     }
 }
 
@@ -167,6 +178,9 @@ pub struct GlobalArgs {
     /// By default, the change is made with a warning.
     #[arg(long, global = true, env = "ROOST_REQUIRE_FORCE", value_parser = BoolishValueParser::new())]
     pub require_force: bool,
+    /// The `--reason` of a command that does not handle that option itself.
+    #[arg(skip)]
+    pub reason: Option<String>,
 }
 
 /// The subcommands.
@@ -377,6 +391,7 @@ pub enum Verb {
     /// znodes.folder_retention_ms. This command removes them immediately. It also removes folders
     /// that were created before version 0.6.0, or by a client without any data, so check the list
     /// with --dry-run first. Folders with data, an ACL, a quota, a policy or a subscriber are kept.
+    /// So are all namespaces while a ZooKeeper client is connected, as one could be its chroot.
     Prune(PruneArgs),
     /// Drain instances: stop their traffic now, and remove them at a deadline.
     ///
@@ -574,8 +589,6 @@ pub struct RegisterArgs {
 mod tests {
     use std::collections::BTreeSet;
 
-    use clap::FromArgMatches;
-
     use roost_client::client::WatchKind;
 
     use super::{Args, Command, OsString, Verb, guess};
@@ -585,8 +598,8 @@ mod tests {
         pub(crate) fn from_words<I: IntoIterator<Item = T>, T: Into<std::ffi::OsString> + Clone>(
             words: I,
         ) -> Result<Args, clap::Error> {
-            let matches = Args::command_tree().try_get_matches_from(words)?;
-            Args::from_arg_matches(&matches)
+            let words: Vec<OsString> = words.into_iter().map(Into::into).collect();
+            Args::parse_words(Args::tree_without_reasons(), &words)
         }
     }
 
@@ -677,6 +690,8 @@ mod tests {
         "kv put a x",
         "kv ls",
         "kv rm a",
+        "kv history a",
+        "kv undo -r a/ --change 7 --dry-run",
         "kv purge a",
         "kv export",
         "kv import keys.json",

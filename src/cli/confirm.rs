@@ -3,7 +3,7 @@
 //! A terminal gets a prompt. A script proceeds with a warning, because scripts written for earlier
 //! versions must keep working, unless it opts in to a refusal with `--require-force`.
 
-use std::io::{IsTerminal, stdin};
+use std::io::{IsTerminal, stderr, stdin};
 
 use serde_json::Value;
 
@@ -104,6 +104,18 @@ pub(super) fn proceed_without_preview(
         error.code() != "unreachable"
     };
     if may_proceed { Ok(Reminder::Nothing) } else { Err(error.into()) }
+}
+
+/// Warns about arguments that are valid but probably not meant, and asks `question` on a terminal.
+/// A script always proceeds.
+pub(super) fn confirm_likely_mistake(warning: &str, question: &str) -> Result<(), CliError> {
+    eprintln!("roost: warning: {}", escape_controls(warning));
+
+    // With stderr redirected, the command would wait for the answer to an invisible question.
+    if stdin().is_terminal() && stderr().is_terminal() && !prompt_yes_no(question)? {
+        return Err(local("nothing was changed"));
+    }
+    Ok(())
 }
 
 /// Asks a yes/no question on the terminal. The default is no.

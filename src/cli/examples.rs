@@ -63,6 +63,9 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("kv get", "Show who holds a lock", "roost kv get --detailed service/leader"),
     ("kv ls", "Find the keys that mention postgres", "roost kv ls --search postgres"),
     ("kv rm", "Delete all Consul keys under app/", "roost kv rm -r app/"),
+    ("kv history", "Show who changed a key, and its earlier values", "roost kv history app/port"),
+    ("kv undo", "Give a key its previous value back", "roost kv undo app/port"),
+    ("kv undo", "Restore the deleted keys under app/", "roost kv undo -r app/"),
     ("kv purge", "Purge the old values of a leaked secret", "roost kv purge app/password"),
     ("kv export", "Export the Consul keys under app/", "roost kv export app/"),
     ("kv import", "Import the output of consul kv export", "roost kv import keys.json"),
@@ -163,7 +166,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "session open",
         "Open a session with a one-minute timeout, and print its token",
-        "roost session open --timeout-ms 60000",
+        "roost session open --ttl 1m",
     ),
     (
         "session renew",

@@ -3,6 +3,7 @@
 use roost_client::client::{Error, Refusal};
 use roost_client::sdk::ServiceProvider;
 use roost_core::checkup::{format_command, format_option, shell_word};
+use roost_core::types::display_path;
 
 use super::output::CliError;
 
@@ -10,6 +11,7 @@ use super::output::CliError;
 pub(super) fn znode(error: Error, path: &str) -> CliError {
     let parent = path.rsplit_once('/').map_or("/", |(parent, _)| parent);
     let parent = if parent.is_empty() { "/" } else { parent };
+    let (path, parent) = (&display_path(path), display_path(parent));
 
     explain(error, path, &|code| {
         Some(match code {

@@ -5,6 +5,8 @@ use std::ffi::OsString;
 
 use clap::Command;
 
+use roost_core::types::is_key_label;
+
 /// The commands, grouped by task.
 const GROUPS: [(&str, &str); 7] = [
     ("Getting started", "dev run services service manual"),
@@ -149,11 +151,12 @@ pub(super) fn suggest(tree: &Command, words: &[OsString]) -> Option<String> {
     let typed = without_options(tree, words);
     let group = typed.first().and_then(|first| tree.find_subcommand(first));
     let is_known = |word: &str| group.is_some_and(|group| group.find_subcommand(word).is_some());
+    let is_path = |word: &str| word.starts_with('/') || is_key_label(word);
     let matches_input = |(pattern, _): &(&str, &str)| {
         let words = pattern.split(' ');
         words.clone().count() <= typed.len()
             && words.zip(&typed).all(|(word, typed)| {
-                word == typed || word == "*" && !is_known(typed) && !typed.starts_with('/')
+                word == typed || word == "*" && !is_known(typed) && !is_path(typed)
             })
     };
     let (pattern, command) =

@@ -40,10 +40,12 @@ mod mode;
 mod output;
 mod owner;
 mod parse;
+mod path_style;
 mod policy;
 mod prepare;
 mod protection;
 mod prune;
+mod reason;
 mod restore;
 mod restore_path;
 mod service;
@@ -103,7 +105,7 @@ impl GlobalArgs {
         }
 
         let client = Client::new(endpoints)?.with_timeout(self.timeout());
-        let client = client.with_tls(files).with_reads(reads);
+        let client = client.with_tls(files).with_reads(reads).with_reason(self.reason.as_deref());
 
         // If authentication is optional, a wrong password is not rejected, so no error would
         // explain it.

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use roost_client::client::model::{AclRule, Member};
 use roost_core::limits::TTL_MS_MAX;
-use roost_core::types::ensure;
+use roost_core::types::{ensure, is_key_label, parse_path_or_label, znode_pattern};
+
+use super::path_style::PathStyle;
 
 /// Parses a duration between 1 ms and one day, such as `500ms`, `10s`, `1m30s`, `1h` or `1d`. A
 /// bare number means seconds.
@@ -34,6 +36,11 @@ pub(super) fn ttl(text: &str) -> Result<u64, String> {
         0 => Ok(ms / 1_000),
         _ => Err("expected whole seconds".to_owned()),
     }
+}
+
+/// Parses a duration such as `2h` into milliseconds. A bare number means milliseconds, as in zkCli.
+pub(super) fn duration_ms(text: &str) -> Result<u64, String> {
+    text.parse().or_else(|_| milliseconds(text))
 }
 
 pub(super) type AclRules = Vec<AclRule>;
@@ -92,7 +99,12 @@ fn milliseconds(text: &str) -> Result<u64, String> {
 }
 
 /// Parses a znode path. Ignores trailing slashes, which people tend to add to directory names.
+/// A label such as `consul:app/port` stands for the znode of that key.
 pub(super) fn path(text: &str) -> Result<String, String> {
+    if is_key_label(text) {
+        return parse_path_or_label(text).map(|path| path.to_string()).map_err(|err| err.reason);
+    }
+
     match text.trim_end_matches('/') {
         "" if !text.is_empty() => Ok("/".to_owned()),
         path => Ok(path.to_owned()),
@@ -105,7 +117,20 @@ pub(super) fn subtree_path(text: &str) -> Result<String, String> {
     if text.ends_with("//") {
         return Err("the path has an empty segment: is a variable empty?".to_owned());
     }
+    if is_key_label(text) && text.split_once(':').is_some_and(|(_, key)| key.is_empty()) {
+        return Err("the key is empty: is a variable empty?".to_owned());
+    }
     path(text)
+}
+
+/// Like [`subtree_path`], and also returns the style in which the user wrote the path.
+pub(super) fn styled_subtree_path(text: &str) -> Result<(String, PathStyle), String> {
+    Ok((subtree_path(text)?, PathStyle::from_argument(text)))
+}
+
+/// Parses a pattern of znodes, or one of keys such as `consul:app/**`.
+pub(super) fn pattern(text: &str) -> Result<String, String> {
+    znode_pattern(text).map_err(|err| err.reason)
 }
 
 /// Parses a secret, which is given either literally or as `@FILE`.

@@ -8,6 +8,7 @@ use roost_net::text;
 
 use super::output::{CliError, cell, cells, items, local};
 use super::parse;
+use super::path_style::table_with_keys;
 use super::{Context, confirm, explain};
 
 const MISSING_TTL: &str =
@@ -101,6 +102,9 @@ impl PolicyArgs {
         let parsed: Result<Map<String, Value>, _> = serde_json::from_slice(text.as_bytes());
         let mut fields = parsed.map_err(|err| self.syntax_error(&err, text.as_bytes()))?;
 
+        if let Some(Value::String(pattern)) = fields.get_mut("pattern") {
+            *pattern = parse::pattern(pattern).map_err(CliError::Usage)?;
+        }
         if let Some(reason) = &self.reason {
             fields.insert("reason".to_owned(), json!(reason));
         }
@@ -197,12 +201,15 @@ fn policy_error(error: Error, kind: &str, name: &str) -> CliError {
 async fn list(context: &Context, kind: Option<&str>) -> Result<(), CliError> {
     let response = context.client.policies(kind).await?;
     let heading = ["KIND", "NAME", "MODE", "PATTERN", "SET BY", "ENDS", "REASON"];
-    context.output.table(&response, "policies", heading, |entry| {
+    let row = |entry: &Value| {
         let policy = &entry["policy"];
         let mode = policy["mode"].as_str().unwrap_or("enforce").to_owned();
         let rest = cells(policy, ["pattern", "set_by", "expires_at_ms", "reason"]);
         [cells(entry, ["kind", "name"]), vec![mode], rest].concat()
-    })
+    };
+    context
+        .output
+        .result(&response, || table_with_keys(heading, items(&response["policies"]).map(row)))
 }
 
 #[derive(Debug, clap::Args)]
@@ -217,8 +224,8 @@ pub struct AuditArgs {
     /// may be their own.
     #[arg(long)]
     pub people: bool,
-    /// Show only entries that contain all of these words, for example in the path, client or
-    /// reason.
+    /// Show only entries that contain all of these words, for example in the path, key name,
+    /// client or reason.
     pub words: Vec<String>,
 }
 
@@ -244,14 +251,17 @@ pub(super) async fn audit(context: &Context, args: &AuditArgs) -> Result<(), Cli
     }
 
     let heading = ["SEQ", "ZXID", "TIME", "OP", "RESULT", "PATH", "WHO", "REASON"];
-    context.output.table(&response, "lines", heading, |line| {
+    let row = |line: &Value| {
         let who: Vec<_> = items(&line["who"]).filter_map(Value::as_str).collect();
         // A denial has the rule that caused it. Other entries have the operator's reason.
         let reason = cell(line, if line["rule"].is_null() { "reason" } else { "why" });
         let reason = format!("{} {reason}", cell(line, "rule")).trim().to_owned();
         let what = cells(line, ["seq", "zxid", "at_ms", "op", "result", "path"]);
         [what, vec![who.join(","), reason]].concat()
-    })
+    };
+    context
+        .output
+        .result(&response, || table_with_keys(heading, items(&response["lines"]).map(row)))
 }
 
 fn pretty(value: &Value) -> String {

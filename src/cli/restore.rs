@@ -18,6 +18,7 @@ use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, describe_backup, for_each_chunk};
 use super::output::{CliError, Output, local};
 use super::parse;
+use super::path_style::PathStyle;
 use super::restore_path;
 use super::signal::interrupted;
 
@@ -40,9 +41,9 @@ pub struct RestoreArgs {
     #[arg(long, value_name = "ID=PEER_ADDR,HTTP_ADDR[,ZK_ADDR]", value_parser = parse::member)]
     pub member: Vec<Member>,
     /// Restore only this znode and its descendants, into the running cluster. Shows the differences
-    /// and asks for confirmation first.
-    #[arg(long, value_name = "PATH", value_parser = parse::subtree_path, conflicts_with = "member")]
-    pub path: Option<String>,
+    /// and asks for confirmation first. For keys, write consul:app/port or consul:app/.
+    #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with = "member")]
+    pub(super) path: Option<(String, PathStyle)>,
     /// With --path, also revert data that has changed since the backup.
     #[arg(long, requires = "path")]
     pub overwrite: bool,
@@ -54,10 +55,10 @@ pub struct RestoreArgs {
 /// Uploads a backup to one of the new nodes and waits until their cluster accepts writes. With
 /// `--path`, restores one subtree instead.
 pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError> {
-    if let Some(path) = args.path.clone() {
+    if let Some((path, style)) = args.path.clone() {
         let context = Context::new(global)?;
         context.client.prefer_ready_endpoint().await;
-        return restore_path::execute(&context, &path, args).await;
+        return restore_path::execute(&context, &path, style, args).await;
     }
 
     tokio::select! {

@@ -11,7 +11,7 @@ use roost_client::client::model::{
 };
 use roost_client::client::{Client, ReadOptions};
 use roost_cluster::backup::Head;
-use roost_core::limits::RESTORED_AT_ONCE_MAX;
+use roost_core::limits::{BODY_BYTES_MAX, RESTORED_AT_ONCE_MAX};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::ZnodePath;
 use roost_protocols::http::acl_out;
@@ -21,6 +21,7 @@ use super::backup::{IdentityArgs, load};
 use super::confirm::prompt_yes_no;
 use super::dump::mode_of;
 use super::output::{CliError, counted, local};
+use super::path_style::PathStyle;
 use super::restore::RestoreArgs;
 use super::undo::{check_complete, is_unknown_field};
 use super::znode::visit_descendants;
@@ -65,14 +66,18 @@ struct Difference {
 
 impl Difference {
     /// Formats the difference for the confirmation prompt.
-    fn text(&self, overwrite: bool) -> String {
+    fn text(&self, overwrite: bool, style: PathStyle) -> String {
         let mut text = String::new();
-        push_list(&mut text, "+", self.missing.iter().cloned());
+        push_list(&mut text, "+", style.show_all(&self.missing).into_iter());
 
-        let counters = self.counters.iter().map(|path| format!("the sequence counter of {path}"));
+        let counters = style.show_all(&self.counters);
+        let counters = counters.iter().map(|path| format!("the sequence counter of {path}"));
         push_list(&mut text, "+", counters);
 
-        let refused = self.refused.iter().map(|entry| format!("{}: {}", entry.path, entry.message));
+        let refused = self
+            .refused
+            .iter()
+            .map(|entry| format!("{}: {}", style.show(&entry.path), entry.message));
         push_list(&mut text, "!", refused);
 
         let effect = if overwrite {
@@ -80,7 +85,8 @@ impl Difference {
         } else {
             "has changed since the backup and will be kept"
         };
-        push_list(&mut text, "~", self.changed.iter().map(|path| format!("{path} {effect}")));
+        let changed = style.show_all(&self.changed);
+        push_list(&mut text, "~", changed.iter().map(|path| format!("{path} {effect}")));
 
         if self.newer > 0 {
             text +=
@@ -106,19 +112,20 @@ fn push_list(text: &mut String, sign: &str, lines: impl ExactSizeIterator<Item =
 pub(super) async fn execute(
     context: &Context,
     path: &str,
+    style: PathStyle,
     args: RestoreArgs,
 ) -> Result<(), CliError> {
     let RestoreArgs { file, identity, overwrite, force, .. } = args;
     let (head, tree) = load_backup(file, identity).await?;
     let root = ZnodePath::parse(path).map_err(|err| local(err.reason))?;
     if tree.get(path).is_none() {
-        return Err(local(format!("the backup does not contain {path}")));
+        return Err(local(format!("the backup does not contain {}", style.show(path))));
     }
 
     let present = fetch_live_znodes(&context.client, &tree, &root).await?;
     let comparison = Comparison::new(&tree, &root, &present, overwrite);
     let changed = &comparison.changed;
-    let restore = PathRestore {
+    let mut restore = PathRestore {
         client: &context.client,
         root: &root,
         overwrite,
@@ -131,7 +138,7 @@ pub(super) async fn execute(
         newer: present.keys().filter(|path| is_newer(&tree, path)).count(),
         ..Difference::default()
     };
-    restore.send(true, &mut difference).await?;
+    restore.rehearse(&mut difference).await?;
 
     eprintln!("the backup is from {}", super::output::format_time(head.last_write_ms));
     if head.plain && !difference.missing.is_empty() {
@@ -139,12 +146,20 @@ pub(super) async fn execute(
             "roost: warning: the backup omits secrets: ACL entries for users will match no one"
         );
     }
-    eprint!("{}", difference.text(overwrite));
+    eprint!("{}", difference.text(overwrite, style));
 
     let has_work = !difference.missing.is_empty()
         || !difference.counters.is_empty()
         || overwrite && !changed.is_empty();
     if has_work {
+        if restore.requests.len() > 1 {
+            eprintln!(
+                "roost: warning: this restore takes {} requests, so an error can leave it half \
+                 done: if so, remove the cause and run it again",
+                restore.requests.len()
+            );
+        }
+
         let is_approved = force || stdin().is_terminal() && prompt_yes_no("Restore these znodes?")?;
         if !is_approved {
             return Err(local(
@@ -166,11 +181,11 @@ pub(super) async fn execute(
             "nothing to restore\n".to_owned()
         };
         for NotRestored { path, message, .. } in &difference.refused {
-            summary += &format!("cannot restore {path}: {message}\n");
+            summary += &format!("cannot restore {}: {message}\n", style.show(path));
         }
         summary
     })?;
-    check_complete(&difference.refused)
+    check_complete(&difference.refused, style)
 }
 
 /// Formats how many missing znodes were `restored`, and how many changed ones were `reset`.
@@ -418,6 +433,22 @@ fn plan_requests(
     requests
 }
 
+/// Merges several requests into one. Returns `None` if that would be too large for a node.
+fn merge_requests(requests: &[Undo]) -> Option<Undo> {
+    let mut merged = Undo::default();
+    let mut bytes = 0;
+    for request in requests {
+        bytes += serde_json::to_vec(request).ok()?.len();
+        if bytes > BODY_BYTES_MAX {
+            return None;
+        }
+
+        merged.znodes.get_or_insert_default().extend(request.znodes.iter().flatten().cloned());
+        merged.counters.extend(request.counters.clone());
+    }
+    (requests.len() > 1).then_some(merged)
+}
+
 /// The requests that restore one subtree.
 struct PathRestore<'a> {
     client: &'a Client,
@@ -428,6 +459,22 @@ struct PathRestore<'a> {
 }
 
 impl PathRestore<'_> {
+    /// Finds out what can be restored. Merges the requests if the node accepts them as one, because
+    /// it can then check and apply the plan as a whole.
+    async fn rehearse(&mut self, difference: &mut Difference) -> Result<(), CliError> {
+        if let Some(merged) = merge_requests(&self.requests) {
+            let separate = std::mem::replace(&mut self.requests, vec![merged]);
+            match self.send(true, difference).await {
+                // Nodes before version 0.7.0 accept fewer znodes in a request.
+                Err(CliError::Client(error)) if matches!(error.status(), Some(400 | 413)) => {
+                    self.requests = separate;
+                }
+                result => return result,
+            }
+        }
+        self.send(true, difference).await
+    }
+
     /// Sends the requests and stores their results in `difference`. With `dry_run`, only finds out
     /// what can be restored.
     async fn send(&self, dry_run: bool, difference: &mut Difference) -> Result<(), CliError> {

@@ -19,9 +19,13 @@ pub enum SessionCommand {
     /// Open a session and print its token.
     Open {
         /// Session timeout in milliseconds. The session expires unless it is renewed within this
-        /// time.
-        #[arg(long, default_value_t = 30_000)]
-        timeout_ms: u64,
+        /// time. Defaults to 30000.
+        #[arg(long, value_parser = parse::duration_ms)]
+        timeout_ms: Option<u64>,
+        /// Session timeout with a unit, e.g. 90s or 10m. In contrast, --timeout only limits how
+        /// long the request may take.
+        #[arg(long, value_name = "TIME", value_parser = parse::duration, conflicts_with = "timeout_ms")]
+        ttl: Option<Duration>,
     },
     /// Renew a session.
     Renew {
@@ -47,6 +51,8 @@ pub enum SessionCommand {
     },
 }
 
+/// The timeout of a session from `roost session open`, unless the user specifies one.
+const DEFAULT_TIMEOUT_MS: u64 = 30_000;
 /// The timeout of a command's own session. It is short so that a killed command's ephemeral znodes
 /// disappear soon.
 const OWN_SESSION_TIMEOUT_MS: u64 = 10_000;
@@ -113,13 +119,31 @@ async fn renew(client: Client, token: String, timeout_ms: u64) {
     }
 }
 
+async fn open(context: &Context, requested_ms: Option<u64>) -> Result<(), CliError> {
+    let opened = context.client.open_session(requested_ms.unwrap_or(DEFAULT_TIMEOUT_MS)).await?;
+    let granted_ms = opened.timeout_ms;
+
+    match (requested_ms, context.timeout) {
+        // Scripts pass --timeout to every command, so it must not change their sessions.
+        (None, Some(timeout)) if !context.is_shell => eprintln!(
+            "roost: warning: --timeout only limits the request, and this session expires after \
+             {granted_ms} ms: to set the session's timeout, use --ttl {}s",
+            timeout.as_secs().max(1)
+        ),
+        (Some(requested_ms), _) if granted_ms < requested_ms => eprintln!(
+            "roost: warning: the cluster limits this session's timeout to {granted_ms} ms"
+        ),
+        _ => {}
+    }
+    context.output.result(&opened, || format!("{}\n", opened.token))
+}
+
 pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Result<(), CliError> {
     let client = &context.client;
     let output = context.output;
     match command {
-        SessionCommand::Open { timeout_ms } => {
-            let opened = client.open_session(*timeout_ms).await?;
-            output.result(&opened, || format!("{}\n", opened.token))
+        SessionCommand::Open { timeout_ms, ttl } => {
+            open(context, timeout_ms.or(ttl.map(|ttl| ttl.as_millis() as u64))).await
         }
         SessionCommand::Renew { token } => {
             let renewed = client.renew_session(token).await;

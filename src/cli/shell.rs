@@ -1,9 +1,10 @@
 //! `roost shell`: an interactive prompt for the CLI's commands, with history and completion.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use rustyline::completion::{Completer, Pair};
 use rustyline::error::ReadlineError;
 use rustyline::highlight::Highlighter;
@@ -19,7 +20,7 @@ use roost_net::text::{NO_BREAK_SPACE, NO_BREAK_SPACE_HINT};
 use super::args::{GlobalArgs, Verb};
 use super::output::{CliError, local};
 use super::signal::interrupted;
-use super::{Context, execute_verb};
+use super::{Context, execute_verb, reason};
 
 /// The longest that completion may block the prompt.
 const COMPLETION_TIMEOUT: Duration = Duration::from_millis(500);
@@ -32,6 +33,8 @@ struct Line {
     /// Print results as JSON.
     #[arg(long, global = true)]
     json: bool,
+    #[arg(skip)]
+    reason: Option<String>,
     #[command(subcommand)]
     verb: LineVerb,
 }
@@ -55,7 +58,11 @@ fn parse(line: &str) -> Result<Option<Line>, String> {
         return Ok(None);
     }
 
-    Line::try_parse_from(words).map(Some).map_err(|err| {
+    let words: Vec<OsString> = words.into_iter().map(OsString::from).collect();
+    let parsed = reason::parse(Line::command(), &words)
+        .and_then(|(matches, reason)| Ok(Line { reason, ..Line::from_arg_matches(&matches)? }));
+
+    parsed.map(Some).map_err(|err| {
         // The error quotes the word that it rejects.
         let message = err.render().to_string();
         if message.contains(NO_BREAK_SPACE) {
@@ -97,9 +104,10 @@ pub(super) async fn execute(global: &GlobalArgs) -> Result<(), CliError> {
         match parse(&line) {
             Ok(None) => {}
             Ok(Some(Line { verb: LineVerb::Quit, .. })) => break,
-            Ok(Some(Line { verb: LineVerb::Verb(verb), json })) => {
+            Ok(Some(Line { verb: LineVerb::Verb(verb), json, reason })) => {
                 let verb = *verb;
                 context.output.json = json || global.json;
+                context.client = context.client.with_reason(reason.as_deref());
                 run_verb(verb, &mut context).await?;
             }
             Err(text) => eprint!("{text}"),

@@ -24,7 +24,7 @@ pub struct LsArgs {
     #[arg(short)]
     pub stat: bool,
     /// List the whole subtree recursively, one path per line.
-    #[arg(short = 'R', conflicts_with = "stat")]
+    #[arg(short = 'R', short_alias = 'r', long, conflicts_with = "stat")]
     pub recursive: bool,
     /// Path of the znode.
     #[arg(default_value = "/", value_parser = parse::path)]
@@ -94,9 +94,9 @@ pub struct CreateArgs {
     /// Delete the znode automatically some time after its last child is deleted.
     #[arg(short, long)]
     pub container: bool,
-    /// Delete the znode automatically once it has been unmodified and childless for this many
-    /// milliseconds.
-    #[arg(short, long = "ttl", value_name = "MS")]
+    /// Delete the znode automatically once it has been unmodified and childless for this long,
+    /// e.g. 90s or 2h. A number without a unit means milliseconds.
+    #[arg(short, long = "ttl", value_name = "TIME", value_parser = parse::duration_ms)]
     pub ttl_ms: Option<u64>,
     /// Also create missing parents.
     #[arg(short, long)]
@@ -120,7 +120,7 @@ pub struct RmArgs {
     #[arg(short = 'v', value_name = "N", conflicts_with = "recursive")]
     pub data_version: Option<i32>,
     /// Delete the whole subtree recursively. This is not atomic.
-    #[arg(short)]
+    #[arg(short, short_alias = 'R', long)]
     pub recursive: bool,
     /// Skip the confirmation when a service would lose live instances.
     #[arg(long)]

@@ -86,3 +86,26 @@ async fn a_template_follows_its_keys() {
         .await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_script_keeps_its_result_but_is_warned_about_a_likely_mistake() {
+    let (_cluster, shell) = start().await;
+    let assert_warns = async |line: &str, advice: &str| {
+        let outcome = shell.run(line).await;
+        assert!(outcome.code == 0 && outcome.err.contains(advice), "{line}: {outcome:?}");
+    };
+
+    for value in ["@conf.json", "-"] {
+        assert_warns(&format!("kv put app/port {value}"), "--file").await;
+        assert_eq!(shell.ok("kv get app/port").await, value);
+    }
+    assert_warns("session open --timeout 600s", "--ttl 600s").await;
+    assert_warns("kv rm -r --force ''", "to undo this, run `roost undo").await;
+
+    shell.ok("kv put --force app/schedule @daily").await;
+    assert_eq!(shell.ok("kv rm --all --force").await, "Deleted 1 key\n");
+    assert_eq!(shell.json("session open --ttl 1m").await["timeout_ms"], 60_000);
+
+    shell.ok("create --ttl 2h /note text --reason 'für 100%'").await;
+    assert_eq!(shell.json("audit /note").await["lines"][0]["reason"], "für 100%");
+}

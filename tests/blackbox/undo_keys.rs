@@ -46,6 +46,18 @@ async fn an_undo_changes_only_the_key_that_was_named() {
     assert_eq!(node.shell.ok("undo /app/a").await, "restored /app\nrestored /app/a\n");
     assert_eq!(node.shell.ok("undo /app").await, "restored /app\nrestored /app/b\n");
     assert_eq!(node.shell.ok("get /app").await.trim(), "top");
+
+    // An overwrite takes precedence over the earlier deletion of a child.
+    for line in ["rm /app/a", "set /app wrong"] {
+        node.shell.ok(line).await;
+    }
+    assert_eq!(node.shell.ok("undo /app").await, "restored /app\n");
+    assert_eq!(node.shell.ok("get /app").await.trim(), "top");
+
+    // A write to the recreated folder does not stand in the way of its former children.
+    for line in ["rm -r /app", "create /app", "set /app new", "undo /app", "get /app/b"] {
+        node.shell.ok(line).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -79,6 +91,17 @@ async fn a_purged_deletion_is_no_reason_to_revert_an_earlier_revocation() {
 
     node.shell.fails(1, "undo /consul/kv/app", &["purged"]).await;
     assert_eq!(node.key_names().await, json!([]));
+
+    // The same holds if the folder still exists, and if nothing is left of the latest deletion.
+    for key in ["app/stays", "app/leaked"] {
+        node.write_key("PUT", key, "x").await;
+    }
+    node.write_key("DELETE", "app/leaked", "").await;
+    node.shell.fails(4, "kv purge app/laeked", &["no current or past value"]).await;
+    node.shell.ok("kv purge app/leaked").await;
+
+    node.shell.fails(1, "undo /consul/kv/app", &["purged"]).await;
+    assert_eq!(node.key_names().await, json!(["app/stays"]));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -94,6 +117,16 @@ async fn a_public_key_that_returns_to_a_private_folder_becomes_private() {
     let folder = node.shell.json("getacl /consul/kv/app").await;
     assert_eq!(folder["acl"][0]["id"], "127.0.0.1");
     assert_eq!(node.shell.json("getacl /consul/kv/app/=secret").await["acl"], folder["acl"]);
+
+    for line in [
+        "kv put --store nacos G/secret x",
+        "kv rm --store nacos G/secret",
+        "setacl nacos:G/ ip:127.0.0.1:cdrwa",
+        "undo G/secret",
+    ] {
+        node.shell.ok(line).await;
+    }
+    assert_eq!(node.shell.json("getacl nacos:G/secret").await["acl"], folder["acl"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,4 +177,74 @@ async fn an_empty_variable_does_not_widen_a_deletion() {
     node.shell.ok("kv put --store nacos DEFAULT_GROUP/shop x").await;
     assert_eq!(node.nacos("DELETE /nacos/v1/cs/configs?dataId=shop&group=").await.0, 400);
     assert!(node.exists("/nacos/DEFAULT_GROUP/shop").await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_semaphore_without_flags_and_a_key_that_was_acquired_later_do_not_return() {
+    let node = TestNode::start().await;
+    let session = node.consul_session().await;
+    node.write_key("PUT", "pg/config", "x").await;
+    node.write_key("PUT", "pg/leader", "nobody").await;
+    node.write_key("PUT", "pg/.lock", &json!({"Limit": 1, "Holders": [session]}).to_string()).await;
+    let restore = format!("restore {} --path consul:pg/ --force", node.back_up().await);
+
+    let deletion = node.shell.json("kv rm -r pg/").await["zxid"].take();
+    node.write_key("PUT", &format!("pg/leader?acquire={session}"), "A").await;
+
+    for command in [format!("undo {deletion}"), restore] {
+        node.write_key("DELETE", "pg/?recurse", "").await;
+        let outcome = node.shell.run(&command).await;
+        assert_eq!(outcome.out.matches("it is a Consul lock").count(), 2, "{outcome:?}");
+        assert_eq!(node.key_names().await, json!(["pg/config"]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_go_by_their_own_names() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+
+    for (store, key) in [("consul", "app/🚀"), ("etcd", "/cfg/a"), ("nacos", "G/app.yaml")] {
+        shell.ok(&format!("kv put --store {store} {key} good")).await;
+        for undo in [format!("undo {key}"), format!("kv undo --store {store} {key}")] {
+            shell.ok(&format!("kv put --store {store} {key} bad")).await;
+            assert_eq!(shell.ok(&undo).await, format!("restored {store}:{key}\n"));
+            assert_eq!(shell.ok(&format!("get {store}:{key}")).await, "good\n");
+        }
+
+        let history = shell.json(&format!("kv history --store {store} {key}")).await;
+        let oldest = &history["edits"][4];
+        assert_eq!((&oldest["op"], &oldest["value"]["data"]), (&json!("create"), &json!("good")));
+        assert!(shell.ok(&format!("audit {key}")).await.contains(&format!("{store}:{key}")));
+    }
+
+    // Neither a repetition nor a later write makes the undo of a prefix revive a token.
+    for line in ["kv put app/token x", "kv rm app/token", "kv rm -r app/", "kv undo -r app/"] {
+        shell.ok(line).await;
+    }
+    shell.fails(1, "kv undo -r app/", &["exists again"]).await;
+    for line in ["kv put app/token x", "kv rm app/token", "kv put app/🚀 bad"] {
+        shell.ok(line).await;
+    }
+    shell.fails(1, "undo app/", &["a write to consul:app/🚀"]).await;
+
+    shell.ok("kv put --store etcd app/token x").await;
+    shell.fails(2, "undo app/token", &["consul:app/token", "etcd:app/token"]).await;
+    assert_eq!(node.key_names().await, json!(["app/🚀"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_quota_does_not_stop_a_large_restore_halfway() {
+    let node = TestNode::start().await;
+    for key in ["big/a", "big/b", "big/c"] {
+        node.write_key("PUT", key, &"x".repeat(400_000)).await;
+    }
+    let restore = format!("restore {} --path consul:big/ --force", node.back_up().await);
+    node.write_key("DELETE", "big/?recurse", "").await;
+
+    let quota = "count=-1,bytes=-1=;byteHardLimit=1000000";
+    node.shell.ok(&format!("create -p /zookeeper/quota/consul/zookeeper_limits '{quota}'")).await;
+    node.shell.ok("create /zookeeper/quota/consul/zookeeper_stats").await;
+    node.shell.fails(1, &restore, &["quota"]).await;
+    assert_eq!(node.key_names().await, json!([]));
 }

@@ -1,5 +1,6 @@
 //! `roost kv`: reads and writes Consul keys, etcd keys and Nacos entries under their own names.
 
+mod history;
 mod transfer;
 
 use std::ffi::OsString;
@@ -7,15 +8,17 @@ use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use clap::{ArgGroup, Subcommand};
+use clap::Subcommand;
 
 use roost_client::client::model::{
     Encoding, KeyDetail, KeyInfo, KeyName, KeyStore, NACOS_DEFAULT_NAMESPACE,
 };
-use roost_client::client::{DeleteKey, Error, KeyFilter, Purge, PutKey};
+use roost_client::client::{DeleteKey, Error, KeyFilter, PutKey};
+use roost_core::checkup::shell_word;
 
 use super::output::{CliError, counted, escape_controls, format_time, local, table_with_heading};
 use super::{Context, confirm};
+use history::{KvHistoryArgs, KvPurgeArgs, KvUndoArgs};
 
 /// The ID of the argument that names a key. `key` is taken by the global TLS option.
 const KEY_ID: &str = "key_name";
@@ -34,6 +37,16 @@ pub enum KvCommand {
     Ls(KvLsArgs),
     /// Delete a key, or all keys with a prefix.
     Rm(KvRmArgs),
+    /// List the recent changes to a key, with their values and authors.
+    ///
+    /// Changes are remembered for 7 days, up to 16 MiB. The table shortens long values, and --json
+    /// prints them in full. Keys with an etcd lease have no history.
+    History(KvHistoryArgs),
+    /// Undo the latest change to a key, or the latest deletion under a prefix.
+    ///
+    /// A key gets its previous value back, together with its Consul flags or Nacos attributes.
+    /// Deletions can be undone for 12 hours. Locks are left alone.
+    Undo(KvUndoArgs),
     /// Purge the past values of a key, or of all keys with a prefix, on all nodes.
     ///
     /// The current value stays, so overwrite or delete a leaked secret first. Nobody can read or
@@ -86,15 +99,18 @@ pub struct KvGetArgs {
 }
 
 #[derive(Debug, clap::Args)]
-#[command(group = ArgGroup::new("source").args(["value", "file"]).required(true))]
 pub struct KvPutArgs {
     #[command(flatten)]
     store: StoreArgs,
     /// Name of the key.
     #[arg(id = KEY_ID, value_name = "KEY")]
     key: OsString,
-    /// New value.
-    #[arg(allow_negative_numbers = true)]
+    /// New value. It is stored as it is, even if it is - or starts with @.
+    #[arg(
+        allow_negative_numbers = true,
+        required_unless_present = "file",
+        conflicts_with = "file"
+    )]
     value: Option<OsString>,
     /// Read the value from this file, or from standard input if it is -.
     #[arg(long, short, value_name = "FILE")]
@@ -108,6 +124,9 @@ pub struct KvPutArgs {
     /// Format of a Nacos entry, such as yaml or json.
     #[arg(long)]
     format: Option<String>,
+    /// Store a value such as - or @FILE without a warning or a confirmation.
+    #[arg(long)]
+    force: bool,
     /// Reason for the change, recorded in the audit log.
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
@@ -133,6 +152,9 @@ pub struct KvRmArgs {
     /// asks for confirmation.
     #[arg(short, long)]
     recursive: bool,
+    /// Delete every key of the store. Requires --force.
+    #[arg(long, requires = "force", conflicts_with_all = [KEY_ID, "revision"])]
+    all: bool,
     /// Only delete if the key has this revision.
     #[arg(long, value_name = "N", conflicts_with = "recursive")]
     revision: Option<u64>,
@@ -143,26 +165,8 @@ pub struct KvRmArgs {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Name of the key.
-    #[arg(id = KEY_ID, value_name = "KEY")]
-    key: OsString,
-}
-
-#[derive(Debug, clap::Args)]
-pub struct KvPurgeArgs {
-    #[command(flatten)]
-    store: StoreArgs,
-    /// Purge all keys that start with KEY. `app` also matches `apple`.
-    #[arg(short, long)]
-    recursive: bool,
-    /// Treat KEY as the path of a znode, and purge everything under it too.
-    #[arg(long, conflicts_with_all = ["recursive", "namespace"])]
-    znode: bool,
-    /// Reason for the purge, recorded in the audit log.
-    #[arg(long, value_name = "TEXT")]
-    reason: Option<String>,
-    /// Name of the key, which need not exist any more.
-    #[arg(id = KEY_ID, value_name = "KEY")]
-    key: OsString,
+    #[arg(id = KEY_ID, value_name = "KEY", required_unless_present = "all")]
+    key: Option<OsString>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -185,7 +189,9 @@ pub(super) async fn execute(context: &Context, command: KvCommand) -> Result<(),
         KvCommand::Put(args) => put(context, args).await,
         KvCommand::Ls(args) => ls(context, args).await,
         KvCommand::Rm(args) => rm(context, args).await,
-        KvCommand::Purge(args) => purge(context, &args).await,
+        KvCommand::History(args) => history::history(context, &args).await,
+        KvCommand::Undo(args) => history::undo(context, args).await,
+        KvCommand::Purge(args) => history::purge(context, &args).await,
         KvCommand::Export { store, prefix } => {
             transfer::export(context, &store.name(prefix.as_bytes())?).await
         }
@@ -252,8 +258,12 @@ fn detail_lines(KeyDetail { info, lock, .. }: &KeyDetail) -> String {
 }
 
 async fn put(context: &Context, args: KvPutArgs) -> Result<(), CliError> {
-    let KvPutArgs { store, key, value, file, revision, flags, format, reason } = args;
+    let KvPutArgs { store, key, value, file, revision, flags, format, force, reason } = args;
     let name = store.name(key.as_bytes())?;
+    if let Some(value) = value.as_ref().filter(|_| !force) {
+        confirm_literal_value(&value.to_string_lossy())?;
+    }
+
     let value = match file {
         Some(file) => read_input(&file)?,
         None => value.unwrap_or_default().as_bytes().to_vec(),
@@ -262,6 +272,23 @@ async fn put(context: &Context, args: KvPutArgs) -> Result<(), CliError> {
     let options = PutKey { revision, flags, format, reason };
     let saved = context.client.put_key(&name, value, &options).await?;
     context.output.result(&saved, String::new)
+}
+
+/// Warns about a value that `consul kv put` would read from a file or from standard input.
+fn confirm_literal_value(value: &str) -> Result<(), CliError> {
+    // The value may be a password, so it is only repeated if it names a file.
+    let (source, file) = match value.strip_prefix('@') {
+        Some(file) if Path::new(file).exists() => ("the file", shell_word(file)),
+        Some(_) => ("a file", "FILE".to_owned()),
+        None if value == "-" => ("standard input", "-".to_owned()),
+        None => return Ok(()),
+    };
+
+    let warning = format!(
+        "the value is stored as you typed it: to read {source}, use --file {file} instead, or add \
+         --force if you mean this text"
+    );
+    confirm::confirm_likely_mistake(&warning, "Store this text?")
 }
 
 /// Reads `file`, or standard input if it is `-`.
@@ -299,17 +326,28 @@ fn row(key: &KeyInfo) -> Vec<String> {
 }
 
 async fn rm(context: &Context, args: KvRmArgs) -> Result<(), CliError> {
-    let name = args.store.name(args.key.as_bytes())?;
+    let key = args.key.unwrap_or_default();
+    let name = args.store.name(key.as_bytes())?;
     let options = DeleteKey { force: args.force, reason: args.reason };
-    if !args.recursive {
+    if !args.recursive && !args.all {
         return match context.client.delete_key(&name, args.revision, &options).await {
             Ok(done) => context.output.result(&done, String::new),
             Err(error) => Err(suggest_store(context, &name, error).await),
         };
     }
 
-    if args.key.to_str().is_none() {
+    if key.to_str().is_none() {
         return Err(CliError::Usage("a prefix must be valid UTF-8".to_owned()));
+    }
+
+    // Version 0.6.0 told users to clear a store in this way, so a script cannot be refused.
+    let is_unnamed_store = key.is_empty() && args.force && !args.all;
+    if is_unnamed_store {
+        let warning = format!(
+            "the prefix is empty, so this deletes every {} key: if you mean that, use --all instead",
+            name.store.name()
+        );
+        confirm::confirm_likely_mistake(&warning, "Delete all keys?")?;
     }
     if !args.force && io::stdin().is_terminal() {
         let found = context.client.delete_keys(&name, true, &options).await?;
@@ -320,30 +358,10 @@ async fn rm(context: &Context, args: KvRmArgs) -> Result<(), CliError> {
     }
 
     let done = context.client.delete_keys(&name, false, &options).await?;
+    if is_unnamed_store && done.deleted > 0 {
+        confirm::Reminder::Undo.print(&confirm::undo_with("undo", &[&done.zxid.to_string()], &[]));
+    }
     context.output.result(&done, || format!("Deleted {}\n", counted(done.deleted as usize, "key")))
-}
-
-async fn purge(context: &Context, args: &KvPurgeArgs) -> Result<(), CliError> {
-    let name = args.store.name(args.key.as_bytes())?;
-    let text = || name.text().map_err(|err| CliError::Usage(err.reason));
-
-    // A purge succeeds for any name, so repeat the name and its store to expose a mistake.
-    let (target, description) = if args.znode {
-        (Purge::Subtree(text()?), format!("the znode {:?} and everything under it", text()?))
-    } else if args.recursive {
-        let store = name.store.name();
-        (Purge::Prefix(&name), format!("the {store} keys that start with {:?}", text()?))
-    } else {
-        (Purge::Key(&name), name.to_string())
-    };
-
-    let done = context.client.purge(target, args.reason.as_deref()).await?;
-    context.output.result(&done, || {
-        format!(
-            "Purged the past values of {description}.\nCurrent values stay, and copies can remain \
-             in the nodes' files and in backups (docs/SECURITY.md).\n"
-        )
-    })
 }
 
 /// Warns that a znode with data is not a key, although it lies among the keys of etcd or Consul.

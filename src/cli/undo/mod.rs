@@ -1,64 +1,83 @@
 //! `roost undo`: lists recent deletions and overwritten values, and reverts one of those changes.
 
+mod target;
+
+use clap::ArgGroup;
 use serde_json::json;
 
-use roost_client::client::model::{
-    Deletion, Deletions, Edit, Edits, KeyName, NotRestored, Undo, Undone,
-};
-use roost_client::client::{Error, ReadOptions};
+use roost_client::client::Error;
+use roost_client::client::model::{Deletion, Deletions, Edit, Edits, NotRestored, Undo, Undone};
 use roost_core::types::ZnodePath;
 
-use super::output::{CliError, escape_controls, format_time, local, table_with_heading};
+use super::output::{CliError, escape_controls, format_time, local};
+use super::path_style::{PathStyle, table_with_keys};
 use super::{Context, confirm, explain};
+pub(super) use target::UndoTarget;
 
 /// The number of overwritten values that `roost undo` lists.
 const OVERWRITES_LISTED: &str = "20";
 
 #[derive(Debug, clap::Args)]
+#[command(group = ArgGroup::new("for_change").args(["dry_run", "reason"]).multiple(true).requires("deletion"))]
 pub struct UndoArgs {
-    /// Number of a change, or path of a deleted or overwritten znode. If omitted, lists recent
-    /// changes.
-    #[arg(value_name = "NUMBER|PATH")]
-    pub deletion: Option<String>,
+    /// Number of a change, path of a znode, or name of a key such as app/port or etcd:/config/db.
+    /// If omitted, lists recent changes.
+    #[arg(value_name = "NUMBER|PATH|KEY")]
+    deletion: Option<String>,
+    #[command(flatten)]
+    options: UndoOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct UndoOptions {
     /// Show what would be restored, without changing anything.
-    #[arg(long, requires = "deletion")]
-    pub dry_run: bool,
+    #[arg(long)]
+    dry_run: bool,
     /// Reason for the undo, recorded in the audit log.
-    #[arg(long, requires = "deletion")]
-    pub reason: Option<String>,
+    #[arg(long)]
+    reason: Option<String>,
     /// With --require-force, undo the change even if a service would lose live instances.
     #[arg(long)]
-    pub force: bool,
+    force: bool,
 }
 
 pub(super) async fn execute(context: &Context, args: UndoArgs) -> Result<(), CliError> {
-    let UndoArgs { deletion, dry_run, reason, force } = args;
-    let path = deletion.clone().filter(|name| name.starts_with('/'));
-    let deletion = match deletion {
-        None => return list(context).await,
-        Some(path) if path.starts_with('/') => latest_change_at(context, &path).await?,
-        Some(number) => number.parse().map_err(|_| {
-            let problem = format!("{number:?} is neither a path nor the number of a deletion");
-            CliError::Usage(format!("{problem}: list the deletions with `roost undo`"))
-        })?,
-    };
+    let Some(name) = args.deletion else { return list(context).await };
+    if let Ok(number) = name.parse() {
+        return revert(context, number, None, args.options).await;
+    }
 
+    let target = UndoTarget::find(context, &name).await?;
+    let number = target.latest_change(context).await?;
+    revert(context, number, Some(&target), args.options).await
+}
+
+/// Undoes the change with the number `deletion`, or only the part of it that concerns `target`.
+pub(super) async fn revert(
+    context: &Context,
+    deletion: u64,
+    target: Option<&UndoTarget>,
+    options: UndoOptions,
+) -> Result<(), CliError> {
+    let UndoOptions { dry_run, reason, force } = options;
     if !dry_run {
         let write = json!({ "undo": deletion });
         confirm::refuse_impact(context, context.client.preview(&write), force).await?;
     }
 
     let request = Undo { deletion: Some(deletion), dry_run, reason, ..Undo::default() };
-    let response = match &path {
-        Some(path) => undo_at(context, path, &request).await?,
+    let response = match target {
+        Some(target) => undo_at(context, target.path.as_str(), &request).await?,
         None => context.client.undo(&request).await.map_err(|error| {
             let hint = "list recent deletions with `roost undo`, or restore from a backup with \
                  `roost restore FILE --path PATH`";
             explain::not_found(error, &format!("the deletion {deletion}"), hint)
         })?,
     };
-    context.output.result(&response, || format_undone(&response))?;
-    if dry_run { Ok(()) } else { check_complete(&response.refused) }
+
+    let style = target.map_or_else(PathStyle::for_stdout, |target| target.style);
+    context.output.result(&response, || format_undone(&response, style))?;
+    if dry_run { Ok(()) } else { check_complete(&response.refused, style) }
 }
 
 /// Undoes the part of a change that lies at or under `path`.
@@ -100,10 +119,11 @@ pub(super) fn is_unknown_field(error: &Error, fields: &[&str]) -> bool {
 
 /// Fails if data is still missing after a restore. Znodes that were skipped on purpose do not
 /// count.
-pub(super) fn check_complete(refused: &[NotRestored]) -> Result<(), CliError> {
+pub(super) fn check_complete(refused: &[NotRestored], style: PathStyle) -> Result<(), CliError> {
     let failures: Vec<&NotRestored> = refused.iter().filter(|znode| znode.failed).collect();
     let Some(NotRestored { path, message, .. }) = failures.first() else { return Ok(()) };
 
+    let path = style.show(path);
     let more = match failures.len() - 1 {
         0 => String::new(),
         count => format!(" (and {count} more)"),
@@ -111,14 +131,15 @@ pub(super) fn check_complete(refused: &[NotRestored]) -> Result<(), CliError> {
     Err(local(escape_controls(&format!("not everything was restored: {path}: {message}{more}"))))
 }
 
-pub(super) fn format_undone(response: &Undone) -> String {
+fn format_undone(response: &Undone, style: PathStyle) -> String {
     let verb = if response.dry_run { "would restore" } else { "restored" };
-    let restored = response.restored.iter().map(|path| format!("{verb} {path}\n"));
-    let counters = response.counters.iter();
+    let restored = style.show_all(&response.restored);
+    let restored = restored.iter().map(|path| format!("{verb} {path}\n"));
+    let counters = style.show_all(&response.counters).into_iter();
     let counters = counters.map(|path| format!("{verb} the sequence counter of {path}\n"));
     let refused = response.refused.iter();
     let refused = refused.map(|znode| {
-        format!("cannot restore {}: {}\n", znode.path, escape_controls(&znode.message))
+        format!("cannot restore {}: {}\n", style.show(&znode.path), escape_controls(&znode.message))
     });
 
     let lines: String = restored.chain(counters).chain(refused).collect();
@@ -128,10 +149,10 @@ pub(super) fn format_undone(response: &Undone) -> String {
 /// Returns recent edits without their values. A node of version 0.5 or earlier records none.
 async fn fetch_edits(
     context: &Context,
-    filter: (&str, &str),
+    filter: &[(&str, Option<&str>)],
     limit: &str,
 ) -> Result<Vec<Edit>, CliError> {
-    let parameters = [(filter.0, Some(filter.1)), ("limit", Some(limit)), ("data", Some("false"))];
+    let parameters = [filter, &[("limit", Some(limit)), ("data", Some("false"))]].concat();
     match context.client.ask::<Edits>("/v1/edits", &parameters).await {
         Ok(found) => Ok(found.edits),
         Err(error) if error.status() == Some(404) => Ok(Vec::new()),
@@ -139,66 +160,10 @@ async fn fetch_edits(
     }
 }
 
-/// Returns the number of the latest deletion at `path` that still has something to restore, or else
-/// of the change that overwrote the value at `path`.
-async fn latest_change_at(context: &Context, path: &str) -> Result<u64, CliError> {
-    let found: Deletions = context.client.ask("/v1/deletions", &[("path", Some(path))]).await?;
-    let latest_edit = fetch_edits(context, ("path", path), "1").await?.pop();
-    let overwrite = latest_edit.filter(|edit| edit.op == "set");
-
-    // The latest change of a key is what matters, whatever happened to its attributes earlier.
-    let is_key =
-        |path: &str| ZnodePath::parse(path).is_ok_and(|path| KeyName::from_path(&path).is_some());
-    if let Some(overwrite) = overwrite.as_ref().filter(|_| is_key(path)) {
-        return Ok(overwrite.zxid);
-    }
-
-    let current = context.client.get(path, ReadOptions::Linearizable).await;
-    let is_deleted = current.is_err_and(|error| error.is("no_node"));
-
-    let mut refusal = None;
-    for (index, deletion) in found.deletions.iter().enumerate() {
-        let request = Undo { deletion: Some(deletion.deletion), dry_run: true, ..Undo::default() };
-        let planned = undo_at(context, path, &request).await?;
-        if deletion.missing > 0 && !(planned.restored.is_empty() && planned.counters.is_empty()) {
-            return Ok(deletion.deletion);
-        }
-
-        // A deletion that cannot be undone is no reason to undo an earlier one instead.
-        let skips_key = planned.refused.iter().any(|znode| is_key(&znode.path));
-        if index == 0 || skips_key {
-            refusal = planned.refused.into_iter().next();
-        }
-        if skips_key || is_deleted {
-            break;
-        }
-    }
-
-    if let Some(overwrite) = overwrite {
-        return Ok(overwrite.zxid);
-    }
-    Err(local(match refusal {
-        Some(znode) => {
-            escape_controls(&format!("cannot restore {}: {}", znode.path, znode.message))
-        }
-        None if found.deletions.is_empty() => format!(
-            "found no restorable deletion at {path} since {}: restore it from a backup with \
-             `roost restore FILE --path {path}`",
-            format_time(found.since_ms)
-        ),
-        None if is_deleted => format!(
-            "cannot restore the last deletion at {path}, because its values were purged or not \
-             kept, or you may not read them: to undo an earlier deletion, pass its number"
-        ),
-        None => {
-            format!("nothing to restore: everything from the last deletion at {path} exists again")
-        }
-    }))
-}
-
 async fn list(context: &Context) -> Result<(), CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[]).await?;
-    let overwrites = fetch_edits(context, ("overwrites", "true"), OVERWRITES_LISTED).await?;
+    let overwrites =
+        fetch_edits(context, &[("overwrites", Some("true"))], OVERWRITES_LISTED).await?;
 
     context.output.result(&found, || {
         let heading = ["NUMBER", "TIME", "PATH", "ZNODES", "INSTANCES", "MISSING", "BY", "REASON"];
@@ -218,7 +183,7 @@ async fn list(context: &Context) -> Result<(), CliError> {
 
         // Always say how far back the list goes. Otherwise an empty list would suggest that nothing
         // was deleted.
-        let table = table_with_heading(heading, found.deletions.iter().map(row));
+        let table = table_with_keys(heading, found.deletions.iter().map(row));
         let since = format_time(found.since_ms);
         let hint = "are not available on this node: restore them from a backup with `roost restore FILE \
              --path PATH`";
@@ -241,5 +206,5 @@ fn format_overwrites(overwrites: &[Edit]) -> String {
         ]
     };
     let heading = ["NUMBER", "TIME", "PATH", "BY", "REASON"];
-    format!("\nOverwritten values:\n{}", table_with_heading(heading, overwrites.iter().map(row)))
+    format!("\nOverwritten values:\n{}", table_with_keys(heading, overwrites.iter().map(row)))
 }
