@@ -214,6 +214,12 @@ fn is_restorable(path: &ZnodePath) -> bool {
     path != "/" && (!is_system || path.starts_with(POLICIES))
 }
 
+/// Returns whether anything under `path` can be restored. The other system folders must not be
+/// listed, because no client may read those that hold the credentials of users and links.
+fn may_hold_restorable(path: &str) -> bool {
+    path == "/roost" || ZnodePath::parse(path).is_ok_and(|path| is_restorable(&path))
+}
+
 /// Fetches the subtree at `root` from the running cluster.
 async fn fetch_live_znodes(
     client: &Client,
@@ -232,7 +238,7 @@ async fn fetch_live_znodes(
         let found = child.stat.map(|stat| (child.payload, stat));
         present.insert(path.to_owned(), found);
         // Only descend into znodes that the backup has. Everything under the others is newer too.
-        tree.get(path).is_some()
+        tree.get(path).is_some_and(|znode| znode.site().is_none()) && may_hold_restorable(path)
     })
     .await?;
     Ok(present)
@@ -570,7 +576,17 @@ fn batches<T>(mut items: &[T], size: impl Fn(&T) -> (usize, usize)) -> impl Iter
 
 #[cfg(test)]
 mod tests {
-    use super::format_restored;
+    use super::{format_restored, may_hold_restorable};
+
+    #[test]
+    fn of_the_system_folders_only_the_policies_are_listed() {
+        for path in ["/config", "/roost", "/roost/policies", "/roost/policies/export"] {
+            assert!(may_hold_restorable(path), "{path}");
+        }
+        for path in ["/roost/access", "/roost/sites", "/zookeeper"] {
+            assert!(!may_hold_restorable(path), "{path}");
+        }
+    }
 
     #[test]
     fn the_summary_uses_the_singular_for_one_znode() {

@@ -16,6 +16,8 @@
 //!    their providers. `finish` deletes those that remain.
 //! 4. The target's sequence counters are never behind the source's, so no sequence number is used
 //!    twice.
+//! 5. Znodes that roost has imported from another site are neither copied nor deleted. They look
+//!    persistent, but only their own site knows when they are gone.
 //!
 //! A `bridge` mirrors instances between roost and another registry, in both directions. `registry`
 //! compares the two sides, and `eureka`, `consul`, `nacos` and `etcd` read and write them. Their

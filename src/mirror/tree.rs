@@ -1,7 +1,7 @@
 //! Batched reads of znodes, from either side.
 
 use roost_core::jute::{AddWatch, PathWatch, ReadOp, Request, Response};
-use roost_core::types::{Code, Data};
+use roost_core::types::{Code, Data, imported_from};
 
 use super::batch::read_data;
 use super::services::stored_path;
@@ -13,7 +13,8 @@ use super::{MirrorError, Result, describe_code, unexpected_response};
 pub(super) type ReadResult<T> = Result<Option<T>, i32>;
 
 impl Connection {
-    /// Reads the ACL and stat of each znode in `paths`.
+    /// Reads the ACL and stat of each znode in `paths`. A znode that roost has imported from
+    /// another site counts as missing.
     pub(super) async fn read_metadata(
         &self,
         paths: Vec<String>,
@@ -45,6 +46,10 @@ impl Connection {
             {
                 *found = Ok(Some(ZnodeMetadata { stat, ..head }));
             }
+        }
+
+        for result in found.iter_mut().flatten() {
+            result.take_if(|metadata| imported_from(&metadata.acl).is_some());
         }
         Ok(found)
     }
