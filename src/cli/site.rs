@@ -155,6 +155,7 @@ fn sites_text(sites: &Sites) -> String {
     for link in &sites.links {
         notes.extend(link.error.iter().map(|error| format!("{}: {error}", link.name)));
     }
+    notes.extend(sites.omissions.iter().map(|omission| format!("warning: {}", omission.message)));
 
     format!("{table}\n{}", lines(&notes))
 }

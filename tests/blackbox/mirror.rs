@@ -10,8 +10,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{
-    Cluster, CommandOutput, Node, Ports, Process, ROOST, WAIT_TIMEOUT, create_log, eventually,
-    roost,
+    Cluster, CommandOutput, Node, Ports, Process, ROOST, Shell, WAIT_TIMEOUT, create_log,
+    eventually, roost,
 };
 use crate::zookeeper_server::ZooKeeperServer;
 
@@ -57,6 +57,25 @@ async fn wait_for_existence(client: &Client, path: &str, should_exist: bool) {
     let description = format!("{path} is there: {should_exist}");
     eventually(&description, async || (exists(client, path).await == should_exist).then_some(()))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn instances_from_another_site_are_not_copied() {
+    let (source, target) = tokio::join!(start_cluster(), start_cluster());
+    let west = Shell { endpoints: source.endpoints() };
+    let east = Shell { endpoints: target.endpoints() };
+
+    let token = east.ok("site invite west --as east").await;
+    west.run(&format!("site link {}", token.trim())).await;
+    east.ok(r#"policy set export web '{"pattern":"/services/web"}' --reason test"#).await;
+    east.ok(r#"create --parents /services/web/providers/a '{"host":"h","port":80}'"#).await;
+    wait_for_existence(&source.client_from(0), "/services/web/providers/a@east", true).await;
+
+    let sides = format!("--from {} --to {}", zk_addr(&source), zk_addr(&target));
+    mirror_ok(&format!("{sides} --existing merge")).await;
+    for path in ["/services/web/providers/a@east", "/ns/@east"] {
+        assert!(!exists(&target.client_from(0), path).await, "{path}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -63,7 +63,7 @@ pub use sessions::{
 pub use sites::{
     AcceptInvitation, ActiveFailover, EvacuateSite, EvacuationReport, ExportPage, ExportedZnode,
     InviteSite, LinkSite, LinkState, LinkedSite, SiteAddress, SiteChanged, SiteEvacuation,
-    SiteFreshness, SiteInvited, Sites, StayingService,
+    SiteFreshness, SiteInvited, SiteOmission, Sites, StayingService,
 };
 pub use traffic::{
     Deregistered, Deregistration, DrainDelay, DrainMany, DrainReport, DrainedMany, NotDrained,

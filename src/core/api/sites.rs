@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::ReportedHealth;
+use crate::types::{Readers, ReportedHealth};
 
 /// The state of the link to another site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,8 +44,24 @@ pub struct Sites {
     pub links: Vec<LinkedSite>,
     /// The evacuations that were started in this site.
     pub evacuations: Vec<SiteEvacuation>,
+    /// What keeps instances from being shared with other sites, although a policy asks for it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub omissions: Vec<SiteOmission>,
     /// The zxid of the state that was read.
     pub zxid: u64,
+}
+
+/// A reason why instances are not shared between sites.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct SiteOmission {
+    /// The path of the affected list, Dubbo metadata or policy.
+    pub path: String,
+    /// The other site. Absent for a mistake in a policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
+    /// What is not shared, and why.
+    pub message: String,
 }
 
 /// Another site, as this site sees it.
@@ -271,4 +287,9 @@ pub struct ExportedZnode {
     /// The health of the instance in the exporting site. Absent if it is healthy.
     #[serde(default, skip_serializing_if = "ReportedHealth::is_healthy")]
     pub health: ReportedHealth,
+    /// The identities that may read the registration (`znode`) and its parent (`list`). Absent if
+    /// everyone may.
+    #[serde(default, skip_serializing_if = "Readers::is_public")]
+    #[cfg_attr(feature = "server", schema(value_type = Object))]
+    pub readers: Readers,
 }

@@ -19,6 +19,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         check_evacuations(&summary),
         check_overlaps(cluster, &summary),
         check_exports(cluster),
+        check_omissions(cluster),
     ];
     findings.into_iter().flatten().collect()
 }
@@ -103,6 +104,16 @@ fn check_exports(cluster: &Cluster<'_>) -> Option<Finding> {
     let remedy =
         "if other sites should fail over to this one, set an `export` policy: docs/SITES.md";
     Some(Finding::new(Urgency::Notice, "site_exports", message, remedy))
+}
+
+fn check_omissions(cluster: &Cluster<'_>) -> Option<Finding> {
+    let omissions = sites::omissions(cluster.tree, cluster.authority);
+    let messages: Vec<String> = omissions.into_iter().map(|omission| omission.message).collect();
+
+    let summary = "not shared between sites";
+    let remedy = "`roost sites` lists every cause. If a service should stay in its site, give it an \
+                  `export` policy with \"mode\":\"off\" there";
+    about(Urgency::Warning, "site_omissions", summary, &messages, remedy)
 }
 
 fn is_service_visible(cluster: &Cluster<'_>, namespace: &str, service: &str) -> bool {

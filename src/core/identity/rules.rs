@@ -1,6 +1,6 @@
 use super::network::{self, Network};
 use crate::limits::{ACL_ID_BYTES_MAX, ACL_RULES_MAX};
-use crate::types::{Acl, AclId, Code, Perms};
+use crate::types::{Acl, AclId, Code, Perms, is_protected_import};
 
 /// Returns the identity of the superuser.
 pub fn superuser() -> AclId {
@@ -38,11 +38,15 @@ pub fn is_super(authority: &[AclId]) -> bool {
 /// Returns whether `acl` grants a client at least one of the `wanted` permissions.
 ///
 /// An empty ACL permits everything, and `super` may do everything. A read-only superuser may read
-/// whatever at least one other client has access to.
+/// whatever at least one other client has access to. A guest gets no such exemption for what
+/// another site protects, because that site does not control who is a guest here.
 ///
 /// Source: ZooKeeper `ZooKeeperServer.checkACL`.
 pub fn permits(acl: &[Acl], authority: &[AclId], wanted: Perms) -> bool {
-    let is_secret = || acl.iter().all(|rule| rule.perms == Perms(0));
+    let is_secret = || {
+        acl.iter().all(|rule| rule.perms == Perms(0))
+            || is_protected_import(acl) && !may_subscribe_to_all(authority)
+    };
     acl.is_empty()
         || is_super(authority)
             && (!is_read_only_superuser(authority) || wanted.allows(Perms::READ) && !is_secret())

@@ -280,6 +280,9 @@ limits! { LINKED_SITES
     pub const INVITATION_TTL_MS: u64 = 3_600_000;
     /// How long a linked site may fail to respond, in ms. After that, it is `unreachable`.
     pub const SITE_SILENCE_MS_MAX: u64 = 5_000;
+    /// Maximum total length of the paths of the lists that a site reports as unreadable to their
+    /// exporter. Further lists are not reported.
+    pub const UNREADABLE_LISTS_BYTES_MAX: usize = 1_000;
     /// Maximum number of services that an evacuation names as unable to leave the site. The rest
     /// are only counted.
     pub const STAYING_SERVICES_MAX: usize = 1_000;

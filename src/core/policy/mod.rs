@@ -28,6 +28,7 @@
 //! admission.
 
 mod admission;
+mod copies;
 mod fields;
 mod index;
 mod layout;
@@ -58,6 +59,7 @@ pub use overrides::{Overrides, Target, VALUES_SUFFIX, pointer_to};
 pub use pattern::{Pattern, PatternError, covering_roots};
 pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
+pub(crate) use set::by_precedence;
 pub use set::{NamedPolicy, Policies, built_in_data};
 pub use sites::{ExportPolicy, FailoverPolicy, check_site_name};
 

@@ -1,4 +1,7 @@
+use std::cmp::Ordering;
 use std::sync::Arc;
+
+use imbl::OrdSet;
 
 use super::index::{Matches, PatternNode, PoliciesByName};
 use super::{Kind, Mode, Policy, PolicySpec, Reach, Removal};
@@ -48,6 +51,8 @@ pub struct Policies {
     layouts: Layouts,
     /// The cluster's mode. Strict mode has no built-in policies.
     mode: ClusterMode,
+    /// The sites whose copies are subject to the subscription rules for their original paths.
+    pub(super) linked_sites: OrdSet<String>,
 }
 
 impl Default for Policies {
@@ -58,6 +63,7 @@ impl Default for Policies {
             subscribe_index: PatternNode::default(),
             layouts: Layouts::default(),
             mode: ClusterMode::default(),
+            linked_sites: OrdSet::new(),
         };
         policies.set_mode(ClusterMode::default());
         policies
@@ -203,6 +209,9 @@ impl Policies {
     pub(super) fn find_subscribe_policies<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();
         self.subscribe_index.find(path, reach, &mut found);
+        for original in self.original_paths(path, reach) {
+            self.subscribe_index.find(&original, reach, &mut found);
+        }
         found
     }
 
@@ -212,12 +221,7 @@ impl Policies {
     /// Temporary policies win over permanent ones, and custom policies over built-in ones. Ties go
     /// to the most specific pattern, and then to the first name.
     pub fn effective<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
-        self.matching(kind, path).max_by(|(a_name, a), (b_name, b)| {
-            let rank = |policy: &Policy| {
-                (policy.expires_at_ms.is_some(), !policy.is_built_in, policy.pattern.specificity())
-            };
-            rank(a).cmp(&rank(b)).then_with(|| b_name.cmp(a_name))
-        })
+        self.matching(kind, path).max_by(by_precedence)
     }
 
     /// Returns the kind-specific fields of the effective policy at `path`, if that policy is
@@ -238,6 +242,17 @@ impl Policies {
             _ => None,
         }
     }
+}
+
+/// Orders two policies so that the one that takes precedence is greater.
+pub(crate) fn by_precedence(
+    (a_name, a): &NamedPolicy<'_>,
+    (b_name, b): &NamedPolicy<'_>,
+) -> Ordering {
+    let rank = |policy: &Policy| {
+        (policy.expires_at_ms.is_some(), !policy.is_built_in, policy.pattern.specificity())
+    };
+    rank(a).cmp(&rank(b)).then_with(|| b_name.cmp(a_name))
 }
 
 /// Returns the JSON of a built-in policy, as it would be stored in a znode.

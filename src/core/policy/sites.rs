@@ -28,16 +28,19 @@ pub fn check_site_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Shares instances with linked sites. The pattern is matched against instance lists.
+/// Shares instances with linked sites. The pattern is matched against services and their lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportPolicy {
     /// The sites that receive the instances, or `None` for all linked sites.
     pub to: Option<Vec<String>>,
+    /// Whether instances that an access control list protects are exported too.
+    pub protected: bool,
 }
 
 impl ExportPolicy {
     pub(super) fn parse(fields: &mut Fields) -> Result<ExportPolicy, FieldError> {
-        Ok(ExportPolicy { to: take_sites(fields, "to")? })
+        let protected = fields.take_bool("protected")?.unwrap_or(false);
+        Ok(ExportPolicy { to: take_sites(fields, "to")?, protected })
     }
 
     /// Returns whether the policy exports to `site`.
@@ -47,7 +50,7 @@ impl ExportPolicy {
 }
 
 /// Decides when a service lists the instances of other sites. The pattern is matched against
-/// instance lists.
+/// services and their lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FailoverPolicy {
     /// The number of healthy instances below which other sites are added.

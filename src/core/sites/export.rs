@@ -7,55 +7,23 @@ use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 
+use super::dubbo::{DubboZnode, described_lists, nacos_folders, names_revision, namespace_root};
 use super::health::redact_checks;
+use super::records::link;
+use super::selection::export_policies;
 use super::serving::LocalList;
 use crate::api::{ExportPage, ExportedZnode};
 use crate::identity::permits;
 use crate::limits::{EXPORT_BYTES_MAX, EXPORT_CHANGES_MAX, EXPORT_PAGE_ZNODES_MAX};
-use crate::policy::{self, Kind, Mode, PolicySpec};
+use crate::policy::{self, Kind};
 use crate::registry::{
     Category, EntryRole, LayoutKind, StoredEntry, has_sequence_number, health_record_target,
-    parse_mapping, revision_provides,
 };
 use crate::system::{EFFECTS, Effect, split_namespace};
 use crate::tree::Tree;
-use crate::types::{Event, EventKind, Feature, Perms, ReportedHealth, ZnodePath, imported_from};
-
-/// A znode that Dubbo consumers need in order to find and call the instances of an application.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DubboZnode<'a> {
-    /// `/dubbo/mapping/INTERFACE`, which lists the applications that provide an interface.
-    Mapping,
-    /// `/dubbo/metadata/APPLICATION/REVISION`, which describes the interfaces of an application.
-    Revision { application: &'a str },
-}
-
-impl<'a> DubboZnode<'a> {
-    /// Classifies `path`, in any namespace.
-    pub(super) fn at(path: &'a str) -> Option<DubboZnode<'a>> {
-        let (_, within) = split_namespace(path);
-        let mut segments = within.strip_prefix("/dubbo/")?.split('/');
-
-        match (segments.next()?, segments.next()?, segments.next(), segments.next()) {
-            ("mapping", _, None, _) => Some(DubboZnode::Mapping),
-            ("metadata", application, Some(_), None) => Some(DubboZnode::Revision { application }),
-            _ => None,
-        }
-    }
-
-    /// Returns the applications that the znode describes. There are none if `data` is something
-    /// else.
-    pub(super) fn applications(self, data: Option<&[u8]>) -> Vec<String> {
-        let data = data.unwrap_or_default();
-        match self {
-            DubboZnode::Mapping => parse_mapping(data),
-            DubboZnode::Revision { application } if revision_provides(data, "").is_some() => {
-                vec![application.to_owned()]
-            }
-            DubboZnode::Revision { .. } => Vec::new(),
-        }
-    }
-}
+use crate::types::{
+    Event, EventKind, Feature, Perms, Readers, ReportedHealth, ZnodePath, imported_from,
+};
 
 /// Returns whether the znodes of `namespace` can travel between sites at all. A namespace with an
 /// `@` in its name either holds copies or could be mistaken for one that does.
@@ -69,12 +37,26 @@ pub struct Exporter<'a> {
     tree: &'a Tree,
     to: &'a str,
     has_health: bool,
+    /// Whether the importer restricts a znode to its readers.
+    can_protect: bool,
 }
 
 impl<'a> Exporter<'a> {
     /// Creates the view of `tree` for the site `to`.
     pub fn new(tree: &'a Tree, to: &'a str) -> Exporter<'a> {
-        Exporter { tree, to, has_health: false }
+        Exporter { tree, to, has_health: false, can_protect: false }
+    }
+
+    /// Like [`Exporter::new`], with the protected instances if the site has last asked for them.
+    pub fn for_link(tree: &'a Tree, to: &'a str) -> Exporter<'a> {
+        let can_protect = link(tree, to).is_some_and(|link| !link.importer.is_outdated);
+        Exporter::new(tree, to).with_protected(can_protect)
+    }
+
+    /// Sets whether the importer has said that it restricts znodes to their readers. Version 0.6.0
+    /// would ignore the readers, so it must never learn of a protected znode.
+    pub fn with_protected(self, can_protect: bool) -> Exporter<'a> {
+        Exporter { can_protect, ..self }
     }
 
     /// Includes failing instances and the results of checks if the importer `understands` them. An
@@ -126,6 +108,7 @@ impl<'a> Exporter<'a> {
     pub fn changes<'e>(self, events: impl Iterator<Item = &'e Event>) -> Option<ExportPage> {
         let mut changed = BTreeSet::new();
         let mut rule_lists = BTreeSet::new();
+        let mut dubbo_lists = BTreeSet::new();
         for event in events {
             let policy = policy::parse_path(event.path.as_str());
             if matches!(policy, Some((Kind::Export | Kind::Layout, _))) {
@@ -139,11 +122,20 @@ impl<'a> Exporter<'a> {
                 continue;
             }
 
+            if event.kind != EventKind::Deleted
+                && imported_from(&event.acl).is_none()
+                && names_revision(event.data.as_deref())
+            {
+                dubbo_lists.extend(event.path.parent_str());
+            }
+
             changed.extend(self.affected_by(event));
             if changed.len() > EXPORT_CHANGES_MAX {
                 return None;
             }
         }
+
+        changed.extend(self.nacos_mappings_of(&dubbo_lists));
 
         let mut page = self.empty_page();
         let mut bytes = 0;
@@ -175,6 +167,26 @@ impl<'a> Exporter<'a> {
         Some(page)
     }
 
+    /// Returns the exported Nacos mappings of the applications with these `lists`. Dubbo writes a
+    /// mapping before it registers, and only the instance shows that the entry is a mapping.
+    fn nacos_mappings_of(self, lists: &BTreeSet<&str>) -> Vec<ZnodePath> {
+        let roots: BTreeSet<&str> = lists.iter().map(|list| namespace_root(list)).collect();
+        let mut mappings = Vec::new();
+
+        for root in roots {
+            for (path, znode) in self.tree.descendants(&format!("{root}/nacos/mapping")) {
+                let names = DubboZnode::NacosMapping.applications(znode.bytes());
+                let is_affected =
+                    |name| lists.contains(&*format!("{root}/services/{name}/providers"));
+                if names.iter().any(is_affected) && self.export(None, path).is_some() {
+                    mappings.push(path.clone());
+                }
+            }
+        }
+
+        mappings
+    }
+
     /// Returns the paths whose export `event` may have changed. The importer learns these paths, so
     /// they never include a lock or a service that is not exported.
     fn affected_by(self, event: &Event) -> Vec<ZnodePath> {
@@ -184,8 +196,15 @@ impl<'a> Exporter<'a> {
             return Vec::new();
         }
 
-        if let Some(dubbo) = DubboZnode::at(path.as_str())
-            && self.exports_dubbo_znode(dubbo, path, event.data.as_deref())
+        // A Dubbo provider's path is its whole URL, so even the path of a protected one is secret.
+        let is_public =
+            [&event.acl, &event.parent_acl].iter().all(|acl| permits(acl, &[], Perms::READ));
+        let is_shared =
+            |list: &str| self.exports_list(list) && (is_public || self.exports_protected(list));
+
+        if described_lists(tree, path.as_str(), event.data.as_deref())
+            .iter()
+            .any(|list| is_shared(list))
         {
             return vec![path.clone()];
         }
@@ -217,11 +236,7 @@ impl<'a> Exporter<'a> {
             && !has_sequence_number(path.name());
         let is_instance = tree.role(&StoredEntry::from_event(event)) == EntryRole::Instance;
 
-        // A Dubbo provider's path is its whole URL, so even the path of a restricted one is secret.
-        let is_public =
-            [&event.acl, &event.parent_acl].iter().all(|acl| permits(acl, &[], Perms::READ));
-
-        if (is_instance || may_have_been_instance) && is_public && self.exports_list(folder) {
+        if (is_instance || may_have_been_instance) && is_shared(folder) {
             return vec![path.clone()];
         }
         Vec::new()
@@ -231,18 +246,19 @@ impl<'a> Exporter<'a> {
     pub fn is_local_instance(self, path: &ZnodePath) -> bool {
         let Some(znode) = self.tree.get(path.as_str()) else { return false };
         znode.site().is_none()
-            && self.is_public(path.as_str())
+            && self.readers(path, path.parent_str().unwrap_or_default()).is_some()
             && self.exports_list(path.parent_str().unwrap_or_default())
             && self.tree.is_instance(path, znode)
     }
 
     /// Returns the folders whose children may be exported. Takes O(lists).
-    fn folders(self) -> BTreeSet<String> {
+    pub(super) fn folders(self) -> BTreeSet<String> {
         let mut folders = BTreeSet::new();
         if self.tree.policies().has_none(Kind::Export) {
             return folders;
         }
 
+        let mut roots = BTreeSet::new();
         for (namespace, _, lists) in self.tree.services().all_after(None) {
             if !is_shareable(namespace) {
                 continue;
@@ -250,12 +266,13 @@ impl<'a> Exporter<'a> {
 
             for path in lists.iter().map(ZnodePath::as_str) {
                 let (_, within) = split_namespace(path);
-                let root = &path[..path.len() - within.len()];
+                let root = namespace_root(path);
 
                 if DubboZnode::at(path) == Some(DubboZnode::Mapping) {
                     folders.insert(format!("{root}/dubbo/mapping"));
                 } else if self.exports_list(path) {
                     folders.insert(path.to_owned());
+                    roots.insert(root);
                     if let Some(application) = within.strip_prefix("/services/") {
                         folders.insert(format!("{root}/dubbo/metadata/{application}"));
                     }
@@ -263,6 +280,7 @@ impl<'a> Exporter<'a> {
             }
         }
 
+        folders.extend(roots.into_iter().flat_map(|root| nacos_folders(self.tree, root)));
         folders
     }
 
@@ -273,79 +291,59 @@ impl<'a> Exporter<'a> {
     }
 
     /// Returns whether the instances in the list at `path` are exported.
-    fn exports_list(self, path: &str) -> bool {
+    pub(super) fn exports_list(self, path: &str) -> bool {
         let Some(list) = self.tree.layouts().list_at(path) else { return false };
 
         // A custom layout that has the namespace in its own path cannot be read in a copy.
         let (namespace, _) = split_namespace(path);
-        list.category.is_instances() && list.namespace == namespace && self.has_policy_for(path)
+        list.category.is_instances()
+            && list.namespace == namespace
+            && is_shareable(namespace)
+            && !export_policies(self.tree, path, self.to).is_empty()
     }
 
-    /// Returns whether an `export` policy shares `path` with the importer.
-    fn has_policy_for(self, path: &str) -> bool {
-        let policies = self.tree.policies();
-        let (namespace, _) = split_namespace(path);
-        if !is_shareable(namespace) || policies.enforced(Kind::Export, path).is_none() {
-            return false;
-        }
-
-        policies.matching(Kind::Export, path).any(|(_, policy)| {
-            let includes = matches!(&policy.terms, PolicySpec::Export(to) if to.includes(self.to));
-            includes && policy.mode == Mode::Enforce
-        })
+    /// Returns whether the protected instances in the list at `path` are exported too.
+    pub(super) fn exports_protected(self, path: &str) -> bool {
+        self.can_protect
+            && export_policies(self.tree, path, self.to).iter().any(|policy| policy.protected)
     }
 
-    /// Returns whether a Dubbo znode with `data` describes an exported application.
-    fn exports_dubbo_znode(
-        self,
-        dubbo: DubboZnode<'_>,
-        path: &ZnodePath,
-        data: Option<&[u8]>,
-    ) -> bool {
-        let (_, within) = split_namespace(path.as_str());
-        let root = path.as_str().strip_suffix(within).unwrap_or_default();
-        let applications = dubbo.applications(data);
-        applications.iter().any(|name| self.has_policy_for(&format!("{root}/services/{name}")))
-    }
-
-    /// Returns whether the access control lists let everyone read the znode at `path` and its
-    /// parent. Other sites know nothing about this site's identities, so they could not keep a
-    /// restricted znode secret.
-    fn is_public(self, path: &str) -> bool {
-        let (parent, _) = path.rsplit_once('/').unwrap_or_default();
-        let is_readable =
-            |path| self.tree.get(path).is_some_and(|znode| permits(znode.acl(), &[], Perms::READ));
-        is_readable(path) && is_readable(parent)
+    /// Returns who may read the znode at `path`, which belongs to `list` or describes it. Returns
+    /// `None` if its protection keeps it from being exported.
+    fn readers(self, path: &ZnodePath, list: &str) -> Option<Readers> {
+        let readers = self.tree.local_readers(path)?;
+        (readers.is_public() || self.exports_protected(list)).then_some(readers)
     }
 
     /// Returns the znode at `path` if it is exported. `list` is its parent, if that is an exported
     /// list.
     fn export(self, list: Option<&LocalList<'_>>, path: &ZnodePath) -> Option<ExportedZnode> {
-        let znode = self.tree.get(path.as_str()).filter(|_| self.is_public(path.as_str()))?;
+        let znode = self.tree.get(path.as_str())?;
+        let readers = match list {
+            Some(_) => self.readers(path, path.parent_str()?)?,
+            None if znode.ephemeral_owner().is_some() => return None,
+            None => {
+                let lists = described_lists(self.tree, path.as_str(), znode.bytes());
+                let mut exported = lists.iter().filter(|list| self.exports_list(list));
+                exported.find_map(|list| self.readers(path, list))?
+            }
+        };
 
         let data = match list {
             Some(list) => {
                 let instance = list.exportable(path, znode, self.has_health)?;
                 redact_checks(path, instance.data, self.has_health)
             }
-            None => {
-                let dubbo = DubboZnode::at(path.as_str())?;
-                let is_exported = znode.ephemeral_owner().is_none()
-                    && self.exports_dubbo_znode(dubbo, path, znode.bytes());
-                if !is_exported {
-                    return None;
-                }
-                znode.data().cloned()
-            }
+            None => znode.data().cloned(),
         };
 
         let data = data.map(|data| BASE64_STANDARD.encode(data));
         let health =
             if self.has_health { self.tree.reported_health(path) } else { ReportedHealth::Healthy };
-        Some(ExportedZnode { path: path.to_string(), data, health })
+        Some(ExportedZnode { path: path.to_string(), data, health, readers })
     }
 }
 
 fn size(znode: &ExportedZnode) -> usize {
-    znode.path.len() + znode.data.as_ref().map_or(0, String::len)
+    znode.path.len() + znode.readers.bytes() + znode.data.as_ref().map_or(0, String::len)
 }

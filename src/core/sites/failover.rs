@@ -8,21 +8,20 @@ use core::net::IpAddr;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::{EVACUATION_GRACE_MS, HostPort, UNREACHABLE_HOLD_MS};
-use super::dubbo::MissingDubboZnodes;
+use super::dubbo::{MissingDubboZnodes, needs_metadata};
 use super::health::health_change;
 use super::outlook::ServiceOutlook;
 use super::planner::SiteChange;
 use super::records::{copy_namespace, original_path};
+use super::selection::effective_policy;
 use super::serving::children;
 use super::topology::Topology;
 use super::withdrawal::{staying_reasons, withdrawal_changes};
 use crate::identity::address_identity;
 use crate::policy::{FailoverPolicy, Kind, Mode, PolicySpec, WriteRequest, write_denial};
-use crate::registry::{
-    DUBBO_APPLICATION, Health, Instance, LayoutKind, List, Protocol, parse_instance,
-};
+use crate::registry::{Health, Instance, LayoutKind, List, Protocol, parse_instance};
 use crate::tree::{Tree, Znode};
-use crate::types::{Acl, Data, ImportChange, ReportedHealth, ZnodePath, bare_host};
+use crate::types::{Acl, Data, ImportChange, Readers, ReportedHealth, ZnodePath, bare_host};
 
 /// A service's namespace and name.
 pub(super) type ServiceId = (String, String);
@@ -57,6 +56,7 @@ pub(super) struct RemoteInstance {
     pub(super) copy: ZnodePath,
     pub(super) path: ZnodePath,
     pub(super) data: Option<Data>,
+    readers: Readers,
     pub(super) instance: Instance,
     /// The health that its own site has last reported.
     pub(super) health: Health,
@@ -181,13 +181,13 @@ fn instance_changes(
 
     for (site, instances) in wanted {
         let mut push = |change| changes.push(SiteChange { site: (*site).to_owned(), change });
-        if instances.iter().any(|remote| remote.instance.layout == DUBBO_APPLICATION) {
+        if instances.iter().any(|remote| needs_metadata(&remote.instance)) {
             for change in dubbo.changes_for(service, site) {
                 push(change);
             }
         }
 
-        for RemoteInstance { path, data, health, .. } in instances {
+        for RemoteInstance { path, data, readers, health, .. } in instances {
             // If two sites have the same path, the first one keeps it.
             if owners.contains_key(path) {
                 continue;
@@ -195,8 +195,8 @@ fn instance_changes(
             owners.insert(path, site);
 
             let is_free = tree.get(path.as_str()).is_none_or(|znode| znode.site() == Some(*site));
-            if is_free && !tree.has_imported(site, path, data.as_deref()) {
-                push(ImportChange::Put { path: path.clone(), data: data.clone() });
+            if is_free && let Some(change) = tree.plan_import(site, path, data.as_ref(), readers) {
+                push(change);
             }
 
             // An instance that is worse than suspect never becomes a failover instance.
@@ -228,7 +228,7 @@ pub(super) fn failover_instances<'a>(
     entries.filter_map(|(path, znode)| Some((path, znode.site()?))).collect()
 }
 
-/// Parses the copies of `service` from `site`.
+/// Parses the copies of `service` from `site`, except those that the local list would expose.
 pub(super) fn remote_instances(
     tree: &Tree,
     (namespace, name): &ServiceId,
@@ -250,6 +250,7 @@ pub(super) fn remote_instances(
                     copy: copy.clone(),
                     path,
                     data: znode.data().cloned(),
+                    readers: tree.imported_readers(copy),
                     instance,
                     health: tree.reported_health(copy).into(),
                 });
@@ -257,6 +258,7 @@ pub(super) fn remote_instances(
         }
     }
 
+    instances.retain(|remote| !tree.would_expose(&remote.path, &remote.readers));
     instances
 }
 
@@ -296,8 +298,7 @@ pub(super) fn failover_policy(
             tree.layouts().list_at(path.as_str()).is_some_and(|list| list.category.is_instances())
         });
 
-    let policies =
-        lists.filter_map(|list| tree.policies().effective(Kind::Failover, list.as_str()));
+    let policies = lists.filter_map(|list| effective_policy(tree, Kind::Failover, list.as_str()));
     let Some((_, policy)) = policies.max_by_key(|(_, policy)| policy.pattern.specificity()) else {
         return Some(FailoverPolicy::default());
     };

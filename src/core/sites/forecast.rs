@@ -119,15 +119,15 @@ impl<'a> FailoverForecast<'a> {
         outlook: &ServiceOutlook<'_>,
         site: &str,
     ) -> Option<LostExport> {
-        let is_exported = |tree, path| Exporter::new(tree, site).is_local_instance(path);
+        let [before, after] = [self.before, self.after].map(|tree| Exporter::for_link(tree, site));
         let mut kept = Vec::new();
         let mut dropped = Vec::new();
 
         for instance in outlook.candidates.iter().filter(|it| it.is_healthy()) {
             match instance.site {
                 Some(own) if own.name == site && own.is_available() => kept.push(instance),
-                None if is_exported(self.after, &instance.path) => kept.push(instance),
-                None if is_exported(self.before, &instance.path) => dropped.push(instance),
+                None if after.is_local_instance(&instance.path) => kept.push(instance),
+                None if before.is_local_instance(&instance.path) => dropped.push(instance),
                 _ => {}
             }
         }

@@ -3,15 +3,39 @@
 use std::collections::BTreeSet;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::{Deserialize, Serialize};
 
-use super::export::{DubboZnode, is_shareable};
+use super::dubbo::DubboZnode;
+use super::export::is_shareable;
 use super::health::health_change;
-use super::records::{copy_path, copy_roots};
+use super::records::{copy_path, copy_roots, link, link_path, put_record_ops};
 use crate::api::{ExportPage, ExportedZnode};
-use crate::registry::{EntryRole, StoredEntry};
+use crate::limits::UNREADABLE_LISTS_BYTES_MAX;
+use crate::registry::{EntryRole, Layouts, StoredEntry};
 use crate::system::split_namespace;
 use crate::tree::Tree;
-use crate::types::{Data, IMPORTED_LEASE, ImportChange, ZnodePath};
+use crate::types::{Data, Feature, IMPORTED_LEASE, ImportChange, Op, ZnodePath};
+
+/// What a site cannot import. It says so in its export requests, and the exporter stores that with
+/// the link, to tell its own operators.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImporterReport {
+    /// Whether the site has a node before version 0.7.0.
+    pub is_outdated: bool,
+    /// The exporter's lists whose entries the site does not recognize as instances.
+    pub unreadable: BTreeSet<String>,
+}
+
+impl ImporterReport {
+    /// Returns the ops that store this report from `site`. There are none if it is known.
+    pub fn store_ops(self, tree: &Tree, site: &str) -> Vec<Op> {
+        let record = link(tree, site).filter(|link| link.importer != self);
+        let (Some(mut record), Ok(path)) = (record, link_path(site)) else { return Vec::new() };
+
+        record.importer = self;
+        put_record_ops(tree, &path, &record)
+    }
+}
 
 /// The position of an import from one site.
 ///
@@ -26,6 +50,10 @@ pub struct Importer {
     scan: Option<ExportScan>,
     /// Whether the responses so far have included the health of instances.
     has_health: bool,
+    /// Whether this site could protect imports, and its layouts, when the import began.
+    abilities: (bool, Layouts),
+    /// The exporter's lists with entries that this site has rejected.
+    unreadable: BTreeSet<String>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -51,6 +79,20 @@ impl Importer {
         }
     }
 
+    /// Starts over if `tree` can import other znodes than before. Call this before each request.
+    pub fn adapt_to(&mut self, tree: &Tree) {
+        let abilities = (tree.has(Feature::ProtectedImports), tree.layouts().clone());
+        if abilities != self.abilities {
+            *self = Importer { abilities, ..Importer::new(&self.site) };
+        }
+    }
+
+    /// Returns what the next request reports to the exporter.
+    pub fn report(&self) -> ImporterReport {
+        let (can_protect, _) = self.abilities;
+        ImporterReport { is_outdated: !can_protect, unreadable: self.unreadable.clone() }
+    }
+
     /// Returns whether a complete export has been received, and no other is in progress.
     pub fn is_current(&self) -> bool {
         self.since > 0 && self.scan.is_none()
@@ -71,19 +113,21 @@ impl Importer {
         let mut confirmed = Vec::new();
         let mut removed: Vec<&str> = page.remove.iter().map(String::as_str).collect();
 
+        if page.full && self.scan.is_none() {
+            self.unreadable.clear();
+        }
+
         for exported in &page.upsert {
             let copy = copy_path(site, &exported.path).zip(validate(tree, exported));
             let Some((path, data)) = copy else {
+                note_unreadable(&mut self.unreadable, &exported.path);
                 removed.push(&exported.path);
                 continue;
             };
 
             confirmed.push(path.clone());
-            let health = health_change(tree, &path, exported.health);
-            if !tree.has_imported(site, &path, data.as_deref()) {
-                changes.push(ImportChange::Put { path, data });
-            }
-            changes.extend(health);
+            changes.extend(tree.plan_import(site, &path, data.as_ref(), &exported.readers));
+            changes.extend(health_change(tree, &path, exported.health));
         }
 
         // Removals come last, so that a list is never empty just because its instances were
@@ -111,6 +155,14 @@ impl Importer {
         }
 
         changes
+    }
+}
+
+/// Adds the parent of `path` to `lists`, if there is room.
+fn note_unreadable(lists: &mut BTreeSet<String>, path: &str) {
+    let (list, _) = path.rsplit_once('/').unwrap_or_default();
+    if lists.iter().map(String::len).sum::<usize>() + list.len() <= UNREADABLE_LISTS_BYTES_MAX {
+        lists.insert(list.to_owned());
     }
 }
 
@@ -143,5 +195,6 @@ fn validate(tree: &Tree, exported: &ExportedZnode) -> Option<Option<Data>> {
         }
     };
 
-    (is_valid && is_shareable(namespace)).then(|| data.map(Data::new))
+    (is_valid && is_shareable(namespace) && tree.can_protect(&exported.readers))
+        .then(|| data.map(Data::new))
 }

@@ -10,6 +10,7 @@
 //! | `records` | links, credentials, invitations and evacuations, as stored in the tree |
 //! | `names` | what a client selects by naming a site or a datacenter |
 //! | `serving` | reads instances as local consumers see them |
+//! | `selection` | the `export` and `failover` policies that apply to a list |
 //! | `export` | builds the response to an export request |
 //! | `import` | turns that response into changes to the copies |
 //! | `health` | carries an instance's health to its copies and failover instances |
@@ -22,6 +23,7 @@
 //! | `forecast` | the outlook after a change, for drains and previews |
 //! | `dubbo` | the metadata that Dubbo consumers need for failover instances |
 //! | `planner` | plans again for the services that have changed |
+//! | `omissions` | explains why selected instances are not shared |
 //! | `status` | summarizes the links for operators |
 //!
 //! Rules:
@@ -29,6 +31,7 @@
 //! - A site exports only its own instances, so there are no loops and no transitive exports.
 //! - Only instances and the Dubbo metadata that describes them leave a site. The importer checks
 //!   that again, so a faulty site cannot write anything else.
+//! - A protected znode travels only together with its readers, to a site that enforces them.
 //! - Silence never deletes a copy. It makes the copy suspect.
 //!
 //! Everything here is a function of the tree. `src/server/sites/` does the I/O.
@@ -41,9 +44,11 @@ mod forecast;
 mod health;
 mod import;
 mod names;
+mod omissions;
 mod outlook;
 mod planner;
 mod records;
+mod selection;
 mod serving;
 mod status;
 mod subsets;
@@ -54,8 +59,9 @@ mod withdrawal;
 
 pub use export::Exporter;
 pub use forecast::{FailoverForecast, LostExport, RemainingInstances};
-pub use import::{Importer, remove_all_copies};
+pub use import::{Importer, ImporterReport, remove_all_copies};
 pub use names::{DEFAULT_DATACENTER, DatacenterError, Datacenters, SiteScope};
+pub use omissions::{omissions, policy_mistakes};
 pub use planner::{FailoverPlanner, SiteChange};
 pub use records::{
     CREDENTIAL_PREFIX, Evacuation, INVITATION_PREFIX, Invitation, LinkSecrets, SiteLink,

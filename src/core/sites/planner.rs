@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::dubbo::MissingDubboZnodes;
-use super::export::{DubboZnode, is_shareable};
+use super::dubbo::{DubboZnode, MissingDubboZnodes};
+use super::export::is_shareable;
 use super::failover::{self, ServiceId, ServiceMemory};
 use super::health::staleness_changes;
 use super::records::EVACUATIONS;
@@ -169,9 +169,16 @@ fn changed_services(before: &Tree, tree: &Tree) -> Option<BTreeSet<ServiceId>> {
 
         if let Some(dubbo) = DubboZnode::at(path.as_str()) {
             let (namespace, _) = split_namespace(path.as_str());
-            let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
-            let applications = dubbo.applications(data);
-            services.extend(applications.iter().filter_map(|it| local_service(namespace, it)));
+            for znode in [before, tree].into_iter().filter_map(|it| it.get(path.as_str())) {
+                let applications = dubbo.applications(znode.bytes());
+                services.extend(applications.iter().filter_map(|it| local_service(namespace, it)));
+            }
+        }
+
+        // The readers of a folder decide whether it can take protected instances.
+        let versions = before.get(path.as_str()).zip(tree.get(path.as_str()));
+        if versions.is_some_and(|(old, new)| old.acl() != new.acl()) {
+            return None;
         }
 
         // A change to a health or effect record is a change to its instance.

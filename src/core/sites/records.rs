@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use super::import::ImporterReport;
 use crate::api::{AcceptInvitation, EvacuationReport, LinkState, SiteAddress};
 use crate::system::{LINK_SECRETS, LINKS, SITES, split_namespace};
 use crate::tree::Tree;
@@ -43,6 +44,9 @@ pub struct SiteLink {
     /// The ID of the evacuation that the site has announced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub evacuation: Option<u64>,
+    /// What the site cannot import from this one.
+    #[serde(default)]
+    pub importer: ImporterReport,
 }
 
 /// The credentials of a link.

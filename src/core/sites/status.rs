@@ -44,7 +44,7 @@ pub fn summarize(tree: &Tree, wall_ms: u64) -> Sites {
     });
     let evacuations = evacuations.collect();
 
-    Sites { site, links, evacuations, zxid: tree.zxid().0 }
+    Sites { site, links, evacuations, omissions: Vec::new(), zxid: tree.zxid().0 }
 }
 
 fn describe(tree: &Tree, link: SiteLink, wall_ms: u64) -> LinkedSite {

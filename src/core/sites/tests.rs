@@ -3,6 +3,7 @@
 mod failures;
 mod model;
 mod network;
+mod sharing;
 
 use serde_json::{Value, json};
 
@@ -107,7 +108,7 @@ impl TestSite {
 
     /// Answers an export request, as the HTTP handler does.
     fn export(&self, (since, after): (u64, Option<&str>)) -> ExportPage {
-        let exporter = Exporter::new(&self.tree, self.other).with_health(true);
+        let exporter = Exporter::new(&self.tree, self.other).with_health(true).with_protected(true);
         let events = self.events.iter().filter(|(zxid, _)| *zxid > since).map(|(_, event)| event);
         let changes = if since > 0 { exporter.changes(events) } else { None };
         changes.unwrap_or_else(|| exporter.page(after.map(path).as_ref()))

@@ -195,10 +195,10 @@ impl Tree {
             return Err(Code::NoAuth);
         }
 
-        // A replacement is only charged for the bytes that it adds.
-        let bytes = data.map_or(0, |data| data.len());
-        let bytes = bytes.saturating_sub(replaced.map_or(0, |znode| znode.data_len()));
-        self.check_quota(&path, u64::from(replaced.is_none()), bytes as u64)?;
+        // A replacement is only charged for what it adds.
+        let (freed_znodes, freed_bytes) = self.quota_usage(replaced.map(Arc::as_ref));
+        let bytes = data.map_or(0, |data| data.len()).saturating_sub(freed_bytes);
+        self.check_quota(&path, 1 - freed_znodes, bytes as u64)?;
 
         if replaced.is_some() {
             self.unlink(&path);

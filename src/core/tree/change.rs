@@ -139,8 +139,7 @@ impl Tree {
             self.count_provider(path, znode, 1);
         }
 
-        let usage = |znode: Option<&Znode>| znode.map_or((0, 0), |znode| (1, znode.data_len()));
-        self.update_quota_usage(path, usage(before), usage(after));
+        self.update_quota_usage(path, self.quota_usage(before), self.quota_usage(after));
 
         self.on_quota_change(path);
         self.on_policy_change(path);

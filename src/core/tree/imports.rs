@@ -2,7 +2,8 @@
 //!
 //! An imported znode is persistent. Its access control list lets clients read it, and names its
 //! site as the only writer ([`imported_from`]). An import never changes or removes any other znode,
-//! so a plan that was made for an older state cannot harm a local registration.
+//! apart from adding to a Dubbo mapping, so a plan that was made for an older state cannot harm a
+//! local registration.
 
 use serde_json::Value;
 
@@ -14,7 +15,7 @@ use crate::identity::is_super;
 use crate::limits::DATA_BYTES_MAX;
 use crate::system::{LINK_SECRETS, copy_site, split_namespace};
 use crate::types::{
-    Acl, Code, Data, ImportChange, Perms, SessionId, ZnodePath, imported_from, is_below_keys,
+    AclId, Code, Data, ImportChange, Readers, SessionId, ZnodePath, imported_from, is_below_keys,
 };
 
 impl Znode {
@@ -33,12 +34,25 @@ impl Tree {
         for change in changes {
             match change {
                 ImportChange::Put { path, data } if is_linked => {
-                    self.put_imported(site, path, data.clone());
+                    self.put_imported(site, path, data.clone(), &Readers::default());
                 }
                 ImportChange::Provide { path, data } if is_linked => {
-                    self.provide(site, path, data.clone());
+                    self.provide(site, path, data.clone(), &Readers::default());
                 }
-                ImportChange::Put { .. } | ImportChange::Provide { .. } => {}
+                ImportChange::PutProtected { path, data, readers } if is_linked => {
+                    self.put_protected(site, path, data.clone(), readers);
+                }
+                ImportChange::ProvideProtected { path, data, readers } if is_linked => {
+                    self.provide(site, path, data.clone(), readers);
+                }
+                ImportChange::AddToMapping { path, application, readers } if is_linked => {
+                    self.add_to_mapping(site, path, application, readers);
+                }
+                ImportChange::Put { .. }
+                | ImportChange::Provide { .. }
+                | ImportChange::PutProtected { .. }
+                | ImportChange::ProvideProtected { .. }
+                | ImportChange::AddToMapping { .. } => {}
                 ImportChange::Remove { path } => self.remove_imported(site, path),
                 ImportChange::Withdraw { list } => self.set_withdrawn(list, true),
                 ImportChange::Reinstate { list } => self.set_withdrawn(list, false),
@@ -78,7 +92,13 @@ impl Tree {
         self.get(namespace).is_some_and(|znode| znode.site().is_some())
     }
 
-    fn put_imported(&mut self, site: &str, path: &ZnodePath, data: Option<Data>) {
+    pub(super) fn put_imported(
+        &mut self,
+        site: &str,
+        path: &ZnodePath,
+        data: Option<Data>,
+        readers: &Readers,
+    ) {
         if !self.can_import(path, data.as_ref()) || self.has_imported(site, path, data.as_deref()) {
             return;
         }
@@ -90,8 +110,8 @@ impl Tree {
                 let result = self.replace_data(path, data, None);
                 debug_assert!(result.is_ok(), "the znode exists");
             }
-        } else if self.create_import_parents(site, path) {
-            let acl = self.imported_acl(site, path);
+        } else if self.create_import_parents(site, path, &readers.list) {
+            let acl = self.imported_acl(site, path, &readers.znode);
             self.create_znode(path, data, acl, Lifetime::Persistent);
             if self.may_have_overrides() {
                 self.apply_overrides(path);
@@ -99,18 +119,7 @@ impl Tree {
         }
     }
 
-    /// Creates an ordinary znode, unless it exists.
-    fn provide(&mut self, site: &str, path: &ZnodePath, data: Option<Data>) {
-        if self.can_import(path, data.as_ref())
-            && self.get(path.as_str()).is_none()
-            && self.create_import_parents(site, path)
-        {
-            let acl = self.default_acl(path);
-            self.create_znode(path, data, acl, Lifetime::Persistent);
-        }
-    }
-
-    fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
+    pub(super) fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
         let root = path.as_str().split('/').nth(1).unwrap_or_default();
         !["", "roost", "zookeeper"].contains(&root)
             && self.is_path_length_allowed(path)
@@ -121,7 +130,12 @@ impl Tree {
     ///
     /// The folders of a copy are imported too, which makes its whole namespace read-only. The
     /// folders of a failover instance are ordinary ones, because local providers register in them.
-    fn create_import_parents(&mut self, site: &str, path: &ZnodePath) -> bool {
+    pub(super) fn create_import_parents(
+        &mut self,
+        site: &str,
+        path: &ZnodePath,
+        readers: &[AclId],
+    ) -> bool {
         let mut ancestors: Vec<&str> = path.self_and_ancestors().skip(1).collect();
         ancestors.reverse();
 
@@ -135,10 +149,7 @@ impl Tree {
             }
 
             let Ok(folder) = ZnodePath::parse(ancestor) else { return false };
-            let acl = match owner {
-                Some(site) => self.imported_acl(site, &folder),
-                None => self.default_acl(&folder),
-            };
+            let acl = self.import_folder_acl(site, &folder, path, readers);
 
             // Ordinary folders are removed when they are no longer used, like a provider's.
             let is_native = FolderOwner::from_path(&folder).is_some()
@@ -154,26 +165,6 @@ impl Tree {
         }
 
         true
-    }
-
-    /// Returns the access control list for a new imported znode. Whoever could read a local znode
-    /// at the same path can read it.
-    fn imported_acl(&self, site: &str, path: &ZnodePath) -> Vec<Acl> {
-        let inherited = self.default_acl(path);
-        let mut rules = Vec::new();
-        if inherited.is_empty() {
-            rules.push(Acl::everyone(Perms::READ));
-        }
-
-        for rule in inherited.into_iter().filter(|rule| rule.perms.allows(Perms::READ)) {
-            let rule = Acl { perms: Perms::READ, id: rule.id };
-            if !rules.contains(&rule) {
-                rules.push(rule);
-            }
-        }
-
-        rules.push(Acl::site(site));
-        rules
     }
 
     /// Removes an imported znode, and the imported folders that are empty without it.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Tree;
-use crate::identity::{is_super, matches_authority, permits, superuser};
+use crate::identity::{guest, matches_authority, may_subscribe_to_all, permits, superuser};
 use crate::types::{Acl, AclId, AclList, Perms};
 
 /// The access control lists in use, with reference counts.
@@ -77,14 +77,14 @@ impl Tree {
         if readers.is_empty() {
             return BTreeSet::new();
         }
-        if is_super(authority) {
+        if may_subscribe_to_all(authority) {
             return BTreeSet::from([superuser()]);
         }
 
         let first = AclId::new("ip", "");
         let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
         let networks = networks.filter(|network| matches_authority(network, authority));
-        let identities = authority.iter().filter(|id| readers.contains_key(*id));
+        let identities = authority.iter().filter(|id| readers.contains_key(*id) || **id == guest());
         identities.chain(networks).cloned().collect()
     }
 }

@@ -43,6 +43,7 @@ mod former_locks;
 mod health;
 mod hiding;
 mod idempotency;
+mod import_access;
 mod imported_health;
 mod imports;
 mod instances;

@@ -4,6 +4,7 @@ use super::{Lifetime, Tree};
 use crate::access::{self, Access, Record, Right};
 use crate::policy::{self, Kind, Policies, Policy, PolicySpec};
 use crate::registry::{Edition, Layouts};
+use crate::system::LINKS;
 use crate::types::{AclId, Feature, ZnodePath, Zxid};
 
 impl Tree {
@@ -33,6 +34,8 @@ impl Tree {
     /// Updates the policies, and the state that depends on them, after the znode at `path` was
     /// created, changed or deleted.
     pub(super) fn on_policy_change(&mut self, path: &ZnodePath) {
+        self.reload_link(path);
+
         let Some((kind, _)) = policy::parse_path(path.as_str()) else { return };
         self.reload_policy(path);
 
@@ -54,7 +57,7 @@ impl Tree {
     }
 
     /// Updates everything that depends on the feature level: the layouts, the provider counts, the
-    /// deleted and hidden keys, and the watch history.
+    /// usage of quotas, the deleted and hidden keys, and the watch history.
     pub(super) fn on_level_change(&mut self) {
         let before = self.layouts().clone();
         self.rebuild_policies();
@@ -63,9 +66,17 @@ impl Tree {
         }
 
         self.recount_providers();
+        self.recount_quotas();
         self.begin_deleted_keys();
         self.start_watch_history();
         self.begin_hiding_keys();
+    }
+
+    /// Tells the policies whether a site is linked, if `path` is the record of a link.
+    fn reload_link(&mut self, path: &ZnodePath) {
+        if path.as_str().starts_with(LINKS) && path.parent_str() == Some(LINKS) {
+            self.policies.set_linked(path.name(), self.nodes.get(path.as_str()).is_some());
+        }
     }
 
     /// Parses the policy znode at `path` into the policy table, or removes the policy if the znode
@@ -122,6 +133,9 @@ impl Tree {
             self.policies.enable_textbook_layout();
         }
 
+        for path in &self.paths_below(LINKS) {
+            self.reload_link(path);
+        }
         for path in &self.paths_below(access::ROOT) {
             self.on_access_change(path);
         }

@@ -13,14 +13,15 @@
 //! - Nested quotas all apply, and each one counts its whole subtree.
 //! - A change that shrinks a znode is never rejected.
 //! - Limits that cannot be parsed are ignored.
+//! - Znodes that are imported from another site do not count.
 //!
 //! As in ZooKeeper, `/` and `/zookeeper` cannot have a quota, and updating the stats neither
 //! increments a version nor emits an event.
 
 use imbl::OrdMap;
 
-use super::Tree;
-use crate::types::{Code, Data, ZnodePath};
+use super::{Tree, Znode};
+use crate::types::{Code, Data, Feature, ZnodePath};
 
 /// The znode under which quotas are stored.
 const ROOT: &str = "/zookeeper/quota";
@@ -218,10 +219,30 @@ impl Tree {
     fn measure_usage(&self, root: &str) -> Quota {
         let mut quota = Quota::default();
         for (_, znode) in self.subtree(root) {
-            quota.znodes += 1;
-            quota.bytes += znode.data_len() as u64;
+            let (znodes, bytes) = self.quota_usage(Some(znode));
+            quota.znodes += znodes;
+            quota.bytes += bytes as u64;
         }
         quota
+    }
+
+    /// Returns the number of znodes and bytes that quotas charge for `znode`. Failover instances
+    /// are free, because they only leave once local instances have registered.
+    pub(super) fn quota_usage(&self, znode: Option<&Znode>) -> (u64, usize) {
+        let charged =
+            znode.filter(|znode| znode.site().is_none() || !self.has(Feature::LocalQuotas));
+        charged.map_or((0, 0), |znode| (1, znode.data_len()))
+    }
+
+    /// Measures all quotas again, because the feature level decides which znodes count.
+    pub(super) fn recount_quotas(&mut self) {
+        for (root, before) in self.quotas.clone() {
+            let quota = Quota { limits: before.limits, ..self.measure_usage(root.as_str()) };
+            if quota != before {
+                self.quotas.insert(root.clone(), quota);
+                self.write_quota_stats(&root);
+            }
+        }
     }
 
     /// Writes the usage of the quota at `root` to its stats znode, if that exists.

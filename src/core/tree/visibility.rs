@@ -6,8 +6,7 @@ use std::sync::Arc;
 
 use super::Tree;
 use crate::policy::{Pattern, policies_denying_subscribe};
-use crate::registry::ROOTS;
-use crate::types::{AclId, KEYS};
+use crate::types::AclId;
 
 /// Everything that determines which services of a namespace a client can see.
 ///
@@ -31,9 +30,7 @@ impl Tree {
             if !namespace.is_empty() {
                 return pattern.can_match_below(&format!("/ns/{namespace}"));
             }
-            let mut roots = ROOTS.into_iter().chain([KEYS]).filter(|root| *root != "/ns");
-            roots.any(|root| pattern.can_match_below(root))
-                || self.layouts().custom_roots().any(|root| pattern.can_match_below(&root))
+            self.policies().service_roots().any(|root| pattern.can_match_below(&root))
         };
 
         let readable = self.access().readable_patterns(authority, covers_services);

@@ -164,6 +164,13 @@ table! {
         /// session to the next, and nodes can ask each other about consumers that are not
         /// connected.
         RunIds = 6,
+        /// An import can restrict a znode to the [`Readers`](super::Readers) of its original, and
+        /// add an application to a Dubbo mapping.
+        ProtectedImports = 6,
+        /// The pattern of an `export` or `failover` policy can match the folder of a service.
+        ServicePatterns = 6,
+        /// Quotas do not count the znodes that are imported from other sites.
+        LocalQuotas = 6,
     }
 
     /// Returns the feature level that activates the feature.

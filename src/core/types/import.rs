@@ -37,6 +37,30 @@ impl ReportedHealth {
     }
 }
 
+/// The permissions of the site's entry in a protected import. They serve only as a mark.
+const PROTECTED_MARK: Perms = Perms(Perms::WRITE.0 | Perms::ADMIN.0);
+
+/// Who may read a znode in its own site. An empty list stands for everyone.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Readers {
+    /// The identities that may read the znode's data.
+    pub znode: Vec<AclId>,
+    /// The identities that may list its parent, and so learn its name.
+    pub list: Vec<AclId>,
+}
+
+impl Readers {
+    /// Returns whether everyone may read the znode and list its parent.
+    pub fn is_public(&self) -> bool {
+        self.znode.is_empty() && self.list.is_empty()
+    }
+
+    /// Returns the total size of the identities.
+    pub fn bytes(&self) -> usize {
+        self.znode.iter().chain(&self.list).map(|id| id.scheme.len() + id.id.len()).sum()
+    }
+}
+
 /// One step of an [`Op::Import`](super::Op::Import).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportChange {
@@ -90,6 +114,33 @@ pub enum ImportChange {
         /// Whether it stays in service.
         is_exempt: bool,
     },
+    /// Like `Put`, and also sets who may read the znode.
+    PutProtected {
+        /// The path of the copy or the failover instance.
+        path: ZnodePath,
+        /// The registration.
+        data: Option<Data>,
+        /// Who may read the original.
+        readers: Readers,
+    },
+    /// Like `Provide`, for a znode that not everyone may read.
+    ProvideProtected {
+        /// The path of the znode.
+        path: ZnodePath,
+        /// The data of the znode.
+        data: Option<Data>,
+        /// Who may read the original.
+        readers: Readers,
+    },
+    /// Adds an application to a Dubbo mapping, as its providers would if they ran in this site.
+    AddToMapping {
+        /// The path of the mapping, which is created if necessary.
+        path: ZnodePath,
+        /// The name of the application.
+        application: String,
+        /// Who may read the other site's mapping.
+        readers: Readers,
+    },
 }
 
 impl ImportChange {
@@ -97,6 +148,9 @@ impl ImportChange {
     pub fn path(&self) -> &ZnodePath {
         match self {
             ImportChange::Put { path, .. }
+            | ImportChange::PutProtected { path, .. }
+            | ImportChange::ProvideProtected { path, .. }
+            | ImportChange::AddToMapping { path, .. }
             | ImportChange::Remove { path }
             | ImportChange::SetHealth { path, .. }
             | ImportChange::SetStale { path, .. }
@@ -106,13 +160,19 @@ impl ImportChange {
         }
     }
 
-    /// Returns the size of the path and the data.
+    /// Returns the size of the path and the contents.
     pub fn bytes(&self) -> usize {
-        let data = match self {
-            ImportChange::Put { data, .. } | ImportChange::Provide { data, .. } => data.as_deref(),
-            _ => None,
+        let size = |data: &Option<Data>| data.as_deref().map_or(0, <[u8]>::len);
+        let contents = match self {
+            ImportChange::Put { data, .. } | ImportChange::Provide { data, .. } => size(data),
+            ImportChange::PutProtected { data, readers, .. }
+            | ImportChange::ProvideProtected { data, readers, .. } => size(data) + readers.bytes(),
+            ImportChange::AddToMapping { application, readers, .. } => {
+                application.len() + readers.bytes()
+            }
+            _ => 0,
         };
-        self.path().as_str().len() + data.map_or(0, <[u8]>::len)
+        self.path().as_str().len() + contents
     }
 }
 
@@ -121,6 +181,17 @@ impl Acl {
     pub fn site(site: &str) -> Acl {
         Acl { perms: Perms::WRITE, id: AclId::new(SITE_SCHEME, site) }
     }
+
+    /// Like [`Acl::site`], for a znode whose other entries are the readers of its original.
+    pub(crate) fn protecting_site(site: &str) -> Acl {
+        Acl { perms: PROTECTED_MARK, ..Acl::site(site) }
+    }
+}
+
+/// Returns whether a znode with this access control list is imported, and protected in its own
+/// site.
+pub fn is_protected_import(acl: &[Acl]) -> bool {
+    acl.last().is_some_and(|rule| rule.perms == PROTECTED_MARK && rule.id.scheme == SITE_SCHEME)
 }
 
 /// Returns the site from which a znode with this access control list was imported.

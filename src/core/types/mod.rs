@@ -36,7 +36,10 @@ pub use feature::{FEATURE_LEVEL_MAX, Feature, FeatureLevel, Requirement};
 pub use hash::hash;
 pub use ids::{Digest, NodeId, Origin, Owner, SessionId, Zxid};
 pub(crate) use ids::{SESSION_COUNTER_BITS, SESSION_NODE_SHIFT};
-pub use import::{IMPORTED_LEASE, ImportChange, ReportedHealth, imported_from, registering_owner};
+pub use import::{
+    IMPORTED_LEASE, ImportChange, Readers, ReportedHealth, imported_from, is_protected_import,
+    registering_owner,
+};
 pub use key::{KEYS, KeyRange, KeyValue, is_below_keys};
 pub use key_label::{
     display_path, is_key_label, key_label, key_pattern, parse_path_or_label, znode_pattern,

@@ -11,6 +11,7 @@ use roost_core::identity::{address_identity, client_display_name, superuser};
 use roost_core::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
 use roost_core::policy::{self, FieldError, Kind, Mode, Policy, PolicySpec, WriteRequest};
 use roost_core::registry::{self, LayoutKind, TEXTBOOK_LAYOUT};
+use roost_core::sites;
 use roost_core::tree::{Lifetime, Tree, Znode};
 use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
 
@@ -207,6 +208,8 @@ pub(super) fn preview_effect(
         }
         _ => {}
     }
+
+    effect.warnings.extend(sites::policy_mistakes(&tree, policy, authority));
 
     let kind = match &policy.terms {
         PolicySpec::Export(_) => Kind::Export,

@@ -107,6 +107,7 @@ impl Puller {
                 importer = Importer::new(site);
             }
 
+            importer.adapt_to(&self.leader.node.local());
             let parameters = self.parameters(&importer);
             let page = match client.export(&parameters).await {
                 Ok(page) => page,
@@ -177,6 +178,12 @@ impl Puller {
         parameters.extend(self.removals.parameters());
         if self.leader.node.local().has(Feature::SiteHealth) {
             parameters.push(("health", "true".to_owned()));
+        }
+
+        let report = importer.report();
+        parameters.push(("protected", (!report.is_outdated).to_string()));
+        if !report.unreadable.is_empty() {
+            parameters.push(("unreadable", serde_json::json!(report.unreadable).to_string()));
         }
 
         if let Some((id, report)) = self.reports.get(&self.link.address.name) {

@@ -219,13 +219,17 @@ fn find_denial(
     policy::check_write(&path, data, is_ttl)
         .map_err(|err| Error::Invalid { why: err.to_string(), multi_index })?;
 
-    // An older leader would disregard the whole policy because of the unknown field.
-    if !root.has(Feature::SiteHealth)
-        && matches!(policy::parse_path(&path), Some((Kind::Failover, _)))
+    // An older member would disregard the whole policy because of an unknown field.
+    let new_field = match policy::parse_path(&path) {
+        Some((Kind::Failover, _)) if !root.has(Feature::SiteHealth) => Some("ignore"),
+        Some((Kind::Export, _)) if !root.has(Feature::ProtectedImports) => Some("protected"),
+        _ => None,
+    };
+    if let Some(field) = new_field
         && serde_json::from_slice(data.unwrap_or_default())
-            .is_ok_and(|fields: serde_json::Value| fields.get("ignore").is_some())
+            .is_ok_and(|fields: serde_json::Value| fields.get(field).is_some())
     {
-        return invalid("ignore: this field requires roost 0.7.0 on every member");
+        return invalid(&format!("{field}: this field requires roost 0.7.0 on every member"));
     }
 
     let proposed = WriteRequest { path: &path, data, is_ephemeral, authority };

@@ -13,7 +13,7 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::node::{ImportProgress, Node};
 use roost_core::api::{EvacuationReport, ExportPage};
 use roost_core::identity::{Credentials, superuser};
-use roost_core::sites::{self, Exporter};
+use roost_core::sites::{self, Exporter, ImporterReport};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, Txn, ZnodePath, Zxid};
 
@@ -51,6 +51,11 @@ pub(crate) struct ExportParams {
     /// With `counted`: a JSON object that maps the path of a list to the number of its consumers
     /// that have not been notified yet.
     behind: Option<String>,
+    /// Whether the importer restricts each registration to its `readers`. Without this, it receives
+    /// only those that everyone may read.
+    protected: Option<bool>,
+    /// A JSON array with the paths of the lists whose instances the importer cannot read.
+    unreadable: Option<String>,
 }
 
 impl ExportParams {
@@ -72,6 +77,14 @@ impl ExportParams {
                 }
                 "behind" => {
                     params.behind = Some(value);
+                    continue;
+                }
+                "protected" => {
+                    params.protected = Some(value == "true");
+                    continue;
+                }
+                "unreadable" => {
+                    params.unreadable = Some(value);
                     continue;
                 }
                 "after" => {
@@ -122,6 +135,7 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
 
     node.instances().record_import_progress(site, params.progress()?);
     store_report(node, &tree, site, &params).await?;
+    store_importer_report(node, &tree, site, &params).await?;
 
     // Wait until something has changed for this importer.
     let deadline = Instant::now() + WAIT;
@@ -129,7 +143,9 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     let mut since = Zxid(params.since.unwrap_or(0));
     let mut zxids = node.watching().zxids();
     let page = loop {
-        let exporter = Exporter::new(&tree, site).with_health(params.health == Some(true));
+        let exporter = Exporter::new(&tree, site)
+            .with_health(params.health == Some(true))
+            .with_protected(params.protected == Some(true));
         let page = build_page(node, &tree, exporter, since, after.as_ref());
         let has_changes = page.full || !page.upsert.is_empty() || !page.remove.is_empty();
         if has_changes || own_evacuation(&tree) != evacuation {
@@ -216,8 +232,30 @@ async fn store_report(
         staying_count: params.staying.unwrap_or(0),
     };
 
-    // If the tree rejects the write, the importer's next request repeats the report.
-    let ops = sites::report_ops(tree, own_name, id, &report);
+    submit_report(node, sites::report_ops(tree, own_name, id, &report)).await
+}
+
+/// Stores what `site` cannot import, unless that is known.
+async fn store_importer_report(
+    node: &Node,
+    tree: &Tree,
+    site: &str,
+    params: &ExportParams,
+) -> Result<(), ServiceError> {
+    // During a complete export, the importer has not seen every list yet.
+    if params.since.unwrap_or(0) == 0 {
+        return Ok(());
+    }
+
+    let unreadable = serde_json::from_str(params.unreadable.as_deref().unwrap_or("[]"))
+        .map_err(|err| ServiceError::bad_request(format!("unreadable is invalid: {err}")))?;
+    let report = ImporterReport { is_outdated: params.protected != Some(true), unreadable };
+    submit_report(node, report.store_ops(tree, site)).await
+}
+
+/// Submits the `ops` that store a report. If the tree rejects them, the importer's next request
+/// repeats the report.
+async fn submit_report(node: &Node, ops: Vec<Op>) -> Result<(), ServiceError> {
     if !ops.is_empty() {
         node.submit(Txn::new(SessionId::NONE, vec![superuser()], Op::Multi(ops))).await?;
     }

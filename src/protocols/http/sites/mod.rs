@@ -38,6 +38,11 @@ pub(crate) async fn get_sites(
     let view = consistency.view(&server).await?;
     let mut sites = describe(server.node(), &view).await;
 
+    if !sites.links.is_empty() {
+        let tree = &view.tree;
+        sites.omissions = work_on(tree.znode_count(), || sites::omissions(tree, &caller.authority));
+    }
+
     // Do not reveal the names of services that the caller may not see.
     let is_visible = |namespace: &str, service: &str| {
         let selection = Selection::new(namespace, service);

@@ -99,7 +99,7 @@ fn importing_sites(tree: &Tree, path: &ZnodePath) -> Vec<SiteLink> {
 
     sites::links(tree)
         .filter(|link| matches!(link.state, LinkState::Linked | LinkState::Unreachable))
-        .filter(|link| Exporter::new(tree, &link.address.name).is_local_instance(path))
+        .filter(|link| Exporter::for_link(tree, &link.address.name).is_local_instance(path))
         .collect()
 }
 
