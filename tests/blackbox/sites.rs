@@ -52,6 +52,10 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     let drain = west.run("drain --force --service web a@east").await;
     assert!(drain.code == 1 && drain.err.contains("imported from the site east"), "{drain:?}");
 
+    let off = r#"policy set failover all '{"pattern":"/**","mode":"off"}' --reason test"#;
+    west.fails(1, &format!("--require-force {off}"), &["web would lose a@east"]).await;
+    east.fails(1, "--require-force policy rm export all", &["@west/web would lose a"]).await;
+
     // A drain waits for the consumers in the other site.
     let render = HeldRender::start(&west_cluster, "a@east").await;
     east.run("drain --service web a --force --no-wait --deadline 1h").await;
@@ -100,6 +104,8 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     let service = http.get(west_cluster.nodes[0].url("/v1/services/web")).send().await.unwrap();
     let service: Value = service.json().await.unwrap();
     assert_eq!(service["sites"]["east"]["state"], "unreachable", "{service}");
+    assert_eq!(service["providers"][0]["health"], "suspect", "{service}");
+    assert!(west.ok("incidents").await.contains("these instances run in another site"));
     let doctor = west.run("--json doctor").await.out;
     assert!(doctor.contains("site_unreachable") && doctor.contains("site_failover"), "{doctor}");
     let metrics = http.get(west_cluster.nodes[0].url("/metrics")).send().await.unwrap();

@@ -148,6 +148,7 @@ fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
 fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
     let lists = tree.services().all_after(None).flat_map(|(_, _, lists)| lists.iter());
+    let lists = lists.filter(|list| !tree.is_copy(list.as_str()));
     let entries = lists.filter_map(|list| tree.get(list.as_str())).flat_map(|list| list.children());
     let has_failed_check =
         |path: &&ZnodePath| tree.checked(path).is_some_and(|(_, it, _)| it.has_failed_check());

@@ -15,6 +15,7 @@ use super::planner::SiteChange;
 use super::records::{copy_namespace, original_path};
 use super::selection::effective_policy;
 use super::serving::children;
+use super::sufficiency::Sufficiency;
 use super::topology::Topology;
 use super::withdrawal::{staying_reasons, withdrawal_changes};
 use crate::identity::address_identity;
@@ -43,6 +44,8 @@ pub(super) struct ServiceMemory {
     /// Whether an override keeps traffic away from a remote instance. If that instance is not
     /// listed, the end of the override changes none of the service's znodes.
     pub(super) has_stopped_instances: bool,
+    /// Set while the service needs no other site.
+    pub(super) sufficiency: Option<Sufficiency>,
 }
 
 impl ServiceMemory {
@@ -83,6 +86,10 @@ pub(super) fn plan(
     let mut outlook = ServiceOutlook::new(tree, topology, service, &BTreeSet::new());
     memory.staying = staying_reasons(tree, topology, &outlook);
     memory.has_stopped_instances = outlook.candidates.iter().any(|it| it.is_stopped);
+    if listed.is_empty() && !is_evacuating {
+        memory.sufficiency = Sufficiency::find(&outlook);
+    }
+
     for silent_ms in outlook.serving().filter_map(|it| it.silent_ms()) {
         let limits = [EVACUATION_GRACE_MS, UNREACHABLE_HOLD_MS];
         if let Some(limit_ms) = limits.into_iter().find(|limit_ms| silent_ms < *limit_ms) {

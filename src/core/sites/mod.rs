@@ -24,6 +24,7 @@
 //! | `dubbo` | the metadata that Dubbo consumers need for failover instances |
 //! | `planner` | plans again for the services that have changed |
 //! | `omissions` | explains why selected instances are not shared |
+//! | `sufficiency` | skips most changes to a service that needs no other site |
 //! | `status` | summarizes the links for operators |
 //!
 //! Rules:
@@ -52,6 +53,7 @@ mod selection;
 mod serving;
 mod status;
 mod subsets;
+mod sufficiency;
 #[cfg(test)]
 mod tests;
 mod topology;

@@ -28,6 +28,8 @@ pub(super) struct ServiceOutlook<'a> {
     pub(super) registrations: BTreeMap<usize, RemoteInstance>,
     /// The addresses of all local instances, whether or not they receive traffic.
     pub(super) local_addresses: BTreeSet<HostPort>,
+    /// Whether a copy cannot be listed here, for example because a local instance has its address.
+    pub(super) has_excluded_copies: bool,
 }
 
 impl<'a> ServiceOutlook<'a> {
@@ -54,7 +56,9 @@ impl<'a> ServiceOutlook<'a> {
 
         for site in &topology.remote {
             let mut offer = remote_instances(tree, service, &site.name);
+            let copies = offer.len();
             offer.retain(|it| !leaving.contains(&it.path) && outlook.can_list(tree, site, it));
+            outlook.has_excluded_copies |= offer.len() < copies;
             outlook.add_remote(tree, site, offer, &mut reader);
         }
 

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::dubbo::{DubboZnode, MissingDubboZnodes};
 use super::export::is_shareable;
-use super::failover::{self, ServiceId, ServiceMemory};
+use super::failover::{self, ServiceId, ServiceMemory, failover_policy};
 use super::health::staleness_changes;
 use super::records::EVACUATIONS;
 use super::topology::Topology;
 use crate::api::StayingService;
 use crate::policy::{self, Kind};
 use crate::registry::health_record_target;
-use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, split_namespace};
+use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, copy_site, split_namespace};
 use crate::tree::Tree;
 use crate::types::{Feature, ImportChange, ZnodePath};
 
@@ -37,7 +37,7 @@ pub struct SiteChange {
 pub struct FailoverPlanner {
     /// The state for which the last plan was made.
     planned: Option<Tree>,
-    /// The services that have a timer, or traffic that cannot leave an evacuated site.
+    /// What is remembered about the services that other sites or an evacuation affect.
     services: BTreeMap<ServiceId, ServiceMemory>,
     /// The lists that have lost the instances of each evacuated site.
     vacated: BTreeMap<String, BTreeSet<ZnodePath>>,
@@ -50,7 +50,9 @@ impl FailoverPlanner {
     /// in order and before the next call, or else followed by [`FailoverPlanner::invalidate`].
     pub fn plan(&mut self, tree: &Tree, now_ms: u64) -> Vec<SiteChange> {
         let topology = Topology::read(tree, now_ms);
-        let changed = self.planned.as_ref().and_then(|before| changed_services(before, tree));
+        let matters =
+            |service: &ServiceId, entry: &ZnodePath| self.matters(tree, &topology, service, entry);
+        let changed = self.planned.as_ref().and_then(|it| changed_services(it, tree, matters));
         let mut changes = Vec::new();
 
         let has_new_overrides = self.planned.as_ref().is_some_and(|it| overrides_differ(it, tree));
@@ -114,6 +116,27 @@ impl FailoverPlanner {
         changes
     }
 
+    /// Returns whether a change to one `entry` of `service` can change the plan.
+    fn matters(
+        &self,
+        tree: &Tree,
+        topology: &Topology,
+        service: &ServiceId,
+        entry: &ZnodePath,
+    ) -> bool {
+        let sufficiency = self.services.get(service).and_then(|it| it.sufficiency.as_ref());
+        let Some(sufficiency) = sufficiency else { return true };
+
+        let site = copy_site(entry.as_str());
+        let is_stale =
+            topology.remote.iter().any(|it| it.has_stale_copies && site == Some(&*it.name));
+
+        // The entry may be in a new list, to which another policy applies.
+        is_stale
+            || !sufficiency.survives(tree, entry)
+            || failover_policy(tree, topology, service).as_ref() != Some(&sufficiency.policy)
+    }
+
     /// Makes the next plan examine every service, because the last one may not have been applied.
     pub fn invalidate(&mut self) {
         self.planned = None;
@@ -152,7 +175,12 @@ fn overrides_differ(before: &Tree, tree: &Tree) -> bool {
 }
 
 /// Returns the services that have changed since `before`, or `None` if any service may be affected.
-fn changed_services(before: &Tree, tree: &Tree) -> Option<BTreeSet<ServiceId>> {
+/// `matters` decides whether a change to one entry of a service counts.
+fn changed_services(
+    before: &Tree,
+    tree: &Tree,
+    matters: impl Fn(&ServiceId, &ZnodePath) -> bool,
+) -> Option<BTreeSet<ServiceId>> {
     if before.feature_level() != tree.feature_level() {
         return None;
     }
@@ -186,8 +214,13 @@ fn changed_services(before: &Tree, tree: &Tree) -> Option<BTreeSet<ServiceId>> {
             EFFECTS => Effect::target_path(path),
             _ => health_record_target(path.as_str()),
         };
-        if let Some((list, _)) = tree.layouts().entry_at(target.as_ref().unwrap_or(path)) {
-            services.extend(local_service(list.namespace, &list.service));
+        let entry = target.as_ref().unwrap_or(path);
+        if let Some((list, _)) = tree.layouts().entry_at(entry)
+            && let Some(service) = local_service(list.namespace, &list.service)
+            && !services.contains(&service)
+            && matters(&service, entry)
+        {
+            services.insert(service);
         }
     }
 

@@ -36,7 +36,7 @@ pub(super) enum Attribute {
 pub(super) type Attributes = BTreeSet<Attribute>;
 
 impl Attribute {
-    /// Returns whether a framework always selects by the attribute, as opposed to an optional filter.
+    /// Returns whether a framework always selects by the attribute, unlike an optional filter.
     fn is_mandatory(&self) -> bool {
         matches!(self, Attribute::List(_) | Attribute::Group(_) | Attribute::Version(_))
     }

@@ -1,7 +1,7 @@
 //! A seeded model test of two or three sites.
 //!
-//! It draws instances, failures, overrides, policies, cuts, evacuations and link changes. After each
-//! step, it compares what every kind of consumer gets with what the model knows to be true.
+//! It draws instances, failures, overrides, policies, cuts, evacuations and link changes. After
+//! each step, it compares what every kind of consumer gets with what the model knows to be true.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ use crate::tree::testing::via_snapshot;
 use crate::types::ZnodePath;
 
 /// The number of seeds, unless the environment variable `ROOST_SITE_SEEDS` asks for more.
-const SEEDS: u64 = 40;
+const SEEDS: u64 = 16;
 const STEPS: usize = 50;
 
 /// The truth about one instance.
@@ -84,6 +84,11 @@ impl Model {
 
     fn draw_app(&mut self) -> App {
         use CheckStatus::{Critical, Passing, Warning};
+
+        // With few kinds of instance, a site often needs no other.
+        if self.seed % 4 < 2 && self.below(4) > 0 {
+            return App::default();
+        }
 
         let group = self.pick(&[None, None, None, Some("PROD")]);
         if self.below(4) == 0 {

@@ -273,7 +273,7 @@ impl Network {
         seen
     }
 
-    /// Returns the hosts that the consumers in one site call. Those that are not healthy end in `?`.
+    /// Returns the hosts that one site's consumers call. Those that are not healthy end in `?`.
     pub(super) fn called(&mut self, at: usize) -> String {
         self.run(0);
 

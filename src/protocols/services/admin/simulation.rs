@@ -42,8 +42,8 @@ impl Simulation {
         Simulation { before, after }
     }
 
-    /// Applies `ops`, which store policies, without writing the effects of overrides. That is cheap,
-    /// and enough for [`Simulation::impact`].
+    /// Applies `ops`, which store policies, without writing the effects of overrides. That is
+    /// cheap, and enough for [`Simulation::impact`].
     pub(crate) fn with_policies(tree: &Tree, ops: Vec<Op>) -> Simulation {
         let mut after = tree.clone();
         apply_all(&mut after, &[superuser()], ops);
