@@ -47,6 +47,8 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     register(&east, "a", "10.0.0.1").await;
     wait_for_instances(&west, "", &["a@east"]).await;
     assert_eq!(west.json("service get web").await["providers"][0]["site"], "east");
+    assert_eq!(west.json("services").await["services"][0]["failover_only"], true);
+    assert_eq!(east.json("services").await["services"][0]["failover_only"], false);
 
     west.fails(1, "rm /services/web/providers/a@east", &["imported from the site east"]).await;
     let drain = west.run("drain --force --service web a@east").await;

@@ -102,12 +102,82 @@ const tests = {
     });
   },
 
+  async 'keys are browsed by folder, and a very long name is shortened'() {
+    const long = `start-${'x'.repeat(500)}-end`;
+    for (const key of ['db/host', 'db/pool/size', long]) await consul.put(`page/folders/${key}`, 'v');
+
+    await visit('configuration', { store: 'consul', prefix: 'page/folders/' }, async (page) => {
+      assert.match(await page.getByTitle(long).innerText(), /^start-x{34}…x{35}-end$/);
+      await row(page, '2 keys').getByRole('link', { name: 'db/' }).click();
+      await row(page, 'host').waitFor();
+      assert.deepEqual(await page.locator('main tbody code').allInnerTexts(), ['pool/', 'host']);
+      await photograph(page, 'folder');
+
+      await page.locator('.breadcrumbs').getByRole('link', { name: 'folders/' }).click();
+      await page.getByTitle(long).click();
+      await shownValue(page, 'v').waitFor();
+    });
+  },
+
+  async 'no page shows the stored form of a key'() {
+    await etcd.put('/page/=odd/配置 🚀', 'v');
+    const name = 'etcd:/page/=odd/配置 🚀';
+    const { path } = JSON.parse(await call('GET', `${HTTP}/v1/key?${new URLSearchParams({ store: 'etcd', key: '/page/=odd/配置 🚀' })}`));
+
+    await visit('tree', { path }, async (page) => {
+      async function assertShows(text) {
+        await page.locator('main').getByText(text).first().waitFor();
+        assert.doesNotMatch(await page.locator('main').innerText(), /\^F0|\^3D|=配置/);
+      }
+
+      await assertShows('配置 🚀');
+      for (const title of ['Overview', 'Changes', 'Audit']) {
+        await page.getByRole('link', { name: title, exact: true }).click();
+        await assertShows(name);
+      }
+      await page.getByRole('link', { name }).first().click();
+      await assertShows('Revision');
+    });
+  },
+
+  async 'the editor highlights, grows, marks the line of an error, and asks before it discards edits'() {
+    await consul.put('page/editor.json', JSON.stringify({ markup: MARKUP }));
+
+    await visit('key', { store: 'consul', name: 'page/editor.json' }, async (page, dialog) => {
+      const field = dialog.locator('textarea');
+      const height = async () => (await dialog.locator('.prism-code-editor').boundingBox()).height;
+
+      await click(page, 'Edit…');
+      assert.equal(await dialog.locator('[data-token=string]').textContent(), `"${MARKUP}"`);
+      await page.keyboard.press('Escape');
+      await dialog.waitFor({ state: 'hidden' });
+
+      await click(page, 'Edit…');
+      const initialHeight = await height();
+      const invalid = `[\n${'1,\n'.repeat(15)}oops,\n2\n]`;
+      await field.fill(invalid);
+      await dialog.getByText('(line 17)').waitFor();
+      assert.equal(await dialog.locator('.pce-line.invalid').textContent(), 'oops,\n');
+      assert.ok((await height()) > initialHeight);
+      assert.equal((await dialog.locator('.pce-line').allTextContents()).join(''), `${invalid}\n`);
+
+      // A browser would close the dialog at the second Escape, whatever the page does about `cancel`.
+      for (const isAsking of [true, false, true]) {
+        await page.keyboard.press('Escape');
+        assert.equal(await dialog.getByText('Discard your unsaved changes?').isVisible(), isAsking);
+      }
+      assert.equal(await field.inputValue(), invalid);
+      await submit(dialog, 'Discard');
+    });
+  },
+
   async 'a Nacos entry is created only once its YAML is valid'() {
     await visit('configuration', { store: 'nacos' }, async (page, dialog) => {
       await click(page, 'Create key…');
       await dialog.locator('input[name=key]').fill('PAGE/new.yaml');
       await dialog.locator('textarea').fill('a: 1\n b: 2\n');
       await dialog.getByText(/not valid YAML.*line 2/).waitFor();
+      assert.equal(await dialog.locator('.pce-line.invalid').textContent(), ' b: 2\n');
       assert.ok(await dialog.getByRole('button', { name: 'Create' }).isDisabled());
 
       const valid = 'version: 1.10\n---\npassword: !secret db\n';
@@ -276,7 +346,8 @@ const tests = {
     await visit('tree', { path: '/etcd/^/page/tree' }, async (page) => {
       for (const name of ['Edit…', 'Create child…']) assert.ok(await page.getByRole('button', { name }).isDisabled(), name);
       await page.getByRole('link', { name: 'Open in Configuration' }).click();
-      await row(page, '/page/tree/db').waitFor();
+      await page.locator('.breadcrumbs', { hasText: '/page/tree/' }).waitFor();
+      await row(page, 'db').waitFor();
     });
   },
 };

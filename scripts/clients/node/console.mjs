@@ -114,6 +114,7 @@ const PAGES = {
   service: 'service?name=shop',
   subscribers: 'service?name=shop&tab=subscribers',
   history: 'service?name=shop&tab=history',
+  instance: 'instance?name=shop&path=/services/shop/providers/10.0.0.1:8080',
   configuration: 'configuration',
   changes: 'changes',
   nodes: 'nodes',
@@ -173,6 +174,61 @@ const tests = {
     await change('DELETE');
   },
 
+  async 'the page of an instance explains its failing check, and follows it until it is deregistered'() {
+    const [address] = process.env.ROOST_CONSUL.split(',');
+    const agent = async (path, body) => {
+      const response = await fetch(`http://${address}/v1/agent/${path}`, { method: 'PUT', body: JSON.stringify(body) });
+      assert.equal(response.status, 200, await response.text());
+    };
+    const check = { CheckID: 'ledger-db', Name: 'Database', TTL: '10m', Status: 'passing' };
+    await agent('service/register', { Name: 'ledger', Address: '10.0.18.1', Port: 8080, Check: check });
+    await agent('check/update/ledger-db', { Status: 'critical', Output: MARKUP });
+    await register('ledger', '10.0.18.2');
+
+    await visit('ui/services?q=ledger', async (page) => {
+      const event = (text) => page.locator('.timeline li', { hasText: text });
+      await serviceRow(page, 'ledger').getByText('1 instance failing health checks').waitFor();
+      await serviceRow(page, 'ledger').getByRole('link').click();
+      await row(page, `Database: ${MARKUP}`).getByRole('link', { name: '10.0.18.1:8080' }).click();
+      await page.getByText('The check “Database” is failing').waitFor();
+      assert.equal(await page.locator('.checks pre').innerText(), MARKUP);
+      await event('Became unhealthy').waitFor();
+      assert.equal(await event('Registered').count(), 1, 'the other instance is left out');
+
+      await agent('check/update/ledger-db', { Status: 'passing' });
+      await page.getByText('This instance is receiving traffic.').waitFor();
+      await submit(await act(page, 'Take out of service…', 'a reindex'), 'Take out of service');
+      await page.locator('.reason', { hasText: 'a reindex' }).waitFor();
+      await event('a reindex').waitFor();
+      await submit(await act(page, 'Remove override…', 'it has finished'), 'Remove override');
+      await page.getByText('No override or drain').waitFor();
+
+      await submit(await act(page, 'Deregister…', 'it has moved'), 'Deregister');
+      await page.locator('.verdict', { hasText: 'it has moved' }).waitFor();
+      assert.equal(await page.locator('main button').count(), 0);
+      // The page may ask for the registration or its session just after they have been removed.
+    }, { expected: [/status of (404|410)/] });
+  },
+
+  async 'a service that runs only on failover instances is marked, and they cannot be drained'() {
+    await register('remote', '10.0.19.1');
+    const [overview, service] = [await ask('GET', '/v1/overview?text=remote'), await ask('GET', '/v1/services/remote')];
+    // This cluster has no linked site. tests/blackbox/sites.rs checks that a node sets these fields.
+    overview.services.find(({ name }) => name === 'remote').failover_only = true;
+    service.providers[0].site = 'west';
+
+    await visit('ui/nodes', async (page) => {
+      await page.route('**/v1/overview?*', (route) => route.fulfill({ json: overview }));
+      await page.route(/v1\/services\/remote\?/, (route) => route.fulfill({ json: service }));
+      await page.getByRole('link', { name: 'Services', exact: true }).click();
+      await row(page, 'failover only').getByRole('link').click();
+      await page.getByText('All traffic goes to instances in other sites.').waitFor();
+      await row(page, 'in site west').getByRole('link').click();
+      await page.getByText('This instance runs in site west').waitFor();
+      assert.deepEqual(await page.locator('main button').allInnerTexts(), ['Take out of service…', 'Set weight…']);
+    });
+  },
+
   async 'a subscriber without a session has its address'() {
     const { body } = await fetch(`${NODES[1]}/v1/services/shop/subscribe`);
     // Node.js closes a body that has no reader when it garbage-collects the response.
@@ -188,8 +244,8 @@ const tests = {
       await page.keyboard.type('10.0.0.3');
       await page.locator('#results', { hasText: 'shop' }).waitFor();
       await page.keyboard.press('Enter');
-      await page.waitForURL(/service\?name=shop/);
-      await row(page, '10.0.0.3:8080').waitFor();
+      await page.waitForURL(/instance\?name=shop/);
+      await page.locator('main h1', { hasText: '10.0.0.3:8080' }).waitFor();
     });
   },
 
@@ -902,7 +958,7 @@ async function draw(folder) {
         await page.screenshot({ path: `${folder}/${name}-${look}.png`, fullPage: true });
       };
       // overview-light.png is docs/console.png.
-      await visit(`ui/${path.replace('shop', 'storefront') || '?incident=payments'}`, save, options);
+      await visit(`ui/${path.replaceAll('shop', 'storefront').replace('10.0.0.1', '10.0.1.7') || '?incident=payments'}`, save, options);
     }
   }
   close();

@@ -64,6 +64,7 @@ export async function openShop({ http, consul, eureka, superuser }) {
   const policy = { pattern: `${place}/10.0.1.7:8080`, status: 'out_of_service', ttl_s: 3_600, reason: 'its disk is slow' };
   await ask('PUT', `${http}/v1/policies/overrides/storefront-7`, policy, login(ben));
   await fetch(`http://${http}/v1/znodes/config/shop?parents=true`, { method: 'POST', body: '{"currency": "EUR", "free_shipping_above": 50}' });
+  await ask('PUT', `${http}/v1/key?store=consul&key=checkout/limits.json&reason=the+winter+sale`, { max_items: 200 }, login(ann));
 
   const following = new AbortController();
   const follow = (service) => fetch(`http://${http}/v1/services/${service}/subscribe`, { signal: following.signal }).catch(() => undefined);

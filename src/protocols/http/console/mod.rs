@@ -28,6 +28,11 @@ const FILES: &[(&str, &[u8])] = files![
     "config-actions.js" "config-key.js" "config-names.js" "configuration.js" "diff.js" "syntax.js"
     "values.js" "lib/js-yaml.js" "lib/js-yaml.LICENSE"
     "timeline.js" "traffic.js" "tree.js" "undo.js"
+    "editor.js" "highlight.js" "instance.js" "instance-history.js" "stored-keys.js"
+    "lib/prism-code-editor/LICENSE" "lib/prism-code-editor/layout.css"
+    "lib/prism-code-editor/core-Dr0o9A-8.js" "lib/prism-code-editor/patterns-DSInPV_c.js"
+    "lib/prism-code-editor/shared-oTKIFAwH.js" "lib/prism-code-editor/prism/languages/json.js"
+    "lib/prism-code-editor/prism/languages/yaml.js"
 ];
 
 const URL_PREFIX: &str = "/ui/";

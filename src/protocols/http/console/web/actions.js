@@ -2,7 +2,8 @@
 //
 // An action is an object:
 //   title, about      what the window says
-//   fields            {name: {label, kind, value, options, hint, isShown}}
+//   fields            {name: {label, kind, value, options, hint, isShown, format}}; the kind `text` is an editor for `format(values)`,
+//                     which marks the `line` of an error
 //   check(values)     asks the node what would happen, and returns {lines, view, mustType, isPointless, accept}; called again when a
 //                     field changes. `accept` is called if this result is the one that the window shows.
 //   mustReview        nothing can be sent until the check of the latest input is shown. An error with `needsReview` repeats the check.
@@ -10,6 +11,7 @@
 //   isWide            the window has room for an editor
 //   run(values)       does it, and returns {done, undo}; `undo` is `{label, requests}`, see undo.js
 
+import { editor } from './editor.js';
 import { html, nothing } from './lib/lit-html.js';
 import { redraw, reload, why } from './parts.js';
 import { may } from './rights.js';
@@ -53,6 +55,9 @@ export function start(action) {
   open = { action, values, effect: undefined, error: undefined, isBusy: false, typed: '', turn: 0 };
   redraw();
   document.querySelector('#action').showModal();
+  // A browser would put the caret at the end of the text, and the focus on the frame of an editor that scrolls.
+  document.querySelector('#action textarea')?.setSelectionRange(0, 0);
+  document.querySelector('#action :is(input, select, textarea)')?.focus({ preventScroll: true });
   check();
 }
 
@@ -61,6 +66,31 @@ function close() {
   document.querySelector('#action').close();
   redraw();
 }
+
+const hasUnsavedText = () =>
+  Object.entries(open?.action.fields ?? {}).some(([name, { kind, value = '' }]) => kind === 'text' && open.values[name] !== value);
+
+function setDiscarding(isDiscarding) {
+  open.isDiscarding = isDiscarding;
+  redraw();
+  document.querySelector(isDiscarding ? '#action .discard button' : '#action textarea').focus();
+}
+
+/** Closes the dialog, but asks first if that would discard edits. A second Escape returns to the editor. */
+function cancel(event) {
+  if (!event.cancelable || !hasUnsavedText()) return close();
+  event.preventDefault();
+  setDiscarding(!open.isDiscarding);
+}
+
+// Browsers do not let a page prevent two `cancel` events in a row, so the key itself is intercepted.
+addEventListener('keydown', (event) => {
+  if (event.key === 'Escape' && !event.isComposing && hasUnsavedText()) cancel(event);
+});
+
+addEventListener('beforeunload', (event) => {
+  if (hasUnsavedText()) event.preventDefault();
+});
 
 /** Asks what the action would do. Its answer is the confirmation that people read. */
 async function check() {
@@ -86,6 +116,7 @@ let timer;
 
 function change(name, value) {
   open.values[name] = value;
+  open.isDiscarding = false;
   // What an action does does not depend on its reason.
   if (name !== 'reason') {
     open.turn += 1;
@@ -98,6 +129,8 @@ function change(name, value) {
 
 async function submit(event) {
   event.preventDefault();
+  // Enter in a field submits a form that has no submit button.
+  if (open.isDiscarding) return;
   const { action, values } = open;
   Object.assign(open, { isBusy: true, error: undefined });
   redraw();
@@ -132,7 +165,8 @@ async function undo(note) {
   }
 }
 
-const control = (name, { kind, options, hint, required }, value) => {
+const control = (name, { kind, options, hint, required, format }, values, error) => {
+  const value = values[name];
   const onInput = (event) => change(name, event.target.value);
   if (kind === 'choice') {
     return html`<select name=${name} @change=${onInput}>
@@ -143,13 +177,19 @@ const control = (name, { kind, options, hint, required }, value) => {
     return html`<input name=${name} type="file" @change=${(event) => change(name, event.target.files[0])}>`;
   }
   if (kind === 'text') {
-    return html`<textarea name=${name} rows="10" spellcheck="false" .value=${value} @input=${onInput}></textarea>`;
+    return editor({ name, value, format: format(values), errorLine: error?.line, onInput });
   }
   return html`<input name=${name} type=${kind ?? 'text'} min="0" autocomplete="off" ?required=${required} placeholder=${hint ?? nothing}
     .value=${value} @input=${onInput}>`;
 };
 
-const form = ({ action, values, effect, error, isBusy, isChecking, typed }) => {
+const discardPrompt = () => html`<p class="buttons discard">
+  <strong role="alert">${text.actions.unsaved}</strong>
+  <button type="button" @click=${() => setDiscarding(false)}>${text.actions.keepEditing}</button>
+  <button type="button" class="main hard" @click=${close}>${text.actions.discard}</button>
+</p>`;
+
+const form = ({ action, values, effect, error, isBusy, isChecking, isDiscarding, typed }) => {
   const isConfirmed = !effect?.mustType || typed === effect.mustType;
   const isReviewed = !action.check || (effect && !effect.isPointless && !(action.mustReview && isChecking));
   const type = (event) => {
@@ -161,7 +201,7 @@ const form = ({ action, values, effect, error, isBusy, isChecking, typed }) => {
       <h2 id="action-title">${action.title}</h2>
       ${action.about ? html`<p>${action.about}</p>` : nothing}
       ${Object.entries(action.fields).map(([name, field]) =>
-        field.isShown?.(values) === false ? nothing : html`<label>${field.label} ${control(name, field, values[name])}</label>`,
+        field.isShown?.(values) === false ? nothing : html`<label>${field.label} ${control(name, field, values, error)}</label>`,
       )}
       <div class="effect" aria-live="polite">
         ${isChecking && !effect ? html`<p class="quiet">${text.actions.checking}</p>` : nothing}
@@ -171,20 +211,20 @@ const form = ({ action, values, effect, error, isBusy, isChecking, typed }) => {
       ${effect?.mustType
         ? html`<label class="last">${(action.typeLabel ?? text.actions.typeName)(effect.mustType)} <input autocomplete="off" .value=${typed} @input=${type}></label>`
         : nothing}
-      <p class="buttons">
-        <button type="button" @click=${close}>${text.cancel}</button>
-        <button class="main ${action.isHard ? 'hard' : ''}" ?disabled=${isBusy || !isConfirmed || !isReviewed}>${action.send}</button>
-      </p>
+      ${isDiscarding
+        ? discardPrompt()
+        : html`<p class="buttons">
+            <button type="button" @click=${cancel}>${text.cancel}</button>
+            <button class="main ${action.isHard ? 'hard' : ''}" ?disabled=${isBusy || !isConfirmed || !isReviewed}>${action.send}</button>
+          </p>`}
     </form>`;
 };
 
-const cancelled = () => {
-  open = undefined;
-  redraw();
-};
+// A file field also fires this event, when its picker is dismissed.
+const onCancel = (event) => event.target === event.currentTarget && cancel(event);
 
 export const dialog = () =>
-  html`<dialog id="action" class=${open?.action.isWide ? 'wide' : nothing} aria-labelledby="action-title" @cancel=${cancelled}>${open ? form(open) : nothing}</dialog>`;
+  html`<dialog id="action" class=${open?.action.isWide ? 'wide' : nothing} aria-labelledby="action-title" @cancel=${onCancel}>${open ? form(open) : nothing}</dialog>`;
 
 export const toasts = () => html`
   <div class="notes" aria-live="polite">

@@ -12,6 +12,7 @@ import { configKey } from './config-key.js';
 import { configuration } from './configuration.js';
 import { headline } from './headline.js';
 import { incidents } from './incidents.js';
+import { instance } from './instance.js';
 import { bindKeys, keepFocus, keysDialog } from './keys.js';
 import { html, nothing, render } from './lib/lit-html.js';
 import { atMostEvery, follow } from './load.js';
@@ -26,7 +27,7 @@ import { session } from './session.js';
 import { duration, text } from './text.js';
 import { tree } from './tree.js';
 
-const PAGES = { overview, services, service, session, configuration, key: configKey, changes, nodes, tree, policies, audit };
+const PAGES = { overview, services, service, instance, session, configuration, key: configKey, changes, nodes, tree, policies, audit };
 // Ages grow, and samples come, also while nothing changes.
 const IDLE_MS = 10_000;
 const SEEN_MAX = 20;
@@ -235,7 +236,7 @@ const who = () => {
 // Their lists show only the span of time that somebody has marked, also on the way from one to the other.
 const HAS_SPAN = ['overview', 'changes', 'audit'];
 
-const LISTED_UNDER = { service: 'services', key: 'configuration' };
+const LISTED_UNDER = { service: 'services', instance: 'services', key: 'configuration' };
 
 const navigation = ({ from, to } = state.params) => html`
   <nav aria-label=${text.navigation.console}>

@@ -3,8 +3,9 @@
 import { contact, get } from './api.js';
 import { html } from './lib/lit-html.js';
 import { hidden } from './changes.js';
+import { pathLink } from './config-names.js';
 import { atMostEvery } from './load.js';
-import { badge, choiceGroup, choices, filterField, href, linked, moment, partly, show, steps, table } from './parts.js';
+import { badge, choiceGroup, choices, filterField, linked, moment, partly, show, steps, table } from './parts.js';
 import { SPAN, spanNote, within } from './span.js';
 import { text } from './text.js';
 import { whoDid } from './timeline.js';
@@ -27,7 +28,7 @@ export const audit = {
       [words.time, (line) => moment(line.at_ms)],
       [words.who, (line) => html`<span title=${line.who.join(', ')}>${whoDid(line)}</span>`],
       [words.what, (line) => line.op],
-      [words.path, (line) => html`<a href=${href('tree', { path: line.path })}><code>${line.path}</code></a>`, 'name'],
+      [words.path, (line) => pathLink(line.path), 'name'],
       [words.result, (line) => badge(MARKS[line.result] ?? 'warn', line.result)],
       [words.why, (line) => line.reason ?? (line.why ? html`${linked(line.why)} <small class="quiet">${line.rule}</small>` : ''), 'long'],
     ];

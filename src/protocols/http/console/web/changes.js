@@ -7,7 +7,8 @@ import { atMostEvery } from './load.js';
 import { ago, choiceGroup, choices, filterField, here, href, moment, partly, plainDay, show, steps } from './parts.js';
 import { may, rightFor } from './rights.js';
 import { SPAN, spanNote, within } from './span.js';
-import { decoded, plainName, text } from './text.js';
+import { displayPath, keyAt } from './stored-keys.js';
+import { decoded, pathText, plainName, text } from './text.js';
 import { deeds, whoDid } from './timeline.js';
 import { againAs, drainUrl, policyUrl } from './traffic.js';
 import { checkRestored, takeBack } from './undo.js';
@@ -69,8 +70,12 @@ const restore = (what, deletion) => ({
   ...question(what),
   async check() {
     const { restored, refused } = await send('POST', '/v1/undo', { deletion, dry_run: true });
-    const shown = restored.length > NAMED_MAX ? [...restored.slice(0, NAMED_MAX), '…'] : restored;
-    return { lines: [words.restores(restored.length), ...shown, ...refused.slice(0, NAMED_MAX).map(({ path, message }) => `${path}: ${message}`)] };
+    // The folders and attributes of keys are znodes too, but users only know the keys.
+    const isKey = (name) => name && !name.isFolder && !name.part;
+    const keys = restored.every(keyAt) ? restored.filter((path) => isKey(keyAt(path))) : [];
+    const names = (keys.length ? keys : restored).map(pathText);
+    const shown = names.length > NAMED_MAX ? [...names.slice(0, NAMED_MAX), '…'] : names;
+    return { lines: [words.restores(names.length, keys.length > 0), ...shown, ...refused.slice(0, NAMED_MAX).map(({ path, message }) => `${pathText(path)}: ${message}`)] };
   },
   async run({ reason }) {
     const { refused } = await send('POST', '/v1/undo', { deletion, reason });
@@ -97,7 +102,8 @@ function entries(lines, deletions) {
     return { ...deed, ends: op !== 'delete' && policy?.expires_at_ms, action, need: action && needOf(own) };
   });
   const ofTree = deletions.map(({ deletion, at_ms, path, znodes, instances, missing, by, reason }) => {
-    const what = words.deleted(path, znodes, instances);
+    const key = keyAt(path);
+    const what = key ? words.deletedKeys(path, key.isFolder, instances) : words.deleted(path, znodes, instances);
     return { at_ms, who: by ? plainName(by) : text.audit.registry, what, reason, action: missing > 0 && (() => restore(what, deletion)), need: { right: 'register', at: path } };
   });
   return [...ofAudit, ...ofTree].sort((a, b) => b.at_ms - a.at_ms);
@@ -132,7 +138,7 @@ export const changes = {
     const { q = '', who, before } = params;
     const list = ({ lines: found, next }) => {
       const wanted = q.toLowerCase().split(/\s+/);
-      const isFound = ({ path, reason, by }) => wanted.every((word) => `${path} ${reason ?? ''} ${by ?? ''}`.toLowerCase().includes(word));
+      const isFound = ({ path, reason, by }) => wanted.every((word) => `${path} ${displayPath(path)} ${reason ?? ''} ${by ?? ''}`.toLowerCase().includes(word));
       // The audit has pages; the deletions of the last hours are on the first one. Of policies and drains, the audit says more.
       const all = entries(found, before ? [] : (deletions?.value?.deletions ?? []).filter((one) => !one.path.startsWith('/roost/') && isFound(one)));
       const people = [...new Set(all.map((one) => one.who))].sort();

@@ -1,10 +1,11 @@
 // The dialogs that change configuration keys. Every write names the revision that the user has reviewed, so none overwrites a change unseen.
 
 import { get, send, sendRaw } from './api.js';
-import { keyHref, keyText, nameOf } from './config-names.js';
+import { keyHref, nameOf } from './config-names.js';
 import { diffView, forTextField, withLineEndings } from './diff.js';
 import { html, nothing } from './lib/lit-html.js';
-import { badge, go } from './parts.js';
+import { badge, go, shortName } from './parts.js';
+import { keyText } from './stored-keys.js';
 import { guessFormat, syntaxError } from './syntax.js';
 import { text } from './text.js';
 import { base64Of } from './undo.js';
@@ -31,7 +32,7 @@ const latest = (name) =>
 /** Throws if `source` is invalid in `format`. Otherwise returns the lines that say so. */
 async function validate(source, format) {
   const error = await syntaxError(source, format);
-  if (error) throw new Error(words.invalid(words.formats[format], error));
+  if (error) throw Object.assign(new Error(words.invalid(words.formats[format], error.message)), { line: error.line });
   return CHECKED_FORMATS.includes(format) ? [badge('good', words.valid(words.formats[format]))] : [];
 }
 
@@ -101,7 +102,7 @@ export function editKey(key) {
     title: words.editTitle(keyText(key)),
     send: words.save,
     fields: {
-      value: { label: words.value, kind: 'text', value: forTextField(original) },
+      value: { label: words.value, kind: 'text', value: forTextField(original), format: (values) => values.format },
       format: formatField(format, ['text', ...CHECKED_FORMATS]),
     },
   });
@@ -132,7 +133,7 @@ export function createKey({ store, namespace, key }) {
       store: storeField(store),
       namespace: namespaceField(namespace),
       key: { label: words.key, value: key, required: true },
-      value: { label: words.value, kind: 'text' },
+      value: { label: words.value, kind: 'text', format: formatOf },
       format: formatField('auto', ['auto', 'text', ...CHECKED_FORMATS]),
       reason: reasonField,
     },
@@ -204,7 +205,7 @@ export function deletePrefix({ store, namespace, prefix }) {
       const listed = { ...params, namespace: params.store === 'nacos' ? params.namespace || 'public' : '' };
       const { keys } = await get('/v1/keys', { ...listed, limit: SAMPLE_KEYS });
 
-      const sample = keys.map((key) => html`<code>${keyText(key)}</code>`);
+      const sample = keys.map((key) => html`<code>${shortName(keyText(key))}</code>`);
       const more = deleted > keys.length ? [words.andMore(deleted - keys.length)] : [];
       return {
         lines: [words.willDelete(deleted), ...sample, ...more, ...(held ? [badge('warn', words.someHeld(held))] : [])],

@@ -3,12 +3,13 @@
 import { read, znodeUrl } from './api.js';
 import { button } from './actions.js';
 import { createKey, deleteKey, editKey, restoreKey, uploadKey } from './config-actions.js';
-import { keyText, nameIn, prefixHref, storeText } from './config-names.js';
+import { folderLinks, nameIn, prefixHref, storeText } from './config-names.js';
 import { diffView } from './diff.js';
 import { html, nothing } from './lib/lit-html.js';
 import { repeat } from './lib/directives/repeat.js';
 import { atMostEvery } from './load.js';
-import { badge, href, instead, moment, redraw, show } from './parts.js';
+import { badge, href, instead, moment, redraw, shortName, show } from './parts.js';
+import { keyText } from './stored-keys.js';
 import { bytes, plainName, text } from './text.js';
 import { bytesFrom, editableText, isSame, valueView } from './values.js';
 
@@ -39,12 +40,7 @@ function versionsOf({ edits, since_ms: sinceMs }, known) {
 }
 
 /** The key's name, in which each folder links to the list of its keys. */
-function heading(name) {
-  if (name.key_encoding) return keyText(name);
-  const parts = name.key.match(/[^/]*\/|[^/]+/g) ?? [];
-  const link = (part, at) => html`<a href=${prefixHref(name, parts.slice(0, at + 1).join(''))}>${part}</a>`;
-  return parts.map((part, at) => (at < parts.length - 1 ? link(part, at) : part));
-}
+const heading = (name) => (name.key_encoding ? shortName(keyText(name)) : folderLinks(name.key, (folder) => prefixHref(name, folder)));
 
 const sessionLink = (id, label = id) => html`<a href=${href('session', { id })}><code>${label}</code></a>`;
 
@@ -75,7 +71,7 @@ function detailsView(key) {
     [words.size, bytes(key.size)],
     [words.flags, key.flags],
     [words.format, key.format],
-    [words.znode, html`<a href=${href('tree', { path: key.path })}><code>${key.path}</code></a>`],
+    [words.znode, html`<a href=${href('tree', { path: key.path })}>${words.toTree}</a>`],
   ];
   return html`<dl class="stat">${rows.filter(([, value]) => value).map(([title, value]) => html`<dt>${title}</dt><dd>${value}</dd>`)}</dl>`;
 }

@@ -1,10 +1,12 @@
 // The names of configuration keys. In the console, a name is `{store, namespace, key, key_encoding}`, as in the API.
 
-import { href } from './parts.js';
+import { html } from './lib/lit-html.js';
+import { href, shortName } from './parts.js';
+import { displayPath, keyAt } from './stored-keys.js';
 import { text } from './text.js';
 
-// The znodes under these paths store keys under escaped names.
-const ESCAPED_ROOTS = { etcd: '/etcd', consul: '/consul/kv' };
+// One segment of a name may be this long, so that the other segments still fit beside it.
+const SEGMENT_CHARS_MAX = 48;
 
 /** Returns only the name of a key that the API has described, for use as query parameters. */
 export const nameOf = ({ store, namespace, key, key_encoding: encoding }) => ({
@@ -22,34 +24,27 @@ export function keyHref(described) {
   return href('key', { store, ns: namespace, name: key, encoding });
 }
 
-export const prefixHref = ({ store, namespace }, prefix) => href('configuration', { store, ns: namespace, prefix });
-
-/** Returns a key as people read it. If it is not UTF-8, bytes other than printable ASCII become `\xff`. */
-export function keyText({ key, key_encoding: encoding }) {
-  if (encoding !== 'base64') return key;
-  try {
-    return atob(key).replace(/[^ -~]/g, (char) => `\\x${char.charCodeAt(0).toString(16).padStart(2, '0')}`);
-  } catch {
-    return key;
-  }
-}
+/** Returns the list of a folder. Without a namespace, it would cover all Nacos namespaces. */
+export const prefixHref = ({ store, namespace }, prefix) =>
+  href('configuration', { store, ns: store === 'nacos' ? namespace || 'public' : '', prefix });
 
 export const storeText = ({ store, namespace }) => text.configuration.inStore(store, namespace);
 
-/** Returns the store among whose keys the znode at `path` lies, if that store escapes their names. */
-export const escapingStoreAt = (path) => Object.keys(ESCAPED_ROOTS).find((store) => `${path}/`.startsWith(`${ESCAPED_ROOTS[store]}/`));
+/** Returns the page of a key or a folder. Only a folder whose name is UTF-8 has a page of its own. */
+export const keyOrFolderHref = (name) => (name.isFolder ? prefixHref(name, name.key_encoding ? '' : name.key) : keyHref(name));
 
-/** Returns the page for a znode of such a store: that of its key, or else the list of the keys under it. */
-export function hrefOfZnode(store, path) {
-  const segments = path.slice(ESCAPED_ROOTS[store].length).split('/').slice(1);
-  const unescape = (segment) => (segment === '^' ? '' : decodeURIComponent(encodeURIComponent(segment).replaceAll('%5E', '%')));
-  const keyAt = segments.findIndex((segment) => segment.startsWith('='));
-  try {
-    const folders = segments.slice(0, keyAt < 0 ? undefined : keyAt).map((segment) => `${unescape(segment)}/`).join('');
-    if (keyAt < 0) return prefixHref({ store }, folders);
-    return keyHref({ store, key: folders + unescape(segments[keyAt]).slice(1) });
-  } catch {
-    // The key is not UTF-8.
-    return prefixHref({ store });
-  }
+/** Links to whatever is stored at `path`: a key or a folder under its own name, or else a znode. */
+export function pathLink(path) {
+  const name = keyAt(path);
+  return html`<a href=${name?.key ? keyOrFolderHref(name) : href('tree', { path })}><code>${shortName(displayPath(path))}</code></a>`;
+}
+
+/** Shows a key or a prefix, in which each parent folder links to `hrefOf(folder)`. */
+export function folderLinks(key, hrefOf) {
+  // As in the API's folders, a leading slash belongs to the first segment.
+  const segments = key.match(/^\/[^/]*\/?|[^/]*\/|[^/]+/g) ?? [];
+  return segments.map((segment, at) => {
+    const shown = shortName(segment, SEGMENT_CHARS_MAX);
+    return at < segments.length - 1 ? html`<a href=${hrefOf(segments.slice(0, at + 1).join(''))}>${shown}</a>` : shown;
+  });
 }

@@ -5,7 +5,7 @@ import { get, read, send } from './api.js';
 import { html, nothing } from './lib/lit-html.js';
 import { repeat } from './lib/directives/repeat.js';
 import { atMostEvery } from './load.js';
-import { ago, badge, CONDITIONS, fullName, go, here, href, linked, moment, sentence, serviceHref } from './parts.js';
+import { ago, badge, CONDITIONS, fullName, go, here, href, linked, moment, sentence, serviceHref, shortName } from './parts.js';
 import { listed, own, plainName, text } from './text.js';
 import { againAs, effect, tryOverride, undoPolicy } from './traffic.js';
 import { takeBack } from './undo.js';
@@ -73,7 +73,7 @@ const some = (all, count, item) => html`
 
 const service = (one, isGone) => html`
   ${badge(CONDITIONS[one.condition] ?? 'unknown', '')}
-  <a href=${serviceHref(one.name, one.namespace)}>${fullName(one.namespace, one.name)}</a>
+  <a href=${serviceHref(one.name, one.namespace)}>${shortName(fullName(one.namespace, one.name))}</a>
   <small class="quiet">${isGone ? words.gone(one.instances, one.providers) : words.of(one.instances)}</small>`;
 
 const host = ({ address, instances }) => html`

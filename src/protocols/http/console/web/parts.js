@@ -3,7 +3,8 @@
 import { now, query } from './api.js';
 import { html, nothing, svg } from './lib/lit-html.js';
 import { repeat } from './lib/directives/repeat.js';
-import { number, text } from './text.js';
+import { displayName } from './stored-keys.js';
+import { number, shorten, text } from './text.js';
 
 /** Draws the page again, after its own state has changed. */
 export const redraw = () => dispatchEvent(new Event('redraw'));
@@ -88,6 +89,17 @@ export const choices = (name, options, current = '') =>
 export const choiceGroup = (links, more = nothing) => html`<nav class="choices" aria-label=${text.navigation.choice}>${links}${more}</nav>`;
 
 export const serviceHref = (name, namespace, tab) => href('service', { name, ns: namespace, tab });
+
+export const instanceHref = (service, namespace, path) => href('instance', { name: service, ns: namespace, path });
+
+/** Returns `host:port`, or the ID of an instance whose registration could not be read. */
+export const addressOf = ({ host, port, path }) => (host ? `${host}:${port}` : displayName(path));
+
+/** Shows a name that a user has chosen. If it has to be shortened, its tooltip has the full name. */
+export function shortName(name = '', length = undefined) {
+  const shown = shorten(name, length);
+  return html`<bdi title=${shown === name ? nothing : name}>${shown}</bdi>`;
+}
 
 /** Returns the name of a service, with its namespace if it has one. */
 export const fullName = (namespace, name) => (namespace ? `${namespace}/${name}` : name);
@@ -240,7 +252,7 @@ const OF_ONE_PROTOCOL = ['consul.service', 'eureka-instance'];
 /** The metadata of an instance or a consumer. */
 export const metadata = (pairs) => {
   const shown = Object.entries(pairs).filter(([key]) => !OF_ONE_PROTOCOL.includes(key));
-  return shown.length === 0 ? '' : html`<span class="pairs">${shown.map(([key, value]) => html`<span>${key}=<b>${value}</b></span>`)}</span>`;
+  return shown.length === 0 ? '' : html`<span class="pairs">${shown.map(([key, value]) => html`<span>${shortName(key)}=<b>${shortName(value)}</b></span>`)}</span>`;
 };
 
 /** Keeps rows where they are while somebody points at them: values change, new rows come last, and rows that are gone stay. */

@@ -4,9 +4,10 @@ import { read, send } from './api.js';
 import { button, reasonField, timeField } from './actions.js';
 import { html, nothing } from './lib/lit-html.js';
 import { modeNote } from './nodes.js';
-import { badge, manualLink, moment, show, table } from './parts.js';
+import { badge, manualLink, moment, shortName, show, table } from './parts.js';
 import { patternsFor, rightFor } from './rights.js';
-import { plainName, text } from './text.js';
+import { displayPath } from './stored-keys.js';
+import { pathText, plainName, text } from './text.js';
 import { endPolicy, policyUrl, undoPolicy } from './traffic.js';
 
 const words = text.policies;
@@ -28,10 +29,11 @@ const set = () => ({
   title: text.actions.policy.title,
   about: html`${words.fields} ${manualLink('TRAFFIC.md#change-weight-status-or-labels')}, ${manualLink('PROTECTION.md')}`,
   send: text.actions.policy.send,
+  isWide: true,
   fields: {
     kind: { label: words.kind, kind: 'choice', value: KINDS[0], options: KINDS.map((kind) => [kind, kind]) },
     name: { label: words.name, required: true },
-    fields: { label: words.json, kind: 'text', value: '{\n  "pattern": "/services/web/providers/*",\n  "weight": 50\n}' },
+    fields: { label: words.json, kind: 'text', format: () => 'json', value: '{\n  "pattern": "/services/web/providers/*",\n  "weight": 50\n}' },
     reason: reasonField,
     ttl: { ...timeField(text.actions.lasts, 3_600, { isOptional: true }) },
   },
@@ -40,7 +42,7 @@ const set = () => ({
     const effect = await send('POST', '/v1/policies/test', { kind: values.kind, name: values.name || undefined, policy });
     const lines = [];
     if (effect.matches !== undefined) lines.push(text.actions.matches(effect.matches));
-    if (effect.changes?.length) lines.push(text.actions.changes(effect.changes.length), ...effect.changes.slice(0, 5).map(({ path }) => path));
+    if (effect.changes?.length) lines.push(text.actions.changes(effect.changes.length), ...effect.changes.slice(0, 5).map(({ path }) => pathText(path)));
     return { lines: [...lines, ...(effect.warnings ?? [])] };
   },
   async run(values) {
@@ -65,8 +67,8 @@ export const policies = {
     const mode = ({ policy: { mode } }) => (mode && mode !== 'enforce' ? html` ${badge('off', words[mode] ?? mode)}` : '');
     const columns = [
       [words.kind, (one) => one.kind],
-      [words.name, (one) => html`<b>${one.name}</b>${mode(one)}`, 'name'],
-      [words.pattern, (one) => html`<code>${one.policy.pattern}</code>`],
+      [words.name, (one) => html`<b>${shortName(one.name)}</b>${mode(one)}`, 'name'],
+      [words.pattern, (one) => html`<code>${shortName(displayPath(one.policy.pattern))}</code>`],
       [words.effect, (one) => effectOf(one.policy), 'long'],
       [words.reason, (one) => html`${one.policy.reason} <small class="quiet">${one.built_in ? '' : plainName(one.policy.set_by)}</small>`, 'long'],
       [words.ends, (one) => (one.policy.expires_at_ms ? moment(one.policy.expires_at_ms) : words.never)],

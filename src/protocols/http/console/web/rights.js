@@ -1,7 +1,7 @@
 // What the user may do, and where, as the node has said it. The node checks each request itself: this only decides which buttons are grey.
 
 /** Returns whether a pattern matches everything that another one does, or this path. `*` matches one element, and `**` at the end any rest. */
-function covers(pattern, other) {
+export function covers(pattern, other) {
   const [parts, elements] = [pattern, other].map((text) => text.split('/').filter(Boolean));
   const hasRest = parts.at(-1) === '**' && Boolean(parts.pop());
   const isSame = (part, at) => part === elements[at] || (part === '*' && ![undefined, '**'].includes(elements[at]));

@@ -2,8 +2,10 @@
 
 import { start } from './actions.js';
 import { search } from './api.js';
+import { keyOrFolderHref } from './config-names.js';
 import { html, nothing } from './lib/lit-html.js';
-import { fullName, go, href, redraw, serviceHref } from './parts.js';
+import { fullName, go, href, instanceHref, redraw, serviceHref } from './parts.js';
+import { parseKeyName } from './stored-keys.js';
 import { text } from './text.js';
 import { deregisterGroup, drainGroup, groupName, takeOutGroup } from './traffic.js';
 
@@ -34,13 +36,15 @@ const COMMANDS = [
   [/^deregister\s+/i, text.actions.deregister, deregisterGroup],
 ];
 
-/** Returns what the words alone lead to: an action, a znode, a session, or a page. */
+/** Returns what the words alone lead to: an action, a key, a znode, a session, or a page. */
 function places(wanted) {
   const found = [];
   for (const [pattern, { title }, action] of COMMANDS) {
     const group = pattern.test(wanted) && groupOf(wanted.replace(pattern, ''));
     if (group) found.push({ kind: text.search.action, name: title(groupName(group)), run: () => start(action(group, user)) });
   }
+  const key = parseKeyName(wanted);
+  if (key) found.push({ kind: text.search.key, name: wanted, to: keyOrFolderHref(key) });
   if (wanted.startsWith('/')) found.push({ kind: text.search.path, name: wanted, to: href('tree', { path: wanted }) });
   if (/^0x[0-9a-f]{16}$/.test(wanted)) found.push({ kind: text.search.session, name: wanted, to: href('session', { id: wanted }) });
   for (const [page, title] of Object.entries(text.pages)) {
@@ -67,7 +71,7 @@ async function show() {
     kind: text.search.instance,
     name: `${one.host}:${one.port}`,
     more: fullName(one.namespace, one.service),
-    to: href('service', { name: one.service, ns: one.namespace, q: one.id }),
+    to: instanceHref(one.service, one.namespace, one.path),
   }));
   const group = groupOf(wanted);
   const all = { kind: text.search.instances, name: group?.ip ? text.search.onHost(wanted) : text.search.all(wanted), to: href('services', { q: wanted }) };

@@ -2,11 +2,13 @@
 
 import { get, read, znodeUrl } from './api.js';
 import { button } from './actions.js';
+import { pathLink } from './config-names.js';
 import { html, nothing } from './lib/lit-html.js';
 import { atMostEvery } from './load.js';
-import { ago, badge, filterField, fullName, href, isCalled, metadata, moment, PAGE, pager, redraw, show, serviceHref, standing, Steady, table, tabs, timeOf } from './parts.js';
+import { addressOf, ago, badge, filterField, fullName, href, instanceHref, isCalled, metadata, moment, PAGE, pager, redraw, show, serviceHref, shortName, standing, Steady, table, tabs, timeOf } from './parts.js';
 import { stateBar, versionsOf } from './shares.js';
 import { bars, SPAN, spanNote, within } from './span.js';
+import { displayName } from './stored-keys.js';
 import { decoded, plainName, text } from './text.js';
 import { latest, timeline } from './timeline.js';
 import { confirmDead, deregister, drain, endDrain, endOverride, setWeight, takeOut } from './traffic.js';
@@ -71,6 +73,8 @@ function versionsView(providers) {
   </dl>`;
 }
 
+const isFailoverOnly = ({ providers }) => providers.some(isCalled) && providers.filter(isCalled).every(({ site }) => site);
+
 const told = ({ revision, subscribers }) => subscribers.filter((one) => one.has_seen ?? one.upto >= revision).length;
 
 function matches(one, wanted) {
@@ -86,7 +90,7 @@ function select(path, isSelected) {
 }
 
 // What an instance has that says nothing about itself.
-const USUAL = { weight: 100, status: 'up' };
+export const USUAL = { weight: 100, status: 'up' };
 
 /** The value that an instance has now, and what it said itself, if somebody has changed it. */
 const declared = (one, field, shown) => {
@@ -102,7 +106,7 @@ const silence = (suspect) => (suspect ? html`<br><small class="quiet">${words.si
 const author = ({ set_by, reason }) => html`${set_by ? plainName(set_by) : text.audit.registry}${reason ? html` · <q>${reason}</q>` : ''}`;
 
 /** Says who has changed values of an instance, why, and until when. Each change can be ended here. */
-const reasonsOf = (one, reasons, me) =>
+export const reasonsOf = (one, reasons, me) =>
   reasons.map((reason) => {
     const end = () => (reason.policy ? endOverride(reason.policy) : endDrain([one]));
     return html`<div class="reason">
@@ -111,10 +115,44 @@ const reasonsOf = (one, reasons, me) =>
     </div>`;
   });
 
-/** Says how an instance ended. */
+/** Says how an instance ended. One that is dead but still registered has no time, and its reason says it all. */
 export const ending = (one) => html`<div class="reason">
-  ${words.ended[one.what]}${one.at_ms ? html` ${moment(one.at_ms)}` : ''}${one.set_by ? html` · ${author(one)}` : one.reason ? `: ${one.reason}` : ''}
+  ${one.at_ms ? html`${words.ended[one.what]} ${moment(one.at_ms)}${one.set_by ? html` · ${author(one)}` : one.reason ? `: ${one.reason}` : ''}` : one.reason}
 </div>`;
+
+/** Names the checks that are not passing, with their output. */
+const checkProblems = ({ checks = [] }) =>
+  checks
+    .filter(({ status }) => status !== 'passing')
+    .map(({ name, status, pending, output }) => {
+      const result = pending ? text.instance.pending : output || text.instance.results[status];
+      return html`<div class="reason">${shortName(name)}: ${shortName(result)}</div>`;
+    });
+
+/** Returns the buttons for the actions that apply to `targets`, which are instances of `service`. */
+export function instanceActions(targets, service, me) {
+  const at = targets.map(({ path }) => path);
+  const paths = new Set(at);
+  const others = service.providers.filter(({ path }) => !paths.has(path));
+  const isLast = targets.some(isCalled) && !others.some(isCalled);
+  const of = { name: fullName(service.namespace, service.name), count: targets.length + others.length, isLast };
+
+  const areAlive = targets.every((one) => !one.what);
+  const areLocal = targets.every((one) => !one.site);
+  const areDraining = targets.every((one) => one.status === 'draining');
+  const areTakenOut = targets.every((one) => one.status === 'out_of_service' && one.declared?.['/status'] !== undefined);
+  const actions = [
+    ['out', takeOut, 'steer', areAlive && !areTakenOut],
+    ['weight', setWeight, 'steer', areAlive],
+    ['drain', drain, 'steer', areAlive && areLocal && !areDraining],
+    ['endDrain', endDrain, 'steer', areLocal && areDraining],
+    ['deregister', deregister, 'register', areLocal],
+    ['confirm', confirmDead, 'operate', areLocal && targets.every((one) => one.health === 'suspect')],
+  ];
+  return actions.map(([name, action, right, applies]) =>
+    applies ? button(text.actions[name].button, () => action(targets, of), { me, right, at }) : nothing,
+  );
+}
 
 function instancesView(data, params, me) {
   const service = data.service.value;
@@ -125,7 +163,7 @@ function instancesView(data, params, me) {
   const all = sorted([...providers, ...gone(data)]);
   if (!all.length) return html`<p class="quiet">${words.noInstances}</p>`;
   const found = q.trim() ? all.filter((one) => matches(one, q.trim())) : all;
-  const targets = providers.filter((one) => selected.has(one.path)).map((one) => ({ ...one, service: service.name }));
+  const targets = providers.filter((one) => selected.has(one.path));
   const rows = steady.order(found.slice(Number(skip), Number(skip) + PAGE), (one) => one.path);
   const selectable = found.filter((one) => !one.what);
   const isWhole = selectable.length > 0 && selectable.every((one) => selected.has(one.path));
@@ -139,10 +177,11 @@ function instancesView(data, params, me) {
     return isGone ? badge('off', text.states.gone) : declared(row, 'status', badge(...standing(row)));
   };
   const address = ({ row }) => {
-    const shown = row.host ? `${row.host}:${row.port}` : row.id;
+    const [shown, id] = [addressOf(row), displayName(row.path)];
+    const link = html`<a href=${instanceHref(service.name, service.namespace, row.path)}><code>${shortName(shown)}</code></a>`;
     return html`
-      ${row.what ? html`<s><code>${shown}</code></s>` : html`<a href=${href('tree', { path: row.path })}><code>${shown}</code></a>`}${row.id === shown || row.id.length > 40 ? '' : html` <small class="quiet">${row.id}</small>`}${silence(suspects.get(row.session))}
-      ${row.what ? ending(row) : reasonsOf(row, reasons.get(row.path) ?? [], me)}`;
+      ${row.what ? html`<s>${link}</s>` : link}${id === shown || id.length > 40 ? '' : html` <small class="quiet">${id}</small>`}${silence(suspects.get(row.session))}
+      ${row.what ? ending(row) : [checkProblems(row), reasonsOf(row, reasons.get(row.path) ?? [], me)]}`;
   };
   const since = ({ row }) => (times.has(row.path) ? moment(times.get(row.path)) : '');
   const session = ({ row }) => {
@@ -151,7 +190,7 @@ function instancesView(data, params, me) {
     return row.what ? html`<code class="quiet">…${row.session.slice(-6)}</code>` : html`<a href=${href('session', { id: row.session })}><code>…${row.session.slice(-6)}</code></a>`;
   };
   const columns = [
-    [box, ({ row, isGone }) => (row.what ? '' : html`<input type="checkbox" aria-label=${words.select(row.id)} ?disabled=${isGone} .checked=${selected.has(row.path)} @change=${(event) => select(row.path, event.target.checked)}>`), 'box'],
+    [box, ({ row, isGone }) => (row.what ? '' : html`<input type="checkbox" aria-label=${words.select(displayName(row.path))} ?disabled=${isGone} .checked=${selected.has(row.path)} @change=${(event) => select(row.path, event.target.checked)}>`), 'box'],
     [words.state, state, 'state'],
     [words.address, address, 'name'],
     [words.weight, ({ row }) => (row.what ? '' : declared(row, 'weight', row.weight)), 'number'],
@@ -159,24 +198,12 @@ function instancesView(data, params, me) {
     [words.since, since],
     [words.session, session, 'short'],
   ];
-  const others = providers.filter((one) => !selected.has(one.path));
-  const isLast = targets.some(isCalled) && !others.some(isCalled);
-  const of = { name: fullName(service.namespace, service.name), count: providers.length, isLast };
-  const actions = [
-    [text.actions.out.button, takeOut, 'steer'],
-    [text.actions.weight.button, setWeight, 'steer'],
-    targets.every((one) => one.status === 'draining') ? [text.actions.endDrain.button, endDrain, 'steer'] : [text.actions.drain.button, drain, 'steer'],
-    [text.actions.deregister.button, deregister, 'register'],
-  ];
-  const at = targets.map(({ path }) => path);
-  const areSuspect = targets.length > 0 && targets.every((one) => one.health === 'suspect');
   return html`
     <div class="tools">
       ${filterField(words.filter, params)}
       <div class="actions ${targets.length ? 'afloat' : ''}">
         <span class="quiet" aria-live="polite">${targets.length ? words.selected(targets.length) : words.selectFirst}</span>
-        ${targets.length ? actions.map(([label, action, right]) => button(label, () => action(targets, of), { me, right, at })) : nothing}
-        ${areSuspect ? button(text.actions.confirm.button, () => confirmDead(targets), { me, at }) : nothing}
+        ${targets.length ? instanceActions(targets, service, me) : nothing}
       </div>
     </div>
     ${found.length
@@ -190,20 +217,20 @@ const conflicts = ({ conflicts }) =>
   !conflicts.length
     ? nothing
     : html`<h2>${badge('warn', words.conflicts)}</h2>
-        <ul>${conflicts.map((one) => html`<li>${words.conflict(`${one.host}:${one.port}`)} <a href=${href('tree', { path: one.path })}>${one.path}</a> → <a href=${href('tree', { path: one.winner })}>${one.winner}</a></li>`)}</ul>`;
+        <ul>${conflicts.map((one) => html`<li>${words.conflict(`${one.host}:${one.port}`)} ${pathLink(one.path)} → ${pathLink(one.winner)}</li>`)}</ul>`;
 
 const unparsable = ({ unparsable }) =>
   !unparsable.length
     ? nothing
     : html`<h2>${badge('warn', words.unparsable)}</h2>
-        <ul>${unparsable.map((one) => html`<li><a href=${href('tree', { path: one.path })}>${one.id}</a>: ${one.reason}</li>`)}</ul>`;
+        <ul>${unparsable.map((one) => html`<li>${pathLink(one.path)}: ${one.reason}</li>`)}</ul>`;
 
 const subscribersView = (data, service) => {
   const { revision, subscribers, unknown } = data;
   const state = (one) => {
     if (one.has_seen ?? one.upto >= revision) return badge('good', words.yes);
     const { list_at_ms: at, still_has: ids } = one;
-    return html`${badge('warn', words.no)} ${at ? words.oldSince(timeOf(at)) : ''} ${ids.length ? html`<small>${words.stillHas(ids)}</small>` : ''}`;
+    return html`${badge('warn', words.no)} ${at ? words.oldSince(timeOf(at)) : ''} ${ids.length ? html`<small>${words.stillHas(ids.map((id) => displayName(`${one.list}/${id}`)))}</small>` : ''}`;
   };
   const program = (name) => {
     const at = name.indexOf('/');
@@ -214,7 +241,7 @@ const subscribersView = (data, service) => {
     [words.client, (one) => (one.session ? html`<a href=${href('session', { id: one.session })}><code>${one.session}</code></a>` : html`<code>${one.address ?? words.stream}</code>`)],
     [words.upto, state],
     [text.nodes.node, (one) => one.node, 'number'],
-    [words.list, (one) => html`<code>${one.list}</code>`, 'long'],
+    [words.list, (one) => pathLink(one.list), 'long'],
   ];
   const rows = subscribers.map((one, at) => ({ ...one, at }));
   return html`
@@ -222,7 +249,7 @@ const subscribersView = (data, service) => {
     ${unknown.length ? html`<p>${badge('unknown', words.unknownNodes(unknown.join(', ')))}</p>` : nothing}
     ${service.consumers.length
       ? html`<h2>${words.consumers}</h2>
-          ${table([[words.consumer, (one) => one.id, 'name'], [words.metadata, (one) => metadata(one.metadata)]], service.consumers, { key: (one) => `${one.layout}${one.id}`, label: words.consumers })}`
+          ${table([[words.consumer, (one) => shortName(one.id), 'name'], [words.metadata, (one) => metadata(one.metadata)]], service.consumers, { key: (one) => `${one.layout}${one.id}`, label: words.consumers })}`
       : nothing}`;
 };
 
@@ -236,7 +263,7 @@ const historyView = ({ history, audit }, params) =>
   });
 
 /** Returns the instances that are no longer registered. One that has just come back is not gone. */
-function gone({ departures, service }) {
+export function gone({ departures, service }) {
   const { providers = [], gone: dead = [] } = service.value ?? {};
   const present = new Set([...providers, ...dead].map(({ path }) => path));
   // The registrations of dead instances end with their sessions.
@@ -245,7 +272,7 @@ function gone({ departures, service }) {
 }
 
 /** Returns who has changed values of instances, by the paths of the instances. */
-async function reasonsFor(providers) {
+export async function reasonsFor(providers) {
   const changed = providers.filter(({ declared }) => declared && Object.keys(declared).length);
   const lists = [...new Set(changed.map(({ path }) => path.slice(0, path.lastIndexOf('/'))))].slice(0, 5);
   const answers = await Promise.all(lists.map((list) => read('/v1/overrides', { below: list.replace(/\/providers$/, ''), limit: 1_000 })));
@@ -326,9 +353,10 @@ export const service = {
         ${found && subscribers?.value ? words.subscribers(told(subscribers.value), subscribers.value.subscribers.length) : ''}
         ${history?.value ? latest(history.value.changes) : ''}
       </p>
+      ${found && isFailoverOnly(found) ? html`<p>${badge('warn', text.sites.failoverOnly)} ${text.sites.aboutFailoverOnly}</p>` : nothing}
       ${found ? versionsView(found.providers) : nothing}`;
     return html`
-      <h1><a href=${href('services')}>${text.pages.services}</a> / ${ns ? html`<span class="quiet">${ns}/</span>` : ''}<bdi>${name}</bdi></h1>
+      <h1><a href=${href('services')}>${text.pages.services}</a> / ${ns ? html`<span class="quiet">${ns}/</span>` : ''}${shortName(name)}</h1>
       ${data.service?.value === undefined ? nothing : lead()}
       ${found ? tabs(words.tabs, params.tab) : nothing}
       <section class="panel">${show(data.service, () => (found ? (views[tab] ?? views.instances)() : historyView(data, params)))}</section>`;

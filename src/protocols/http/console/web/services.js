@@ -3,7 +3,7 @@
 import { get, read } from './api.js';
 import { button } from './actions.js';
 import { html, nothing } from './lib/lit-html.js';
-import { ago, badge, choiceGroup, choices, condition, filterField, fullName, href, manualLink, metadata, PAGE, pager, partly, serviceHref, show, Steady, steps, table } from './parts.js';
+import { addressOf, ago, badge, choiceGroup, choices, condition, filterField, fullName, href, instanceHref, manualLink, metadata, PAGE, pager, partly, serviceHref, shortName, show, Steady, steps, table } from './parts.js';
 import { patternsFor } from './rights.js';
 import { groupOf } from './search.js';
 import { ending, stateOf } from './service.js';
@@ -19,11 +19,13 @@ const COLUMNS_MAX = 12;
 const steady = new Steady();
 
 const nameOf = ({ name, namespace }) =>
-  html`<a href=${serviceHref(name, namespace)}>${namespace ? html`<span class="quiet">${namespace}/</span>` : ''}<bdi>${name}</bdi></a>`;
+  html`<a href=${serviceHref(name, namespace)}>${namespace ? html`<span class="quiet">${namespace}/</span>` : ''}${shortName(name)}</a>`;
 
 /** How many instances there are, of how many that there were, and what they do. Whole services have no bar: it would draw the eye. */
 const instancesOf = ({ instances: counts, providers, lost }) => html`
   <span class="count">${lost ? words.left(providers, providers + lost) : number(providers)}</span>${lost || (counts && counts.up !== providers) ? stateBar({ ...counts, lost }) : ''}`;
+
+const failoverMark = html`<span title=${text.sites.aboutFailoverOnly}>${badge('warn', text.sites.failoverOnly)}</span>`;
 
 const byName = new Intl.Collator('en', { numeric: true });
 
@@ -55,7 +57,7 @@ const list = ({ services, matched, totals }, { q, only, by, skip = 0 }) => {
   const rows = steady.order(services, (one) => fullName(one.namespace, one.name));
   const columns = [
     [words.state, ({ row }) => condition(row.condition), 'state'],
-    [words.name, ({ row }) => nameOf(row), 'name'],
+    [words.name, ({ row }) => html`${nameOf(row)} ${row.failover_only ? failoverMark : nothing}`, 'name'],
   ];
   const details = [
     [words.instances, ({ row }) => instancesOf(row), 'bar'],
@@ -97,11 +99,11 @@ function groupActions(group, found, me) {
 
 /** The instances that contain the words of a search, after the ones that are gone. */
 const instances = ({ instances: found, instance_count: all, next }, gone, { q, after }, me) => {
-  const address = (one) => html`<code>${one.host ? `${one.host}:${one.port}` : one.id}</code>`;
-  const link = (one) => html`<a href=${href('service', { name: one.service, ns: one.namespace, q: one.id })}>${address(one)}</a>`;
+  const address = (one) => html`<code>${shortName(addressOf(one))}</code>`;
+  const link = (one) => html`<a href=${instanceHref(one.service, one.namespace, one.path)}>${address(one)}</a>`;
   const columns = [
     [text.service.state, (one) => badge(...stateOf(one)), 'state'],
-    [text.service.address, (one) => (one.what ? html`<s>${address(one)}</s> ${ending(one)}` : link(one)), 'name'],
+    [text.service.address, (one) => (one.what ? html`<s>${link(one)}</s> ${ending(one)}` : link(one)), 'name'],
     [words.name, (one) => nameOf({ name: one.service, namespace: one.namespace })],
     [text.service.metadata, (one) => metadata(one.metadata), 'long'],
   ];

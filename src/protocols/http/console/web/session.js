@@ -1,8 +1,9 @@
 // A session: what one running program has registered.
 
 import { read } from './api.js';
+import { pathLink } from './config-names.js';
 import { html } from './lib/lit-html.js';
-import { badge, href, show } from './parts.js';
+import { badge, show } from './parts.js';
 import { text } from './text.js';
 
 const words = text.session;
@@ -19,6 +20,6 @@ export const session = {
         ? badge('off', words.ended)
         : show(found, ({ timeout_ms, ephemerals }) => html`
             <p>${words.timeout(timeout_ms)} ${ephemerals.length ? words.holds(ephemerals.length) : words.holdsNone}</p>
-            <ul>${ephemerals.map((path) => html`<li><a href=${href('tree', { path })}><code>${path}</code></a></li>`)}</ul>`)}
+            <ul>${ephemerals.map((path) => html`<li>${pathLink(path)}</li>`)}</ul>`)}
     </section>`,
 };

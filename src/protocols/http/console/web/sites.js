@@ -3,7 +3,7 @@
 import { read } from './api.js';
 import { html, nothing } from './lib/lit-html.js';
 import { atMostEvery } from './load.js';
-import { badge, fullName, linked, manualLink, sentence, serviceHref, table } from './parts.js';
+import { badge, fullName, linked, manualLink, sentence, serviceHref, shortName, table } from './parts.js';
 import { duration, number, text } from './text.js';
 
 const words = text.sites;
@@ -20,7 +20,7 @@ const state = (link) => html`
 
 const failovers = ({ failovers }) => html`
   ${failovers.slice(0, FAILOVERS_SHOWN).map(
-    ({ namespace, service, instances }) => html`<a href=${serviceHref(service, namespace)}>${fullName(namespace, service)}</a> (${number(instances)}) `,
+    ({ namespace, service, instances }) => html`<a href=${serviceHref(service, namespace)}>${shortName(fullName(namespace, service))}</a> (${number(instances)}) `,
   )}
   ${failovers.length > FAILOVERS_SHOWN ? words.more(failovers.length - FAILOVERS_SHOWN) : nothing}`;
 

@@ -2,13 +2,31 @@
 //
 // lib/js-yaml.js is dist/js-yaml.mjs of js-yaml 4.3.3, without its reference to a source map.
 
-function jsonError(source) {
+function jsonMessage(source) {
   try {
     JSON.parse(source.replace(/^\uFEFF/, ''));
     return undefined;
   } catch (error) {
     return error.message;
   }
+}
+
+function jsonError(source) {
+  const message = jsonMessage(source);
+  if (!message) return undefined;
+
+  const [token] = /^Unexpected token '.+?'/s.exec(message) ?? [];
+  if (!token) return { message, line: Number(/line (\d+) column/.exec(message)?.[1]) || undefined };
+
+  // Chromium gives no position for this error, so search for the first line that causes it.
+  const lines = source.split('\n');
+  let [line, last] = [1, lines.length];
+  while (line < last) {
+    const middle = Math.floor((line + last) / 2);
+    if (jsonMessage(`${lines.slice(0, middle).join('\n')}\n`)?.startsWith(token)) last = middle;
+    else line = middle + 1;
+  }
+  return { message: `${token} (line ${line})`, line };
 }
 
 async function yamlError(source) {
@@ -21,11 +39,12 @@ async function yamlError(source) {
     loadAll(source, null, { schema: DEFAULT_SCHEMA.extend(anyTag) });
     return undefined;
   } catch ({ reason, mark, message }) {
-    return mark ? `${reason} (line ${mark.line + 1} column ${mark.column + 1})` : message;
+    if (!mark) return { message };
+    return { message: `${reason} (line ${mark.line + 1} column ${mark.column + 1})`, line: mark.line + 1 };
   }
 }
 
-/** Returns what is wrong with `source` in `format`, or undefined if nothing is. Only `json` and `yaml` are checked. */
+/** Returns what is wrong with `source` in `format` as `{message, line}`, or undefined if nothing is. Only `json` and `yaml` are checked. */
 export async function syntaxError(source, format) {
   if (format === 'json') return jsonError(source);
   return format === 'yaml' ? yamlError(source) : undefined;
@@ -35,7 +54,7 @@ export async function syntaxError(source, format) {
 export function guessFormat(name, source = '') {
   if (/\.json$/i.test(name)) return 'json';
   if (/\.ya?ml$/i.test(name)) return 'yaml';
-  if (/^\s*[{[]/.test(source) && !jsonError(source)) return 'json';
+  if (/^\s*[{[]/.test(source) && !jsonMessage(source)) return 'json';
 
   // Several lines, of which the first that is not a comment starts a YAML document or mapping.
   const lines = source.split(/[\r\n]+/).filter((line) => line.trim() && !line.startsWith('#'));

@@ -1,5 +1,7 @@
 // All texts of the console. A translation replaces this file. Texts with values are functions.
 
+import { displayPath } from './stored-keys.js';
+
 const numbers = new Intl.NumberFormat('en');
 export const number = (value) => numbers.format(value);
 
@@ -26,10 +28,25 @@ export function bytes(value) {
   return `${scaled < 10 && power > 0 ? scaled.toFixed(1) : Math.round(scaled)} ${powers[power]}`;
 }
 
+const NAME_CHARS_MAX = 80;
+
+/** Leaves out the middle of a very long name, because similar names usually differ at one end. */
+export function shorten(name, length = NAME_CHARS_MAX) {
+  const chars = name?.length > length ? [...name] : [];
+  if (chars.length <= length) return name;
+  return `${chars.slice(0, length / 2).join('')}…${chars.slice(1 - length / 2).join('')}`;
+}
+
 const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc]/;
 
-/** Returns a name that users have chosen for a sentence. The direction of its script does not change the order of what is beside it. */
-export const own = (name) => (RIGHT_TO_LEFT.test(name) ? `\u2068${name}\u2069` : name);
+/** Keeps the direction of a user's text from changing the order of what is beside it. */
+const isolated = (name) => (RIGHT_TO_LEFT.test(name) ? `\u2068${name}\u2069` : name);
+
+/** Prepares a name that a user has chosen for use in a sentence. */
+export const own = (name) => isolated(shorten(name));
+
+/** Prepares a path for use in a sentence. A key appears under its own name. */
+export const pathText = (path) => own(displayPath(path));
 
 /** Returns `a`, `a and b`, or `a, b and 3 more`. `all` is their number if the names are only the first of them. */
 export function listed(names, all = names.length, shown = 2) {
@@ -49,7 +66,7 @@ export function decoded(name) {
 }
 
 /** Returns `web 10.0.0.5:80` for the path of that registration. */
-export const instanceAt = (path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path)?.slice(1).join(' ') ?? path;
+export const instanceAt = (path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path)?.slice(1).join(' ') ?? pathText(path);
 
 /** Returns the name of a client without the scheme by which it has proved it. */
 export const plainName = (name) => name.replace(/^(sasl|digest|ip):/, '');
@@ -75,7 +92,7 @@ const MEMBER_CHANGES = {
 
 /** Names instances by their paths, in a sentence. */
 function several(paths) {
-  const all = paths.map((path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path) ?? [path, path, '']);
+  const all = paths.map((path) => /^\/services\/([^/]+)\/providers\/([^/]+)$/.exec(path) ?? [displayPath(path), displayPath(path), '']);
   if (all.length === 1) return all[0][2] ? `${own(all[0][1])} instance ${own(all[0][2])}` : own(all[0][0]);
   const hosts = new Set(all.map(([, , id]) => id.replace(/:\d+$/, '')));
   return `${instances(all.length)} ${hosts.size === 1 && !hosts.has('') ? `on ${[...hosts][0]}` : `of ${listed([...new Set(all.map(([, service]) => service))])}`}`;
@@ -85,12 +102,12 @@ function several(paths) {
 function aimOf({ pattern, ip, instance, selector }) {
   const place = /^\/services\/([^/]+)\/providers\/(.+)$/.exec(pattern ?? '');
   const [, service, id] = place ?? [];
-  const inService = service ? ` of ${own(service)}` : pattern && pattern !== '/**' ? ` in ${pattern}` : '';
+  const inService = service ? ` of ${own(service)}` : pattern && pattern !== '/**' ? ` in ${pathText(pattern)}` : '';
   if (ip) return `all instances${inService} on ${ip}`;
   if (instance) return service ? `${own(service)} instance ${instance}` : `${instance}${inService}`;
   if (selector) return `instances${inService} with ${Object.entries(selector).map((pair) => pair.join('=')).join(', ')}`;
   if (id && !/[*?]/.test(id)) return `${own(service)} instance ${decoded(id)}`;
-  return service ? `all instances${inService}` : `instances matching ${pattern}`;
+  return service ? `all instances${inService}` : `instances matching ${pathText(pattern)}`;
 }
 
 /** Says what an override does, in a sentence. */
@@ -118,8 +135,8 @@ function changedAccess(op, place, name, { may, pattern, to = [], groups = [], us
     tokens: () => `${op === 'expire' ? 'expired' : isEnd ? 'revoked' : 'created'} a token for user ${own(user ?? name)}`,
     grants() {
       if (!may) return `changed grant ${own(name)}`;
-      if (op === 'set') return `changed the “${may}” grant on ${pattern} to ${bearers}`;
-      return isEnd ? `revoked “${may}” on ${pattern} from ${bearers}` : `granted “${may}” on ${pattern} to ${bearers}`;
+      if (op === 'set') return `changed the “${may}” grant on ${pathText(pattern)} to ${bearers}`;
+      return isEnd ? `revoked “${may}” on ${pathText(pattern)} from ${bearers}` : `granted “${may}” on ${pathText(pattern)} to ${bearers}`;
     },
   };
   return sentences[place]?.();
@@ -181,6 +198,7 @@ export const text = {
     page: 'page',
     session: 'session',
     path: 'znode',
+    key: 'key',
     instances: 'instances',
     action: 'action',
     onHost: (host) => `All instances on ${host}`,
@@ -224,7 +242,7 @@ export const text = {
     if (removed && !providers) parts.push(`${number(removed)} removed by an operator`);
     if (condition === 'down' && providers && !unhealthy && !suspect && !failed) parts.push('no instance is receiving traffic');
     if (suspect) parts.push(`${number(suspect)} suspect (no heartbeats, kept by removal protection)`);
-    if (unhealthy) parts.push(`${number(unhealthy)} failing health probes`);
+    if (unhealthy) parts.push(`${instances(unhealthy)} failing health checks`);
     if (failed) parts.push(`${number(failed)} self-reported as out of service`);
     return parts.join('; ') || (providers ? '' : 'no instances');
   },
@@ -416,7 +434,63 @@ export const text = {
     permanent: 'none (persistent)',
   },
 
+  instance: {
+    title: (service) => `Instance of ${own(service)}`,
+    missing: 'This instance is not registered.',
+    called: 'This instance is receiving traffic.',
+    suspect: 'Its heartbeats have stopped, but removal protection keeps it listed, so it still receives traffic.',
+    weightless: 'This instance receives no traffic, because its weight is 0.',
+    notCalled: (status) => `This instance receives no traffic, because it is ${status}.`,
+    failing(checks, isLastResort) {
+      const names = listed(checks.map((name) => `“${name}”`));
+      const what = checks.length > 1 ? `The checks ${names} are` : checks.length ? `The check ${names} is` : 'Its health probe is';
+      return `${what} failing${isLastResort ? '. Consumers may still call it, because no instance is healthy.' : ', so consumers avoid this instance.'}`;
+    },
+    imported: (site) => `This instance runs in site ${own(site)}. To drain or deregister it, use the console of that site.`,
+
+    checks: 'Health checks',
+    results: { passing: 'passing', warning: 'warning', critical: 'critical' },
+    pending: 'no result yet',
+    kinds: { ttl: 'TTL', http: 'HTTP', tcp: 'TCP', grpc: 'gRPC' },
+    noChecks: 'This instance has not registered any checks.',
+    failingProbes: 'This instance has not registered any checks, but it is failing roost’s own health probes.',
+    checkedElsewhere: (site) => `Site ${own(site)} monitors the health of this instance.`,
+
+    overrides: 'Overrides and drains',
+    noOverrides: 'No override or drain has changed this instance.',
+    notSet: 'not set',
+
+    history: 'Recent history',
+    noHistory: 'No activity is on record for the last hour.',
+    incompleteHistory: 'Changes to many instances at the same time may be missing here.',
+    serviceHistory: 'View the service’s history',
+    events: {
+      registered: 'Registered',
+      left: 'Deregistered',
+      expired: 'Expired',
+      removed: 'Removed',
+      suspect: 'Became suspect',
+      unhealthy: 'Became unhealthy',
+      died: 'Found dead',
+      recovered: 'Recovered',
+    },
+    happened: ({ what, by }) => `${text.instance.events[what]}${by ? ` by ${plainName(by)}` : ''}`,
+
+    details: 'Details',
+    id: 'ID',
+    status: 'Status',
+    health: 'Health',
+    group: 'Group',
+    version: 'Version',
+    registration: 'Registration',
+    listedSince: 'Imported',
+    timeout: (ms) => `Timeout: ${duration(ms)}`,
+    localSite: (site) => `${own(site)} (this site)`,
+    lastContact: 'Last contact:',
+  },
+
   states: {
+    healthy: 'healthy',
     up: 'up',
     starting: 'starting',
     draining: 'draining',
@@ -457,11 +531,11 @@ export const text = {
     const target = () => several([line, ...others].map(concerned));
     if (op === 'deregister') return `removed ${target()}`;
     if (op === 'set_mode') return `switched the cluster to ${policy?.mode ?? 'another'} mode`;
-    if (op === 'purge') return `purged past values at ${path}`;
+    if (op === 'purge') return `purged past values at ${pathText(path)}`;
     if (op in MEMBER_CHANGES) return MEMBER_CHANGES[op](path.split('server.')[1]);
-    if (op === 'set_acl') return `changed the ACL of ${own(path)}`;
+    if (op === 'set_acl') return `changed the ACL of ${pathText(path)}`;
     const verb = { create: 'created', set: 'updated', delete: 'removed', expire: 'expired' }[op];
-    if (verb && !path.startsWith('/roost/')) return `${verb} ${own(path)}`;
+    if (verb && !path.startsWith('/roost/')) return `${verb} ${pathText(path)}`;
     const [, record, whose] = /^\/roost\/access\/(\w+)(?:\/(.+))?$/.exec(path) ?? [];
     if (verb && record) return policy && changedAccess(op, record, whose, policy);
     const [, place, name] = /^\/roost\/(policies\/[^/]+|drains|tombstones|acknowledged|retired)\/(.+)$/.exec(path) ?? [];
@@ -479,14 +553,14 @@ export const text = {
   changes: {
     title: 'Changes',
     about: 'Changes made by operators and applications, newest first.',
-    filter: 'Search by user, service, address or reason',
+    filter: 'Search by user, service, key, address or reason',
     who: 'Changed by',
     everyone: 'anyone',
     none: 'No changes yet.',
     hiddenPolicies: 'Changes to policies and drains are hidden. To see them, you need the “read” permission on /roost/**.',
     hiddenAccess: 'Only administrators can see changes to users, permissions and authentication settings.',
     noneFound: 'No changes match the filter.',
-    because: (reason) => `“${own(reason)}”`,
+    because: (reason) => `“${isolated(reason)}”`,
     noReason: '(no reason given)',
     lasts: (time) => `(expires ${time})`,
     revert: 'Revert…',
@@ -495,8 +569,9 @@ export const text = {
     isOver: 'Cannot revert this change: the previous setting has expired or is no longer in this node’s audit log.',
     revertTitle: (what) => `Revert: ${what}`,
     revertSend: 'Revert',
-    deleted: (path, znodes, some) => `deleted ${own(path)}${znodes > 1 ? ` and ${count(znodes - 1, 'znode')} under it` : ''}${some ? ` (${instances(some)})` : ''}`,
-    restores: (value) => `This will restore ${count(value, 'znode')}:`,
+    deleted: (path, znodes, some) => `deleted ${pathText(path)}${znodes > 1 ? ` and ${count(znodes - 1, 'znode')} under it` : ''}${some ? ` (${instances(some)})` : ''}`,
+    deletedKeys: (path, isFolder, some) => `deleted ${isFolder ? 'keys in ' : ''}${pathText(path)}${some ? ` (${instances(some)})` : ''}`,
+    restores: (value, areKeys) => `This will restore ${count(value, areKeys ? 'key' : 'znode')}:`,
     allLines: 'View the audit log, including denied requests',
   },
 
@@ -511,6 +586,8 @@ export const text = {
     more: (value) => `and ${number(value)} more`,
     evacuated: 'evacuated',
     evacuation: (site) => `${site} is evacuated`,
+    failoverOnly: 'failover only',
+    aboutFailoverOnly: 'All traffic goes to instances in other sites.',
     from: (site) => `in site ${site}`,
   },
 
@@ -592,8 +669,9 @@ export const text = {
     none: 'There are no Consul keys, etcd keys or Nacos entries yet.',
     noMatch: 'No keys match.',
     noMatchYet: 'No match so far. Go to the next page to search further.',
-    onlyPrefix: (namespace) => `Keys${namespace ? ` in namespace ${own(namespace)}` : ''} that start with`,
-    showAll: 'Show all',
+    allKeys: 'All keys',
+    folders: 'Folders',
+    folderSize: (value) => count(value, 'key'),
     key: 'Key',
     store: 'Store',
     namespace: 'Namespace',
@@ -606,6 +684,7 @@ export const text = {
     flags: 'Flags',
     format: 'Format',
     znode: 'Znode',
+    toTree: 'View its ACL and stat',
     details: 'Details',
     reason: 'Reason (optional)',
     missing: 'This key does not exist.',
@@ -653,7 +732,7 @@ export const text = {
     changedMeanwhile: 'Someone else has changed this key since you opened it:',
     deletedMeanwhile: 'Someone else has deleted this key since you opened it.',
     overwrite: 'overwrite',
-    typeToConfirm: (word) => `To confirm, type: ${own(word)}`,
+    typeToConfirm: (word) => `To confirm, type: ${isolated(word)}`,
     staysHeld: 'The key stays attached to its lease or session, whose owner may rely on its value.',
 
     delete: 'Delete…',
@@ -679,6 +758,7 @@ export const text = {
     search: 'Search this subtree by path or data',
     found: 'Search results',
     children: (value) => count(value, 'child', 'children'),
+    unnamed: '(empty name)',
     ephemeral: 'ephemeral',
     from: 'Start after name…',
     data: 'Data',
@@ -694,7 +774,7 @@ export const text = {
     create: 'Create child…',
     delete: 'Delete…',
     name: 'Name',
-    storesKeys: (store) => `These znodes store ${STORES[store]} keys under escaped names, so they cannot be edited here.`,
+    storesKeys: (store) => `These znodes store ${STORES[store]} keys, so they cannot be edited here.`,
     toConfiguration: 'Open in Configuration',
     notAKey: (store) => `${STORES[store]} clients would not see this znode. Create a key on the Configuration page instead`,
     binary: 'This znode contains binary data, which cannot be edited in the console.',
@@ -736,11 +816,11 @@ export const text = {
   audit: {
     title: 'Audit log',
     about: (node) => `Administrative changes and denied requests, as recorded by node ${node}.`,
-    filter: 'Search by path, user or reason',
+    filter: 'Search by path, key, user or reason',
     time: 'Time',
     who: 'User',
     what: 'Operation',
-    path: 'Path',
+    path: 'Path or key',
     result: 'Result',
     why: 'Reason',
     people: 'Operators and applications',
@@ -751,7 +831,7 @@ export const text = {
   },
 
   actions: {
-    notAllowed: (right, path) => `Requires the “${right}” permission on ${path === '/' ? 'the whole cluster (/)' : path}.`,
+    notAllowed: (right, path) => `Requires the “${right}” permission on ${path === '/' ? 'the whole cluster (/)' : pathText(path)}.`,
     reason: 'Reason',
     reasonHint: 'Recorded in the audit log',
     lasts: 'Expires after',
@@ -767,6 +847,9 @@ export const text = {
       [604_800, '7 days'],
     ],
     checking: 'Previewing the change…',
+    unsaved: 'Discard your unsaved changes?',
+    keepEditing: 'Keep editing',
+    discard: 'Discard',
     undo: 'Undo',
     undone: 'Change undone.',
     done: 'Done.',
@@ -839,17 +922,17 @@ export const text = {
       done: (name) => `Policy ${name} was removed.`,
     },
     znode: {
-      edit: (path) => `Edit ${path}`,
-      create: (path) => `Create a child of ${path}`,
-      delete: (path) => `Delete ${path}`,
+      edit: (path) => `Edit ${pathText(path)}`,
+      create: (path) => `Create a child of ${pathText(path)}`,
+      delete: (path) => `Delete ${pathText(path)}`,
       deleteAbout: 'Clients that depend on this znode may fail.',
       changed: 'The znode was modified after you opened this dialog. Close the dialog, review the current data and try again.',
       save: 'Save',
       createSend: 'Create',
       deleteSend: 'Delete',
-      saved: (path) => `${path} was saved.`,
-      created: (path) => `${path} was created.`,
-      deleted: (path) => `${path} was deleted.`,
+      saved: (path) => `${pathText(path)} was saved.`,
+      created: (path) => `${pathText(path)} was created.`,
+      deleted: (path) => `${pathText(path)} was deleted.`,
       loses: (service, ids) => `This will remove ${ids.join(', ')} from ${service}.`,
     },
     affects: (value, all) => `This will affect ${number(value)} of ${instances(all)}.`,

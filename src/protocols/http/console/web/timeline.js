@@ -1,8 +1,9 @@
 // What happened within the last hour or another time: instances that came and went, and what people did, in one list.
 
 import { html } from './lib/lit-html.js';
-import { ago, badge, fullName, moment, serviceHref } from './parts.js';
-import { concerned, plainName, text } from './text.js';
+import { ago, badge, fullName, moment, serviceHref, shortName } from './parts.js';
+import { displayName } from './stored-keys.js';
+import { concerned, plainName, shorten, text } from './text.js';
 
 const MINUTE_MS = 60_000;
 // So many services to which the same happened within a minute are one line.
@@ -70,14 +71,16 @@ export function deeds(lines) {
 /** Returns the address in the id of a Dubbo provider, which is an encoded URL, and other ids as they are. */
 const shortId = (id) => /^\w+%3A%2F%2F(.+?)(%2F|%3F|$)/i.exec(id)?.[1].replace(/%3A/gi, ':') ?? id;
 
+const reasonOf = ({ by, reason }) => (!reason ? '' : by ? text.changes.because(reason) : `(${reason})`);
+
 const event = (change, isOfOne) => {
-  const { what, service, namespace, count, ids, names, by, reason } = change;
+  const { what, service, namespace, list, count, ids, names } = change;
   if (names) return html`${badge(KINDS[what], '')} <span>${text.happened(change)}</span>`;
   return html`
     ${badge(KINDS[what], '')}
     <span>
-      ${isOfOne ? '' : html`<a href=${serviceHref(service, namespace)}>${nameOf(change)}</a>: `}${text.happened(change)}
-      <small class="quiet">${!reason ? '' : by ? text.changes.because(reason) : `(${reason})`} ${ids.map(shortId).join(', ')}${ids.length && count > ids.length ? ' …' : ''}</small>
+      ${isOfOne ? '' : html`<a href=${serviceHref(service, namespace)}>${shortName(nameOf(change))}</a>: `}${text.happened(change)}
+      <small class="quiet">${reasonOf(change)} ${ids.map((id) => shorten(shortId(displayName(`${list}/${id}`)))).join(', ')}${ids.length && count > ids.length ? ' …' : ''}</small>
     </span>`;
 };
 
@@ -88,10 +91,23 @@ const deed = ({ who, what, reason }) => html`
   ${badge('moving', '')}
   <span>${who} ${what} <small class="quiet">${reason ? text.changes.because(reason) : ''}</small></span>`;
 
-/** The list, the latest first. */
-export function timeline(changes, lines, { limit = 12, isOfOne = false } = {}) {
-  const grouped = byService(changes);
-  const all = [...(isOfOne ? grouped : byKind(grouped)), ...deeds(lines)].sort((a, b) => b.at_ms - a.at_ms);
-  const view = (one) => (one.lines ? deed(one) : event(one, isOfOne));
+/** Merges changes and lines of the audit log into one list, the latest first. */
+function merged(changes, lines, limit, changeView) {
+  const all = [...changes, ...deeds(lines)].sort((a, b) => b.at_ms - a.at_ms);
+  const view = (one) => (one.lines ? deed(one) : changeView(one));
   return html`<ol class="timeline">${all.slice(0, limit).map((one) => html`<li>${moment(one.at_ms)} ${view(one)}</li>`)}</ol>`;
 }
+
+/** The list for all services, or for one. */
+export function timeline(changes, lines, { limit = 12, isOfOne = false } = {}) {
+  const grouped = byService(changes);
+  return merged(isOfOne ? grouped : byKind(grouped), lines, limit, (change) => event(change, isOfOne));
+}
+
+const INSTANCE_EVENTS_MAX = 20;
+
+/** The list for one instance. */
+export const instanceTimeline = (changes, lines) =>
+  merged(changes, lines, INSTANCE_EVENTS_MAX, (change) => html`
+    ${badge(KINDS[change.what], '')}
+    <span>${text.instance.happened(change)} <small class="quiet">${reasonOf(change)}</small></span>`);

@@ -5,13 +5,12 @@
 import { reasonField, timeField } from './actions.js';
 import { get, now, read, send, znodeUrl } from './api.js';
 import { facts } from './nodes.js';
-import { fullName } from './parts.js';
+import { addressOf, fullName } from './parts.js';
 import { patternsFor } from './rights.js';
 import { instanceAt, text } from './text.js';
 
 const words = text.actions;
 const NAMED_MAX = 8;
-const addressOf = ({ host, port }) => `${host}:${port}`;
 const nameOf = (targets) => (targets.length === 1 ? addressOf(targets[0]) : words.targets(targets.length));
 const pathsOf = (targets) => targets.map(({ path }) => path);
 

@@ -2,11 +2,13 @@
 
 import { get, read, search, send, sendRaw, znodeUrl } from './api.js';
 import { button } from './actions.js';
-import { escapingStoreAt, hrefOfZnode } from './config-names.js';
+import { keyOrFolderHref, pathLink } from './config-names.js';
 import { forTextField, withLineEndings } from './diff.js';
 import { html, nothing } from './lib/lit-html.js';
 import { atMostEvery } from './load.js';
-import { badge, filterField, fullName, go, here, href, instead, moment, show, steps, table } from './parts.js';
+import { badge, filterField, fullName, go, here, href, instead, moment, shortName, show, steps, table } from './parts.js';
+import { displayName, displayPath, escapingStoreAt, keyAt, parseKeyName } from './stored-keys.js';
+import { guessFormat } from './syntax.js';
 import { bytes, number, text } from './text.js';
 import { effect, unservedOf } from './traffic.js';
 import { base64Of } from './undo.js';
@@ -17,15 +19,21 @@ const CHILDREN = 200;
 
 const childOf = (path, name) => (path === '/' ? `/${name}` : `${path}/${name}`);
 
+/** Links to a znode by its name. The first folder of an etcd key that starts with `/` has none. */
+const znodeLink = (path) => html`<a href=${href('tree', { path })}>${shortName(displayName(path) || words.unnamed)}</a>`;
+
+/** Returns the path of a znode, unless it is escaped. In that case, returns the name of its key. */
+const readablePath = (path) => (escapingStoreAt(path) ? displayPath(path) : path);
+
 const crumbs = (path) => {
   const names = path.split('/').filter(Boolean);
-  const link = (name, at) => html`<a href=${href('tree', { path: `/${names.slice(0, at + 1).join('/')}` })}>${name}</a>`;
-  return html`<a href=${href('tree')} aria-label="/">/</a>${names.map((name, at) => html`${at ? ' / ' : ' '}${link(name, at)}`)}`;
+  const link = (at) => znodeLink(`/${names.slice(0, at + 1).join('/')}`);
+  return html`<a href=${href('tree')} aria-label="/">/</a>${names.map((_, at) => html`${at ? ' / ' : ' '}${link(at)}`)}`;
 };
 
 function dataView({ data, isNull }, path, as) {
   if (isNull) return html`<p class="quiet">${words.noData}</p>`;
-  return valueView(data, { fileName: path.split('/').pop() || 'root', as });
+  return valueView(data, { fileName: displayName(path) || 'root', as });
 }
 
 const statView = (stat) => {
@@ -59,11 +67,13 @@ const watchersView = ({ data, children, unknown }) => {
 
 const edit = (path, { data, version }) => {
   const old = editableText(data);
+  const format = guessFormat(path, old);
   return {
     title: text.actions.znode.edit(path),
     about: old === undefined ? words.binary : undefined,
     send: text.actions.znode.save,
-    fields: old === undefined ? {} : { data: { label: words.data, kind: 'text', value: forTextField(old) } },
+    isWide: old !== undefined,
+    fields: old === undefined ? {} : { data: { label: words.data, kind: 'text', value: forTextField(old), format: () => format } },
     check: old === undefined ? () => Promise.reject(new Error(words.binary)) : undefined,
     async run(values) {
       const put = (body, tag) => sendRaw('PUT', znodeUrl('znodes', path), body, { more: { 'If-Match': `"${tag}"` } });
@@ -83,7 +93,8 @@ function explain(error) {
 const create = (path) => ({
   title: text.actions.znode.create(path),
   send: text.actions.znode.createSend,
-  fields: { name: { label: words.name, required: true }, data: { label: words.data, kind: 'text' } },
+  isWide: true,
+  fields: { name: { label: words.name, required: true }, data: { label: words.data, kind: 'text', format: ({ name, data }) => guessFormat(name, data) } },
   async run({ name, data }) {
     const child = childOf(path, name);
     // A name with slashes can lead there from any parent. The empty root itself is harmless, and can carry an ACL.
@@ -120,7 +131,7 @@ const remove = (path, { data, version }, stat, acl) => ({
 
 const childrenView = ({ children, next, stat }, path, params) => {
   const link = ({ name, stat: { num_children: count, ephemeral_owner: owner } = {} }) => html`<li>
-      <a href=${href('tree', { path: childOf(path, name) })}>${name}</a>
+      ${znodeLink(childOf(path, name))}
       <small class="quiet">${[count && words.children(count), owner && words.ephemeral].filter(Boolean).join(', ')}</small>
     </li>`;
   return html`
@@ -141,7 +152,7 @@ async function dataOf(path) {
 
 const foundView = ({ znodes, next }) => {
   const columns = [
-    [words.path, (one) => html`<a href=${href('tree', { path: one.path })}><code>${one.path}</code></a>`, 'name'],
+    [words.path, (one) => pathLink(one.path), 'name'],
     [words.stats.data_length, (one) => bytes(one.stat.data_length), 'number'],
     [words.stats.mtime_ms, (one) => moment(one.stat.mtime_ms)],
   ];
@@ -151,7 +162,7 @@ const foundView = ({ znodes, next }) => {
 };
 
 export const tree = {
-  title: ({ path }) => path ?? text.pages.tree,
+  title: ({ path }) => (path ? readablePath(path) : text.pages.tree),
 
   local: ['as'],
 
@@ -167,7 +178,11 @@ export const tree = {
     const { path = '/', as, find: wanted = '' } = params;
     const jump = (event) => {
       event.preventDefault();
-      const to = new FormData(event.target).get('path').trim().replace(/\/+$/, '');
+      const typed = new FormData(event.target).get('path').trim();
+      const key = parseKeyName(typed);
+      if (key) return go(keyOrFolderHref(key));
+
+      const to = typed.replace(/\/+$/, '');
       go(href('tree', { path: to && !to.startsWith('/') ? `/${to}` : to }));
     };
     const stat = children?.value?.stat;
@@ -178,7 +193,7 @@ export const tree = {
       <h1 class="path">${crumbs(path)}</h1>
       <div class="tools">
         <form @submit=${jump}>
-          <input name="path" aria-label=${words.path} placeholder=${words.path} .value=${path} spellcheck="false" autocomplete="off">
+          <input name="path" aria-label=${words.path} placeholder=${words.path} .value=${readablePath(path)} spellcheck="false" autocomplete="off">
           <button>${words.go}</button>
         </form>
         ${isLeaf ? nothing : filterField(words.search, params, 'find')}
@@ -190,7 +205,7 @@ export const tree = {
             : nothing}
         </div>
       </div>
-      ${store ? html`<p>${words.storesKeys(store)} <a href=${hrefOfZnode(store, path)}>${words.toConfiguration}</a></p>` : nothing}
+      ${store ? html`<p>${words.storesKeys(store)} <a href=${keyOrFolderHref(keyAt(path))}>${words.toConfiguration}</a></p>` : nothing}
       ${wanted && !isLeaf ? html`<section class="panel"><h2>${words.found}</h2>${show(found, foundView)}</section>` : nothing}
       ${!children?.value
         ? html`<section class="panel">${instead(children)}</section>`

@@ -1,6 +1,7 @@
 // How changes are taken back: by requests as plain data, so that a note with an undo outlives the page.
 
 import { send, sendRaw } from './api.js';
+import { pathText } from './text.js';
 
 const bytesOf = (base64) => Uint8Array.from(atob(base64), (char) => char.charCodeAt(0));
 
@@ -34,5 +35,5 @@ export async function takeBack(requests, reason) {
 export function checkRestored(refused) {
   if (!refused.length) return;
   const [{ path, message }] = refused;
-  throw new Error(`${path} was not restored: ${message}${refused.length > 1 ? ` (and ${refused.length - 1} more)` : ''}`);
+  throw new Error(`${pathText(path)} was not restored: ${message}${refused.length > 1 ? ` (and ${refused.length - 1} more)` : ''}`);
 }
