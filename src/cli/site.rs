@@ -43,8 +43,9 @@ pub enum SiteCommand {
     },
     /// Link this site with the one that issued an invitation, in both directions.
     ///
-    /// Waits until the first import has finished. Nothing is shared until a site has an `export`
-    /// policy. To change the addresses or credentials of a link, invite and link again.
+    /// Waits until the first import has finished, and exits with status 1 unless both directions
+    /// work. Nothing is shared until a site has an `export` policy. To change the addresses or
+    /// credentials of a link, invite and link again.
     Link {
         /// File that contains the token, - for standard input, or the token itself.
         token: String,
@@ -188,23 +189,25 @@ fn read_token(argument: &str) -> Result<String, CliError> {
     }
 }
 
-/// Waits until the first import from `site` has finished, and returns the link.
+/// Waits until the first import from `site` has finished and that site has reached this one.
+/// Returns the link.
 pub(super) async fn wait_until_linked(
     client: &Client,
     site: &str,
     timeout: Duration,
 ) -> Result<LinkedSite, CliError> {
     let started = Instant::now();
+    let works = |link: &LinkedSite| link.state == LinkState::Linked && link.error.is_none();
     let is_settled = |sites: &Sites| {
         sites.links.iter().filter(|link| link.name == site).all(|link| {
             let has_failed = link.error.is_some() && started.elapsed() > LINK_ERROR_GRACE;
-            link.state == LinkState::Linked || has_failed
+            works(link) || has_failed
         })
     };
 
     let links = poll(client, timeout, is_settled).await?.links;
     match links.into_iter().find(|link| link.name == site) {
-        Some(link) if link.state == LinkState::Linked => Ok(link),
+        Some(link) if works(&link) => Ok(link),
         Some(link) => {
             let reason = link.error.as_deref().unwrap_or("the first import has not finished");
             Err(local(format!(

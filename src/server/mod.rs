@@ -150,7 +150,8 @@ pub async fn run(
     if config.znodes.folder_retention_ms > 0 {
         node.spawn(node.clone().remove_abandoned_folders(config.znodes.folder_retention_ms));
     }
-    node.spawn(sites::run(node.clone(), config.node.data_dir.clone()));
+    let dialer = sites::Dialer { data_dir: config.node.data_dir.clone() };
+    node.spawn(sites::run(node.clone(), dialer.clone()));
     let member_file = config.node.data_dir.join(MEMBER_FILE);
     node.spawn(watch_addresses(node.clone(), tls.clone(), is_for_nodes, member_file));
     if let Some(tls) = &tls {
@@ -167,6 +168,7 @@ pub async fn run(
             is_enabled: tls.is_some() && config.http.tls != TlsMode::Off,
             ca: ca_file(&config),
         },
+        site_dialer: Some(Box::new(dialer)),
         ..HttpExtras::default()
     };
     if let Some(tls) = tls.clone() {

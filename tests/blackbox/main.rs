@@ -51,6 +51,7 @@ mod restore;
 mod run;
 mod sdk;
 mod secrets;
+mod site_links;
 mod sites;
 mod store;
 mod strict;

@@ -11,13 +11,13 @@ use crate::harness::{Cluster, Shell, eventually};
 const REPORT_WAIT: Duration = Duration::from_millis(2_500);
 
 /// Registers an instance of `web` that stays until it is deleted.
-async fn register(site: &Shell, id: &str, host: &str) {
+pub(crate) async fn register(site: &Shell, id: &str, host: &str) {
     let data = format!(r#"{{"host":"{host}","port":80}}"#);
     site.ok(&format!("create --parents /services/web/providers/{id} '{data}'")).await;
 }
 
 /// Waits until `service get web OPTIONS` lists exactly the `expected` IDs with the status `up`.
-async fn wait_for_instances(site: &Shell, options: &str, expected: &[&str]) {
+pub(crate) async fn wait_for_instances(site: &Shell, options: &str, expected: &[&str]) {
     eventually(&format!("web {options} lists {expected:?}"), async || {
         let output = site.run(&format!("--json service get web {options}")).await;
         let service: Value = serde_json::from_str(&output.out).ok()?;

@@ -69,6 +69,13 @@ impl Client {
         self.call_site(&call.json(request)).await
     }
 
+    /// Asks the inviting site whether it would accept a link. Only a node calls this.
+    #[doc(hidden)]
+    pub async fn try_invitation(&self, body: &serde_json::Value) -> Result<SiteChanged, Error> {
+        let call = Call::new(Method::POST, "/v1/sites/acceptances", RetryPolicy::Never);
+        self.call_site(&call.json(body)).await
+    }
+
     /// Sends an export request with the query `parameters`. Only a node calls this.
     #[doc(hidden)]
     pub async fn export(&self, parameters: &[(&str, String)]) -> Result<ExportPage, Error> {

@@ -75,7 +75,8 @@ pub struct LinkedSite {
     /// The time since the site last confirmed the copies of its instances, in ms. Null if it never
     /// has.
     pub age_ms: Option<u64>,
-    /// The reason why the last request to the site failed. Absent if it succeeded.
+    /// Why the last request to the site failed, or what else is wrong with the link. Absent if the
+    /// link works.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
     /// The URLs at which this site reaches the other one.
@@ -251,6 +252,9 @@ pub struct AcceptInvitation {
 pub struct ExportPage {
     /// The ID of the exporting cluster, as 32 hex digits.
     pub cluster_id: String,
+    /// The exporting site's current members and certificate authority, if they were requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<SiteAddress>,
     /// The zxid of the state that was read. Pass it as `since` to receive later changes. For a
     /// complete export, use the zxid of its first page.
     pub zxid: u64,

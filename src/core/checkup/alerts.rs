@@ -15,6 +15,7 @@ pub const COUNTED: &[&str] = &[
     "overloaded",
     "refused_clients",
     "settings",
+    "site_link",
     "site_omissions",
     "site_overlap",
     "slow_network",

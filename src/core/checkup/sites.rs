@@ -15,6 +15,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let summary = sites::summarize(cluster.tree, cluster.now_ms);
     let findings = [
         check_unreachable(cluster, &summary),
+        check_defects(&summary),
         check_failovers(cluster, &summary),
         check_evacuations(&summary),
         check_overlaps(cluster, &summary),
@@ -41,6 +42,15 @@ fn check_unreachable(cluster: &Cluster<'_>, summary: &Sites) -> Option<Finding> 
                   If the site is down, stop using its instances with `roost site evacuate SITE \
                   --reason TEXT`";
     about(Urgency::Warning, "site_unreachable", summary, &names, remedy)
+}
+
+fn check_defects(summary: &Sites) -> Option<Finding> {
+    let describe = |link: &LinkedSite| Some(format!("{} ({})", link.name, link.error.as_ref()?));
+    let names: Vec<String> = summary.links.iter().filter_map(describe).collect();
+
+    let remedy = "check that each site can reach the HTTP ports of the other, and that each node's \
+                  CA file matches its certificate: docs/SITES.md#maintain-a-link";
+    about(Urgency::Warning, "site_link", "links that only partly work", &names, remedy)
 }
 
 fn check_failovers(cluster: &Cluster<'_>, summary: &Sites) -> Option<Finding> {

@@ -8,6 +8,8 @@
 //! | file | task |
 //! |---|---|
 //! | `records` | links, credentials, invitations and evacuations, as stored in the tree |
+//! | `addresses` | how a link follows the other site's members and certificate authority |
+//! | `holdover` | keeps the copies from a rebuilt site until its instances are back |
 //! | `names` | what a client selects by naming a site or a datacenter |
 //! | `serving` | reads instances as local consumers see them |
 //! | `selection` | the `export` and `failover` policies that apply to a list |
@@ -37,12 +39,14 @@
 //!
 //! Everything here is a function of the tree. `src/server/sites/` does the I/O.
 
+mod addresses;
 mod choice;
 mod dubbo;
 mod export;
 mod failover;
 mod forecast;
 mod health;
+mod holdover;
 mod import;
 mod names;
 mod omissions;
@@ -59,8 +63,10 @@ mod tests;
 mod topology;
 mod withdrawal;
 
+pub use addresses::AddressUpdate;
 pub use export::Exporter;
 pub use forecast::{FailoverForecast, LostExport, RemainingInstances};
+pub use holdover::{Holdover, SiteRebuild};
 pub use import::{Importer, ImporterReport, remove_all_copies};
 pub use names::{DEFAULT_DATACENTER, DatacenterError, Datacenters, SiteScope};
 pub use omissions::{omissions, policy_mistakes};
@@ -69,6 +75,6 @@ pub use records::{
     CREDENTIAL_PREFIX, Evacuation, INVITATION_PREFIX, Invitation, LinkSecrets, SiteLink,
     copy_namespace, create_record_ops, evacuation, evacuation_path, invitation_path,
     is_same_secret, link, link_path, link_secrets, links, original_path, own_name, own_name_ops,
-    parse_credential, put_record_ops, report_ops, secrets_path,
+    parse_credential, put_record_ops, report_ops, secrets_path, update_link_ops,
 };
 pub use status::{imported_message, overlaps, summarize};

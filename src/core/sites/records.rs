@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use subtle::ConstantTimeEq;
 
+use super::holdover::SiteRebuild;
 use super::import::ImporterReport;
 use crate::api::{AcceptInvitation, EvacuationReport, LinkState, SiteAddress};
 use crate::system::{LINK_SECRETS, LINKS, SITES, split_namespace};
@@ -29,7 +30,7 @@ pub const INVITATION_PREFIX: &str = "roost-invitation.";
 /// The start of a link credential, which continues with the importing site and a secret.
 pub const CREDENTIAL_PREFIX: &str = "roost-link.";
 
-/// The link to another site. It is rewritten only when its state changes.
+/// The link to another site. It is rewritten only when something changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SiteLink {
     /// How to reach the site.
@@ -47,6 +48,34 @@ pub struct SiteLink {
     /// What the site cannot import from this one.
     #[serde(default)]
     pub importer: ImporterReport,
+    /// Whether the site has yet to send its first export request over this link.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_one_way: bool,
+    /// Why new connections to the site fail, although the open one works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub connect_error: Option<String>,
+    /// When the link last moved to another cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<SiteRebuild>,
+}
+
+impl SiteLink {
+    /// Describes what is wrong with a link whose copies are current.
+    pub fn defect(&self) -> Option<String> {
+        let site = &self.address.name;
+        match &self.connect_error {
+            _ if self.state != LinkState::Linked => None,
+            Some(reason) => Some(format!(
+                "new connections fail, so the link may not survive a restart: {reason}"
+            )),
+            None if self.is_one_way => Some(format!(
+                "the link works in one direction only, because {site} has not reached this site: \
+                 run `roost sites` there to see why. To change the addresses, invite again and \
+                 link with --via"
+            )),
+            None => None,
+        }
+    }
 }
 
 /// The credentials of a link.
@@ -141,6 +170,17 @@ pub fn links(tree: &Tree) -> impl Iterator<Item = SiteLink> {
     let records = tree.get(LINKS).filter(|_| tree.has(Feature::Sites));
     let paths = records.into_iter().flat_map(|records| records.children());
     paths.filter_map(move |path| read(tree, path.as_str()))
+}
+
+/// Returns the ops that apply `update` to the link to `site`. There are none if it changes nothing.
+pub fn update_link_ops(tree: &Tree, site: &str, update: impl FnOnce(&mut SiteLink)) -> Vec<Op> {
+    let Some((stored, path)) = link(tree, site).zip(link_path(site).ok()) else {
+        return Vec::new();
+    };
+
+    let mut updated = stored.clone();
+    update(&mut updated);
+    if updated == stored { Vec::new() } else { put_record_ops(tree, &path, &updated) }
 }
 
 /// Returns the credentials of the link to `site`.

@@ -12,8 +12,8 @@ use crate::tree::{Lists, Tree};
 use crate::types::ZnodePath;
 
 /// Describes this site's links as far as the tree knows them. The age of a reachable site and the
-/// errors are not replicated, so they are left out. Takes O(local entries of the imported
-/// services).
+/// errors of requests are not replicated, so they are left out. Takes O(local entries of the
+/// imported services).
 pub fn summarize(tree: &Tree, wall_ms: u64) -> Sites {
     let site = own_name(tree).map(str::to_owned);
     let links: Vec<LinkedSite> = links(tree).map(|link| describe(tree, link, wall_ms)).collect();
@@ -53,6 +53,7 @@ fn describe(tree: &Tree, link: SiteLink, wall_ms: u64) -> LinkedSite {
         name: name.to_owned(),
         state: link.state,
         age_ms: link.last_contact_ms.map(|contact_ms| wall_ms.saturating_sub(contact_ms)),
+        error: link.defect(),
         addresses: link.address.urls.clone(),
         evacuated: link.evacuation.is_some() || evacuation(tree, name).is_some(),
         ..LinkedSite::default()

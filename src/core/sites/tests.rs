@@ -3,6 +3,7 @@
 mod failures;
 mod model;
 mod network;
+mod rebuilt;
 mod sharing;
 
 use serde_json::{Value, json};

@@ -157,6 +157,9 @@ table! {
         /// Nodes can ask each other for the clients that they have seen so far, and for the
         /// sessions of those clients. Earlier versions do not understand that request.
         ClientReports = 6,
+        /// Every node answers the probes of linked sites, and records a site's first export
+        /// request.
+        LinkUpkeep = 6,
         /// Nodes can pass on the receipts of subscribers, and ask each other how far linked sites
         /// have got. Earlier versions do not understand those requests.
         Receipts = 6,

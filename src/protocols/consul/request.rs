@@ -147,6 +147,8 @@ fn find_scope(
 
     let message = match server.datacenters.resolve(&server.node.local(), datacenter) {
         Ok(scope) if scope.namespace.is_empty() || is_discovery => return Ok(scope),
+        // An agent describes itself whatever the datacenter, and `consul watch` relies on that.
+        Ok(_) if path == "/v1/agent/self" => return Ok(SiteScope::default()),
         Ok(_) | Err(DatacenterError::Unknown) => "No path to datacenter".to_owned(),
         Err(DatacenterError::Ambiguous) => format!(
             "No path to datacenter: {datacenter} is both a linked site and this node's \

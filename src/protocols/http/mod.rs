@@ -113,6 +113,7 @@ pub use origin::WebOrigin;
 pub use report::{DeliveryError, WebhookSender};
 pub use routes::{document, router};
 pub use sites::SiteTls;
+pub use sites::trial::{DialError, SiteDialer};
 
 /// Settings and data that the rest of the server supplies to the HTTP API, which does not depend on
 /// the other protocols.
@@ -131,6 +132,8 @@ pub struct HttpExtras {
     pub manual: Option<Manual>,
     /// What an invitation tells other sites about TLS.
     pub site_tls: SiteTls,
+    /// Reaches other sites. Without it, links are stored without a trial.
+    pub site_dialer: Option<Box<dyn SiteDialer>>,
 }
 
 /// Serves the HTTP API on `listener` until `shutdown` is cancelled, which also terminates open

@@ -4,6 +4,8 @@
 //! | file | task |
 //! |---|---|
 //! | `puller` | one task per link, which pulls the other site's instances and writes the copies |
+//! | `upkeep` | tests and stores the addresses and the authority that the other site announces |
+//! | `dialer` | opens connections to other sites |
 //! | `failover` | one task that writes the failover instances and finishes unlinking |
 //! | `confirmations` | carries the age of the copies over to the next leader |
 //! | `removals` | counts the consumers that have yet to learn that an imported instance is gone |
@@ -14,13 +16,14 @@
 //! runs none of the tasks.
 
 mod confirmations;
+mod dialer;
 mod failover;
 mod puller;
 mod removals;
 mod reports;
+mod upkeep;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -39,6 +42,7 @@ use roost_core::types::{Error, ImportChange, Op, SessionId, Txn, Zxid};
 use roost_net::threads::boxed;
 
 use confirmations::Confirmations;
+pub(super) use dialer::Dialer;
 use puller::{PullStatus, Puller};
 use removals::Removals;
 use reports::SharedReports;
@@ -49,9 +53,8 @@ const IDLE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the leader checks the state of its links.
 const LINK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Imports from the linked sites whenever this node is the leader. `data_dir` receives their
-/// certificate authorities.
-pub(super) async fn run(node: Node, data_dir: PathBuf) {
+/// Imports from the linked sites whenever this node is the leader.
+pub(super) async fn run(node: Node, dialer: Dialer) {
     let mut confirmations = None;
 
     loop {
@@ -62,7 +65,9 @@ pub(super) async fn run(node: Node, data_dir: PathBuf) {
 
             if let Some(term) = node.instances().importing_term() {
                 let planned = watch::Sender::default();
-                Importing { node: node.clone(), term, planned }.supervise(&data_dir, known).await;
+                let leader =
+                    Importing { node: node.clone(), dialer: dialer.clone(), term, planned };
+                leader.supervise(known).await;
                 node.instances().set_site_contacts(BTreeMap::new());
             } else {
                 let asked_at_ms = node.wall_ms();
@@ -79,6 +84,7 @@ pub(super) async fn run(node: Node, data_dir: PathBuf) {
 #[derive(Clone)]
 struct Importing {
     node: Node,
+    dialer: Dialer,
     term: u64,
     /// The zxid of the latest state for which the failover instances have been written.
     planned: watch::Sender<Zxid>,
@@ -94,7 +100,7 @@ struct RunningLink {
 
 impl Importing {
     /// Runs the tasks for all links until the term ends or no link is left.
-    async fn supervise(self, data_dir: &Path, confirmations: &mut Confirmations) {
+    async fn supervise(self, confirmations: &mut Confirmations) {
         let reports = SharedReports::default();
         let failover = failover::run(self.clone(), reports.clone());
         let _failover = AbortOnDropHandle::new(tokio::spawn(boxed(failover)));
@@ -119,7 +125,7 @@ impl Importing {
                 let site = link.address.name.clone();
                 let running = running.entry(site.clone()).or_insert_with(|| {
                     let confirmed_at_ms = confirmations.confirmed_at_ms(&site);
-                    self.start_puller(&tree, &link, data_dir, confirmed_at_ms, &reports)
+                    self.start_puller(&tree, &link, confirmed_at_ms, &reports)
                 });
 
                 let status = running.status.lock().clone();
@@ -143,7 +149,6 @@ impl Importing {
         &self,
         tree: &Tree,
         link: &SiteLink,
-        data_dir: &Path,
         confirmed_at_ms: u64,
         reports: &SharedReports,
     ) -> RunningLink {
@@ -159,7 +164,7 @@ impl Importing {
         let puller = Puller {
             leader: self.clone(),
             link: link.clone(),
-            ca_file: data_dir.join(format!("site-{site}.ca.crt")),
+            announced: watch::Sender::default(),
             status: status.clone(),
             reports: reports.clone(),
             removals: Removals::default(),

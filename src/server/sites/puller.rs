@@ -1,22 +1,23 @@
 //! Pulls the instances of one site, and writes them as copies.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use roost_client::client::{Client, Credentials, TlsFiles};
+use roost_client::client::{Client, Credentials};
 use roost_cluster::blocking::work_on;
-use roost_cluster::file_access;
-use roost_core::api::{ExportPage, LinkState};
-use roost_core::sites::{self, Importer, LinkSecrets, SiteLink};
+use roost_core::api::{ExportPage, LinkState, SiteAddress};
+use roost_core::sites::{self, Holdover, Importer, LinkSecrets, SiteLink};
 use roost_core::types::{Feature, Op, truncate_message};
 
 use super::Importing;
+use super::dialer::is_refusal;
 use super::removals::Removals;
 use super::reports::SharedReports;
+use super::upkeep::{self, ANNOUNCEMENT_INTERVAL};
 
 /// The pause after a failed request.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -70,8 +71,8 @@ impl PullStatus {
 pub(super) struct Puller {
     pub(super) leader: Importing,
     pub(super) link: SiteLink,
-    /// Where to store the site's certificate authority, because the client reads it from a file.
-    pub(super) ca_file: PathBuf,
+    /// What the site last announced about its members and its certificate authority.
+    pub(super) announced: watch::Sender<SiteAddress>,
     pub(super) status: Arc<Mutex<PullStatus>>,
     pub(super) reports: SharedReports,
     pub(super) removals: Removals,
@@ -80,16 +81,14 @@ pub(super) struct Puller {
 impl Puller {
     /// Imports until the task is cancelled.
     pub(super) async fn run(self) {
-        tokio::join!(self.removals.count(&self.leader, &self.link.address.name), self.pull());
+        let site = &self.link.address.name;
+        let upkeep = upkeep::run(&self.leader, site, self.announced.subscribe());
+        tokio::join!(self.removals.count(&self.leader, site), upkeep, self.pull());
     }
 
     async fn pull(&self) {
-        let (client, secrets) = loop {
-            match self.connect() {
-                Ok(connected) => break connected,
-                Err(reason) => self.fail(reason, REFUSED_PAUSE).await,
-            }
-        };
+        let mut address = self.link.address.clone();
+        let (mut client, secrets) = self.connect(&address).await;
 
         if let Some(acceptance) = &secrets.acceptance
             && self.link.state == LinkState::Connecting
@@ -102,13 +101,24 @@ impl Puller {
         let site = &self.link.address.name;
         let mut importer = self.start_over().await;
         let mut synced_at = Instant::now();
+        let mut holdover = self.link.rebuild.map(|rebuild| Holdover::new(site, rebuild));
+        let mut announcement_due = Instant::now();
         loop {
+            if let Some(updated) = self.updated_address(&address) {
+                tracing::info!(site, urls = ?updated.urls, "the site has new members or a new CA");
+                address = updated;
+                (client, _) = self.connect(&address).await;
+            }
             if importer.is_current() && synced_at.elapsed() > RESYNC_INTERVAL {
                 importer = Importer::new(site);
             }
 
             importer.adapt_to(&self.leader.node.local());
-            let parameters = self.parameters(&importer);
+            let mut parameters = self.parameters(&importer);
+            if Instant::now() >= announcement_due {
+                announcement_due = Instant::now() + ANNOUNCEMENT_INTERVAL;
+                parameters.push(("address", "true".to_owned()));
+            }
             let page = match client.export(&parameters).await {
                 Ok(page) => page,
                 Err(error) => {
@@ -118,12 +128,15 @@ impl Puller {
             };
 
             let received_at = Instant::now();
-            if let Err(reason) = self.apply(&mut importer, &page).await {
+            if let Err(reason) = self.apply(&mut importer, holdover.as_mut(), &page).await {
                 self.fail(reason, RETRY_PAUSE).await;
                 importer = self.start_over().await;
                 continue;
             }
 
+            if let Some(announced) = &page.address {
+                self.announced.send_replace(announced.clone());
+            }
             if page.full {
                 synced_at = received_at;
             }
@@ -146,28 +159,35 @@ impl Puller {
         Importer::new(&self.link.address.name)
     }
 
-    /// Returns a client for the other site, and the link's secrets. Fails with a message for
-    /// operators.
-    fn connect(&self) -> Result<(Client, LinkSecrets), String> {
+    /// Returns the link's address if `upkeep` has changed it from `current`. Linking again is left
+    /// to a new puller.
+    fn updated_address(&self, current: &SiteAddress) -> Option<SiteAddress> {
+        let link = sites::link(&self.leader.node.local(), &current.name)?;
+        (link.state != LinkState::Connecting && link.address != *current).then_some(link.address)
+    }
+
+    /// Returns a client for the site at `address`, and the link's secrets, once that is possible.
+    async fn connect(&self, address: &SiteAddress) -> (Client, LinkSecrets) {
+        loop {
+            match self.try_connect(address) {
+                Ok(connected) => return connected,
+                Err(reason) => self.fail(reason, REFUSED_PAUSE).await,
+            }
+        }
+    }
+
+    fn try_connect(&self, address: &SiteAddress) -> Result<(Client, LinkSecrets), String> {
         let node = &self.leader.node;
         let tree = node.local();
-        let address = &self.link.address;
 
         let cluster_id = node.cluster_id().map(|id| format!("{id:032x}"));
         let secrets = sites::link_secrets(&tree, &address.name)
             .filter(|secrets| Some(&secrets.cluster_id) == cluster_id.as_ref())
             .ok_or("this site was restored from a backup: link the sites again")?;
 
-        let mut files = TlsFiles::default();
-        if let Some(ca) = &address.ca {
-            file_access::write(&self.ca_file, ca)
-                .map_err(|err| format!("cannot write {}: {err}", self.ca_file.display()))?;
-            files.ca = Some(self.ca_file.clone());
-        }
-
         let credential = secrets.credential(sites::own_name(&tree).unwrap_or_default());
-        let client = Client::new(address.urls.clone()).map_err(|err| err.message().to_owned())?;
-        Ok((client.with_tls(files).with_login(Credentials::Token(credential)), secrets))
+        let client = self.leader.dialer.link_client(address)?;
+        Ok((client.with_login(Credentials::Token(credential)), secrets))
     }
 
     /// Returns the query of the next export request, including the reports about consumers.
@@ -199,7 +219,12 @@ impl Puller {
     }
 
     /// Writes the differences between `page` and the copies. Fails with a message for operators.
-    async fn apply(&self, importer: &mut Importer, page: &ExportPage) -> Result<(), String> {
+    async fn apply(
+        &self,
+        importer: &mut Importer,
+        holdover: Option<&mut Holdover>,
+        page: &ExportPage,
+    ) -> Result<(), String> {
         let address = &self.link.address;
         if page.cluster_id != address.cluster_id {
             return Err(
@@ -210,7 +235,13 @@ impl Puller {
         let changes = {
             let tree = self.leader.node.local();
             let work = if page.full { tree.znode_count() } else { page.upsert.len() };
-            work_on(work, || importer.receive(&tree, page))
+            work_on(work, || {
+                let mut changes = importer.receive(&tree, page);
+                if let Some(holdover) = holdover {
+                    holdover.adjust(&tree, page, &mut changes, self.leader.node.cluster_ms());
+                }
+                changes
+            })
         };
 
         let written = self.leader.import(&address.name, changes).await;
@@ -218,11 +249,9 @@ impl Puller {
     }
 
     async fn fail_request(&self, error: &roost_client::client::Error) {
-        let is_refused = error.status().is_some_and(|status| status < 500 && status != 429);
-
         // The first requests of an inviting site can reach a node that has not applied the link.
         let is_new = self.status.lock().error.is_none();
-        let pause = if is_refused && !is_new { REFUSED_PAUSE } else { RETRY_PAUSE };
+        let pause = if is_refusal(error) && !is_new { REFUSED_PAUSE } else { RETRY_PAUSE };
         self.fail(error.message().to_owned(), pause).await;
     }
 

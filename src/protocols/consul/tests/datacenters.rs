@@ -69,6 +69,8 @@ async fn a_failover_instance_belongs_to_the_datacenter_in_which_it_runs() {
         assert_eq!(bed.get("/v1/health/service/web").await.json()[0]["Node"]["Datacenter"], "east");
         assert_eq!(bed.get("/v1/catalog/service/web").await.json()[0]["Datacenter"], "east");
 
+        assert_eq!(bed.get("/v1/agent/self?dc=east").await.json()["Config"]["Datacenter"], "west");
+
         for route in [
             "health/service/web",
             "health/checks/web",

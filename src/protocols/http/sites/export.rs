@@ -15,8 +15,9 @@ use roost_core::api::{EvacuationReport, ExportPage};
 use roost_core::identity::{Credentials, superuser};
 use roost_core::sites::{self, Exporter, ImporterReport};
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Op, SessionId, Txn, ZnodePath, Zxid};
+use roost_core::types::{Code, Feature, Op, SessionId, Txn, ZnodePath, Zxid};
 
+use super::links::own_address;
 use super::own_cluster_id;
 use crate::http::{HttpResult, HttpServer, ServiceError, answer};
 use crate::http_server::{authorization, parameters};
@@ -38,6 +39,11 @@ pub(crate) struct ExportParams {
     after: Option<String>,
     /// Also return failing instances, and the health of each instance.
     health: Option<bool>,
+    /// Also return this site's current members and certificate authority.
+    address: Option<bool>,
+    /// Export nothing, and only confirm that this node serves the cluster with this ID. Needs no
+    /// credential.
+    probe: Option<String>,
     /// The ID of this site's evacuation, once the importer has applied it.
     evacuation: Option<u64>,
     /// With `evacuation`: the number of the importer's consumers that have been notified.
@@ -87,6 +93,14 @@ impl ExportParams {
                     params.unreadable = Some(value);
                     continue;
                 }
+                "address" => {
+                    params.address = Some(value == "true");
+                    continue;
+                }
+                "probe" => {
+                    params.probe = Some(value);
+                    continue;
+                }
                 "after" => {
                     params.after = Some(value);
                     continue;
@@ -120,6 +134,10 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     let params = ExportParams::parse(&uri)?;
     let after = params.after.as_deref().map(ZnodePath::parse).transpose()?;
 
+    if let Some(cluster_id) = params.probe {
+        return answer_probe(&server, cluster_id).await;
+    }
+
     let token = match authorization(&headers)? {
         Some(Credentials::Token(token)) => token,
         _ => String::new(),
@@ -136,6 +154,8 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     node.instances().record_import_progress(site, params.progress()?);
     store_report(node, &tree, site, &params).await?;
     store_importer_report(node, &tree, site, &params).await?;
+    submit_report(node, sites::update_link_ops(&tree, site, |link| link.is_one_way = false))
+        .await?;
 
     // Wait until something has changed for this importer.
     let deadline = Instant::now() + WAIT;
@@ -165,7 +185,26 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
         authenticate(&tree, &cluster_id, site, secret)?;
     };
 
-    answer::ok(tree.zxid(), &ExportPage { cluster_id, evacuation: own_evacuation(&tree), ..page })
+    // The importer probes what is announced, which older members would refuse.
+    let announces = params.address == Some(true) && tree.has(Feature::LinkUpkeep);
+    let own_name = sites::own_name(&tree).filter(|_| announces);
+    let address = own_name.and_then(|name| own_address(&server, name, &[]).ok());
+
+    answer::ok(
+        tree.zxid(),
+        &ExportPage { cluster_id, address, evacuation: own_evacuation(&tree), ..page },
+    )
+}
+
+/// Responds with an empty page if this node could serve an export of the cluster `cluster_id`.
+async fn answer_probe(server: &HttpServer, cluster_id: String) -> HttpResult {
+    if cluster_id != own_cluster_id(server.node())? {
+        return Err(ServiceError::bad_arguments("another cluster responds at that address"));
+    }
+
+    // A node that was removed from the cluster fails this read.
+    server.latest().await?;
+    answer::ok(Zxid(0), &ExportPage { cluster_id, ..ExportPage::default() })
 }
 
 /// Returns the changes since the zxid `since` if this node still knows them, and otherwise a page

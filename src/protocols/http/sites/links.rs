@@ -1,7 +1,8 @@
 //! Creates and removes links.
 //!
 //! 1. The inviting site stores a secret, and returns it in a token together with its own addresses.
-//! 2. The invited site stores the link, with a new secret for each direction.
+//! 2. The invited site asks it whether the link would work (`trial.rs`). Then it stores the link,
+//!    with a new secret for each direction.
 //! 3. Its leader sends both secrets to the inviting site, which exchanges the invitation for a link
 //!    of its own. The leader repeats this until it succeeds, so the step is idempotent.
 
@@ -17,12 +18,13 @@ use roost_core::api::{
 use roost_core::identity::Peer;
 use roost_core::limits::{INVITATION_TTL_MS, SITE_LINKS_MAX, SITE_SILENCE_MS_MAX};
 use roost_core::policy::check_site_name;
-use roost_core::sites::{self, Invitation, LinkSecrets, SiteLink};
+use roost_core::sites::{self, Invitation, LinkSecrets, SiteLink, SiteRebuild};
 use roost_core::system::copy_site;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, CreateMode, Data, Feature, Op, parse_address};
 
 use super::evacuations::end_evacuation_ops;
+use super::trial::{self, LinkTrial};
 use super::{own_cluster_id, unknown};
 use crate::http::{
     BodyRequest, HttpResult, HttpServer, PathParam, QueryRequest, RemoveParams, ServiceError,
@@ -66,7 +68,8 @@ pub(crate) async fn invite_site(
 }
 
 /// Links this site with the one that issued an invitation, in both directions. The link is
-/// `connecting` until the other site has responded. An existing link to that site is replaced.
+/// `connecting` until the other site has responded. An existing link to that site is replaced,
+/// but only if the sites can reach each other with the new one.
 #[utoipa::path(post, path = "/v1/sites/links", tag = "sites", request_body = LinkSite,
     responses((status = 200, description = "The link was stored", body = SiteChanged)))]
 pub(crate) async fn link_site(
@@ -85,8 +88,11 @@ pub(crate) async fn link_site(
     // Using a token again must not replace a working link with one that the other site refuses.
     let tree = server.latest().await?.tree;
     let site = host.name.clone();
-    let accepted = sites::link_secrets(&tree, &site).and_then(|secrets| secrets.acceptance);
-    if accepted.is_some_and(|accepted| accepted.secret == secret) {
+    let is_used = |tree: &Tree| {
+        let accepted = sites::link_secrets(tree, &host.name).and_then(|secrets| secrets.acceptance);
+        accepted.is_some_and(|accepted| accepted.secret == secret)
+    };
+    if is_used(&tree) {
         return answer::ok(tree.zxid(), &SiteChanged { site, zxid: tree.zxid().0 });
     }
     if expires_at_ms < node.wall_ms() {
@@ -102,11 +108,14 @@ pub(crate) async fn link_site(
     }
 
     let acceptance = AcceptInvitation {
-        secret,
+        secret: secret.clone(),
         site: own,
         guest_secret: new_secret(),
         host_secret: new_secret(),
     };
+    check_names(&tree, &guest, &site)?;
+    trial::ask_host(&server, &host, &acceptance, sites::link(&tree, &site).is_some()).await?;
+
     let secrets = LinkSecrets {
         cluster_id: acceptance.site.cluster_id.clone(),
         inbound: acceptance.host_secret.clone(),
@@ -114,7 +123,14 @@ pub(crate) async fn link_site(
         acceptance: Some(acceptance),
     };
 
-    let plan = |tree: &Tree| link_ops(&server, tree, &guest, &host, &secrets);
+    // A retry of this request may have stored the link during the trial.
+    let plan = |tree: &Tree| {
+        if is_used(tree) {
+            Ok(Vec::new())
+        } else {
+            link_ops(&server, tree, &guest, &host, &secrets)
+        }
+    };
     let zxid = change(node, &caller.on_behalf(), plan).await?;
     answer::ok(zxid, &SiteChanged { site, zxid: zxid.0 })
 }
@@ -125,7 +141,7 @@ pub(crate) async fn link_site(
     responses((status = 200, description = "The link was stored", body = SiteChanged)))]
 pub(crate) async fn accept_invitation(
     peer: Option<Extension<Peer>>,
-    BodyRequest { server, mut caller, body }: BodyRequest<Map<String, Value>>,
+    BodyRequest { server, mut caller, mut body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
     // This route authenticates nobody, but the audit log should say where the request came from.
     if let Some(Extension(peer)) = peer {
@@ -133,8 +149,15 @@ pub(crate) async fn accept_invitation(
     }
 
     // The other site may run a newer version, so unknown fields are ignored.
-    let request: AcceptInvitation = serde_json::from_value(Value::Object(body))
-        .map_err(|err| ServiceError::bad_request(format!("invalid body: {err}")))?;
+    let invalid = |err| ServiceError::bad_request(format!("invalid body: {err}"));
+    let trial: Option<LinkTrial> =
+        serde_json::from_value(body.remove("trial").unwrap_or_default()).map_err(invalid)?;
+    let mut request: AcceptInvitation =
+        serde_json::from_value(Value::Object(body)).map_err(invalid)?;
+    if let Some(trial) = &trial {
+        request.site.urls.clone_from(&trial.urls);
+    }
+
     let site = request.site.name.clone();
     check_site_name(&site).map_err(ServiceError::bad_arguments)?;
 
@@ -167,6 +190,12 @@ pub(crate) async fn accept_invitation(
         ops.push(Op::Delete { path: path.clone(), version: None });
         Ok(ops)
     };
+
+    if let Some(trial) = trial {
+        plan(&tree)?;
+        trial.run(&server, &tree, &request.site).await?;
+        return answer::ok(tree.zxid(), &SiteChanged { site, zxid: tree.zxid().0 });
+    }
 
     let zxid = change(server.node(), &caller.on_behalf(), plan).await?;
     answer::ok(zxid, &SiteChanged { site, zxid: zxid.0 })
@@ -236,11 +265,18 @@ fn link_ops(
         LinkState::Linked => Some(server.node().wall_ms().saturating_sub(SITE_SILENCE_MS_MAX)),
         _ => replaced.last_contact_ms,
     };
+
+    let cluster_ms = server.node().cluster_ms();
+    let is_rebuilt = last_contact_ms.is_some() && replaced.address.cluster_id != address.cluster_id;
+    let rebuild = is_rebuilt.then_some(SiteRebuild { zxid: tree.zxid().0, cluster_ms });
     let link = SiteLink {
         address: address.clone(),
         state: LinkState::Connecting,
-        since_cluster_ms: server.node().cluster_ms(),
+        since_cluster_ms: cluster_ms,
         last_contact_ms,
+        is_one_way: tree.has(Feature::LinkUpkeep),
+        connect_error: None,
+        rebuild: rebuild.or(replaced.rebuild),
         ..replaced
     };
 
@@ -278,7 +314,7 @@ fn check_names(tree: &Tree, own_name: &str, other: &str) -> Result<(), ServiceEr
 
 /// Returns how other sites reach this one: at the addresses in `via`, or else at those of the
 /// members.
-fn own_address(
+pub(super) fn own_address(
     server: &HttpServer,
     name: &str,
     via: &[String],

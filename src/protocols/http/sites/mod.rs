@@ -6,6 +6,7 @@
 pub(crate) mod evacuations;
 pub(crate) mod export;
 pub(crate) mod links;
+pub(crate) mod trial;
 
 use std::path::PathBuf;
 
@@ -70,7 +71,7 @@ pub(crate) async fn describe(node: &Node, view: &View) -> Sites {
     for link in &mut summary.links {
         if let Some(contact) = contacts.remove(&link.name) {
             link.age_ms = contact.age_ms.or(link.age_ms);
-            link.error = contact.error;
+            link.error = contact.error.or(link.error.take());
         } else if link.state == LinkState::Linked {
             // The last leader would have marked the site as unreachable if it had been silent for
             // any longer than this.

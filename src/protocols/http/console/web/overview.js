@@ -92,6 +92,7 @@ const PAGE_OF = {
   settings: 'CONFIGURATION.md',
   site_evacuated: 'SITES.md#evacuate-a-site',
   site_failover: 'SITES.md#choose-when-to-fail-over',
+  site_link: 'SITES.md#maintain-a-link',
   site_omissions: 'SITES.md#find-out-why-a-service-is-missing',
   site_overlap: 'SITES.md#limits',
   site_unreachable: 'SITES.md#when-a-link-is-cut',
