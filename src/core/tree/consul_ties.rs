@@ -54,9 +54,12 @@ impl Tree {
         }
 
         match service.checks.iter().find(|check| is_working(check)) {
-            // The TTL of a suspect instance has already run out. That of a failing instance is no
-            // longer tracked, so the session would otherwise outlive its application.
-            Some(check) if check.ttl_ms.is_some() => health.is_healthy() && !service.is_failing(),
+            // The TTL of a suspect instance has already run out. A TTL that is shared or belongs to
+            // a failing instance is not tracked, so the session could outlive its application.
+            Some(check) if check.ttl_ms.is_some() => {
+                let ttl_checks = service.checks.iter().filter(|check| check.ttl_ms.is_some());
+                health.is_healthy() && !service.is_failing() && ttl_checks.count() == 1
+            }
             Some(_) => health != Health::Gone,
             None => false,
         }
@@ -155,12 +158,17 @@ mod tests {
             let change = |service: &mut CheckedService| service.report(id, (status, ""), 0);
             tree.change_checks(&path(INSTANCE), change).unwrap().1.unwrap()
         };
+        let add_ttl = |service: &mut CheckedService| {
+            service.add(HealthCheck { id: "more".into(), ..service.checks[0].clone() }, 0)
+        };
+        let second_ttl = tree.change_checks(&path(INSTANCE), add_ttl).unwrap().1.unwrap();
         let why = Silence::Silent;
 
         for (op, expected) in [
             (report("ttl", CheckStatus::Warning), [true, true]),
             (report("ttl", CheckStatus::Critical), [false, true]),
             (report("tcp", CheckStatus::Critical), [false, false]),
+            (second_ttl, [false, true]),
             (Op::Expire { session, unless_moved_from: None, why, term: None }, [false, false]),
             (Op::CloseSession { session, unless_moved_from: None }, [false, false]),
         ] {

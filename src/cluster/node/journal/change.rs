@@ -12,7 +12,9 @@ use roost_core::limits::{POLICY_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::policy;
 use roost_core::registry::{CheckedService, is_health_path, sequence_number};
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn};
+use roost_core::types::{
+    AclId, Applied, Event, EventKind, KeyRequest, KeyTxn, Op, Txn, is_consul_path,
+};
 
 use super::TxnPosition;
 use super::edits::is_lock_delay;
@@ -193,10 +195,19 @@ impl<'a> AppliedChange<'a> {
                 !self.spans_sessions && is_same_address()
             }
             Op::Keys(_) | Op::ConsulKeys(_) | Op::CloseSession { .. } => true,
-            _ => false,
+            _ => self.ends_tied_session(event),
         };
 
         owner == self.txn.session || (owner.is_lease() && acts_with_leases)
+    }
+
+    /// Returns whether `event` removes a Consul session or one of its locks because a check has
+    /// failed, and not because the client has asked to delete it.
+    fn ends_tied_session(&self, event: &Event) -> bool {
+        let is_update = |op: &Op| matches!(op, Op::SetData { .. } | Op::SetOwn { .. });
+        event.kind == EventKind::Deleted
+            && is_consul_path(event.path.as_str())
+            && self.txn.op.parts().iter().all(is_update)
     }
 
     /// Returns whether the transaction operates on etcd or Consul keys.

@@ -138,6 +138,10 @@ async fn sessions_end_with_their_checks_and_nodes() {
         assert_eq!(bed.put(CREATE_SESSION, settings).await.status, 500);
     }
 
+    // The end of a session is not a deletion that an operator could undo.
+    let audit = bed.node.access().audit_after(0, usize::MAX);
+    assert!(!audit.iter().any(|line| line.path.starts_with("/consul/sessions/")), "{audit:?}");
+
     let checks = json!([{"CheckID": "a", "TTL": "1m"}, {"CheckID": "b", "TTL": "1m"}]);
     bed.register(json!({"Name": "two", "Port": 82, "Checks": checks})).await;
     let shared = bed.put(CREATE_SESSION, json!({"Checks": ["a"]})).await;

@@ -247,7 +247,7 @@ export const rates = (values, timesMs) =>
   });
 
 // What only the clients of one protocol read, as JSON.
-const OF_ONE_PROTOCOL = ['consul.service', 'eureka-instance'];
+const OF_ONE_PROTOCOL = ['consul.service', 'consul.node', 'eureka-instance'];
 
 /** The metadata of an instance or a consumer. */
 export const metadata = (pairs) => {
