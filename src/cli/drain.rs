@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use roost_client::client::model::{Drain, DrainDelay, DrainMany, DrainReport, Drained};
 use roost_client::client::{Client, Error};
 use roost_core::limits::POLL_WAIT_MS_MAX;
+use roost_core::types::is_key_label;
 
 use super::output::{CliError, counted, escape_controls, local};
 use super::{Context, confirm, explain, parse};
@@ -22,7 +23,7 @@ const DEADLINE_DEFAULT: Duration = Duration::from_secs(30);
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("target").required(true).args(["instance", "ip", "selector"]))]
 pub struct DrainArgs {
-    /// Path of the registration, or the instance id if --service is given.
+    /// Path or etcd:KEY of the registration, or the instance id if --service is given.
     #[arg(value_name = "PATH|ID")]
     pub instance: Option<String>,
     /// Drain all instances at this address, across all services.
@@ -120,7 +121,14 @@ fn saturating_millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-pub(super) async fn execute(context: &Context, args: DrainArgs) -> Result<(), CliError> {
+pub(super) async fn execute(context: &Context, mut args: DrainArgs) -> Result<(), CliError> {
+    // With --service, the argument is an instance id, even if it looks like a key: `etcd:2379`.
+    if let (Some(instance), None) = (&mut args.instance, &args.service)
+        && is_key_label(instance)
+    {
+        *instance = parse::path(instance).map_err(CliError::Usage)?;
+    }
+
     match &args.instance {
         _ if args.end => cancel_drains(context, &args).await,
         Some(instance) => drain_one(context, &args, instance).await,

@@ -4,6 +4,7 @@
 // With ROOST_SCREENSHOTS=DIR, some tests save a picture of the page.
 
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 
 import { launchBrowser } from './browser.mjs';
 
@@ -138,6 +139,21 @@ const tests = {
       await page.getByRole('link', { name }).first().click();
       await assertShows('Revision');
     });
+  },
+
+  async 'an incident suggests a command that names an etcd registration by its key'() {
+    const { ID: lease } = await etcd.ask('lease/grant', { TTL: TTL_S });
+    await etcd.ask('kv/put', { key: base64('service/paged/1'), value: base64('10.0.30.1:80'), lease });
+    const drain = (...options) => execFileSync('roost', ['-e', HTTP, 'drain', 'etcd:service/paged/1', ...options], { stdio: 'pipe' });
+    drain('--force', '--no-wait', '--deadline', '10m', '--reason', 'a paged drain');
+
+    await visit('overview', { incident: 'paged' }, async (page) => {
+      const command = page.getByText("roost drain 'etcd:service/paged/1' --end");
+      await command.waitFor();
+      drain('--end');
+      await command.waitFor({ state: 'detached' });
+    });
+    await etcd.ask('lease/revoke', { ID: lease });
   },
 
   async 'the editor highlights, grows, marks the line of an error, and asks before it discards edits'() {

@@ -10,7 +10,7 @@ use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgenc
 use roost_core::checkup::join_with_and;
 use roost_core::policy::{self, Kind, Pattern};
 use roost_core::system::{Drain, Remark};
-use roost_core::types::{NodeId, ZnodePath, parse_address};
+use roost_core::types::{NodeId, ZnodePath, display_path, parse_address};
 
 use super::audit::{is_by_people, may_read};
 use super::long_reads::run_blocking;
@@ -524,7 +524,7 @@ fn describe_change(line: &AuditLine) -> String {
     match (policy::parse_path(&line.path), drained) {
         (Some((Kind::Overrides, name)), _) => format!("{verb} the override {name}"),
         (Some((kind, name)), _) => format!("{verb} the {} policy {name}", kind.name()),
-        (None, Some(target)) => format!("{verb} the drain of {target}"),
-        (None, None) => format!("{verb} {}", line.path),
+        (None, Some(target)) => format!("{verb} the drain of {}", display_path(target.as_str())),
+        (None, None) => format!("{verb} {}", display_path(&line.path)),
     }
 }

@@ -50,8 +50,8 @@ impl Happened {
         matches!(self, Happened::Left | Happened::Expired | Happened::Removed)
     }
 
-    /// Returns how an update of a registration changed the outcome of its checks. Only instances
-    /// with a TTL check count, because the others get a health record when a check fails.
+    /// Returns how an update of a registration changed the outcome of its checks. Instances with
+    /// only probed checks do not count, because they get a health record when a check fails.
     fn from_check_results(event: &Event) -> Option<Happened> {
         if !CheckedService::is_candidate_name(event.path.name()) {
             return None;
@@ -60,9 +60,11 @@ impl Happened {
         let (former, _) = event.former.as_deref()?;
         let (_, before) = CheckedService::parse_data(former.as_deref()?)?;
         let (_, after) = CheckedService::parse_data(event.data.as_deref()?)?;
+
+        let is_reported = |it: &CheckedService| it.checks.iter().any(|check| check.probe.is_none());
         match (before.has_failed_check(), after.has_failed_check()) {
-            (false, true) if after.has_ttl() => Some(Happened::Unhealthy),
-            (true, false) if before.has_ttl() => Some(Happened::Recovered),
+            (false, true) if is_reported(&after) => Some(Happened::Unhealthy),
+            (true, false) if is_reported(&before) => Some(Happened::Recovered),
             _ => None,
         }
     }

@@ -8,7 +8,7 @@ use roost_core::access::Right;
 use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
 use roost_core::checkup::{format_command, format_option, shell_quote};
 use roost_core::policy::Kind;
-use roost_core::types::{NodeId, ZnodePath, map_of};
+use roost_core::types::{NodeId, ZnodePath, display_path, map_of};
 
 use super::condition::Fleet;
 use super::grouping::Incident;
@@ -344,7 +344,7 @@ fn end_drain_action(path: &ZnodePath) -> IncidentAction {
         about: "Send traffic to the instances again".to_owned(),
         command: format!(
             "roost drain {} --end --reason 'drained by mistake'",
-            shell_quote(path.as_str())
+            shell_quote(&display_path(path.as_str()))
         ),
         requests: vec![ActionRequest {
             params: Some(instance),
