@@ -12,6 +12,7 @@
 //! `#[serde(flatten)]`.
 
 mod access;
+mod checks;
 mod cluster;
 mod edits;
 mod fleet;
@@ -28,14 +29,15 @@ mod undo;
 mod watch;
 mod znodes;
 
+pub use crate::registry::Endpoint;
 pub(crate) use crate::registry::describes_instance;
-pub use crate::registry::{Endpoint, InstanceCheck};
 
 pub use access::{
     Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
     CreateToken, PermittedPattern, SetGrant, SetLogins, SetUser, TestAccess, TokenCreated, UserSet,
     WhoAmI,
 };
+pub use checks::InstanceCheck;
 pub use cluster::{
     Checkup, Cluster, DigestAnswer, Finding, Member, MemberStatus, NewAddresses, NodeStatus,
     RecordBackup, Urgency,

@@ -37,7 +37,6 @@ mod role;
 pub(crate) use described::describes_instance;
 
 pub use catalog_node::{CONSUL_NODE_KEY, CONSUL_NODES, CatalogNode};
-pub use check_results::InstanceCheck;
 pub use checks::{
     CheckRequest, CheckResult, CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE,
     PERSISTENT, STARTING,

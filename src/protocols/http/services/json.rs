@@ -117,7 +117,7 @@ pub(crate) fn to_provider(
         metadata,
         status,
         health: checked.reported_health(health.0).name().to_owned(),
-        checks: checked.into_results(health.0),
+        checks: checked.into_results(health.0).map(Into::into).collect(),
         session: owner_session(stat),
         czxid: stat.czxid.0,
         version: stat.version,
@@ -176,7 +176,7 @@ fn to_gone(service: &ServiceView<'_>, entry: &ListEntry<'_>, reason: &str) -> Go
         reason: reason.to_owned(),
         host,
         port,
-        checks: checked.into_results(entry.health.0),
+        checks: checked.into_results(entry.health.0).map(Into::into).collect(),
     }
 }
 

@@ -1,0 +1,44 @@
+use serde::{Deserialize, Serialize};
+
+use crate::registry::{CheckStatus, HealthCheck};
+
+/// A health check of an instance, with its latest result.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct InstanceCheck {
+    /// The check ID.
+    pub id: String,
+    /// The name of the check.
+    pub name: String,
+    /// `ttl`, `http`, `tcp` or `grpc`. Empty for a check that neither expires nor is run by roost.
+    pub kind: String,
+    /// `passing`, `warning` or `critical`.
+    pub status: String,
+    /// Whether the check is critical only because it has no result yet.
+    pub pending: bool,
+    /// The output that accompanied the status.
+    pub output: String,
+    /// The notes in the check's definition.
+    pub notes: String,
+}
+
+impl From<HealthCheck> for InstanceCheck {
+    fn from(check: HealthCheck) -> InstanceCheck {
+        let scheme = check.probe.as_deref().and_then(|probe| probe.split_once("://"));
+        let kind = match scheme {
+            Some((scheme, _)) => scheme,
+            None if check.ttl_ms.is_some() => "ttl",
+            None => "",
+        };
+
+        InstanceCheck {
+            kind: kind.to_owned(),
+            status: check.status.name().to_owned(),
+            pending: check.status == CheckStatus::Critical && !check.has_failed(),
+            id: check.id,
+            name: check.name,
+            output: check.output,
+            notes: check.notes,
+        }
+    }
+}
