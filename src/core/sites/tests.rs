@@ -36,10 +36,14 @@ struct TestSite {
 
 impl TestSite {
     fn new(name: &'static str, other: &'static str) -> TestSite {
+        TestSite::with_tree(name, other, Tree::new().with_all_features())
+    }
+
+    fn with_tree(name: &'static str, other: &'static str, tree: Tree) -> TestSite {
         let mut site = TestSite {
             name,
             other,
-            tree: Tree::new().with_all_features(),
+            tree,
             session: SessionId::NONE,
             events: Vec::new(),
             importer: Importer::new(other),

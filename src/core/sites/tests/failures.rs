@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 
-use super::WEB;
 use super::network::{App, Network};
+use super::{TestSite, WEB};
 use crate::api::LinkState;
 use crate::registry::{CheckStatus, Health};
 use crate::sites::choice::{EVACUATION_GRACE_MS, UNREACHABLE_HOLD_MS};
 use crate::sites::{FailoverForecast, RemainingInstances};
-use crate::types::CreateMode;
+use crate::tree::Tree;
+use crate::tree::testing::apply;
+use crate::types::{CreateMode, Op, Requirement, SessionId};
 
 const EAST: usize = 0;
 const WEST: usize = 1;
@@ -154,6 +156,31 @@ fn an_instance_is_replaced_only_by_one_that_its_consumers_would_get() {
         assert!(network.called(EAST).starts_with("e unique"), "{missing}");
         assert!(network.sites[EAST].children("/roost/sites/exempt").is_empty());
     }
+}
+
+#[test]
+fn a_site_with_older_members_plans_only_what_they_can_apply() {
+    let raise = |level| Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 };
+    let mut tree = Tree::new();
+    apply(&mut tree, SessionId::NONE, raise(5));
+
+    let mut network = Network::new(2);
+    network.sites[EAST] = TestSite::with_tree("east", "west", tree);
+    network.without_health.insert(EAST);
+    network.start(EAST, "prod", App { group: Some("PROD"), ..PLAIN });
+    network.start(EAST, "e", PLAIN);
+    network.start(WEST, "w", PLAIN);
+    network.set_evacuated(EAST, EAST, true);
+    assert_eq!(network.called(EAST), "e prod w");
+
+    network.set_link(EAST, WEST, LinkState::Unreachable);
+    let east = &mut network.sites[EAST];
+    assert_eq!(east.planner.plan(&east.tree, 0), []);
+
+    network.set_link(EAST, WEST, LinkState::Linked);
+    network.run(0);
+    network.sites[EAST].apply(raise(6));
+    assert_eq!(network.called(EAST), "prod w");
 }
 
 #[test]
