@@ -801,7 +801,7 @@ const tests = {
 
   async 'each page of the manual that the console names exists'() {
     await visit('ui/', async (page) => {
-      const folder = await page.locator('link[rel=stylesheet]').evaluate((link) => link.href.replace('style.css', ''));
+      const folder = await page.locator('link[href$="style.css"]').evaluate((link) => link.href.replace('style.css', ''));
       const sources = ['overview.js', 'nodes.js', 'parts.js', 'policies.js', 'services.js', 'text.js'].map(async (name) => (await fetch(folder + name)).text());
       const names = (await Promise.all(sources)).join().matchAll(/'([A-Z]+\.md)(?:#([\w-]+))?'/g);
       for (const [name, file, section] of names) {
