@@ -876,6 +876,10 @@ const tests = {
           const drain = page.getByRole('button', { name: 'Drain…' });
           assert.ok(await drain.isDisabled());
           assert.match(await drain.getAttribute('title'), /steer/);
+          await row(page, '10.0.0.1').getByRole('link').first().click();
+          await page.getByText('This instance is receiving traffic.').waitFor();
+          assert.ok(await drain.isDisabled());
+          await page.goBack();
           await ask('PUT', '/v1/access/grants/on-call', { may: 'steer', pattern: '/services/**', to: ['user:ann'] }, admin);
           await page.reload();
           await row(page, '10.0.0.1').getByRole('checkbox').check();

@@ -20,14 +20,12 @@ export function historyParts({ name, ns }) {
   };
 }
 
-/** Returns whether an override selects `instance`, which belongs to the service `name`. */
-function selects({ pattern, ip, instance: id, selector = {} }, instance, { name, ns }) {
-  // A pattern under /services also matches the service's instances in other layouts.
-  const nativePath = `${ns ? `/ns/${ns}` : ''}/services/${name}/providers/${instance.id}`;
+/** Returns whether an override selects `instance`. */
+function selects({ pattern, ip, instance: id, selector = {} }, instance) {
   const address = `${instance.host}:${instance.port}`;
 
   return (
-    [instance.path, nativePath].some((path) => covers(pattern, path)) &&
+    covers(pattern, instance.path) &&
     (!ip || ip === instance.host || ip === address) &&
     (!id || id === instance.id || id === address) &&
     Object.entries(selector).every(([key, value]) => instance.metadata[key] === value)
@@ -43,7 +41,7 @@ export function historyView({ history, audit, reasons, registeredMs }, instance,
     if (current.includes(override)) return true;
 
     const wasRegistered = line.at_ms >= registeredMs?.value;
-    return wasRegistered && line.policy?.pattern && selects(line.policy, instance, params);
+    return wasRegistered && line.policy?.pattern && selects(line.policy, instance);
   }
 
   const namesInstance = ({ list, ids }) => ids.some((id) => `${list}/${id}` === instance.path);
