@@ -223,6 +223,8 @@ async fn keys_go_by_their_own_names() {
         shell.ok(line).await;
     }
     shell.fails(1, "kv undo -r app/", &["exists again"]).await;
+    let unrelated = shell.json("kv put --store etcd /cfg/a bad").await["zxid"].take();
+    shell.fails(1, &format!("kv undo app/🚀 --change {unrelated}"), &["nothing to undo"]).await;
     for line in ["kv put app/token x", "kv rm app/token", "kv put app/🚀 bad"] {
         shell.ok(line).await;
     }

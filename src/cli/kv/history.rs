@@ -171,6 +171,7 @@ fn abbreviate(value: &EditValue) -> String {
 pub(super) async fn undo(context: &Context, args: KvUndoArgs) -> Result<(), CliError> {
     let target = UndoTarget::fetch(context, args.keys.path()?, PathStyle::Labels).await?;
     if !target.is_known() {
+        target.check_readable(context).await?;
         return Err(args.keys.unknown()?);
     }
 

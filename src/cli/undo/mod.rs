@@ -75,6 +75,12 @@ pub(super) async fn revert(
         })?,
     };
 
+    let is_empty =
+        response.restored.is_empty() && response.counters.is_empty() && response.refused.is_empty();
+    if let Some(target) = target.filter(|target| is_empty && target.style == PathStyle::Labels) {
+        return Err(local(format!("change {deletion} has nothing to undo at {}", target.name())));
+    }
+
     let style = target.map_or_else(PathStyle::for_stdout, |target| target.style);
     context.output.result(&response, || format_undone(&response, style))?;
     if dry_run { Ok(()) } else { check_complete(&response.refused, style) }
@@ -205,6 +211,12 @@ fn format_overwrites(overwrites: &[Edit]) -> String {
             edit.reason.clone().unwrap_or_default(),
         ]
     };
+
+    // Under its label, a key would appear once for its value and once for its attributes.
+    let style = PathStyle::for_stdout();
+    let mut overwrites: Vec<&Edit> = overwrites.iter().collect();
+    overwrites.dedup_by_key(|edit| (edit.zxid, style.show(&edit.path)));
+
     let heading = ["NUMBER", "TIME", "PATH", "BY", "REASON"];
-    format!("\nOverwritten values:\n{}", table_with_keys(heading, overwrites.iter().map(row)))
+    format!("\nOverwritten values:\n{}", table_with_keys(heading, overwrites.into_iter().map(row)))
 }

@@ -105,7 +105,15 @@ impl UndoTarget {
             || !self.deletions.listed.deletions.is_empty()
     }
 
-    fn name(&self) -> String {
+    /// Fails if the user may not read the target, which also hides its history.
+    pub(in crate::cli) async fn check_readable(&self, context: &Context) -> Result<(), CliError> {
+        match context.client.get(self.path.as_str(), ReadOptions::Linearizable).await {
+            Err(error) if error.is("no_auth") => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn name(&self) -> String {
         self.style.show(self.path.as_str())
     }
 
@@ -150,6 +158,7 @@ impl UndoTarget {
         match overwrite {
             Some(number) => self.check_nothing_hidden_after(number).map(|()| number),
             None => {
+                self.check_readable(context).await?;
                 self.check_no_overwrite_after(context, 0).await?;
                 Err(self.nothing_to_undo())
             }

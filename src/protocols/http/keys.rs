@@ -404,7 +404,7 @@ pub(crate) async fn delete_keys(
     let DeleteKeysParams { store, prefix, namespace, force, dry_run, reason } = params;
     if prefix.is_empty() && !force && !dry_run {
         return Err(ServiceError::bad_arguments(
-            "the prefix is empty: to delete every key of the store, use force=true (--force)",
+            "the prefix is empty: to delete every key of the store, use force=true (--all --force)",
         ));
     }
 
