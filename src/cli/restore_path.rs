@@ -38,6 +38,7 @@ const COORDINATION_DATA: &str =
 const CONSUL_LOCK: &str =
     "it is a Consul lock, which a session holds or held, so only its clients should write it";
 const OWNED: &str = "it now belongs to a session or lease, so it may be a lock";
+const UNREADABLE: &str = "you may not read it, so its subtree was not compared with the backup";
 
 /// The path prefix of policies.
 const POLICIES: &str = "/roost/policies/";
@@ -236,12 +237,31 @@ async fn fetch_live_znodes(
 
     visit_descendants(client, root.as_str(), true, &mut |path, child| {
         let found = child.stat.map(|stat| (child.payload, stat));
+        let is_readable = found.is_some();
         present.insert(path.to_owned(), found);
+
         // Only descend into znodes that the backup has. Everything under the others is newer too.
-        tree.get(path).is_some_and(|znode| znode.site().is_none()) && may_hold_restorable(path)
+        is_readable
+            && tree.get(path).is_some_and(|znode| znode.site().is_none())
+            && may_hold_restorable(path)
     })
     .await?;
     Ok(present)
+}
+
+/// Returns whether the state of `path` in the running cluster is known, which it is not at or under
+/// an unreadable znode.
+fn is_compared(path: &ZnodePath, present: &LiveZnodes) -> bool {
+    path.self_and_ancestors().all(|path| !matches!(present.get(path), Some(None)))
+}
+
+/// Returns whether the backup has more at `root` than failover instances and their folders.
+fn has_local_contents(backup: &Tree, root: &ZnodePath) -> bool {
+    backup.subtree(root.as_str()).any(|(path, znode)| {
+        let is_folder = znode.num_children() > 0 || backup.services().list(path.as_str()).is_some();
+        let has_data = znode.bytes().is_some_and(|data| !data.is_empty());
+        znode.site().is_none() && (has_data || !is_folder)
+    })
 }
 
 /// Converts a znode from the backup to the form that the undo API accepts.
@@ -295,8 +315,17 @@ impl Comparison {
         }
 
         let mut comparison = Comparison::default();
-        for item in items.values() {
-            comparison.add_item(backup, item, present, overwrite);
+        for (path, item) in &items {
+            if is_compared(path, present) {
+                comparison.add_item(backup, item, present, overwrite);
+            } else if present.contains_key(path.as_str()) && has_local_contents(backup, path) {
+                let message = UNREADABLE.to_owned();
+                comparison.skipped.push(NotRestored {
+                    path: path.to_string(),
+                    message,
+                    failed: true,
+                });
+            }
         }
         comparison
     }
@@ -401,7 +430,10 @@ fn plan_requests(
 
     let mut requests = Vec::new();
     let existing = backup.subtree(root.as_str()).filter(|(path, znode)| {
-        is_restorable(path) && znode.site().is_none() && present.contains_key(path.as_str())
+        is_restorable(path)
+            && znode.site().is_none()
+            && present.contains_key(path.as_str())
+            && is_compared(path, present)
     });
     let counters: Vec<(String, u32)> =
         existing.filter_map(|(path, _)| counter_of(path.as_str())).collect();
