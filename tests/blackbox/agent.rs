@@ -234,7 +234,7 @@ async fn a_drained_command_stays_drained_and_a_second_signal_does_not_wait_for_a
     let log = create_log(cluster.dir.path(), "run");
     let mut process = Process::roost(&args, &cluster.endpoints(), &log);
     process.wait_for_output("registered a").await;
-    shell.ok("drain --service web a --force --deadline 1h").await;
+    assert_eq!(shell.run("drain --service web a --force --deadline 1h").await.code, 0);
 
     drop(listener);
     process.wait_for_output("deregistered a").await;
