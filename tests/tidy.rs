@@ -25,6 +25,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
         &[
             "src/core/api/",
             "src/core/registry/endpoint.rs",
+            "src/core/types/import.rs",
             "src/core/types/member.rs",
             "src/core/types/mode.rs",
             "src/protocols/http/",
