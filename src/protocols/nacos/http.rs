@@ -21,13 +21,12 @@ use super::instance::{InstanceParams, beat_interval_ms};
 use super::limits::NACOS_BODY_BYTES_MAX;
 use super::list::{HTTP_CACHE_MS, ListFilter, ServiceSummary};
 use super::name::{DEFAULT_GROUP, ServiceName};
-use super::writes::{Liveness, instance_path, register, update};
+use super::writes::{Liveness, instance_path, register, renew_if_drained, update};
 use super::{NacosServer, REQUEST_TIMEOUT, increment, namespaces};
 use crate::http_server::{
     BodyBudget, authorization, build_response, check_client, read_body, with_limits,
 };
 use crate::services::error::ErrorCause::{Failed, Rejected};
-use crate::services::registration::renew_drained;
 use crate::services::{self, Caller, ServiceError};
 
 const UNKNOWN_URL: (StatusCode, &str) = (StatusCode::NOT_FOUND, "unknown URL");
@@ -302,7 +301,7 @@ impl NacosRequest<'_> {
                 register(server, caller, &name, instance, Liveness::Heartbeats).await?;
             }
         } else if !services::renew(server.node(), caller, &path).await?
-            && !renew_drained(server.node(), caller, &path)
+            && !renew_if_drained(server.node(), caller, &name, &instance)
         {
             let not_found =
                 json!({ "code": 21_003, "message": "instance not found", "data": null });
@@ -343,7 +342,7 @@ impl NacosRequest<'_> {
         // An instance without a port is never stored, so there is nothing to renew.
         if instance.has_port()
             && !services::renew(node, &self.caller, &path).await?
-            && !renew_drained(node, &self.caller, &path)
+            && !renew_if_drained(node, &self.caller, &name, &instance)
         {
             if full_beat.is_empty() {
                 code = 20_404;

@@ -3,14 +3,14 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
-use roost_core::system::BY_HEARTBEAT_FIELD;
+use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
 use super::instance::InstanceParams;
 use super::name::ServiceName;
 use super::{NacosServer, increment};
-use crate::services::registration::register_connected;
+use crate::services::registration::{register_connected, renew_drained};
 use crate::services::{self, Caller, ServiceError};
 
 /// How a client keeps its instance alive.
@@ -42,6 +42,28 @@ pub(super) fn instance_path(
         candidates.find(|path| path.name().ends_with(&suffix))
     });
     Ok(existing.cloned().unwrap_or(exact))
+}
+
+/// Records a heartbeat for an instance that a drain has removed, and returns whether there is one.
+/// The cluster is ignored, as in [`instance_path`].
+pub(super) fn renew_if_drained(
+    node: &Node,
+    caller: &Caller,
+    name: &ServiceName,
+    instance: &InstanceParams,
+) -> bool {
+    let tree = node.local();
+    let Some(drains) = tree.get(DRAINS) else { return false };
+
+    let [prefix, suffix] = instance.name_affixes(name);
+    let start = name.directory.child(&prefix).and_then(|path| Drain::record_path(&path));
+    let Ok(start) = start else { return false };
+
+    drains
+        .children_after(start.as_str())
+        .take_while(|record| record.as_str().starts_with(start.as_str()))
+        .filter_map(Drain::target_path)
+        .any(|path| path.name().ends_with(&suffix) && renew_drained(node, caller, &path))
 }
 
 /// Registers an instance, or replaces its registration. Returns its path.

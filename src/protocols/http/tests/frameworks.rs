@@ -392,7 +392,15 @@ async fn a_nacos_http_client_stays_drained_until_it_restarts() {
     drain_past_deadline(&api, &path).await;
     send(&full_beat).await;
     assert!(!is_listed().await);
-    send(register).await;
+
+    // The Python client registers with a cluster that its beats do not mention.
+    send(&register.replace("POST", "DELETE")).await;
+    let register = format!("{register}&clusterName=None");
+    send(&register).await;
+    drain_past_deadline(&api, &first_instance(&api.node, "shop")).await;
+    send(&full_beat).await;
+    assert!(!is_listed().await);
+    send(&register).await;
     assert!(is_listed().await);
 }
 
