@@ -4,7 +4,6 @@ use axum::extract::Request;
 
 use roost_cluster::node::Node;
 use roost_core::registry::to_native_path;
-use roost_core::system::RUN_ID_FIELD;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, SessionId, ZnodePath};
 
@@ -14,7 +13,7 @@ use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
-use crate::services::registration::{provider_path, renew_drained};
+use crate::services::registration::{provider_path, renew_drained, set_run_id};
 use crate::services::{self, Caller, ServiceError};
 
 /// Finds the path of the Eureka instance `id` in `app`. `dirty` is the client's
@@ -58,7 +57,7 @@ pub(super) async fn register(
     let (mut registration, timeout_ms) =
         parse_registration(app, &fields).map_err(ServiceError::bad_arguments)?;
     if let Some(run_id) = parse_run_id(&fields, server.node.wall_ms()) {
-        registration.more.insert(RUN_ID_FIELD.to_owned(), run_id.into());
+        set_run_id(&mut registration, &run_id);
     }
 
     // The catalog only knows the changes since it was built. Build it before many instances

@@ -3,14 +3,15 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
-use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
 use super::instance::InstanceParams;
 use super::name::ServiceName;
 use super::{NacosServer, increment};
-use crate::services::registration::{register_connected, renew_drained};
+use crate::services::registration::{
+    drained_paths, mark_by_heartbeat, register_connected, renew_drained,
+};
 use crate::services::{self, Caller, ServiceError};
 
 /// How a client keeps its instance alive.
@@ -52,17 +53,11 @@ pub(super) fn renew_if_drained(
     name: &ServiceName,
     instance: &InstanceParams,
 ) -> bool {
-    let tree = node.local();
-    let Some(drains) = tree.get(DRAINS) else { return false };
-
     let [prefix, suffix] = instance.name_affixes(name);
-    let start = name.directory.child(&prefix).and_then(|path| Drain::record_path(&path));
-    let Ok(start) = start else { return false };
+    let Ok(prefix) = name.directory.child(&prefix) else { return false };
 
-    drains
-        .children_after(start.as_str())
-        .take_while(|record| record.as_str().starts_with(start.as_str()))
-        .filter_map(Drain::target_path)
+    drained_paths(&node.local(), &prefix)
+        .into_iter()
         .any(|path| path.name().ends_with(&suffix) && renew_drained(node, caller, &path))
 }
 
@@ -83,7 +78,7 @@ pub(super) async fn register(
     let mut registration = instance.into_registration(name)?;
     registration.id = Some(path.name().to_owned());
     if liveness == Liveness::OnlyHeartbeats {
-        registration.more.insert(BY_HEARTBEAT_FIELD.to_owned(), true.into());
+        mark_by_heartbeat(&mut registration);
     }
 
     let timeout_ms = match liveness {

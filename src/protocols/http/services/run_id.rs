@@ -8,9 +8,9 @@ use axum::http::request::Parts;
 
 use roost_core::api::Registration;
 use roost_core::limits::RUN_ID_BYTES_MAX;
-use roost_core::system::RUN_ID_FIELD;
 
 use crate::http::ServiceError;
+use crate::services::registration::set_run_id;
 
 /// Extracts the header `Roost-Run-Id`.
 pub(crate) struct RunId(Option<String>);
@@ -19,7 +19,7 @@ impl RunId {
     /// Adds the run ID to the fields that are stored with `registration`.
     pub(super) fn add_to(&self, mut registration: Registration) -> Registration {
         if let Some(id) = &self.0 {
-            registration.more.insert(RUN_ID_FIELD.to_owned(), id.as_str().into());
+            set_run_id(&mut registration, id);
         }
         registration
     }

@@ -9,13 +9,37 @@
 
 use roost_cluster::node::{Node, find_drain, on_behalf};
 use roost_core::access::Right;
+use roost_core::api::Registration;
 use roost_core::overrides;
-use roost_core::system::{DRAINS, Drain, read_run_id};
+use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, RUN_ID_FIELD, read_run_id};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath};
 
 use super::in_session::{NewRegistration, owner_of};
 use crate::services::{Caller, ServiceError, write};
+
+/// Stores the ID of the provider's run with its `registration`, so that a drain can follow it.
+pub(crate) fn set_run_id(registration: &mut Registration, run_id: &str) {
+    registration.more.insert(RUN_ID_FIELD.to_owned(), run_id.into());
+}
+
+/// Marks a `registration` that a heartbeat has caused, so that its drain ends at the deadline.
+pub(crate) fn mark_by_heartbeat(registration: &mut Registration) {
+    registration.more.insert(BY_HEARTBEAT_FIELD.to_owned(), true.into());
+}
+
+/// Returns the paths that start with `prefix` and have a drain, before or after its deadline.
+pub(crate) fn drained_paths(tree: &Tree, prefix: &ZnodePath) -> Vec<ZnodePath> {
+    let Some((drains, start)) = tree.get(DRAINS).zip(Drain::record_path(prefix).ok()) else {
+        return Vec::new();
+    };
+
+    drains
+        .children_after(start.as_str())
+        .take_while(|record| record.as_str().starts_with(start.as_str()))
+        .filter_map(Drain::target_path)
+        .collect()
+}
 
 /// Returns the session of the provider whose registration at `path` a drain has removed.
 pub(crate) fn drained_session(tree: &Tree, path: &ZnodePath) -> Option<SessionId> {

@@ -10,7 +10,10 @@ mod drained;
 mod in_session;
 mod sessionless;
 
-pub(crate) use drained::{count_draining, drained_session, is_drained, renew_drained};
+pub(crate) use drained::{
+    count_draining, drained_paths, drained_session, is_drained, mark_by_heartbeat, renew_drained,
+    set_run_id,
+};
 pub(crate) use in_session::{
     NewRegistration, RegistrationResult, declared_registration, deregister, deregistration_error,
     end_session, owner_of, provider_path, register_all, register_in_session, unchanged_incarnation,
