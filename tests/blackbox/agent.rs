@@ -219,18 +219,20 @@ async fn a_command_gets_its_signal_after_the_drain_or_after_a_second_signal() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_command_stays_drained_and_a_second_signal_does_not_wait_for_a_hung_registry() {
+async fn a_drain_lasts_until_a_restart_and_a_second_signal_does_not_wait_for_a_hung_registry() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let shell = Shell { endpoints: cluster.endpoints() };
     let addr = format!("127.0.0.1:{}", cluster.ports.get(10));
+    let check_addr = format!("127.0.0.1:{}", cluster.ports.get(11));
     let line = format!(
-        "run --service web --id a --addr {addr} --check tcp://{addr} --check-interval 50ms \
+        "run --service web --id a --addr {addr} --check tcp://{check_addr} --check-interval 50ms \
          --check-fail 2/2 -- sleep 600"
     );
     let args: Vec<&str> = line.split(' ').collect();
 
-    let listener = TcpListener::bind(&addr).await.unwrap();
+    let application = TcpListener::bind(&addr).await.unwrap();
+    let listener = TcpListener::bind(&check_addr).await.unwrap();
     let log = create_log(cluster.dir.path(), "run");
     let mut process = Process::roost(&args, &cluster.endpoints(), &log);
     process.wait_for_output("registered a").await;
@@ -238,9 +240,17 @@ async fn a_drained_command_stays_drained_and_a_second_signal_does_not_wait_for_a
 
     drop(listener);
     process.wait_for_output("deregistered a").await;
-    let _listener = TcpListener::bind(&addr).await.unwrap();
+    let listener = TcpListener::bind(&check_addr).await.unwrap();
     let listed = async || client.service("web").await.ok()?.providers.pop();
     assert_eq!(eventually("the instance is back", listed).await.status, "draining");
+
+    // This time the application's own port closes too, as it does in a restart.
+    drop((application, listener));
+    let is_gone = async || (provider_count(&client, "web").await == 0).then_some(());
+    eventually("the instance is deregistered", is_gone).await;
+    let _application = TcpListener::bind(&addr).await.unwrap();
+    let _listener = TcpListener::bind(&check_addr).await.unwrap();
+    assert_eq!(eventually("the instance is back", listed).await.status, "up");
 
     // Two signals of the same kind could be merged into one.
     cluster.nodes[0].process().signal(Signal::SIGSTOP);

@@ -1,11 +1,15 @@
 //! Health checks for `roost run`, and the thresholds that turn their results into a health state.
 
 use std::collections::VecDeque;
+use std::io::ErrorKind;
 use std::str::FromStr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::TryFutureExt;
 use serde_json::{Value, json};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
@@ -117,6 +121,31 @@ impl CheckHealth {
     }
 }
 
+/// Detects that another supervisor has restarted the application, which ends its drain. A failed
+/// check alone does not show that, but a closed port does.
+pub(super) struct RestartDetector {
+    host: String,
+    port: u16,
+    has_restarted: AtomicBool,
+}
+
+impl RestartDetector {
+    /// Creates a detector for the application that listens on `host` and `port`.
+    pub(super) fn new(host: &str, port: u16) -> RestartDetector {
+        RestartDetector { host: host.to_owned(), port, has_restarted: AtomicBool::new(false) }
+    }
+
+    /// Returns whether the application has restarted since the last call.
+    pub(super) fn take_restart(&self) -> bool {
+        self.has_restarted.swap(false, Ordering::SeqCst)
+    }
+
+    async fn is_port_closed(&self, limit: Duration) -> bool {
+        let result = timeout(limit, TcpStream::connect((self.host.as_str(), self.port))).await;
+        matches!(result, Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused)
+    }
+}
+
 /// Runs `check` periodically and publishes the health state to `report`. Logs each state change
 /// through `log`. Returns once `report` has no receivers.
 pub(super) async fn run_checks(
@@ -125,11 +154,14 @@ pub(super) async fn run_checks(
     period: Duration,
     check_timeout: Duration,
     report: watch::Sender<bool>,
+    restarts: Arc<RestartDetector>,
     log: impl Fn(&Value, &str),
 ) {
     let mut ticks = interval(period);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut last_logged = None;
+    // Whether the port was closed during the current series of failed checks.
+    let mut was_closed = false;
 
     while !report.is_closed() {
         ticks.tick().await;
@@ -138,6 +170,13 @@ pub(super) async fn run_checks(
 
         // Only wake the receivers if the state has changed.
         report.send_if_modified(|before| std::mem::replace(before, is_healthy) != is_healthy);
+
+        // This comes after the report, so that a hung host does not delay the deregistration.
+        was_closed =
+            result.is_err() && (was_closed || restarts.is_port_closed(check_timeout).await);
+        if was_closed && !is_healthy {
+            restarts.has_restarted.store(true, Ordering::SeqCst);
+        }
 
         if last_logged == Some(is_healthy) {
             continue;

@@ -47,6 +47,7 @@ const EXIT_NOT_STARTED: u8 = 127;
 pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Result<u8, CliError> {
     let registry = registry(&args.of, global)?;
     let registration = args.instance.registration(&global.endpoint[0])?;
+    let restarts = Arc::new(check::RestartDetector::new(&registration.host, registration.port));
     let service = ServiceProvider { name: args.service.clone(), registration };
     let sessions = open_session_store(&args, &service)?;
 
@@ -64,6 +65,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     let command = Arc::new(RegisteredCommand {
         service,
         as_json,
+        restarts: restarts.clone(),
         drain: ShutdownOptions { drain: args.drain_timeout, grace: args.drain_grace },
         stop: CancellationToken::new(),
         skips_drain: watch::Sender::new(false),
@@ -84,6 +86,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
             args.check_interval,
             args.check_timeout,
             report.clone(),
+            restarts,
             move |line, text| log_to_stderr(as_json, line, text),
         ))
     });
@@ -208,6 +211,7 @@ type RegistrationResult = Result<(), String>;
 struct RegisteredCommand {
     service: ServiceProvider,
     as_json: bool,
+    restarts: Arc<check::RestartDetector>,
     drain: ShutdownOptions,
     /// Ends the registration permanently.
     stop: CancellationToken,
@@ -292,6 +296,10 @@ impl RegisteredCommand {
                 biased;
                 () = self.stop.cancelled() => return,
                 () = wait_until_registrable(&mut health, &mut terminating) => {}
+            }
+
+            if self.restarts.take_restart() {
+                run_id = rand::random();
             }
 
             // Stay registered until one of the conditions no longer holds.
