@@ -198,9 +198,14 @@ impl<'a> SubsetChoice<'a> {
         true
     }
 
-    /// Returns the failover instances whose site has been silent for less than `limit_ms`.
+    /// Returns the instances of the sites that are in use, and have been silent for less than
+    /// `limit_ms`. That includes new copies, which arrive just before a site counts as reachable.
     fn recently_cut_off(&self, limit_ms: u64) -> Vec<usize> {
-        self.remote(|it| it.is_listed && it.is_cut_off() && it.silent_ms() < Some(limit_ms))
+        let cut_off = self.remote(|it| it.is_cut_off() && it.silent_ms() < Some(limit_ms));
+        let listed = cut_off.iter().map(|index| &self.candidates[*index]).filter(|it| it.is_listed);
+        let sites: BTreeSet<&String> = listed.filter_map(|it| Some(&it.site?.name)).collect();
+
+        self.select(&cut_off, |it| it.site.is_some_and(|site| sites.contains(&site.name)))
     }
 
     fn count_healthy<'i>(&self, indexes: impl IntoIterator<Item = &'i usize>) -> usize {

@@ -25,6 +25,7 @@
 //! | `forecast` | the outlook after a change, for drains and previews |
 //! | `dubbo` | the metadata that Dubbo consumers need for failover instances |
 //! | `planner` | plans again for the services that have changed |
+//! | `transactions` | orders changes and divides them into transactions |
 //! | `omissions` | explains why selected instances are not shared |
 //! | `sufficiency` | skips most changes to a service that needs no other site |
 //! | `status` | summarizes the links for operators |
@@ -61,6 +62,7 @@ mod sufficiency;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod transactions;
 mod withdrawal;
 
 pub use addresses::AddressUpdate;
@@ -78,3 +80,4 @@ pub use records::{
     parse_credential, put_record_ops, report_ops, secrets_path, update_link_ops,
 };
 pub use status::{imported_message, overlaps, summarize};
+pub use transactions::import_transactions;

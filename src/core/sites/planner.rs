@@ -12,6 +12,7 @@ use super::failover::{self, ServiceId, ServiceMemory, failover_policy};
 use super::health::staleness_changes;
 use super::records::EVACUATIONS;
 use super::topology::Topology;
+use super::transactions::order_plan;
 use crate::api::StayingService;
 use crate::policy::{self, Kind};
 use crate::registry::health_record_target;
@@ -98,11 +99,7 @@ impl FailoverPlanner {
             }
         }
 
-        // Add before removing, so that consumers always have somewhere to go.
-        changes.sort_by_key(|SiteChange { change, .. }| {
-            matches!(change, ImportChange::Remove { .. } | ImportChange::Withdraw { .. })
-                || matches!(change, ImportChange::SetExempt { is_exempt: false, .. })
-        });
+        order_plan(&mut changes);
 
         let limit = changes.len() + STALENESS_CHANGES_PER_PLAN;
         while tree.has(Feature::SiteHealth)

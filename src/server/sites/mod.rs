@@ -32,10 +32,11 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::blocking::work_on;
 use roost_cluster::node::{Node, SiteContact};
 use roost_core::api::LinkState;
 use roost_core::identity::superuser;
-use roost_core::limits::{IMPORT_BYTES_MAX, IMPORT_CHANGES_MAX, SITE_SILENCE_MS_MAX};
+use roost_core::limits::SITE_SILENCE_MS_MAX;
 use roost_core::sites::{self, SiteLink};
 use roost_core::tree::Tree;
 use roost_core::types::{Error, ImportChange, Op, SessionId, Txn, Zxid};
@@ -209,29 +210,11 @@ impl Importing {
     /// They are written in small transactions, one at a time, so that the requests of local clients
     /// never wait behind a large import.
     async fn import(&self, site: &str, changes: Vec<ImportChange>) -> Result<(), Error> {
-        let mut changes = changes.into_iter().peekable();
+        let transactions =
+            work_on(changes.len(), || sites::import_transactions(&self.node.local(), changes));
 
-        while changes.peek().is_some() {
-            let tree = self.node.local();
-            let mut batch = Vec::new();
-            let mut znodes = 0;
-            let mut bytes = 0;
-            while znodes < IMPORT_CHANGES_MAX
-                && bytes < IMPORT_BYTES_MAX
-                && let Some(change) = changes.next()
-            {
-                // A withdrawal rewrites every instance in its list.
-                znodes += 1 + tree.get(change.path().as_str()).map_or(0, |it| it.num_children());
-                bytes += change.bytes();
-                batch.push(change);
-            }
-
-            // An instance must never be visible without its health.
-            batch.extend(changes.next_if(|next| matches!(next, ImportChange::SetHealth { .. })));
-
-            drop(tree);
-            self.submit(Op::Import { site: site.to_owned(), changes: batch, term: self.term })
-                .await?;
+        for changes in transactions {
+            self.submit(Op::Import { site: site.to_owned(), changes, term: self.term }).await?;
         }
 
         Ok(())

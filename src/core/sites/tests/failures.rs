@@ -68,6 +68,23 @@ fn an_unreachable_site_is_suspect_and_is_held_only_for_a_while() {
 }
 
 #[test]
+fn a_replacement_is_listed_even_before_its_site_counts_as_reachable_again() {
+    let mut network = Network::new(2);
+    let replaced = network.start(EAST, "e1", PLAIN);
+    network.start(EAST, "e2", PLAIN);
+    network.run(0);
+
+    // Only the record changes, so the import continues.
+    network.sites[WEST].update_link(|link| {
+        link.state = LinkState::Unreachable;
+        link.last_contact_ms = Some(0);
+    });
+    network.sites[EAST].delete(replaced.as_str());
+    network.start(EAST, "e3", PLAIN);
+    assert_eq!(network.called(WEST), "e2? e3?");
+}
+
+#[test]
 fn check_results_travel_once_both_sites_understand_them() {
     let mut network = Network::new(2);
     network.without_health.insert(WEST);
