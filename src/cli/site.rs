@@ -274,6 +274,18 @@ fn evacuation_text(evacuation: &SiteEvacuation) -> String {
         text.push(format!("stays: {service} ({})", staying.reason));
     }
 
+    for report in evacuation.reports.iter().filter(|report| report.emptied_count > 0) {
+        for emptied in &report.emptied {
+            let service = full_name(&emptied.namespace, &emptied.service);
+            text.push(format!("empty: {service} ({})", emptied.filters));
+        }
+        text.push(format!(
+            "warning: tags or clusters of {} have no instances left. If consumers ask for them, \
+             add \"per\":[\"tag\",\"cluster\"] to a failover policy",
+            counted(report.emptied_count as usize, "service")
+        ));
+    }
+
     lines(&text)
 }
 

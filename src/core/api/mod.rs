@@ -63,9 +63,9 @@ pub use sessions::{
     ClosedSession, OpenedSession, RenewedSession, SessionDetail, SessionSummary, Sessions,
 };
 pub use sites::{
-    AcceptInvitation, ActiveFailover, EvacuateSite, EvacuationReport, ExportPage, ExportedZnode,
-    InviteSite, LinkSite, LinkState, LinkedSite, SiteAddress, SiteChanged, SiteEvacuation,
-    SiteFreshness, SiteInvited, SiteOmission, Sites, StayingService,
+    AcceptInvitation, ActiveFailover, EmptiedFilters, EvacuateSite, EvacuationReport, ExportPage,
+    ExportedZnode, InviteSite, LinkSite, LinkState, LinkedSite, SiteAddress, SiteChanged,
+    SiteEvacuation, SiteFreshness, SiteInvited, SiteOmission, Sites, StayingService,
 };
 pub use traffic::{
     Deregistered, Deregistration, DrainDelay, DrainMany, DrainReport, DrainedMany, NotDrained,

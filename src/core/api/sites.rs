@@ -146,6 +146,25 @@ pub struct EvacuationReport {
     /// The number of such services, which can exceed the length of `staying`.
     #[serde(default)]
     pub staying_count: u64,
+    /// The services with tags or Nacos clusters that are left without instances. Only the site in
+    /// which the evacuation was started reports them.
+    #[serde(default)]
+    pub emptied: Vec<EmptiedFilters>,
+    /// The number of such services, which can exceed the length of `emptied`.
+    #[serde(default)]
+    pub emptied_count: u64,
+}
+
+/// The filters for which the consumers of a service get an empty list during an evacuation.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct EmptiedFilters {
+    /// The service's namespace. Empty for the default namespace.
+    pub namespace: String,
+    /// The service name.
+    pub service: String,
+    /// A description of the filters, such as `tag east, tag primary`.
+    pub filters: String,
 }
 
 /// A service whose traffic cannot leave an evacuated site.

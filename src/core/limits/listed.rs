@@ -286,6 +286,10 @@ limits! { LINKED_SITES
     /// Maximum number of services that an evacuation names as unable to leave the site. The rest
     /// are only counted.
     pub const STAYING_SERVICES_MAX: usize = 1_000;
+
+    /// Maximum number of services for which an evacuation names the tags and clusters that it
+    /// leaves without instances. The rest are only counted.
+    pub const EMPTIED_SERVICES_MAX: usize = 200;
 }
 
 limits! { LOAD

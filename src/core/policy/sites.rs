@@ -8,8 +8,8 @@ const SITE_NAME_BYTES_MAX: usize = 63;
 /// The maximum value of `back_after_s`.
 const BACK_AFTER_S_MAX: u64 = 86_400;
 
-/// The values that `ignore` can list.
-const ATTRIBUTE_KINDS: [&str; 5] = ["tag", "cluster", "group", "version", "interface"];
+/// The values that `per` can list.
+const FILTER_KINDS: [&str; 2] = ["tag", "cluster"];
 
 /// Checks that `name` can be the name of a site. Fails with a human-readable reason.
 pub fn check_site_name(name: &str) -> Result<(), String> {
@@ -59,13 +59,13 @@ pub struct FailoverPolicy {
     pub back_after_ms: u64,
     /// The sites to add, one at a time in this order, or `None` to add all sites at once.
     pub sites: Option<Vec<String>>,
-    /// The kinds of attribute by which no consumer selects instances, such as `tag`.
-    pub ignore: Vec<String>,
+    /// The kinds of filter whose lists fail over on their own: `tag` and `cluster`.
+    pub per: Vec<String>,
 }
 
 impl Default for FailoverPolicy {
     fn default() -> FailoverPolicy {
-        FailoverPolicy { min: 1, back_after_ms: 30_000, sites: None, ignore: Vec::new() }
+        FailoverPolicy { min: 1, back_after_ms: 30_000, sites: None, per: Vec::new() }
     }
 }
 
@@ -75,14 +75,14 @@ impl FailoverPolicy {
         let min = fields.take_integer("min", 1..=u64::from(u32::MAX))?;
         let back_after_s = fields.take_integer("back_after_s", 0..=BACK_AFTER_S_MAX)?;
 
-        let ignore = fields.take_strings("ignore")?.unwrap_or_default();
-        if let Some(kind) = ignore.iter().find(|kind| !ATTRIBUTE_KINDS.contains(&kind.as_str())) {
-            let reason = format!("{kind:?} is not one of {}", ATTRIBUTE_KINDS.join(", "));
-            return Err(fields.error("ignore", reason));
+        let per = fields.take_strings("per")?.unwrap_or_default();
+        if let Some(kind) = per.iter().find(|kind| !FILTER_KINDS.contains(&kind.as_str())) {
+            let reason = format!("{kind:?} is not one of {}", FILTER_KINDS.join(", "));
+            return Err(fields.error("per", reason));
         }
 
         Ok(FailoverPolicy {
-            ignore,
+            per,
             min: min.map_or(default.min, |min| min as usize),
             back_after_ms: back_after_s.map_or(default.back_after_ms, |seconds| seconds * 1_000),
             sites: take_sites(fields, "sites")?,

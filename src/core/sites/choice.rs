@@ -28,6 +28,8 @@ pub(super) struct CandidateInstance<'a> {
     pub(super) site: Option<&'a RemoteSite>,
     pub(super) address: HostPort,
     pub(super) attributes: Attributes,
+    /// The tags and the cluster, unless the policy makes them part of `attributes`.
+    pub(super) ignored: Attributes,
     /// The health that its own site has last reported.
     pub(super) health: Health,
     /// Whether it is a failover instance now, or a local one that no evacuation has withdrawn.

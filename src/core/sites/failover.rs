@@ -17,7 +17,7 @@ use super::selection::effective_policy;
 use super::serving::children;
 use super::sufficiency::Sufficiency;
 use super::topology::Topology;
-use super::withdrawal::{staying_reasons, withdrawal_changes};
+use super::withdrawal::{emptied_filters, staying_reasons, withdrawal_changes};
 use crate::identity::address_identity;
 use crate::policy::{FailoverPolicy, Kind, Mode, PolicySpec, WriteRequest, write_denial};
 use crate::registry::{Health, Instance, LayoutKind, List, Protocol, parse_instance};
@@ -41,6 +41,8 @@ pub(super) struct ServiceMemory {
     pub(super) due_ms: Option<u64>,
     /// The evacuated sites that still receive the service's traffic, each with the reason.
     pub(super) staying: BTreeMap<String, String>,
+    /// The evacuated sites without which some filters match nothing, each with those filters.
+    pub(super) emptied: BTreeMap<String, String>,
     /// Whether an override keeps traffic away from a remote instance. If that instance is not
     /// listed, the end of the override changes none of the service's znodes.
     pub(super) has_stopped_instances: bool,
@@ -85,6 +87,7 @@ pub(super) fn plan(
 
     let mut outlook = ServiceOutlook::new(tree, topology, service, &BTreeSet::new());
     memory.staying = staying_reasons(tree, topology, &outlook);
+    memory.emptied = emptied_filters(topology, &outlook);
     memory.has_stopped_instances = outlook.candidates.iter().any(|it| it.is_stopped);
     if listed.is_empty() && !is_evacuating {
         memory.sufficiency = Sufficiency::find(&outlook);

@@ -103,11 +103,14 @@ impl<'a> ServiceOutlook<'a> {
                     }
                     None => znode.ephemeral_owner().is_some(),
                 };
+
+                let (attributes, ignored) = reader.read(&list.list, path, &local.shown);
                 self.candidates.push(CandidateInstance {
                     path: path.clone(),
                     site: None,
                     address,
-                    attributes: reader.read(&list.list, path, &local.shown),
+                    attributes,
+                    ignored,
                     health,
                     is_listed: !tree.is_instance_withdrawn(path),
                     is_stopped: false,
@@ -145,12 +148,14 @@ impl<'a> ServiceOutlook<'a> {
             let Some(shown) = list.and_then(|list| list.preview(&remote)) else { continue };
             let Some((copied_list, _)) = tree.layouts().entry_at(&remote.copy) else { continue };
             let listed_from = tree.get(remote.path.as_str()).and_then(|znode| znode.site());
+            let (attributes, ignored) = reader.read(&copied_list, &remote.path, &shown);
 
             self.candidates.push(CandidateInstance {
                 path: remote.path.clone(),
                 site: Some(site),
                 address: host_port(&shown.instance),
-                attributes: reader.read(&copied_list, &remote.path, &shown),
+                attributes,
+                ignored,
                 health: remote.health,
                 is_listed: listed_from == Some(site.name.as_str()),
                 is_stopped: !shown.instance.wants_traffic(),

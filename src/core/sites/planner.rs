@@ -13,7 +13,7 @@ use super::health::staleness_changes;
 use super::records::EVACUATIONS;
 use super::topology::Topology;
 use super::transactions::order_plan;
-use crate::api::StayingService;
+use crate::api::{EmptiedFilters, StayingService};
 use crate::policy::{self, Kind};
 use crate::registry::health_record_target;
 use crate::system::{EFFECTS, Effect, LINKS, TOMBSTONES, copy_site, split_namespace};
@@ -151,6 +151,15 @@ impl FailoverPlanner {
             Some(StayingService { namespace: namespace.clone(), service: name.clone(), reason })
         });
         staying.collect()
+    }
+
+    /// Returns the tags and clusters that have no instances while `site` is evacuated.
+    pub fn emptied(&self, site: &str) -> Vec<EmptiedFilters> {
+        let emptied = self.services.iter().filter_map(|((namespace, name), memory)| {
+            let filters = memory.emptied.get(site)?.clone();
+            Some(EmptiedFilters { namespace: namespace.clone(), service: name.clone(), filters })
+        });
+        emptied.collect()
     }
 }
 

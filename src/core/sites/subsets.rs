@@ -37,11 +37,11 @@ pub(super) type Attributes = BTreeSet<Attribute>;
 
 impl Attribute {
     /// Returns whether a framework always selects by the attribute, unlike an optional filter.
-    fn is_mandatory(&self) -> bool {
+    pub(super) fn is_mandatory(&self) -> bool {
         matches!(self, Attribute::List(_) | Attribute::Group(_) | Attribute::Version(_))
     }
 
-    /// Returns the kind of the attribute, as a policy's `ignore` field names it, and its value.
+    /// Returns the kind of the attribute, as a policy's `per` field names it, and its value.
     fn kind_and_value(&self) -> Option<(&'static str, &str)> {
         match self {
             Attribute::Group(group) => Some(("group", group)),
@@ -77,25 +77,26 @@ pub(super) fn describe_missing<'a>(
 /// Reads the attributes of one service's instances.
 pub(super) struct AttributeReader<'a> {
     tree: &'a Tree,
-    ignored: &'a [String],
+    /// The kinds of filter that the service's policy fails over.
+    per: &'a [String],
     /// The interfaces of the Dubbo revisions that have been read so far.
     revisions: BTreeMap<ZnodePath, Vec<String>>,
 }
 
 impl<'a> AttributeReader<'a> {
     pub(super) fn new(tree: &'a Tree, policy: Option<&'a FailoverPolicy>) -> AttributeReader<'a> {
-        let ignored = policy.map(|policy| policy.ignore.as_slice()).unwrap_or_default();
-        AttributeReader { tree, ignored, revisions: BTreeMap::new() }
+        let per = policy.map(|policy| policy.per.as_slice()).unwrap_or_default();
+        AttributeReader { tree, per, revisions: BTreeMap::new() }
     }
 
     /// Returns the attributes of an instance that is stored in `list`, and that local consumers
-    /// find at `path`.
+    /// find at `path`: first those that failover considers, and then those that it ignores.
     pub(super) fn read(
         &mut self,
         list: &List<'_>,
         path: &ZnodePath,
         EffectiveInstance { instance, checked, .. }: &EffectiveInstance,
-    ) -> Attributes {
+    ) -> (Attributes, Attributes) {
         let mut attributes = Attributes::from([
             Attribute::Group(instance.group.clone().unwrap_or_default()),
             Attribute::Cluster(instance.metadata.get(NACOS_CLUSTER).cloned().unwrap_or_default()),
@@ -122,9 +123,12 @@ impl<'a> AttributeReader<'a> {
             attributes.insert(Attribute::Passing);
         }
 
-        let is_ignored = |(kind, _): (&str, &str)| self.ignored.iter().any(|name| name == kind);
-        attributes.retain(|attribute| !attribute.kind_and_value().is_some_and(is_ignored));
-        attributes
+        // Consumers without a filter get every listed instance. Tags and clusters are often named
+        // after the site, so considering them by default would send those consumers to other sites.
+        attributes.into_iter().partition(|attribute| match attribute.kind_and_value() {
+            Some((kind @ ("tag" | "cluster"), _)) => self.per.iter().any(|name| name == kind),
+            _ => true,
+        })
     }
 }
 

@@ -63,7 +63,9 @@ impl Sufficiency {
         let Some(copy) = copy else { return true };
 
         let mut reader = AttributeReader::new(tree, Some(&self.policy));
-        tree.effective_instance(&list, path, copy.bytes(), Health::Healthy)
-            .is_ok_and(|shown| self.served.contains(&reader.read(&list, &original, &shown)))
+        tree.effective_instance(&list, path, copy.bytes(), Health::Healthy).is_ok_and(|shown| {
+            let (attributes, _) = reader.read(&list, &original, &shown);
+            self.served.contains(&attributes)
+        })
     }
 }

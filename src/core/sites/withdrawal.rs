@@ -1,4 +1,4 @@
-//! Plans which local instances an evacuation takes out of service, and explains those that stay.
+//! Plans which local instances an evacuation takes out of service, and explains the outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,11 +6,11 @@ use super::choice::CandidateInstance;
 use super::failover::ServiceId;
 use super::outlook::ServiceOutlook;
 use super::serving::can_override;
-use super::subsets::describe_missing;
+use super::subsets::{Attribute, describe_missing};
 use super::topology::Topology;
 use crate::policy::Overrides;
 use crate::tree::Tree;
-use crate::types::{ImportChange, ZnodePath};
+use crate::types::{ImportChange, ZnodePath, truncate_message};
 
 const NO_ALTERNATIVE: &str = "no other site has it";
 const NONE_HEALTHY: &str = "no other available site has a healthy instance";
@@ -93,6 +93,45 @@ pub(super) fn staying_reasons(
     }
 
     reasons
+}
+
+/// Returns the evacuated sites that have tags or clusters which no listed instance has, each with a
+/// description of those filters.
+pub(super) fn emptied_filters(
+    topology: &Topology,
+    outlook: &ServiceOutlook<'_>,
+) -> BTreeMap<String, String> {
+    // A service that uses no other site has lost nothing.
+    if outlook.serving().all(|it| it.site.is_none()) {
+        return BTreeMap::new();
+    }
+
+    let served: BTreeSet<_> = outlook.serving().flat_map(ignored_queries).collect();
+    let mut emptied: BTreeMap<&String, BTreeSet<&Attribute>> = BTreeMap::new();
+    for instance in outlook.candidates.iter().filter(|it| it.is_healthy()) {
+        let site = match instance.site {
+            Some(site) if site.is_evacuated => &site.name,
+            None if topology.is_evacuated => &topology.own_name,
+            _ => continue,
+        };
+        for (filter, _) in ignored_queries(instance).into_iter().filter(|it| !served.contains(it)) {
+            emptied.entry(site).or_default().insert(filter);
+        }
+    }
+
+    let described = emptied.into_iter().map(|(site, filters)| {
+        let filters: Vec<String> = filters.into_iter().map(Attribute::describe).collect();
+        (site.clone(), truncate_message(filters.join(", ")).into_owned())
+    });
+    described.collect()
+}
+
+/// Returns each ignored attribute of `instance`, with those that its consumers always ask for too.
+fn ignored_queries<'a>(
+    instance: &'a CandidateInstance<'_>,
+) -> Vec<(&'a Attribute, Vec<&'a Attribute>)> {
+    let mandatory = instance.attributes.iter().filter(|it| it.is_mandatory());
+    instance.ignored.iter().map(|filter| (filter, mandatory.clone().collect())).collect()
 }
 
 /// Returns whether consumers can be told that the instance at `path` is out of service.

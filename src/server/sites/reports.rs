@@ -13,8 +13,8 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use roost_cluster::blocking;
-use roost_core::api::{EvacuationReport, StayingService};
-use roost_core::limits::STAYING_SERVICES_MAX;
+use roost_core::api::{EmptiedFilters, EvacuationReport, StayingService};
+use roost_core::limits::{EMPTIED_SERVICES_MAX, STAYING_SERVICES_MAX};
 use roost_core::overrides;
 use roost_core::sites::{self, FailoverPlanner};
 use roost_core::tree::Tree;
@@ -107,6 +107,7 @@ impl Reporter {
                 own_name: own_name.to_owned(),
                 lists,
                 staying: planner.staying(&evacuation.site),
+                emptied: planner.emptied(&evacuation.site),
                 evacuation: evacuation.clone(),
             };
             self.tasks.insert(evacuation, AbortOnDropHandle::new(tokio::spawn(boxed(count.run()))));
@@ -123,6 +124,7 @@ struct ConsumerCount {
     /// The lists that the evacuation has changed.
     lists: Vec<ZnodePath>,
     staying: Vec<StayingService>,
+    emptied: Vec<EmptiedFilters>,
 }
 
 impl ConsumerCount {
@@ -146,6 +148,8 @@ impl ConsumerCount {
                 site: self.own_name.clone(),
                 staying: self.staying.iter().take(STAYING_SERVICES_MAX).cloned().collect(),
                 staying_count: self.staying.len() as u64,
+                emptied: self.emptied.iter().take(EMPTIED_SERVICES_MAX).cloned().collect(),
+                emptied_count: self.emptied.len() as u64,
                 ..EvacuationReport::default()
             };
 

@@ -221,7 +221,7 @@ fn find_denial(
 
     // An older member would disregard the whole policy because of an unknown field.
     let new_field = match policy::parse_path(&path) {
-        Some((Kind::Failover, _)) if !root.has(Feature::SiteHealth) => Some("ignore"),
+        Some((Kind::Failover, _)) if !root.has(Feature::SiteHealth) => Some("per"),
         Some((Kind::Export, _)) if !root.has(Feature::ProtectedImports) => Some("protected"),
         _ => None,
     };

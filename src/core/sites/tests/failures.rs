@@ -159,6 +159,12 @@ fn an_instance_is_replaced_only_by_one_that_its_consumers_would_get() {
 
     for (unique, common, missing) in cases {
         let mut network = Network::new(2);
+        if unique.cluster.is_some() || !unique.tags.is_empty() {
+            for site in [EAST, WEST] {
+                network.set_failover(site, json!({"per": ["tag", "cluster"]}));
+            }
+        }
+
         network.start(EAST, "unique", unique);
         network.start(EAST, "e", common);
         network.start(WEST, "w", common);
@@ -168,6 +174,7 @@ fn an_instance_is_replaced_only_by_one_that_its_consumers_would_get() {
         assert_eq!(network.called(EAST), "unique w", "{missing}");
         let reason = &network.sites[EAST].planner.staying("east")[0].reason;
         assert!(reason.ends_with(missing), "{reason}");
+        assert_eq!(network.sites[EAST].planner.emptied("east"), []);
 
         network.set_evacuated(EAST, EAST, false);
         assert!(network.called(EAST).starts_with("e unique"), "{missing}");
@@ -201,15 +208,21 @@ fn a_site_with_older_members_plans_only_what_they_can_apply() {
 }
 
 #[test]
-fn a_policy_can_ignore_tags_that_differ_between_sites() {
+fn tags_and_clusters_do_not_move_traffic_by_default() {
     let mut network = Network::new(2);
-    network.set_failover(EAST, json!({"ignore": ["tag"]}));
-    network.start(EAST, "e", App { tags: &["rack-1"], ..PLAIN });
-    network.start(WEST, "w", App { tags: &["rack-2"], ..PLAIN });
+    network.start(EAST, "e", App { tags: &["east", "http"], cluster: Some("HZ"), ..PLAIN });
+    network.start(WEST, "w", App { tags: &["west", "http"], cluster: Some("SH"), ..PLAIN });
     assert_eq!(network.called(EAST), "e");
+    assert_eq!(network.called(WEST), "w");
 
     network.set_evacuated(EAST, EAST, true);
     assert_eq!(network.called(EAST), "w");
+    assert_eq!(network.sites[EAST].planner.emptied("east")[0].filters, "cluster HZ, tag east");
+    assert_eq!(network.sites[WEST].planner.emptied("east"), []);
+
+    network.set_failover(EAST, json!({"per": ["tag"]}));
+    assert_eq!(network.called(EAST), "e w");
+    assert_eq!(network.sites[EAST].planner.emptied("east"), []);
 }
 
 #[test]

@@ -35,12 +35,14 @@ impl Running {
     }
 
     /// Returns whether a consumer gets this instance if it asks for everything that `query` has.
-    fn matches(&self, query: &App) -> bool {
+    /// It asks for the tags and the cluster only if `per` names them.
+    fn matches(&self, query: &App, per: &[&str]) -> bool {
         let app = &self.app;
         let wants_passing = query.check != Some(CheckStatus::Warning);
 
-        (app.version, app.group, app.cluster) == (query.version, query.group, query.cluster)
-            && query.tags.iter().all(|tag| app.tags.contains(tag))
+        (app.version, app.group) == (query.version, query.group)
+            && (!per.contains(&"cluster") || app.cluster == query.cluster)
+            && (!per.contains(&"tag") || query.tags.iter().all(|tag| app.tags.contains(tag)))
             && !(wants_passing && app.check == Some(CheckStatus::Warning))
     }
 }
@@ -57,6 +59,10 @@ struct Model {
     evacuations: BTreeSet<(usize, usize)>,
     /// The sites that each site's failover policy permits.
     permitted: Vec<Vec<usize>>,
+    /// The `min` of each site's failover policy.
+    min: Vec<usize>,
+    /// The `per` of each site's failover policy.
+    per: Vec<&'static [&'static str]>,
 }
 
 impl Model {
@@ -70,6 +76,8 @@ impl Model {
             stopped: BTreeSet::new(),
             evacuations: BTreeSet::new(),
             permitted: vec![(0..count).collect(); count],
+            min: vec![1; count],
+            per: vec![&[]; count],
         }
     }
 
@@ -142,7 +150,9 @@ impl Model {
                 self.permitted[at] = order.take(1 + self.below(2)).collect();
                 let sites: Vec<&str> = self.permitted[at].iter().map(|it| NAMES[*it]).collect();
                 let min = 1 + self.below(3);
-                self.network.set_failover(at, json!({"sites": sites, "min": min}));
+                let per = self.pick::<&[&str]>(&[&[], &["tag"], &["cluster"], &["tag", "cluster"]]);
+                (self.min[at], self.per[at]) = (min, per);
+                self.network.set_failover(at, json!({"sites": sites, "min": min, "per": per}));
             }
             // A new leader takes over.
             _ => self.network.sites[at].planner = FailoverPlanner::default(),
@@ -175,8 +185,9 @@ impl Model {
     }
 
     /// Checks that every consumer gets a working instance if there is one that it may use, and that
-    /// it gets one from an evacuated site only if there is no other.
-    fn check_lists(&self, at: usize) {
+    /// it gets one from an evacuated site only if there is no other. Once traffic `has_returned`,
+    /// it must get only local instances if they are enough.
+    fn check_lists(&self, at: usize, has_returned: bool) {
         let seen = self.network.seen(at, "");
         let is_listed = |host: &String| seen.get(host).is_some_and(looks_healthy);
         let is_evacuated =
@@ -190,11 +201,25 @@ impl Model {
 
         // Any other query that matches an instance gets at least what this one gets.
         for (host, Running { app: query, site, .. }) in usable.clone() {
-            let mut matching = usable.clone().filter(|(_, it)| it.matches(query));
+            let mut matching = usable.clone().filter(|(_, it)| it.matches(query, self.per[at]));
             assert!(
                 matching.clone().any(|(host, _)| is_listed(host)),
                 "site {at} lists nothing for {query:?}, although {host} works: {seen:#?}"
             );
+
+            // Any shortage in a group adds a whole site, so all of its queries must be served.
+            let mut group = self
+                .instances
+                .values()
+                .filter(|it| (it.app.version, it.app.group) == (query.version, query.group));
+            let is_served_locally = group.all(|wanted| {
+                let local = usable.clone().filter(|(_, it)| it.site == at);
+                local.filter(|(_, it)| it.matches(&wanted.app, self.per[at])).count()
+                    >= self.min[at]
+            });
+            if has_returned && is_served_locally && *site != at && !is_evacuated(at) {
+                assert!(!is_listed(host), "site {at} needlessly lists {host}: {seen:#?}");
+            }
 
             if is_evacuated(*site) && matching.any(|(_, it)| !is_evacuated(it.site)) {
                 assert!(!is_listed(host), "site {at} still lists the evacuated {host}: {seen:#?}");
@@ -231,7 +256,7 @@ fn consumers_get_a_working_instance_and_never_take_a_failed_one_for_healthy() {
                 model.pick(&[0, EVACUATION_GRACE_MS, EVACUATION_GRACE_MS, UNREACHABLE_HOLD_MS]);
             model.network.run(pause_ms);
             if pause_ms > 0 || model.evacuations.is_empty() {
-                sites.clone().for_each(|at| model.check_lists(at));
+                sites.clone().for_each(|at| model.check_lists(at, pause_ms == UNREACHABLE_HOLD_MS));
             }
         }
 

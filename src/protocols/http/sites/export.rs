@@ -267,8 +267,8 @@ async fn store_report(
         site: site.to_owned(),
         notified: params.notified.unwrap_or(0),
         lagging: params.lagging.unwrap_or(0),
-        staying: Vec::new(),
         staying_count: params.staying.unwrap_or(0),
+        ..EvacuationReport::default()
     };
 
     submit_report(node, sites::report_ops(tree, own_name, id, &report)).await

@@ -54,6 +54,7 @@ pub(crate) async fn get_sites(
     }
     for report in sites.evacuations.iter_mut().flat_map(|evacuation| &mut evacuation.reports) {
         report.staying.retain(|it| is_visible(&it.namespace, &it.service));
+        report.emptied.retain(|it| is_visible(&it.namespace, &it.service));
     }
 
     read::respond(&view, &sites)
