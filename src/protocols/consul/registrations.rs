@@ -67,14 +67,11 @@ impl ConsulRegistration {
     /// as the sign to register again. Neither must affect a replica with the same ID elsewhere.
     fn may_be_behind_nat(&self) -> bool {
         let ConsulRegistration { host, port, service, record, .. } = self;
-        if *host == record.node {
-            return false;
-        }
 
-        // A host name does not reveal whether there is NAT. Rule out the IDs that Consul and
-        // Spring Cloud give to every replica by default.
+        // A different address does not prove that the ID is unique: replicas in containers have one
+        // too. Rule out the IDs that Consul and Spring Cloud give to every replica by default.
         let is_default_id = record.id == *service || record.id == format!("{service}-{port}");
-        host.parse::<IpAddr>().is_ok() || !is_default_id
+        *host != record.node && !is_default_id
     }
 }
 
@@ -240,10 +237,11 @@ pub(super) async fn find_behind_nat(
     let hint = match found.pop() {
         None => "",
         Some(_) if !found.is_empty() => " Several other hosts have registered this ID.",
-        Some(only) if only.may_be_behind_nat() => return Ok(only),
+        // Replicas often share a fixed check ID, even if their service IDs are unique.
+        Some(only) if only.may_be_behind_nat() && id.contains(&only.record.id) => return Ok(only),
         Some(_) => {
-            " Another host has registered this ID. Behind NAT, register a unique ID and the \
-             instance's own Address."
+            " Another host has registered this ID. Behind NAT, register the instance's own \
+             Address and a unique ID, and include that ID in every CheckID."
         }
     };
 

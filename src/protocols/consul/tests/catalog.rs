@@ -161,15 +161,24 @@ async fn an_unambiguous_id_works_from_another_address() {
     };
 
     for (id, address, expected) in [
-        ("web", "192.168.0.1", 200),
+        ("web-1", "192.168.0.1", 200),
         ("web-7f3a", "web.example", 200),
         // The request may come from another replica that uses the same ID.
+        ("web", "192.168.0.3", 404),
+        ("web-80", "192.168.0.4", 404),
         ("web-80", "web.example", 404),
         ("direct", HOST, 404),
     ] {
         bed.register(instance(id, address)).await;
         assert_eq!(status_elsewhere(&format!("check/pass/service:{id}")).await, expected, "{id}");
         assert_eq!(status_elsewhere(&format!("service/deregister/{id}")).await, expected, "{id}");
+    }
+
+    for (check_id, expected) in [("web-2-alive", 200), ("alive", 404)] {
+        let mut body = instance("web-2", "192.168.0.5");
+        body["Check"]["CheckID"] = json!(check_id);
+        bed.register(body).await;
+        assert_eq!(status_elsewhere(&format!("check/fail/{check_id}")).await, expected);
     }
 
     // A second registration makes the ID ambiguous only if it is for another instance.
