@@ -227,8 +227,12 @@ fn on_requested_node(
     index: &ServiceIndex<VisibleInstances>,
     nodes: &[Arc<CatalogEntry>],
 ) -> Vec<Arc<CatalogEntry>> {
-    let name = nodes.first().map_or(&request.path_param, |node| &node.instance.node);
-    index.projection.on_host(name)
+    let Some(node) = nodes.first() else { return index.projection.on_host(&request.path_param) };
+
+    // A failover instance runs on another site's node, even if that has the same name.
+    let mut instances = index.projection.on_host(&node.instance.node);
+    instances.retain(|entry| entry.instance.site.is_none());
+    instances
 }
 
 /// Handles `GET /v1/health/state/{state}`: all checks with the given status.

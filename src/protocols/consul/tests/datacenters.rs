@@ -91,3 +91,17 @@ async fn a_failover_instance_belongs_to_the_datacenter_in_which_it_runs() {
         bed.node.stop().await;
     }
 }
+
+#[tokio::test]
+async fn a_named_node_does_not_list_the_instances_of_its_namesake_in_another_site() {
+    let bed = linked_site("west", "east", Datacenters::default()).await;
+    let node = json!({"Node": "10.1.0.1", "Address": "10.2.0.1"});
+    assert_eq!(bed.put("/v1/catalog/register", node).await.status, 200);
+
+    assert_eq!(bed.get("/v1/catalog/node/10.1.0.1").await.json()["Services"], json!({}));
+    assert_eq!(bed.get("/v1/health/node/10.1.0.1").await.json(), json!([]));
+
+    let remote = bed.get("/v1/health/node/10.1.0.1?dc=east").await.json();
+    assert_eq!(remote[0]["ServiceName"], "web");
+    bed.node.stop().await;
+}
