@@ -9,6 +9,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 
 use super::dubbo::{DubboZnode, described_lists, nacos_folders, names_revision, namespace_root};
 use super::health::redact_checks;
+use super::mirrored::mark_as_remote;
 use super::records::link;
 use super::selection::export_policies;
 use super::serving::LocalList;
@@ -332,7 +333,7 @@ impl<'a> Exporter<'a> {
         let data = match list {
             Some(list) => {
                 let instance = list.exportable(path, znode, self.has_health)?;
-                redact_checks(path, instance.data, self.has_health)
+                redact_checks(path, instance.data, self.has_health).map(mark_as_remote)
             }
             None => znode.data().cloned(),
         };

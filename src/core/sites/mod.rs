@@ -16,6 +16,7 @@
 //! | `export` | builds the response to an export request |
 //! | `import` | turns that response into changes to the copies |
 //! | `health` | carries an instance's health to its copies and failover instances |
+//! | `mirrored` | keeps the mirrors of different sites from claiming each other's instances |
 //! | `topology` | which sites are reachable or evacuated |
 //! | `subsets` | the parts of a service that consumers can ask for, such as a group or a tag |
 //! | `choice` | chooses the instances for one subset |
@@ -49,6 +50,7 @@ mod forecast;
 mod health;
 mod holdover;
 mod import;
+mod mirrored;
 mod names;
 mod omissions;
 mod outlook;

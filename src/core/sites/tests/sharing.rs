@@ -254,3 +254,15 @@ fn a_layout_that_the_importer_lacks_is_reported_until_it_is_set() {
     assert_eq!(west.children("/apps/db"), ["a"]);
     assert_eq!(west.importer.report(), ImporterReport::default());
 }
+
+#[test]
+fn a_mirrored_instance_does_not_belong_to_the_mirror_of_another_site() {
+    let (mut east, mut west) = east_and_west();
+    let mirrored =
+        |mark: &str| json!({"host": "10.0.0.1", "port": 80, "metadata": {"roost-mirror": mark}});
+    east.create(&format!("{WEB}/a"), &mirrored("eureka-1f").to_string(), CreateMode::Ephemeral);
+    west.pull(&east);
+
+    let imported = west.text(&format!("{WEB}/a@east")).unwrap();
+    assert_eq!(serde_json::from_str::<Value>(imported).unwrap(), mirrored("remote-eureka-1f"));
+}
