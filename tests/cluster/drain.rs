@@ -72,7 +72,13 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
         ((), true)
     });
 
+    // A change that no subscriber is sent leaves none of them behind.
+    let subscribed_at = nodes[0].local().zxid();
+    must_succeed(&nodes[0], request(create("/unrelated", b""))).await;
+    cluster.settled().await;
     let found = nodes[1].watching().child_subscribers(&path(PROVIDERS)).await;
+    assert!(found.all.iter().all(|entry| entry.upto > subscribed_at), "{found:?}");
+
     let count_on = |node: u64| found.all.iter().filter(|entry| entry.node == node).count();
     // A watch on one provider does not count as a subscriber of the list, but a watch on the whole
     // subtree does.

@@ -266,6 +266,11 @@ impl Hub {
         Some(subscriber.upto)
     }
 
+    /// Like [`Hub::upto`], but does not store the position, so a later result can be lower.
+    pub fn peek_upto(&self, id: SubscriberId) -> Option<Zxid> {
+        Some(position_after(self.subscribers.get(&id)?, &[], self.ring.last()))
+    }
+
     /// Returns the subscribers that watch one of the events of `change` that satisfy `is_wanted`.
     /// Costs as much as [`Hub::publish`].
     pub fn subscribers_of(

@@ -139,7 +139,10 @@ impl NodeWatching<'_> {
             let subscriber = hub.subscriber(id)?;
             let address = Some(subscriber.address.to_string())
                 .filter(|address_string| !address_string.is_empty());
-            let upto = receipts.notified_upto(id, subscriber.upto);
+
+            // An idle stream is not behind on changes that it is never sent, such as a change of
+            // health for a client that watches keys.
+            let upto = receipts.notified_upto(id, hub.peek_upto(id)?);
             Some(SubscriberInfo { node, session: None, upto, address })
         });
         let channels = channels.into_iter().map(|(session, oldest_pending)| {
