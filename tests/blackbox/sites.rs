@@ -107,7 +107,12 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     let service: Value = service.json().await.unwrap();
     assert_eq!(service["sites"]["east"]["state"], "unreachable", "{service}");
     assert_eq!(service["providers"][0]["health"], "suspect", "{service}");
-    assert!(west.ok("incidents").await.contains("these instances run in another site"));
+
+    let incidents = west.ok("incidents").await;
+    assert!(incidents.contains("from another site became suspect"), "{incidents}");
+    assert!(incidents.contains("these instances run in another site"), "{incidents}");
+    assert!(!incidents.contains("policy"), "{incidents}");
+
     let doctor = west.run("--json doctor").await.out;
     assert!(doctor.contains("site_unreachable") && doctor.contains("site_failover"), "{doctor}");
     let metrics = http.get(west_cluster.nodes[0].url("/metrics")).send().await.unwrap();

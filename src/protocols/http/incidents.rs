@@ -447,7 +447,7 @@ fn prior_change(
     fleet: &Fleet<'_>,
     incident: &Incident,
 ) -> Option<(PriorChange, Option<IncidentAction>)> {
-    if !is_unexplained(incident) {
+    if !is_unexplained(incident) || fleet.is_in_other_sites(incident) {
         return None;
     }
 
@@ -480,6 +480,11 @@ fn is_unexplained(incident: &Incident) -> bool {
 
 /// Returns whether a change affects at least half of an incident's instances.
 fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
+    // These policies only decide in which sites an instance is listed. They cannot make it fail.
+    if matches!(policy::parse_path(&line.path), Some((Kind::Export | Kind::Failover, _))) {
+        return false;
+    }
+
     let instances = &incident.instances;
     // There may be thousands of instances, so check an evenly spaced sample.
     let sample = instances.iter().step_by(instances.len().div_ceil(SAMPLE_SIZE_MAX).max(1));

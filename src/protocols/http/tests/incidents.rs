@@ -482,3 +482,21 @@ async fn the_only_voter_is_not_safe_to_restart() {
     assert_eq!((&known["leader"], &known["accepts_writes"]), (&json!(1), &json!(true)));
     assert_eq!(known["members"][0]["http_addr"], queried["members"][0]["http_addr"]);
 }
+
+#[tokio::test]
+async fn export_and_failover_policies_are_not_blamed_for_a_lost_host() {
+    let api = TestApi::new().await;
+    for kind in ["export", "failover"] {
+        let policy = json!({"pattern": "/**", "reason": "a second site"}).to_string();
+        let response = api.send(&format!("PUT /v1/policies/{kind}/all"), &[], policy).await;
+        assert!(response.json()["code"].is_null(), "{}", response.json());
+    }
+
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
+    let is_gone = || api.node.monitoring().departures().len() == 1;
+    advance_until(&api.node, "the host is gone", is_gone).await;
+
+    let incident = &api.get("/v1/incidents").await.json()["incidents"][0];
+    assert_eq!(incident["cause"], "silent", "{incident}");
+    assert!(incident["change"].is_null(), "{incident}");
+}

@@ -29,7 +29,8 @@ impl<'a> Callers<'a> {
 
         let reader = OverviewReader::new(overviews, tree, authority);
         for (namespace, name, lists) in tree.services().all_after(None) {
-            if !view::is_browsable(tree, authority, lists) {
+            let is_copy = lists.iter().next().is_some_and(|list| tree.is_copy(list.as_str()));
+            if is_copy || !view::is_browsable(tree, authority, lists) {
                 continue;
             }
             let Some(overview) = reader.get(namespace, name) else { continue };

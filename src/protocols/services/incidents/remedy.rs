@@ -42,7 +42,7 @@ impl Fleet<'_> {
     }
 
     /// Returns whether the incident is only about suspect failover instances.
-    fn is_in_other_sites(&self, incident: &Incident) -> bool {
+    pub(crate) fn is_in_other_sites(&self, incident: &Incident) -> bool {
         let mut znodes = incident.instances.iter().map(|path| self.tree.get(path.as_str()));
         incident.cause == Cause::Silent
             && znodes.all(|znode| znode.is_some_and(|znode| znode.site().is_some()))

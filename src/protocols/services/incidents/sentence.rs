@@ -35,6 +35,10 @@ impl Fleet<'_> {
         let by = because.set_by.as_deref();
         let event = match cause {
             Cause::Died => describe_loss("died"),
+            // The instances may still be sending heartbeats to a site that is unreachable.
+            Cause::Silent if self.is_in_other_sites(incident) => {
+                describe_loss("from another site became suspect")
+            }
             Cause::Silent => describe_loss("stopped sending heartbeats"),
             Cause::Unhealthy if count == 1 => format!("{instances} is failing its health check"),
             Cause::Unhealthy => format!("{instances} are failing their health checks"),
