@@ -81,6 +81,17 @@ async fn a_link_survives_bad_invitations_and_a_new_certificate_authority() {
     register(&east, "a", "127.0.0.1").await;
     wait_for_instances(&west, "", &["a@east"]).await;
     wait_until_working(&east).await;
+
+    // An authority that was never announced needs a new link.
+    east_cluster.nodes[0].kill9();
+    fs::remove_dir_all(&old).unwrap();
+    west.ok(&format!("cert ca --dir {}", old.display())).await;
+    west.ok(&format!("cert node --dir {} east 127.0.0.1", old.display())).await;
+    east_cluster.nodes[0].spawn();
+    eventually("west says how to repair the link", async || {
+        west.ok("sites").await.contains("unknown authority: check `tls.ca`").then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -61,7 +61,7 @@ pub use port::{Greeting, Listener, Port, Tls, TlsMode};
 pub use stream::Stream;
 pub use trust::TlsFiles;
 
-pub use reason::for_client as why_client_failed;
+pub use reason::{CA_ADVICE, for_client as why_client_failed};
 #[cfg(feature = "server")]
 pub(crate) use unverified::connect_unverified;
 

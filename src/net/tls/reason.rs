@@ -9,6 +9,9 @@ use rustls::{AlertDescription, CertificateError, Error};
 pub(super) const CA_AS_LEAF: &str = "is a CA certificate (CA:TRUE), which `openssl req -x509` creates by default: use `roost \
      cert`, or add `-addext basicConstraints=critical,CA:FALSE`";
 
+/// What a client is advised to do if it does not trust the server's certificate authority.
+pub const CA_ADVICE: &str = "specify the CA file with --ca or ROOST_CA";
+
 /// Finds the rustls error in a chain of errors.
 fn tls_error<'a>(error: &'a (dyn StdError + 'static)) -> Option<&'a Error> {
     let mut next = Some(error);
@@ -86,9 +89,7 @@ fn explain_server_certificate(err: &CertificateError) -> String {
                 .to_owned()
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the server's certificate is signed by an unknown authority: specify the CA file \
-                 with --ca or ROOST_CA"
-                .to_owned()
+            format!("the server's certificate is signed by an unknown authority: {CA_ADVICE}")
         }
         other => format!("the server's certificate is not valid: {other}"),
     }

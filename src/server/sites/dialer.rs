@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use roost_client::client::{Client, Error, TlsFiles};
 use roost_cluster::file_access;
 use roost_core::api::SiteAddress;
+use roost_net::tls::CA_ADVICE;
 use roost_protocols::http::{DialError, SiteDialer};
 
 /// How long a node has to respond to a probe. During a trial, the other site waits 3 s for the
@@ -67,7 +68,7 @@ impl SiteDialer for Dialer {
                 if is_refusal(&error) {
                     return Err(DialError::Refused(error.message().to_owned()));
                 }
-                failure = DialError::Unavailable(error.message().to_owned());
+                failure = DialError::Unavailable(describe_failure(&error));
             }
             Err(failure)
         })
@@ -87,7 +88,7 @@ impl SiteDialer for Dialer {
             for (result, url) in join_all(requests).await.into_iter().zip(&site.urls) {
                 match result {
                     Ok(Ok(_)) => responding.push(url.clone()),
-                    Ok(Err(error)) => error.message().clone_into(&mut failure),
+                    Ok(Err(error)) => failure = describe_failure(&error),
                     Err(_) => failure = format!("{url} is not responding"),
                 }
             }
@@ -100,6 +101,12 @@ impl SiteDialer for Dialer {
 /// fix.
 pub(super) fn is_refusal(error: &Error) -> bool {
     error.status().is_some_and(|status| status < 500 && status != 429)
+}
+
+/// Describes a failed request for operators. A link gets its certificate authority from the other
+/// site, so the advice for the command line does not apply.
+pub(super) fn describe_failure(error: &Error) -> String {
+    error.message().replace(CA_ADVICE, "check `tls.ca` in that site, then invite and link again")
 }
 
 /// Writes the certificate authority of `site` to `path`, if it has one.

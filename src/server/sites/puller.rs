@@ -14,7 +14,7 @@ use roost_core::sites::{self, Holdover, Importer, LinkSecrets, SiteLink};
 use roost_core::types::{Feature, Op, truncate_message};
 
 use super::Importing;
-use super::dialer::is_refusal;
+use super::dialer::{describe_failure, is_refusal};
 use super::removals::Removals;
 use super::reports::SharedReports;
 use super::upkeep::{self, ANNOUNCEMENT_INTERVAL};
@@ -252,7 +252,7 @@ impl Puller {
         // The first requests of an inviting site can reach a node that has not applied the link.
         let is_new = self.status.lock().error.is_none();
         let pause = if is_refusal(error) && !is_new { REFUSED_PAUSE } else { RETRY_PAUSE };
-        self.fail(error.message().to_owned(), pause).await;
+        self.fail(describe_failure(error), pause).await;
     }
 
     /// Records why the import has failed, and waits before the next attempt.
