@@ -170,6 +170,12 @@ async fn an_empty_variable_does_not_widen_a_deletion() {
     assert_eq!(node.shell.run("rm -r /consul/kv/config//").await.code, 2);
     assert_eq!(node.key_names().await, json!(["config/port"]));
 
+    // Deleting a single key cannot remove more than writing it has created.
+    for key in ["/top", "config//host"] {
+        node.write_key("PUT", key, "x").await;
+        node.write_key("DELETE", key, "").await;
+    }
+
     // A base URL that ends with a slash does not change the key.
     assert_eq!(node.consul("DELETE //v1/kv/config/port", "").await.0, 200);
     assert_eq!(node.key_names().await, json!([]));

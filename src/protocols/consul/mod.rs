@@ -65,6 +65,7 @@ use axum::middleware::{Next, from_fn_with_state, map_request};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, put};
 use futures::FutureExt;
+use percent_encoding::percent_decode_str;
 use tokio_util::sync::CancellationToken;
 
 use roost_cluster::fair_limit::FairLimit;
@@ -254,8 +255,9 @@ fn router(server: Arc<ConsulServer>) -> Router {
 /// Serves a request under the path that Consul would redirect it to: repeated slashes count as one,
 /// and `/v1/kv` is `/v1/kv/`.
 ///
-/// Rejects a deletion whose key would change. A script that deletes `config/$NAME/` with an empty
-/// variable does not mean all of `config/`, and Consul deletes nothing for it either.
+/// Rejects a recursive deletion whose prefix would change. A script that deletes `config/$NAME/`
+/// with an empty variable does not mean all of `config/`, and Consul deletes nothing for it either.
+/// A single key can be deleted under any path at which it can be written.
 async fn clean_path(mut request: Request) -> Result<Request, ConsulError> {
     let path = request.uri().path();
 
@@ -273,6 +275,7 @@ async fn clean_path(mut request: Request) -> Result<Request, ConsulError> {
     }
 
     if request.method() == Method::DELETE
+        && is_recursive(request.uri())
         && let Some(key) = target.strip_prefix("/v1/kv/")
         && path.split_once("/kv/").is_none_or(|(_, sent)| sent != key)
     {
@@ -290,6 +293,13 @@ async fn clean_path(mut request: Request) -> Result<Request, ConsulError> {
         *request.uri_mut() = uri;
     }
     Ok(request)
+}
+
+/// Returns whether the query has the parameter `recurse`.
+fn is_recursive(uri: &Uri) -> bool {
+    let pairs = uri.query().unwrap_or_default().split('&');
+    let mut names = pairs.filter_map(|pair| pair.split('=').next());
+    names.any(|name| percent_decode_str(name).decode_utf8_lossy() == "recurse")
 }
 
 /// Returns the error for an unsupported endpoint.
