@@ -75,6 +75,10 @@ pub(crate) struct DeletionDetails {
     counters: BTreeMap<ZnodePath, u32>,
     /// The deleted etcd keys that were created by a conditional transaction.
     conditional_keys: BTreeSet<ZnodePath>,
+    /// The owners of deleted znodes whose providers were dead. Empty if the record came from
+    /// another node.
+    #[serde(skip)]
+    dead_sessions: BTreeSet<SessionId>,
 }
 
 impl DeletionDetails {
@@ -207,6 +211,11 @@ impl Deletion {
         self.parts.iter().any(|part| part.details.conditional_keys.contains(path))
     }
 
+    /// Returns whether the providers of `session` were dead when its znodes were deleted.
+    pub fn was_dead(&self, session: SessionId) -> bool {
+        self.parts.iter().any(|part| part.details.dead_sessions.contains(&session))
+    }
+
     /// Yields the zxids of the deletion's transactions.
     pub fn zxids(&self) -> impl Iterator<Item = u64> {
         self.parts.iter().map(|part| part.at.zxid)
@@ -251,6 +260,9 @@ pub(super) fn restorable_deletions(
         znodes.push(deleted_znode(&before, event));
         details.add(event);
     }
+
+    details.dead_sessions = znodes.iter().map(|znode| znode.session).collect();
+    details.dead_sessions.retain(|session| !session.is_none() && before.is_dead(*session));
 
     let size = |znode: &DeletedZnode| {
         ZNODE_BYTES + znode.path.as_str().len() + znode.data.as_ref().map_or(0, |data| data.len())

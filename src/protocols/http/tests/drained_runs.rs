@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use roost_core::tree::{Lifetime, Tree};
+use roost_core::types::{Op, SessionId, ZnodePath};
 
 use super::TestApi;
 use super::frameworks::{drain, drain_past_deadline, wait_until};
@@ -105,4 +106,24 @@ async fn a_drain_waits_for_the_receipt_of_a_consumer_that_reconnects_after_its_s
     api.post("/v1/receipts", json!({"id": 7, "zxid": zxid}).to_string()).await;
     let report = api.get(DRAIN_URL).await.json();
     assert_eq!((&report["notified"], &report["lagging"]), (&json!(1), &json!(0)));
+}
+
+#[tokio::test]
+async fn an_undo_does_not_revive_a_dead_run() {
+    let api = TestApi::new().await;
+    start(&api, "first", "up").await;
+
+    let path = ZnodePath::parse(PATH).unwrap();
+    let tree = api.node.local();
+    let znode = tree.get(PATH).unwrap();
+    let owner = tree.session(znode.ephemeral_owner().unwrap()).unwrap().owner();
+    let instances = vec![(path, znode.stat().czxid, owner)];
+    let term = api.node.leadership().term;
+    api.node.submit_ok(SessionId::NONE, Op::SetDead { instances, dead: true, term }).await;
+
+    let removed = api.send("POST /v1/deregister", &[], r#"{"ip":"10.0.0.1"}"#).await.json();
+    let request = json!({ "deletion": removed["zxid"] }).to_string();
+    let undone = api.send("POST /v1/undo", &[], request).await;
+    assert!(undone.text().contains("it was dead"), "{}", undone.text());
+    assert!(api.node.local().get(PATH).is_none());
 }

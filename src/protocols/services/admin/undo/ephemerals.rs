@@ -1,6 +1,6 @@
 //! Decides which ephemeral znodes may be restored, and gives them back to their sessions.
 //!
-//! An instance is restored as long as its session is open. Anything else may be a lock, for which
+//! A live instance is restored while its session is open. Anything else may be a lock, for which
 //! both possible mistakes are harmful: if a released lock is restored, nobody ever deletes it, and
 //! if a held lock is not restored, a second client acquires it. A lock is therefore never restored
 //! from a backup, and an undo only restores it if nothing suggests that its holder or anyone else
@@ -31,6 +31,7 @@ const NOT_FROM_BACKUP: &str =
     "it is ephemeral and not an instance, so it may be a lock that has been released";
 const LEASED_KEY: &str =
     "it has a lease and is not an instance, so it may be a lock that has been released";
+const DEAD: &str = "it was dead when it was removed: the application must register again";
 const CONSUL_LOCK: &str = "it is a Consul lock or session, which its client may have released";
 const CONTENDED: &str = "it may be a lock, and another client may hold that lock now";
 const WAITER: &str = "it was waiting for a lock, so its client must rejoin the queue";
@@ -87,6 +88,14 @@ impl<'a> EphemeralRules<'a> {
         }
 
         let reason = match (deleted_znode_role(tree, znode, self.deletion), self.deletion) {
+            // It would return as healthy, although another application may have its port by now.
+            // Consul clients are exempt, because they never register again.
+            (EntryRole::Instance, Some(deletion))
+                if deletion.was_dead(znode.session)
+                    && new_session_timeout_ms(tree, znode).is_none() =>
+            {
+                Some(DEAD)
+            }
             (EntryRole::Instance, _) | (EntryRole::Consumer, Some(_)) => None,
             (_, None) => Some(NOT_FROM_BACKUP),
             (_, Some(deletion)) => self.reason_to_skip_lock(tree, znode, deletion),
