@@ -4,12 +4,14 @@ use clap::ArgGroup;
 use futures::{StreamExt, stream};
 use serde_json::json;
 
-use roost_client::client::model::{Child, Create, Mode, MultiOp, Stat, Znode};
-use roost_client::client::{Client, Error, ReadOptions};
+use roost_client::client::model::{Child, Create, KeyName, KeyStore, Mode, MultiOp, Stat, Znode};
+use roost_client::client::{Client, DeleteKey, Error, ReadOptions};
+use roost_core::types::{ZnodePath, is_key_label};
 
 use super::explain;
 use super::output::{CliError, counted, data_line, local, stat_lines};
 use super::parse;
+use super::path_style::PathStyle;
 use super::{Context, confirm, kv};
 
 /// The limits for one `rm -r` transaction: the number of znodes, and the total size of their paths.
@@ -122,12 +124,13 @@ pub struct RmArgs {
     /// Delete the whole subtree recursively. This is not atomic.
     #[arg(short, short_alias = 'R', long)]
     pub recursive: bool,
-    /// Skip the confirmation when a service would lose live instances.
+    /// Skip the confirmation when a service would lose live instances. With the name of a key or a
+    /// prefix, also delete keys that a lease or a session holds.
     #[arg(long)]
     pub force: bool,
     /// Path of the znode.
-    #[arg(value_parser = parse::subtree_path)]
-    pub path: String,
+    #[arg(value_parser = parse::styled_subtree_path)]
+    path: (String, PathStyle),
 }
 
 pub(super) async fn ls(context: &Context, args: &LsArgs) -> Result<(), CliError> {
@@ -246,7 +249,8 @@ pub(super) async fn set(context: &Context, args: &SetArgs) -> Result<(), CliErro
 }
 
 pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError> {
-    let path = args.path.as_str();
+    let (path, style) = (args.path.0.as_str(), args.path.1);
+
     // Check this up front. With `-r`, the descendants would otherwise be deleted before the
     // failure.
     explain::check_deletable(path)?;
@@ -259,6 +263,11 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
     .await?;
     let undo = confirm::undo_with("undo", &[path], &[]);
 
+    if style == PathStyle::Labels && rm_as_key(context, args, path).await? {
+        reminder.print(&undo);
+        return context.output.result(&json!({ "removed": 1 }), String::new);
+    }
+
     if args.recursive {
         let removed = remove_subtree(&context.client, path).await?;
         reminder.print(&undo);
@@ -269,6 +278,34 @@ pub(super) async fn rm(context: &Context, args: &RmArgs) -> Result<(), CliError>
     let response = result.map_err(|error| explain::znode(error, path))?;
     reminder.print(&undo);
     context.output.result(&response, String::new)
+}
+
+/// Applies the rules of `roost kv rm`: a key is deleted together with its attributes, and a lock
+/// only with `--force`. Returns `false` if `path` is a folder, which is only checked for locks.
+async fn rm_as_key(context: &Context, args: &RmArgs, path: &str) -> Result<bool, CliError> {
+    let path = ZnodePath::parse(path).map_err(|err| CliError::Usage(err.reason))?;
+    let options = DeleteKey { force: args.force, reason: None };
+
+    if let Some(name) = KeyName::from_path(&path) {
+        if args.data_version.is_some() {
+            let message = "-v does not apply to keys: use `roost kv rm --revision`";
+            return Err(CliError::Usage(message.to_owned()));
+        }
+        context.client.delete_key(&name, None, &options).await?;
+        return Ok(true);
+    }
+
+    // In a folder of Consul or etcd keys, `=` is the key whose name is the folder's prefix.
+    let prefix = path.child("=").ok().and_then(|child| KeyName::from_path(&child));
+    if let Some(prefix) = prefix.filter(|prefix| prefix.store != KeyStore::Nacos)
+        && !args.force
+        && context.client.delete_keys(&prefix, true, &options).await?.held > 0
+    {
+        return Err(local(
+            "leases or sessions hold some of these keys: to delete them, use --force",
+        ));
+    }
+    Ok(false)
 }
 
 /// Deletes a subtree in batches, children first, and returns the number of deleted znodes.
@@ -367,6 +404,11 @@ async fn remove_all(client: &Client, mut paths: Vec<String>) -> Result<u64, CliE
 }
 
 pub(super) async fn create(context: &mut Context, args: &CreateArgs) -> Result<(), CliError> {
+    if is_key_label(&args.path) {
+        let message = "to create a key, use `roost kv put --store STORE --revision 0 KEY VALUE`";
+        return Err(local(message));
+    }
+
     let mode = match (args.ephemeral, args.container, args.ttl_ms) {
         (true, _, _) => Mode::Ephemeral,
         (_, true, _) => Mode::Container,

@@ -228,7 +228,7 @@ async fn keys_go_by_their_own_names() {
     for line in ["kv put app/token x", "kv rm app/token", "kv rm -r app/", "kv undo -r app/"] {
         shell.ok(line).await;
     }
-    shell.fails(1, "kv undo -r app/", &["exists again"]).await;
+    shell.fails(1, "kv undo -r app/", &["exists again", "an earlier deletion"]).await;
     let unrelated = shell.json("kv put --store etcd /cfg/a bad").await["zxid"].take();
     shell.fails(1, &format!("kv undo app/🚀 --change {unrelated}"), &["nothing to undo"]).await;
     for line in ["kv put app/token x", "kv rm app/token", "kv put app/🚀 bad"] {
@@ -254,5 +254,27 @@ async fn a_quota_does_not_stop_a_large_restore_halfway() {
     node.shell.ok(&format!("create -p /zookeeper/quota/consul/zookeeper_limits '{quota}'")).await;
     node.shell.ok("create /zookeeper/quota/consul/zookeeper_stats").await;
     node.shell.fails(1, &restore, &["quota"]).await;
+    assert_eq!(node.key_names().await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn znode_commands_treat_a_named_key_as_a_whole_and_respect_its_lock() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    let session = node.consul_session().await;
+    node.write_key("PUT", "pg/config?flags=3", "x").await;
+    node.write_key("PUT", &format!("pg/leader?acquire={session}"), "A").await;
+
+    shell.fails(1, "create consul:pg/new x", &["roost kv put"]).await;
+    let outcome = shell.run("kv get consul:pg/config").await;
+    assert!(outcome.err.contains("use --store instead"), "{outcome:?}");
+
+    shell.ok("rm consul:pg/config").await;
+    for line in ["rm -r consul:pg/leader", "rm -r consul:pg/"] {
+        shell.fails(1, line, &["force"]).await;
+    }
+    assert_eq!(node.key_names().await, json!(["pg/leader"]));
+
+    shell.ok("rm --force consul:pg/leader").await;
     assert_eq!(node.key_names().await, json!([]));
 }

@@ -7,6 +7,7 @@ use std::ffi::OsString;
 use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use clap::Subcommand;
 
@@ -15,6 +16,7 @@ use roost_client::client::model::{
 };
 use roost_client::client::{DeleteKey, Error, KeyFilter, PutKey};
 use roost_core::checkup::shell_word;
+use roost_core::types::is_key_label;
 
 use super::output::{CliError, counted, escape_controls, format_time, local, table_with_heading};
 use super::{Context, confirm};
@@ -79,10 +81,29 @@ pub struct StoreArgs {
 
 impl StoreArgs {
     fn name(&self, key: &[u8]) -> Result<KeyName, CliError> {
+        if self.store.is_none() {
+            warn_if_label(&String::from_utf8_lossy(key));
+        }
+
         let default = if self.namespace.is_some() { KeyStore::Nacos } else { KeyStore::Consul };
         let namespace = self.namespace.as_deref().unwrap_or_default();
         let name = KeyName::new(self.store.unwrap_or(default), namespace, key);
         name.map_err(|err| CliError::Usage(err.reason))
+    }
+}
+
+/// Warns about a key such as `consul:app/port`, which was probably copied from another command's
+/// output. It is also a valid key, so scripts must keep their result.
+fn warn_if_label(key: &str) {
+    static WARNING: Once = Once::new();
+
+    if is_key_label(key) {
+        WARNING.call_once(|| {
+            eprintln!(
+                "roost: warning: `roost kv` treats the text before the colon as part of the key: \
+                 to select a store, use --store instead"
+            );
+        });
     }
 }
 
@@ -304,6 +325,10 @@ fn read_input(file: &Path) -> Result<Vec<u8>, CliError> {
 
 async fn ls(context: &Context, args: KvLsArgs) -> Result<(), CliError> {
     let KvLsArgs { store: StoreArgs { store, namespace }, search, prefix } = args;
+    if store.is_none() {
+        warn_if_label(&prefix);
+    }
+
     let filter = KeyFilter { store, namespace, prefix, text: search, values: false };
     let list = context.client.keys(&filter).await?;
 

@@ -229,8 +229,15 @@ impl UndoTarget {
         let Deletions { deletions, since_ms, .. } = &self.deletions.listed;
         let is_new_key = self.style == PathStyle::Labels
             && self.latest_edit.as_ref().is_some_and(|edit| edit.op == "create");
+        let earlier = deletions.iter().skip(1).find(|deletion| deletion.missing > 0);
 
-        failure(&if !deletions.is_empty() {
+        failure(&if let Some(earlier) = earlier {
+            format!(
+                "everything from the last deletion at {name} exists again: to see an earlier \
+                 deletion, run `roost undo {} --dry-run`",
+                earlier.deletion
+            )
+        } else if !deletions.is_empty() {
             format!("nothing to restore: everything from the last deletion at {name} exists again")
         } else if is_new_key {
             format!("the last change created {name}, so it has no previous value")
