@@ -233,7 +233,7 @@ async fn remove_node(request: &ConsulRequest, target: &TargetNode) -> Result<(),
         permit(request, path, Right::Register)?;
     }
 
-    session::destroy_on_node(request, &target.name, &target.path).await?;
+    session::destroy_on_node(request, &target.name).await?;
     services::remove(node, &request.caller, &paths).await?;
 
     if target.record.is_some() {

@@ -156,21 +156,17 @@ pub(super) async fn destroy(request: ConsulRequest) -> Result<Response, ConsulEr
     Ok(json_response(&json!(true)))
 }
 
-/// Destroys the sessions of the node `name`, except those that are tied to its `record`. They end
-/// when the record is deleted, for which the caller needs no permission on them or their keys.
+/// Destroys all sessions of the node `name`.
 pub(super) async fn destroy_on_node(
     request: &ConsulRequest,
     name: &str,
-    record: &ZnodePath,
 ) -> Result<(), ConsulError> {
     let tree = request.server.node.local();
     let Some(parent) = tree.get(CONSUL_SESSIONS) else { return Ok(()) };
     let ids: Vec<&str> = work_on(parent.num_children(), || {
         let is_on_node =
             |id: &&str| tree.consul_session(id).is_some_and(|(_, session)| session.node == name);
-        let is_untied =
-            |path: &&ZnodePath| tree.session_ties(path).iter().all(|tie| tie.target != *record);
-        parent.children().filter(is_untied).map(ZnodePath::name).filter(is_on_node).collect()
+        parent.children().map(ZnodePath::name).filter(is_on_node).collect()
     });
 
     for id in ids {

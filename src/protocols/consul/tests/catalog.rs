@@ -150,39 +150,6 @@ async fn sessions_end_with_their_checks_and_nodes() {
 }
 
 #[tokio::test]
-async fn removing_a_named_node_needs_no_permission_on_its_sessions() {
-    let open = TestBed::new().await;
-    open.put_ok(REGISTER, database()).await;
-    let session = open.put(CREATE_SESSION, json!({"Node": "db", "Checks": []})).await.json();
-    let session = session["ID"].as_str().unwrap();
-
-    let NewToken { id, token, hash } = open.node.access().new_token();
-    let grant =
-        |may: &str, pattern: &str| json!({"may": may, "pattern": pattern, "to": ["user:ann"]});
-    let mut tree = Tree::clone(&open.node.local());
-    for (path, data) in [
-        (format!("{USERS}/ann"), json!({})),
-        (format!("{GRANTS}/services"), grant("register", "/services/**")),
-        (format!("{GRANTS}/nodes"), grant("write", "/consul/nodes/**")),
-        (format!("{TOKENS}/{id}"), json!({"user": "ann", "hash": hash})),
-        (LOGINS.to_owned(), json!({"required": true})),
-    ] {
-        testing::put(&mut tree, SessionId::NONE, &path, &data.to_string());
-    }
-    open.node.stop().await;
-
-    let bed = TestBed::from_node(Box::pin(Node::with_tree(tree)).await);
-    while !bed.node.local().access().are_logins_required() {
-        tokio::task::yield_now().await;
-    }
-    assert!(bed.node.local().consul_session(session).is_some());
-
-    bed.put_ok(&format!("{DEREGISTER}?token={token}"), json!({"Node": "db"})).await;
-    assert!(bed.node.local().consul_session(session).is_none());
-    bed.node.stop().await;
-}
-
-#[tokio::test]
 async fn an_unambiguous_id_works_from_another_address() {
     let bed = TestBed::new().await;
     let instance = |id: &str, address: &str| {
