@@ -259,10 +259,10 @@ fn a_layout_that_the_importer_lacks_is_reported_until_it_is_set() {
 fn a_mirrored_instance_does_not_belong_to_the_mirror_of_another_site() {
     let (mut east, mut west) = east_and_west();
     let mirrored =
-        |mark: &str| json!({"host": "10.0.0.1", "port": 80, "metadata": {"roost-mirror": mark}});
-    east.create(&format!("{WEB}/a"), &mirrored("eureka-1f").to_string(), CreateMode::Ephemeral);
+        |mark: &str| json!({"host": "10.0.0.9", "port": 80, "metadata": {"roost-mirror": mark}});
+    east.create(&format!("{WEB}/m"), &mirrored("eureka-1f").to_string(), CreateMode::Ephemeral);
     west.pull(&east);
 
-    let imported = west.text(&format!("{WEB}/a@east")).unwrap();
+    let imported = west.text(&format!("{WEB}/m@east")).unwrap();
     assert_eq!(serde_json::from_str::<Value>(imported).unwrap(), mirrored("remote-eureka-1f"));
 }
