@@ -218,7 +218,8 @@ fn is_restorable(path: &ZnodePath) -> bool {
 /// Returns whether anything under `path` can be restored. The other system folders must not be
 /// listed, because no client may read those that hold the credentials of users and links.
 fn may_hold_restorable(path: &str) -> bool {
-    path == "/roost" || ZnodePath::parse(path).is_ok_and(|path| is_restorable(&path))
+    let leads_to_policies = POLICIES.strip_prefix(path).is_some_and(|rest| rest.starts_with('/'));
+    leads_to_policies || ZnodePath::parse(path).is_ok_and(|path| is_restorable(&path))
 }
 
 /// Fetches the subtree at `root` from the running cluster.
