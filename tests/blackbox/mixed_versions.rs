@@ -89,7 +89,7 @@ async fn steer_etcd_instances(etcd: &Etcd, node: &Node, service: &str) {
     let set_override = format!(
         "override set {service} --pattern /etcd/{service}/* --ip 192.0.2.2 --status out_of_service --reason r --force"
     );
-    shell.ok(&format!("{drain} --deadline 1h --no-wait")).await;
+    start_drain(&shell, &drain).await;
     shell.ok(&set_override).await;
     expect_visible(&[3]).await;
 
@@ -97,11 +97,19 @@ async fn steer_etcd_instances(etcd: &Etcd, node: &Node, service: &str) {
     shell.ok(&format!("override rm {service}")).await;
     expect_visible(&[1, 2, 3]).await;
 
-    shell.ok(&format!("{drain} --deadline 1h --no-wait")).await;
+    start_drain(&shell, &drain).await;
     shell.ok(&set_override).await;
     register(1).await;
     register(2).await;
     expect_visible(&[3]).await;
+}
+
+/// Runs the command `drain` without waiting for consumers. A node may just have been restarted, so
+/// the command may warn that its consumers are still reconnecting, but about nothing else.
+async fn start_drain(shell: &Shell, drain: &str) {
+    let output = shell.run(&format!("{drain} --deadline 1h --no-wait")).await;
+    let is_expected = |line: &str| line.contains("consumers that are reconnecting after an outage");
+    assert!(output.code == 0 && output.err.lines().all(is_expected), "{drain}: {output:?}");
 }
 
 /// Opens a short session that holds a lock and an overridden instance, and returns its id. The
