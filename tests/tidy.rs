@@ -557,7 +557,14 @@ fn every_limit_is_used_and_says_what_happens_beyond_it() {
 fn documents_refer_only_to_files_that_exist() {
     let mut documents = files("docs", ".md");
     documents.extend(files("clients", "README.md"));
-    let others = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "tests/README.md"];
+    let others = [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CHANGELOG.md",
+        "CONTRIBUTING.md",
+        ".github/SECURITY.md",
+        "tests/README.md",
+    ];
     documents.extend(others.map(str::to_owned));
     let tops = ["jepsen-like/", "src/", "tests/", "docs/", "config/", "scripts/", ".ci/"];
     let mut wrong = Vec::new();

@@ -12,8 +12,9 @@ jobs:
   gate:
     runs-on: ubuntu-24.04
     # Root on Debian, with the right to mount file systems and to create networks, as the tests need them.
+    # The toolchain is pinned, because a new version of Clippy can add warnings, which fail the gate.
     container:
-      image: rust:1-bookworm
+      image: rust:1.95.0-bookworm
       options: --privileged
     steps:
       - uses: actions/checkout@v4
@@ -37,7 +38,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     # The packages need the C library of this system or a newer one.
-    container: rust:1-bookworm
+    container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@v4
       - name: Compare the tag with the version of the source
