@@ -106,7 +106,15 @@ async fn assert_znodes_match(release: &str, node: &Node, except: &[&str]) {
         let data = &znode["data"];
         let encoding = &znode["encoding"];
         let stat = &znode["stat"];
-        let found = json!({ "acl": acl, "data": data, "encoding": encoding, "stat": stat });
+        let mut found = json!({ "acl": acl, "data": data, "encoding": encoding, "stat": stat });
+
+        // Soon after its start, a node may add a folder here, for an incident or for the health of
+        // an instance whose site it cannot reach.
+        if path == "/roost" {
+            for field in ["cversion", "num_children", "pzxid"] {
+                found["stat"][field] = expected["stat"][field].clone();
+            }
+        }
         assert_eq!(&found, expected, "{release}: {path}");
     }
 }
