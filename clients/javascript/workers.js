@@ -32,7 +32,7 @@ export class Holders {
       const running = names.find(name => !killed.includes(name));
       const generation = running ? generationOf(running) : Math.max(0, ...killed.map(generationOf)) + 1;
 
-      const own = join(this.directory, `${process.pid}-${startOf(process.pid)}-${threadId}-${generation}`);
+      const own = join(this.directory, `${process.pid}-${statusOf(process.pid).start}-${threadId}-${generation}`);
       writeFileSync(own, key, { mode: 0o600 });
       for (const name of killed) rmSync(join(this.directory, name), { force: true });
 
@@ -78,10 +78,11 @@ function nameOf(place) {
   return createHash("sha256").update(name).digest("hex").slice(0, 32);
 }
 
-/** Returns when a process has started, if the system says it. Another one may get its id later. */
-function startOf(pid) {
+/** Returns the state of a process and when it started, if the system reports them. Another process may get its id later. */
+function statusOf(pid) {
   // The name of the program, in parentheses, may contain anything.
-  return attempt(() => readFileSync(`/proc/${pid}/stat`, "utf8").split(/.*\) /s)[1].split(" ")[19]) ?? "";
+  const fields = attempt(() => readFileSync(`/proc/${pid}/stat`, "utf8").split(/.*\) /s)[1].split(" ")) ?? [];
+  return { state: fields[0], start: fields[19] ?? "" };
 }
 
 function namesIn(directory) {
@@ -95,7 +96,11 @@ function generationOf(name) {
 
 function isRunning(name) {
   const [pid, start] = name.split("-");
-  return name !== "key" && attempt(() => process.kill(Number(pid), 0)) === true && startOf(pid) === start;
+  if (name === "key" || attempt(() => process.kill(Number(pid), 0)) !== true) return false;
+
+  // A killed process remains as a zombie until it is reaped, which may never happen in a container.
+  const status = statusOf(pid);
+  return status.start === start && status.state !== "Z";
 }
 
 function attempt(call) {

@@ -616,10 +616,17 @@ const tests = {
       await roost.register("js-drained", { port: 9001, id: "a", ttl: 4000 });
       await fetch("${url}/providers/a/drain", { method: "POST", body: '{"wait":"none"}' });
       process.kill(process.pid, "SIGKILL");`;
-    const child = spawn(process.execPath, ['--input-type=module', '-e', program], { stdio: 'inherit' });
-    await waitFor(() => child.signalCode === 'SIGKILL', 'the end of the first run');
-
-    const registration = await roost.register('js-drained', { port: 9001, id: 'a', ttl: 4000 });
+    // Its parent never reaps it, like the first process of a container without an init system.
+    const command = ['-c', '"$@" & echo $!; exec cat', 'sh', process.execPath, '--input-type=module', '-e', program];
+    const parent = spawn('sh', command, { stdio: ['pipe', 'pipe', 'inherit'] });
+    let registration;
+    try {
+      const pid = Number(await once(parent.stdout, 'data'));
+      await waitFor(() => readFileSync(`/proc/${pid}/stat`, 'utf8').includes(') Z '), 'the end of the first run');
+      registration = await roost.register('js-drained', { port: 9001, id: 'a', ttl: 4000 });
+    } finally {
+      parent.stdin.end();
+    }
     assert.equal(await status(), 'up');
 
     await registration.update({ weight: 7 });
