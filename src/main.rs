@@ -7,6 +7,7 @@ pub mod cli;
 pub mod mirror;
 
 use std::process::ExitCode;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 #[global_allocator]
@@ -18,8 +19,11 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 
 fn main() -> ExitCode {
     let args = cli::Args::from_command_line();
+
+    // This respects both the CPU affinity and the CPU quota of a container.
+    let cores = available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
+        .worker_threads(args.worker_threads(cores))
         .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .enable_all()
         .build();

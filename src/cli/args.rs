@@ -45,6 +45,10 @@ use super::watch::WatchArgs;
 use super::xds::XdsCommand;
 use super::znode::{CreateArgs, GetArgs, LsArgs, RmArgs, SetAclArgs, SetArgs};
 
+/// The worker threads of a command other than `serve`, and of a node on a single core. With two, a
+/// slow request does not hold up all others.
+const WORKER_THREADS: usize = 2;
+
 const EXIT_CODES: &str = "\
 Exit codes:
   0  success
@@ -112,6 +116,14 @@ impl Args {
             }
             err.exit()
         })
+    }
+
+    /// Returns how many worker threads the command needs if the process may use `cores` cores.
+    pub fn worker_threads(&self, cores: usize) -> usize {
+        match &self.command {
+            Command::Serve(serve) => serve.threads.map_or(cores.max(WORKER_THREADS), usize::from),
+            _ => WORKER_THREADS,
+        }
     }
 
     fn parse_words(tree: clap::Command, words: &[OsString]) -> Result<Args, clap::Error> {
@@ -305,6 +317,11 @@ pub struct ServeArgs {
     /// Shut down when standard input is closed, for example because the parent process exited.
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
+    /// Number of threads that serve clients. Defaults to the number of cores that the process may
+    /// use, but at least 2.
+    #[arg(long, env = "ROOST_THREADS", value_name = "COUNT")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
+    pub threads: Option<u16>,
     /// Disable the listener that this configuration section defines.
     #[arg(long, value_name = "SECTION", value_parser = sections(), hide = true)]
     pub closed: Vec<String>,
@@ -610,6 +627,19 @@ mod tests {
     #[test]
     fn the_command_tree_is_consistent() {
         Args::command_tree().debug_assert();
+    }
+
+    #[test]
+    fn only_a_node_uses_all_cores() {
+        assert_eq!(parse("roost status").unwrap().worker_threads(64), 2);
+
+        let mut node = parse("roost serve --config node.toml --threads 3").unwrap();
+        assert_eq!(node.worker_threads(64), 3);
+
+        // Parsing a line without the option would pick up `ROOST_THREADS`, if the tests have it.
+        let Command::Serve(serve) = &mut node.command else { unreachable!() };
+        serve.threads = None;
+        assert_eq!([1, 2, 64].map(|cores| node.worker_threads(cores)), [2, 2, 64]);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::available_parallelism;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -142,7 +143,15 @@ pub async fn run(
     let node = run_on(&threads, Node::start(options)).await?;
     node.spawn(tick_client_threads(node.clone()));
     let open_files_max = process::descriptors_max();
-    tracing::info!(node = node.id(), http = %config.http.listen, peer = %peer_addr, open_files_max, "the node has started");
+    let client_threads = Handle::current().metrics().num_workers();
+    tracing::info!(
+        node = node.id(),
+        http = %config.http.listen,
+        peer = %peer_addr,
+        open_files_max,
+        client_threads,
+        "the node has started"
+    );
 
     write_credentials(&node, &config.node.data_dir);
     node.spawn(warn_if_unauthenticated(node.clone()));

@@ -55,6 +55,7 @@ mod site_links;
 mod sites;
 mod store;
 mod strict;
+mod threads;
 mod tls;
 mod undo;
 mod undo_keys;

@@ -1,0 +1,26 @@
+//! Tests how many threads a node uses to serve its clients.
+
+use std::process::Command;
+
+use crate::harness::{Node, Ports, Process, ROOST, roost_with};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_starts_the_requested_number_of_client_threads() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let node = Node::new(1, dir.path(), &ports);
+    let config = node.write_config(&node.config());
+
+    let mut command = Command::new(ROOST);
+    command.args(["serve", "--config", &config]).env("ROOST_THREADS", "5");
+    let mut process = Process::spawn(command, &node.dir.join("log"));
+
+    process.wait_for_output("client_threads=5").await;
+}
+
+#[tokio::test]
+async fn zero_client_threads_are_a_usage_error() {
+    let args = ["serve", "--config", "node.toml"];
+    let output = roost_with("", &[("ROOST_THREADS", "0")], &args).await;
+    assert!(output.code == 2 && output.err.contains("--threads"), "{output:?}");
+}
