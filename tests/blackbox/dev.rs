@@ -10,7 +10,9 @@ use nix::sys::signal::Signal;
 use roost::client::Client;
 use roost::client::model::Create;
 
-use crate::harness::{Ports, Process, ROOST, create_log, eventually, is_running, roost, send};
+use crate::harness::{
+    Ports, Process, ROOST, Shell, create_log, eventually, is_running, roost, send,
+};
 use crate::secrets::assert_private;
 
 const NODES: u16 = 3;
@@ -103,6 +105,27 @@ async fn an_ephemeral_dev_cluster_exits_with_status_0_and_leaves_nothing() {
     dev.interrupt(Signal::SIGINT).await;
     assert_eq!(temporary(), 0);
     assert!(!dir.path().join("data").exists());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dev_cluster_starts_again_after_authentication_was_required() {
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
+    let mut dev = Dev::start(&ports, dir.path(), &[]).await;
+
+    let shell = Shell { endpoints: dev.endpoints.join(",") };
+    let auth = shell.run("access user admin").await.out;
+    for line in ["access grant administer '/**' --to user:admin", "access require --force"] {
+        let outcome = shell.run(&format!("--auth {} {line}", auth.trim())).await;
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+    }
+    dev.process.signal(Signal::SIGINT);
+    dev.process.wait_for_exit().await;
+
+    let mut dev = Dev::start(&ports, dir.path(), &[]).await;
+    assert!(dev.client.cluster().await.unwrap_err().is("auth_failed"));
+    dev.process.signal(Signal::SIGINT);
+    assert_eq!(dev.process.wait_for_exit().await.code(), Some(0));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

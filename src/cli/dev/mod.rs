@@ -103,7 +103,11 @@ impl DevNode {
 
         let client = match &self.login {
             Some(login) => login.configure(client)?,
-            None => client,
+            None => {
+                // The user may have required authentication during an earlier run.
+                let file = self.config.node.data_dir.join(file_access::CREDENTIAL);
+                client.with_owner(file_access::read(&file).ok().as_slice())
+            }
         };
         Ok(client.with_timeout(PROBE_TIMEOUT).impatient())
     }
