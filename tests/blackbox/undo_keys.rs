@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::etcd::NO_LEASE;
+use crate::etcd::{NO_LEASE, encode};
 use crate::protocols::TestNode;
 
 impl TestNode {
@@ -127,6 +127,105 @@ async fn a_public_key_that_returns_to_a_private_folder_becomes_private() {
         node.shell.ok(line).await;
     }
     assert_eq!(node.shell.json("getacl nacos:G/secret").await["acl"], folder["acl"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purged_overwrite_is_no_reason_to_revert_an_earlier_revocation() {
+    let node = TestNode::start().await;
+    for line in [
+        "kv put app/token x",
+        "kv put app/db/password leaked",
+        "kv rm app/token",
+        "kv put app/db/password new",
+    ] {
+        node.shell.ok(line).await;
+    }
+    node.shell.ok("kv purge app/db/password").await;
+
+    node.shell.fails(1, "undo consul:app/", &["purged"]).await;
+    assert_eq!(node.key_names().await, json!(["app/db/password"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_folder_that_was_private_when_it_was_deleted_returns_private() {
+    let node = TestNode::start().await;
+    for line in [
+        "kv put app/secret x",
+        "kv put app/port x",
+        "kv rm app/secret",
+        "setacl consul:app/ ip:127.0.0.1:cdrwa",
+        "rm -r /consul/kv/app",
+        "undo consul:app/secret",
+        "create /app",
+        "setacl /app ip:127.0.0.1:cdrwa",
+        "create /app/a x",
+        "create /app/b x",
+        "rm /app/a",
+        "rm -r /app",
+        "undo /app/a",
+    ] {
+        node.shell.ok(line).await;
+    }
+
+    for path in ["consul:app/", "consul:app/secret", "/app"] {
+        let acl = node.shell.json(&format!("getacl {path}")).await;
+        assert_eq!(acl["acl"][0]["id"], "127.0.0.1", "{path}");
+    }
+    assert_eq!(node.key_names().await, json!(["app/secret"]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_private_value_is_not_written_back_to_a_public_key() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    shell.ok("kv put app/db secret").await;
+    shell.ok("setacl consul:app/db ip:127.0.0.1:cdrwa").await;
+    let backup = node.back_up().await;
+    shell.ok("kv put app/db harmless").await;
+    shell.ok("setacl consul:app/db world:anyone:cdrwa").await;
+
+    let restore = format!("restore {backup} --path consul:app/ --overwrite --force");
+    for command in ["undo consul:app/db", &restore] {
+        let outcome = shell.run(command).await;
+        assert!(outcome.out.contains("its former value was private"), "{outcome:?}");
+        assert_eq!(shell.ok("get consul:app/db").await, "harmless\n");
+    }
+
+    shell.ok("setacl consul:app/db ip:127.0.0.1:cdrwa").await;
+    shell.ok("undo consul:app/db").await;
+    assert_eq!(shell.ok("get consul:app/db").await, "secret\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_transaction_that_is_partly_hidden_is_not_reverted_by_its_number() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    let set = |key: &str| json!({"KV": {"Verb": "set", "Key": key, "Value": encode("new")}});
+    shell.ok("kv put db/host old").await;
+    shell.ok("kv put db/password old").await;
+
+    let txn = json!([set("db/host"), set("db/password")]).to_string();
+    assert_eq!(node.consul("PUT /v1/txn", &txn).await.0, 200);
+    let number = shell.json("kv history db/host").await["edits"][0]["zxid"].take();
+    shell.ok("setacl consul:db/password ip:127.0.0.2:cdrwa").await;
+
+    shell.fails(1, &format!("undo {number}"), &["values that you may not read"]).await;
+    assert_eq!(shell.ok("get consul:db/host").await, "new\n");
+
+    shell.ok("undo consul:db/host").await;
+    assert_eq!(shell.ok("get consul:db/host").await, "old\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_holder_of_an_etcd_lock_does_not_return_without_its_lease() {
+    let node = TestNode::start().await;
+    let lease = node.etcd.grant().await;
+    assert!(node.etcd.put_if_absent("pg/leader", "A", &lease).await);
+    node.etcd.put("pg/leader", "nobody", NO_LEASE).await;
+
+    let outcome = node.shell.run("undo etcd:pg/leader").await;
+    assert_eq!(outcome.code, 1, "{outcome:?}");
+    assert_eq!(node.shell.ok("get etcd:pg/leader").await, "nobody\n");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

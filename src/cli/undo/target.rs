@@ -11,6 +11,7 @@ use super::{fetch_edits, undo_at};
 use crate::cli::Context;
 use crate::cli::output::{CliError, escape_controls, format_time, local};
 use crate::cli::path_style::PathStyle;
+use crate::cli::znode::visit_descendants;
 
 /// The response to `GET /v1/deletions` for one path.
 #[derive(Deserialize)]
@@ -201,7 +202,9 @@ impl UndoTarget {
             ("overwrites", Some("true")),
         ];
         let latest = fetch_edits(context, &filter, "1").await?.pop();
-        let Some(edit) = latest.filter(|edit| edit.zxid > number) else { return Ok(()) };
+        let Some(edit) = latest.filter(|edit| edit.zxid > number) else {
+            return self.check_no_hidden_overwrite_after(context, number).await;
+        };
 
         let alternative = match number {
             0 => String::new(),
@@ -214,6 +217,30 @@ impl UndoTarget {
             self.style.show(&edit.path),
             edit.zxid
         )))
+    }
+
+    /// Fails if a key in this folder was overwritten after the deletion `number`. A purge leaves no
+    /// edit behind, but the key's revision still shows the write.
+    async fn check_no_hidden_overwrite_after(
+        &self,
+        context: &Context,
+        number: u64,
+    ) -> Result<(), CliError> {
+        if number == 0 || self.stat.is_none() {
+            return Ok(());
+        }
+
+        let mut is_overwritten = false;
+        visit_descendants(&context.client, self.path.as_str(), false, &mut |path, child| {
+            let Some(stat) = child.stat else { return false };
+            let is_key = ZnodePath::parse(path).is_ok_and(|key| KeyName::from_path(&key).is_some());
+            is_overwritten |=
+                is_key && stat.ephemeral_owner.is_none() && stat.mzxid > number.max(stat.czxid);
+            !is_key && !is_overwritten
+        })
+        .await?;
+
+        if is_overwritten { Err(self.hidden_change(number)) } else { Ok(()) }
     }
 
     fn hidden_change(&self, earlier: u64) -> CliError {

@@ -241,8 +241,10 @@ impl Records {
 
     /// Returns the data that `event` overwrote, or `None` if that is unknown.
     fn previous_value(&self, before: &Tree, event: &Event) -> Option<Option<Data>> {
-        if let Some((data, _)) = event.former.as_deref() {
-            return Some(data.clone());
+        if let Some((data, stat)) = event.former.as_deref() {
+            // A value under a lease may name the holder of a lock, and an undo would bring it back
+            // without that lease.
+            return stat.ephemeral_owner.is_none().then(|| data.clone());
         }
 
         let version = event.stat.version.wrapping_sub(1);

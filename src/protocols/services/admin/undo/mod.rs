@@ -168,6 +168,12 @@ pub(crate) async fn restore(
     caller: &Caller,
     mut request: RestoreRequest,
 ) -> Result<Undone, ServiceError> {
+    if request.overwrites.is_partly_hidden() {
+        let message = "the change also overwrote values that you may not read: to undo only a part \
+             of it, name that key or path";
+        return Err(ServiceError::with_message(Code::NoAuth, message));
+    }
+
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
 
     // Sorting by path puts parents before their children.
@@ -175,10 +181,14 @@ pub(crate) async fn restore(
     request.znodes.dedup_by(|a, b| a.path == b.path);
 
     let (history, _) = node.monitoring().deletions();
+    let undone = request.deletion.as_ref().map_or(u64::MAX, Deletion::zxid);
+    let later = history.iter().take_while(|deletion| deletion.zxid() > undone).count();
+
     let mut restorer = Restorer {
         node,
         caller: caller.for_next_request(),
         deletion: request.deletion.as_ref(),
+        later_deletions: &history[..later],
         counters: Counters::new(request.counters.clone(), &request.znodes, &history),
         response: Undone {
             restored: Vec::new(),
@@ -228,6 +238,8 @@ struct Restorer<'a> {
     node: &'a Node,
     caller: Caller,
     deletion: Option<&'a Deletion>,
+    /// The deletions after `deletion`, newest first.
+    later_deletions: &'a [Deletion],
     counters: Counters,
     response: Undone,
 }
@@ -298,6 +310,7 @@ impl Restorer<'_> {
         self.select_ephemerals(&tree, &mut plan.creations);
         let folders = self.select_counters(&tree, &mut plan.creations);
         plan.drop_empty_key_folders();
+        plan.keep_later_restrictions(&tree, self.later_deletions);
 
         let Caller { session, authority, .. } = &self.caller;
         let (writes, ephemerals) = group_writes(plan, &folders);

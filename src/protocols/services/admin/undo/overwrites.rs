@@ -37,6 +37,8 @@ impl ValueChange {
 #[derive(Default)]
 pub(crate) struct Overwrites {
     changes: BTreeMap<ZnodePath, ValueChange>,
+    /// The znodes whose overwritten values the caller may not read.
+    unreadable: BTreeSet<ZnodePath>,
 }
 
 impl Overwrites {
@@ -49,9 +51,13 @@ impl Overwrites {
         let tree = node.local();
         let mut changes: BTreeMap<ZnodePath, ValueChange> = BTreeMap::new();
         let mut hidden = BTreeSet::new();
+        let mut unreadable = BTreeSet::new();
         for edit in newest_first {
             if !may_read_edit(&tree, &caller.authority, &edit) {
                 hidden.insert(item_path(&edit.path));
+                if edit.kind == EventKind::DataChanged {
+                    unreadable.insert(edit.path.clone());
+                }
             }
             let new = || ValueChange { first: edit.clone(), last: edit.clone() };
             let change = changes.entry(edit.path.clone()).or_insert_with(new);
@@ -59,7 +65,12 @@ impl Overwrites {
         }
 
         changes.retain(|path, _| !hidden.contains(&item_path(path)));
-        Overwrites { changes }
+        Overwrites { changes, unreadable }
+    }
+
+    /// Returns whether the caller may read some of the values, but not all.
+    pub(super) fn is_partly_hidden(&self) -> bool {
+        !self.changes.is_empty() && !self.unreadable.is_empty()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -72,6 +83,7 @@ impl Overwrites {
 
     pub(super) fn retain_under(&mut self, root: &ZnodePath) {
         self.changes.retain(|path, _| root.contains(path.as_str()));
+        self.unreadable.retain(|path| root.contains(path.as_str()));
     }
 
     /// Returns whether the transaction only created znodes, so that there is nothing to revert.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_cluster::node::DeletedZnode;
+use roost_cluster::node::{DeletedZnode, Deletion};
 use roost_core::api::{KeyName, KeyStore, NotRestored};
 use roost_core::policy;
 use roost_core::tree::{Tree, Znode, permits};
@@ -23,6 +23,8 @@ const OWNED: &str = "it now belongs to a session or lease, so it may be a lock";
 const RECREATED: &str = "it has been recreated with different data, which was kept";
 const CHANGED_AGAIN: &str = "it has been changed again since: undo that change first";
 const KEY_CHANGED: &str = "its key has been changed or deleted since";
+const WAS_PRIVATE: &str = "its former value was private, but anyone can read it now: restrict its \
+     access control list first";
 
 /// What an undo or a restore changes in one state of the tree.
 #[derive(Default)]
@@ -46,6 +48,17 @@ struct FormerItem<'a> {
 /// Returns the path of the item that the znode at `path` belongs to.
 pub(crate) fn item_path(path: &ZnodePath) -> ZnodePath {
     KeyName::owner_of_part(path).unwrap_or_else(|| path.clone())
+}
+
+fn is_public(acl: &[Acl]) -> bool {
+    permits(acl, &[], Perms::READ)
+}
+
+/// Returns whether the znode at `path` is a key, a part of one, or a folder of keys.
+fn is_among_keys(path: &ZnodePath) -> bool {
+    let item = item_path(path);
+    let item = item.as_str();
+    is_consul_path(item) || is_below_keys(item) || key_label(item).is_some()
 }
 
 impl RestorePlan {
@@ -98,6 +111,39 @@ impl RestorePlan {
             kept.flat_map(|znode| znode.path.self_and_ancestors()).collect();
         let creations = self.creations.iter().filter(|znode| needed.contains(znode.path.as_str()));
         self.creations = creations.cloned().collect();
+    }
+
+    /// Keeps private the missing znodes and ancestors that were private when they were last
+    /// deleted. `later` has the deletions since the one that is undone, newest first.
+    pub(super) fn keep_later_restrictions(&mut self, tree: &Tree, later: &[Deletion]) {
+        let needed = self.creations.iter().flat_map(|znode| znode.path.self_and_ancestors());
+        let missing: BTreeSet<&str> = needed.filter(|path| tree.get(path).is_none()).collect();
+
+        let mut private: BTreeMap<&str, &DeletedZnode> = BTreeMap::new();
+        for znode in later.iter().flat_map(Deletion::znodes) {
+            if missing.contains(znode.path.as_str()) {
+                private.entry(znode.path.as_str()).or_insert(znode);
+            }
+        }
+        private.retain(|_, znode| znode.session.is_none() && !is_public(&znode.acl));
+
+        for znode in self.creations.iter_mut().filter(|znode| is_public(&znode.acl)) {
+            // Only keys inherit the list of their folder.
+            let levels = if is_among_keys(&znode.path) { usize::MAX } else { 1 };
+            let guard =
+                znode.path.self_and_ancestors().take(levels).find_map(|path| private.get(path));
+            if let Some(guard) = guard {
+                znode.acl = guard.acl.clone();
+            }
+        }
+
+        // The remaining ones are ancestors, which would otherwise be created as public folders.
+        for znode in &self.creations {
+            private.remove(znode.path.as_str());
+        }
+        let to_folder = |znode: &DeletedZnode| DeletedZnode { data: None, ..znode.clone() };
+        self.creations.extend(private.into_values().map(to_folder));
+        self.creations.sort_by(|a, b| a.path.cmp(&b.path));
     }
 }
 
@@ -188,10 +234,7 @@ impl Planner<'_> {
     /// If anyone could read a key or a folder of keys, but the existing folder that it returns to
     /// is or was private, returns that folder's access control list. A new key would get it too.
     fn guarding_acl(&self, znode: &DeletedZnode) -> Option<AclList> {
-        let is_public = |acl: &[Acl]| permits(acl, &[], Perms::READ);
-        let is_among_keys =
-            |path: &str| is_consul_path(path) || is_below_keys(path) || key_label(path).is_some();
-        if !is_public(&znode.acl) || !is_among_keys(item_path(&znode.path).as_str()) {
+        if !is_public(&znode.acl) || !is_among_keys(&znode.path) {
             return None;
         }
 
@@ -258,6 +301,11 @@ impl Planner<'_> {
             return;
         }
 
+        let was_private = |znode: &&DeletedZnode| znode.path == *path && !is_public(&znode.acl);
+        if !ops.is_empty() && is_public(current.acl()) && item.znodes.iter().any(was_private) {
+            return self.refuse(path, WAS_PRIVATE, false);
+        }
+
         let is_former = |path: &ZnodePath| item.znodes.iter().any(|znode| znode.path == *path);
         if is_former(path) {
             let newer = parts.into_iter().filter(|part| !is_former(part));
@@ -298,6 +346,9 @@ impl Planner<'_> {
             }
             if znode.ephemeral_owner().is_some() {
                 return Err("a session holds it now, so only that client should change it");
+            }
+            if !is_new_part && !is_public(&first.acl) && is_public(znode.acl()) {
+                return Err(WAS_PRIVATE);
             }
 
             // A format or an encryption key from the newer value would not match the previous one.
