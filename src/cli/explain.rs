@@ -3,7 +3,7 @@
 use roost_client::client::{Error, Refusal};
 use roost_client::sdk::ServiceProvider;
 use roost_core::checkup::{format_command, format_option, shell_word};
-use roost_core::types::display_path;
+use roost_core::types::{display_path, is_key_label};
 
 use super::output::CliError;
 
@@ -15,6 +15,10 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
 
     explain(error, path, &|code| {
         Some(match code {
+            // `roost ls` would print the escaped names of the znodes.
+            "no_node" if is_key_label(path) => {
+                format!("{path} does not exist: run `roost kv ls` to see what does")
+            }
             "no_node" => format!("{path} does not exist: run `roost ls {parent}` to see what does"),
             "node_exists" => format!("{path} already exists: use `roost set` to change its data"),
             "not_empty" => format!("{path} has children: use `roost rm -r` to delete them too"),
@@ -175,6 +179,12 @@ mod tests {
         let command = service_get_command("-web", "-red");
         assert_eq!(command, "roost service get --namespace=-red -- -web");
         assert!(Args::from_words(command.split(' ')).is_ok());
+    }
+
+    #[test]
+    fn a_missing_key_points_to_the_list_of_keys() {
+        let text = znode(refused("no_node", "no such znode"), "/consul/kv/app/=port").to_string();
+        assert!(text.contains("consul:app/port does not exist: run `roost kv ls`"), "{text}");
     }
 
     #[test]

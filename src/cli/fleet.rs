@@ -13,6 +13,7 @@ use super::args::ServiceFilter;
 use super::output::{
     CliError, cell, cells, format_time, items, qualified_name, table_with_heading,
 };
+use super::path_style::PathStyle;
 use super::{Context, explain};
 
 /// Prints the services in `namespace` with their versions, sorted by name.
@@ -219,7 +220,9 @@ pub(super) async fn search_znodes(
     };
     let found = fetch_all_pages(["znodes"], fetch_page).await?;
     context.output.result(&found, || {
-        items(&found["znodes"]).map(|znode| cell(znode, "path") + "\n").collect::<String>()
+        let paths: Vec<String> = items(&found["znodes"]).map(|znode| cell(znode, "path")).collect();
+        let shown = PathStyle::for_stdout().show_all(&paths);
+        shown.into_iter().map(|path| path + "\n").collect::<String>()
     })
 }
 
