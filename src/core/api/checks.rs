@@ -8,7 +8,7 @@ use crate::registry::{CheckStatus, HealthCheck};
 pub struct InstanceCheck {
     /// The check ID.
     pub id: String,
-    /// The name of the check.
+    /// The name of the check, or its ID if it has no name.
     pub name: String,
     /// `ttl`, `http`, `tcp` or `grpc`. Empty for a check that neither expires nor is run by roost.
     pub kind: String,
@@ -35,10 +35,23 @@ impl From<HealthCheck> for InstanceCheck {
             kind: kind.to_owned(),
             status: check.status.name().to_owned(),
             pending: check.status == CheckStatus::Critical && !check.has_failed(),
+            name: if check.name.is_empty() { check.id.clone() } else { check.name },
             id: check.id,
-            name: check.name,
             output: check.output,
             notes: check.notes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_check_without_a_name_goes_by_its_id() {
+        for (name, expected) in [("", "db"), ("Database", "Database")] {
+            let check = HealthCheck { id: "db".into(), name: name.into(), ..Default::default() };
+            assert_eq!(InstanceCheck::from(check).name, expected);
         }
     }
 }

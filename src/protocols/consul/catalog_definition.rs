@@ -35,13 +35,7 @@ impl CatalogDefinition {
         };
         let skips_node_update = fields.take_bool("SkipNodeUpdate")?;
 
-        let service = match fields.take("Service") {
-            None => None,
-            Some(value) => {
-                let mut service = ObjectFields::from_value(value, "Service")?;
-                Some(ServiceDefinition::parse_without_checks(&mut service, "Service")?)
-            }
-        };
+        let service = fields.take("Service").map(parse_service).transpose()?;
 
         let mut service_checks = Vec::new();
         for definition in take_check_definitions(&mut fields)? {
@@ -94,6 +88,20 @@ pub(super) fn put_check(checks: &mut Vec<HealthCheck>, check: &HealthCheck) -> R
         checks.push(check.clone());
     }
     Ok(())
+}
+
+/// Parses the field `Service`.
+fn parse_service(value: Value) -> Result<ServiceDefinition, String> {
+    let mut fields = ObjectFields::from_value(value, "Service")?;
+    let mut instance = ServiceDefinition::parse_without_checks(&mut fields, "Service")?;
+
+    // Consul's Go client sends zeros if the application sets no weights, and Consul then uses the
+    // defaults.
+    if instance.weight == Some(0) {
+        instance.weight = None;
+        instance.service.warning_weight = None;
+    }
+    Ok(instance)
 }
 
 /// Parses a check on `node`, and returns it with its service ID, which a node check lacks. Its

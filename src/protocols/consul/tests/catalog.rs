@@ -84,6 +84,18 @@ async fn external_instances_follow_their_node() {
 }
 
 #[tokio::test]
+async fn the_unset_weights_of_the_go_client_mean_the_defaults() {
+    let bed = TestBed::new().await;
+    let mut body = database();
+    body["Service"]["Weights"] = json!({"Passing": 0, "Warning": 0});
+    bed.put_ok(REGISTER, body).await;
+
+    let weights = bed.column("/v1/health/service/pg?passing", "/Service/Weights").await;
+    assert_eq!(weights, json!([{"Passing": 1, "Warning": 1}]));
+    bed.node.stop().await;
+}
+
+#[tokio::test]
 async fn a_rejected_registration_leaves_nothing_behind() {
     let bed = TestBed::new().await;
     for (field, value, status, expected) in [
