@@ -177,3 +177,13 @@ async fn the_name_of_an_etcd_service_can_contain_slashes() {
     node.shell.ok("service deregister prod/shop 2 --force").await;
     expect_instances(&node.shell, "prod/shop", &["=1 draining"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_drain_of_an_etcd_key_without_a_lease_warns_about_restarts() {
+    let node = TestNode::start().await;
+    node.etcd.put("service/shop/1", r#"{"Op":0,"Addr":"10.0.0.1:80","Metadata":null}"#, "0").await;
+
+    let result = node.shell.run("drain --service shop 1 --deadline 1h --force").await;
+    assert_eq!(result.code, 0, "{result:?}");
+    assert!(result.err.contains("cannot tell whether this client has restarted"), "{result:?}");
+}

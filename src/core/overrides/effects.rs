@@ -51,9 +51,12 @@ struct DesiredState {
     /// The patch for each instance, and the name of the override behind each value.
     patches: BTreeMap<ZnodePath, (Patch, BTreeMap<String, String>)>,
     configurators: Configurators,
-    /// The names of the drains whose registration is gone while the process still runs. Their
-    /// configurators stay, because a Dubbo provider usually has further registrations.
-    lasting_drains: HashSet<String>,
+    /// The names of the drains whose process still runs. Their configurators stay even if the
+    /// registration is gone, because a Dubbo provider usually has further registrations.
+    ///
+    /// They also stay if another drain has the same rule, because a Dubbo 3 consumer pauses for 5 s
+    /// on each change, and would read the rules in the config center that much later.
+    running_drains: HashSet<String>,
 }
 
 /// Returns whether there are any overrides, drains or effects.
@@ -97,7 +100,7 @@ fn plan_with(tree: &Tree, index: &mut InstanceIndex, patch_op: PatchPlanner) -> 
         Effect::Patched(_) if wanted.patches.contains_key(&target) => None,
         Effect::Patched(_) => patch_op(tree, &target, &Patch::new(), &BTreeMap::new()),
         Effect::Made { .. } if desired.contains_key(&target) => None,
-        Effect::Made { policy, .. } if wanted.lasting_drains.contains(&policy) => None,
+        Effect::Made { policy, .. } if wanted.running_drains.contains(&policy) => None,
         Effect::Made { .. } if wanted.configurators.has_overrides_for(&target) => {
             Some(delete_existing(tree, [path, &target]))
         }
@@ -230,6 +233,7 @@ impl DesiredState {
                 let Some(claimed) = overridable_claim(tree, &path, znode) else { return };
                 let selection = Selected { path: &path, znode, claimed, overrides: &overrides, by };
                 self.add(tree, &selection, true);
+                self.running_drains.insert(drain.name());
             }
             InstanceLocation::Away => {
                 let Some(claimed) = tree.layouts().claim(path.as_str(), None) else { return };
@@ -237,7 +241,7 @@ impl DesiredState {
             }
             InstanceLocation::Left => {
                 if drain::drained_session(tree, path).is_some() {
-                    self.lasting_drains.insert(drain.name());
+                    self.running_drains.insert(drain.name());
                 }
             }
         }

@@ -140,6 +140,21 @@ async fn a_dubbo_provider_stays_disabled_for_its_consumers_until_it_exits() {
 }
 
 #[tokio::test]
+async fn draining_both_registrations_of_a_dubbo_provider_only_adds_rules() {
+    let api = TestApi::new().await;
+    start_dubbo_provider(&api.node).await;
+    drain(&api, &provider_path(1), 600_000).await;
+    let tree = api.node.local();
+    let rules = tree.get(&format!("{INTERFACE}/configurators")).unwrap();
+    let first_rule = rules.children().next().unwrap().to_string();
+
+    drain(&api, APPLICATION, 600_000).await;
+    let is_settled = |tree: &Tree| roost_core::overrides::plan(tree).is_empty();
+    wait_until(&api.node, "the rules have settled", is_settled).await;
+    assert!(api.node.local().get(&first_rule).is_some(), "each change delays consumers by 5 s");
+}
+
+#[tokio::test]
 async fn a_dubbo_provider_that_restarts_after_a_crash_is_not_drained() {
     let api = TestApi::new().await;
     let [crashed, _] = start_dubbo_provider(&api.node).await;

@@ -19,8 +19,13 @@ const OUTLASTS_RESTART: &str = "roost cannot tell whether this client has restar
 /// Returns what to expect if roost cannot tell a restart of the provider at `path` from a repeated
 /// registration.
 pub(super) fn restart_caveat(tree: &Tree, path: &ZnodePath) -> Option<String> {
+    let Some(owner) = tree.get(path.as_str())?.ephemeral_owner() else {
+        // Without a lease, a restarted process repeats the same put.
+        return path.key().is_some().then(|| OUTLASTS_RESTART.to_owned());
+    };
+
     // A lease or a ZooKeeper session belongs to one run of a process.
-    let session = tree.session(tree.get(path.as_str())?.ephemeral_owner()?)?;
+    let session = tree.session(owner)?;
     if path.key().is_some() || session.owner().is_some() {
         return None;
     }
