@@ -56,7 +56,9 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
 
     let off = r#"policy set failover all '{"pattern":"/**","mode":"off"}' --reason test"#;
     west.fails(1, &format!("--require-force {off}"), &["web would lose a@east"]).await;
-    east.fails(1, "--require-force policy rm export all", &["@west/web would lose a"]).await;
+    for removal in ["policy rm export all", "rm -r /roost/policies/export"] {
+        east.fails(1, &format!("--require-force {removal}"), &["@west/web would lose a"]).await;
+    }
 
     // A drain waits for the consumers in the other site.
     let render = HeldRender::start(&west_cluster, "a@east").await;

@@ -14,7 +14,9 @@ use serde::Deserialize;
 
 use super::failover::ServiceId;
 use super::records::{copy_namespace, original_path};
-use crate::registry::{DUBBO_APPLICATION, Instance, parse_mapping, revision_provides};
+use crate::registry::{
+    DUBBO_APPLICATION, Instance, List, namespaced, parse_mapping, revision_path, revision_provides,
+};
 use crate::system::split_namespace;
 use crate::tree::Tree;
 use crate::types::{Feature, ImportChange, ZnodePath};
@@ -110,6 +112,17 @@ pub(super) fn names_revision(data: Option<&[u8]>) -> bool {
 /// Returns whether consumers need mappings and revisions in order to call `instance`.
 pub(super) fn needs_metadata(instance: &Instance) -> bool {
     instance.layout == DUBBO_APPLICATION || instance.metadata.contains_key(REVISION_KEY)
+}
+
+/// Returns the path of the revision that describes an instance in `list`, if it names one.
+pub(super) fn revision_of(list: &List<'_>, instance: &Instance) -> Option<ZnodePath> {
+    if let Some(revision) = &instance.metadata_revision {
+        return revision_path(list.namespace, &list.service, revision).ok();
+    }
+
+    let revision = instance.metadata.get(REVISION_KEY).filter(|name| is_revision(name))?;
+    let group = ZnodePath::parse("/nacos").ok()?.child(revision).ok()?;
+    namespaced(list.namespace, &group.child(&list.service).ok()?).ok()
 }
 
 /// Returns the Nacos groups in the namespace at `root` that can hold mappings or revisions.

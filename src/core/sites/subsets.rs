@@ -9,9 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+use super::dubbo::revision_of;
+use super::records::original_path;
 use crate::policy::FailoverPolicy;
 use crate::registry::{
-    CheckStatus, CheckedService, EffectiveInstance, LayoutKind, List, NACOS_CLUSTER, revision_path,
+    CheckStatus, CheckedService, EffectiveInstance, LayoutKind, List, NACOS_CLUSTER,
 };
 use crate::tree::Tree;
 use crate::types::ZnodePath;
@@ -111,9 +113,7 @@ impl<'a> AttributeReader<'a> {
             attributes.insert(Attribute::Version(instance.release.clone().unwrap_or_default()));
         }
 
-        if let Some(revision) = &instance.metadata_revision
-            && let Ok(path) = revision_path(list.namespace, &list.service, revision)
-        {
+        if let Some(path) = revision_of(list, instance) {
             let known = self.revisions.entry(path);
             let interfaces = known.or_insert_with_key(|path| read_interfaces(self.tree, path));
             attributes.extend(interfaces.iter().cloned().map(Attribute::Interface));
@@ -139,7 +139,12 @@ fn read_interfaces(tree: &Tree, path: &ZnodePath) -> Vec<String> {
         services: BTreeMap<String, IgnoredAny>,
     }
 
-    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes()).unwrap_or_default();
+    // Version 0.6.0 exports no revisions from Nacos. A revision is named after its checksum, so a
+    // local one with the same name has the same interfaces.
+    let local = || tree.get(original_path(path.as_str())?.as_str());
+    let znode = tree.get(path.as_str()).or_else(local);
+
+    let data = znode.and_then(|znode| znode.bytes()).unwrap_or_default();
     let metadata = serde_json::from_slice::<RevisionMetadata>(data);
     metadata.map(|metadata| metadata.services.into_keys().collect()).unwrap_or_default()
 }

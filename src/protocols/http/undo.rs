@@ -261,12 +261,13 @@ pub(crate) async fn get_emptied(
     let view = server.latest().await?;
     let site = caller.client_network();
     let build = move |tree: &Tree| {
-        let leaving = match &path {
-            Some(path) => admin::instances_below(tree, path),
-            None => admin::registrations_via_node(tree, params.node.unwrap_or_default()),
+        let Impact { harmed, emptied, .. } = match &path {
+            Some(path) => admin::deletion_impact(tree, &caller.authority, path),
+            None => {
+                let leaving = admin::registrations_via_node(tree, params.node.unwrap_or_default());
+                admin::visible_impact(tree, &caller.authority, &leaving)
+            }
         };
-        let Impact { harmed, emptied, .. } =
-            admin::visible_impact(tree, &caller.authority, &leaving);
         answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
     };
     long_read(server.node().clone(), site, view, None, build).await

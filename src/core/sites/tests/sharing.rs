@@ -237,6 +237,36 @@ fn dubbo_metadata_is_the_only_nacos_configuration_that_travels() {
 }
 
 #[test]
+fn an_evacuation_keeps_a_dubbo_application_whose_interface_no_other_site_has() {
+    let start = |site: &mut TestSite, host: &str, revision: &str| {
+        let metadata = json!({"dubbo.metadata.revision": revision});
+        let data = json!({"host": host, "port": 80, "metadata": metadata}).to_string();
+        site.create(&format!("{WEB}/{host}#80#DEFAULT#G"), &data, CreateMode::Ephemeral);
+    };
+    let publish = |site: &mut TestSite, revision: &str, interface: &str| {
+        let data = json!({"app": "web", "revision": revision, "services": {interface: {}}});
+        site.write(&format!("/nacos/{revision}/web"), &data.to_string());
+    };
+
+    let (mut east, mut west) = (TestSite::new("east", "west"), TestSite::new("west", "east"));
+    publish(&mut east, "1f", "Pay");
+    start(&mut east, "10.0.0.1", "1f");
+    publish(&mut west, "2e", "Mail");
+    start(&mut west, "10.1.0.1", "2e");
+
+    east.evacuate();
+    east.pull(&west);
+    assert!(!east.is_out_of_service("10.0.0.1#80#DEFAULT#G"));
+    let staying = east.planner.staying("east");
+    assert!(staying[0].reason.ends_with("with interface Pay"), "{staying:?}");
+
+    // An instance of the same revision replaces it, even if that revision is not exported.
+    start(&mut west, "10.1.0.2", "1f");
+    east.pull(&west);
+    assert!(east.is_out_of_service("10.0.0.1#80#DEFAULT#G"));
+}
+
+#[test]
 fn a_layout_that_the_importer_lacks_is_reported_until_it_is_set() {
     let (mut east, mut west) = east_and_west();
     let layout = json!({"pattern": "/apps/{service}/{id}", "read": "address_data"});

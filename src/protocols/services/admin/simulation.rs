@@ -15,7 +15,7 @@ use roost_core::sites::FailoverForecast;
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, AclId, Op, Perms, SessionId, Txn, ZnodePath};
 
-use super::harm::{Impact, export_harm, instances_below, visible_impact_after};
+use super::harm::{Impact, export_harm, instances_below, visible_impact, visible_impact_after};
 use crate::services::discovery::{Selection, ServiceView};
 
 /// The maximum number of times that the overrides are planned. One plan has a limited size, so the
@@ -127,6 +127,26 @@ impl Simulation {
         let drops_reader = readers(old.acl()).iter().any(|id| !remaining.contains(id));
         !is_public(new.acl()) && (is_public(old.acl()) || drops_reader)
     }
+}
+
+/// Returns the impact of deleting the subtree at `path`, with its registrations and its policies.
+pub(crate) fn deletion_impact(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> Impact {
+    let mut lost = instances_below(tree, path);
+    let mut impact = visible_impact(tree, authority, &lost);
+
+    let policies = tree.subtree(path.as_str()).map(|(path, _)| path).filter(|path| {
+        policy::parse_path(path.as_str()).is_some()
+            && tree.readable(path.as_str(), authority).is_ok()
+    });
+    let ops: Vec<Op> =
+        policies.map(|path| Op::Delete { path: path.clone(), version: None }).collect();
+
+    if !ops.is_empty() {
+        let simulation = Simulation::run(tree, authority, ops);
+        lost.extend(simulation.lost_instances());
+        impact.harmed = simulation.impact(authority, lost).harmed;
+    }
+    impact
 }
 
 fn apply_all(tree: &mut Tree, authority: &[AclId], ops: Vec<Op>) {
