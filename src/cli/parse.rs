@@ -111,6 +111,11 @@ pub(super) fn path(text: &str) -> Result<String, String> {
     }
 }
 
+/// Like [`path`], but also returns whether the user named a key or a znode.
+pub(super) fn styled_path(text: &str) -> Result<(String, PathStyle), String> {
+    Ok((path(text)?, PathStyle::from_argument(text)))
+}
+
 /// Like [`path`], for a command that deletes or overwrites a subtree. A script that passes
 /// `/config/$NAME/` with an empty variable does not mean all of `/config`.
 pub(super) fn subtree_path(text: &str) -> Result<String, String> {

@@ -73,8 +73,8 @@ pub struct SetAclArgs {
     #[arg(short = 'v', value_name = "N")]
     pub aversion: Option<i32>,
     /// Path of the znode.
-    #[arg(value_parser = parse::path)]
-    pub path: String,
+    #[arg(value_parser = parse::styled_path)]
+    path: (String, PathStyle),
     /// Comma-separated rules, e.g. world:anyone:r,digest:ann:HASH:cdrwa.
     #[arg(required = true, value_name = "SCHEME:ID:PERMS", value_parser = parse::acl)]
     pub acl: Vec<parse::AclRules>,
@@ -229,11 +229,26 @@ pub(super) async fn get_acl(context: &Context, args: &GetArgs) -> Result<(), Cli
 
 pub(super) async fn set_acl(context: &Context, args: &SetAclArgs) -> Result<(), CliError> {
     let acl = args.acl.concat();
-    let write = json!({ "path": args.path, "acl": acl });
+    let (path, style) = (args.path.0.as_str(), args.path.1);
+    let write = json!({ "path": path, "acl": acl });
     confirm::refuse_impact(context, context.client.preview(&write), args.force).await?;
 
-    let changed = context.client.set_acl(&args.path, &acl, args.aversion).await;
-    let changed = changed.map_err(|error| explain::znode(error, &args.path))?;
+    let changed = context.client.set_acl(path, &acl, args.aversion).await;
+    let changed = changed.map_err(|error| explain::znode(error, path))?;
+
+    // A key's attributes and its holder are child znodes, which the key's own list does not guard.
+    if style == PathStyle::Labels {
+        let children = ["details", "held"].map(|name| ZnodePath::parse(&format!("{path}/{name}")));
+        for part in
+            children.iter().flatten().filter(|child| KeyName::owner_of_part(child).is_some())
+        {
+            if let Err(error) = context.client.set_acl(part.as_str(), &acl, None).await
+                && !error.is("no_node")
+            {
+                return Err(explain::znode(error, part.as_str()));
+            }
+        }
+    }
     context.output.result(&changed, String::new)
 }
 

@@ -377,3 +377,69 @@ async fn znode_commands_treat_a_named_key_as_a_whole_and_respect_its_lock() {
     shell.ok("rm --force consul:pg/leader").await;
     assert_eq!(node.key_names().await, json!([]));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_on_one_etcd_key_covers_its_history() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    for write in ["app/port 80", "app/port 81", "app/token x"] {
+        shell.ok(&format!("kv put --store etcd {write}")).await;
+    }
+    shell.ok("kv put --store etcd app/token y").await;
+
+    let admin = shell.ok("access user admin").await;
+    for line in [
+        "access grant administer '/**' --to user:admin",
+        "access grant write etcd:app/port --to anyone",
+        "access require --force",
+    ] {
+        shell.ok(&format!("--auth {} {line}", admin.trim())).await;
+    }
+
+    shell.ok("undo etcd:app/port").await;
+    assert_eq!(shell.ok("get etcd:app/port").await, "80\n");
+    assert!(!shell.ok("undo").await.contains("token"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn undoing_a_hidden_or_purged_deletion_by_its_number_fails() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    shell.ok("kv put app/stays x").await;
+
+    for hide in ["kv purge app/token", "setacl consul:app/ ip:127.0.0.2:cdrwa"] {
+        shell.ok("kv put app/token x").await;
+        let number = shell.json("kv rm -r app/token").await["zxid"].take();
+        shell.ok(hide).await;
+        shell.fails(4, &format!("undo {number}"), &["restore from a backup"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_history_policy_for_a_key_covers_its_attributes() {
+    let node = TestNode::start().await;
+    let policy = json!({"pattern": "/consul/kv/app/*", "keep": false});
+    node.shell.ok(&format!("policy set history app '{policy}' --reason secrets")).await;
+    node.write_key("PUT", "app/db?flags=1", "old").await;
+    node.write_key("PUT", "app/db?flags=2", "new").await;
+
+    let entry = node.entry("app/db").await;
+    node.shell.fails(4, &format!("undo {}", entry["ModifyIndex"]), &["does not exist"]).await;
+    assert_eq!(node.entry("app/db").await, entry);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restricting_a_named_key_covers_its_attributes_and_its_holder() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    let session = node.consul_session().await;
+    node.write_key("PUT", &format!("leader?acquire={session}"), "A").await;
+    shell.ok("kv put --store nacos G/app x --format yaml").await;
+
+    for key in ["consul:leader", "nacos:G/app"] {
+        shell.ok(&format!("setacl {key} ip:127.0.0.2:cdrwa")).await;
+    }
+    for part in ["/consul/kv/=leader/held", "/consul/kv/=leader/details", "/nacos/G/app/details"] {
+        shell.fails(1, &format!("get {part}"), &["no_auth"]).await;
+    }
+}

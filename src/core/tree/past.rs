@@ -13,6 +13,7 @@
 //! Once either table has evicted an entry, nothing up to that entry's revision is readable.
 
 use super::apply::{OpClient, check_permitted};
+use super::consul_read::DETAILS;
 use super::watch_history::HistoryKind::{DeletedAcls, Purges};
 use super::{Tree, Znode};
 use crate::access::Right;
@@ -20,7 +21,7 @@ use crate::codec;
 use crate::identity::permits;
 use crate::policy::{Kind, PolicySpec, Reach, may_subscribe};
 use crate::types::{
-    Acl, AclId, Code, Data, Event, EventKind, Feature, Perms, Reply, ZnodePath, Zxid,
+    Acl, AclId, Code, Data, Event, EventKind, Feature, Perms, Reply, ZnodePath, Zxid, key_label,
 };
 
 /// A value that a transaction wrote, replaced or deleted.
@@ -52,6 +53,12 @@ fn deleted_acl_prefix(path: &str) -> Vec<u8> {
     [path.as_bytes(), &[0]].concat()
 }
 
+/// Returns whether the znode at `path` is a key, as opposed to a folder of keys or any other znode.
+fn is_key(path: &str) -> bool {
+    let label = key_label(path).unwrap_or_default();
+    label.split_once(':').is_some_and(|(_, key)| !key.is_empty() && !key.ends_with('/'))
+}
+
 impl Tree {
     /// Returns whether a client may read a past value. Takes O(depth · log n).
     ///
@@ -60,17 +67,19 @@ impl Tree {
     /// and those of its ancestors.
     pub fn may_read_past(&self, value: PastValue<'_>, authority: &[AclId]) -> bool {
         let PastValue { path, acl, zxid } = value;
-        let is_allowed = |path: &str, reach| {
-            self.may(authority, path, Right::Read)
-                && may_subscribe(&self.policies, path, reach, authority)
-        };
+        let is_granted = |path: &str| self.may(authority, path, Right::Read);
+        let is_admitted = |path: &str, reach| may_subscribe(&self.policies, path, reach, authority);
         let list = path.parent_str().filter(|parent| self.layouts().list_at(parent).is_some());
 
         permits(acl, authority, Perms::READ)
             && self.has_history(path, zxid)
             && self.acls_permit_since(path, zxid, authority)
-            && is_allowed(path.as_str(), Reach::Znode)
-            && list.is_none_or(|list| is_allowed(list, Reach::Entries))
+            && is_granted(path.as_str())
+            && is_admitted(path.as_str(), Reach::Znode)
+            && list.is_none_or(|list| {
+                // Any folder of etcd keys counts as a list, but a grant can cover a single key.
+                (is_granted(list) || path.key().is_some()) && is_admitted(list, Reach::Entries)
+            })
     }
 
     /// Returns whether the access control lists of `path` and its ancestors let a client read them.
@@ -106,11 +115,14 @@ impl Tree {
 
     /// Returns whether the `history` policies allow keeping the past values of `path`.
     pub fn keeps_history(&self, path: &ZnodePath) -> bool {
-        self.policies.has_none(Kind::History)
-            || !matches!(
-                self.policies.enforced(Kind::History, path.as_str()),
-                Some(PolicySpec::History { keep: false })
-            )
+        if self.policies.has_none(Kind::History) {
+            return true;
+        }
+
+        // Attributes follow their key's policy, or an undo would pair them with another value.
+        let key = path.parent_str().filter(|parent| path.name() == DETAILS && is_key(parent));
+        let policy = self.policies.enforced(Kind::History, key.unwrap_or(path.as_str()));
+        !matches!(policy, Some(PolicySpec::History { keep: false }))
     }
 
     /// Returns whether anyone at all may read what the transaction `zxid` did to `path`.

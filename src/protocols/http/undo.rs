@@ -112,13 +112,14 @@ fn from_deletion(
     zxid: u64,
     root: &ZnodePath,
 ) -> Result<(RestoreRequest, Vec<NotRestored>), ServiceError> {
-    let deletion = node.monitoring().deletion(zxid).ok_or_else(|| {
+    let unknown = || {
         let message = format!(
             "this node has no record of deletion {zxid}: try another node, or restore the \
                  path from a backup"
         );
         ServiceError::with_message(Code::NoNode, message)
-    })?;
+    };
+    let deletion = node.monitoring().deletion(zxid).ok_or_else(unknown)?;
 
     let tree = node.local();
     let hidden =
@@ -132,6 +133,12 @@ fn from_deletion(
     let readable =
         || deletion.znodes().filter(|znode| !left_out.contains(&admin::item_path(&znode.path)));
     let paths: BTreeSet<&ZnodePath> = readable().map(|znode| &znode.path).collect();
+
+    // An empty response would say that nothing is missing.
+    if paths.is_empty() && !left_out.is_empty() {
+        return Err(unknown());
+    }
+
     let counters = deletion.counters().filter(|(path, _)| paths.contains(path));
     let counters = counters.map(|(path, next)| (path.clone(), next)).collect();
 
