@@ -77,11 +77,14 @@ pub(super) fn staying_reasons(
             continue;
         }
 
+        let is_in_site = |it: &CandidateInstance<'_>| {
+            it.site.map_or(&topology.own_name, |site| &site.name) == site
+        };
         let others = outlook.serving().filter(|it| it.is_healthy() && !is_evacuated(it));
         let reason = match describe_missing(&staying.attributes, others.map(|it| &it.attributes)) {
             Some(missing) => format!("{NONE_HEALTHY} with {missing}"),
             None if outlook.policy.is_none() => FAILOVER_OFF.to_owned(),
-            None if outlook.candidates.iter().all(is_evacuated) => NO_ALTERNATIVE.to_owned(),
+            None if outlook.candidates.iter().all(is_in_site) => NO_ALTERNATIVE.to_owned(),
             None => NONE_HEALTHY.to_owned(),
         };
         reasons.insert(site.clone(), reason);

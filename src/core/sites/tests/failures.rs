@@ -266,3 +266,18 @@ fn a_forecast_finds_what_a_policy_takes_away() {
         assert_eq!(in_west.lost_failover_instances().is_empty(), has_replacement);
     }
 }
+
+#[test]
+fn an_evacuation_distinguishes_a_missing_service_from_an_evacuated_one() {
+    let mut network = Network::new(2);
+    let reason = |network: &Network| network.sites[EAST].planner.staying("east").remove(0).reason;
+    network.start(EAST, "e", PLAIN);
+    network.set_evacuated(EAST, EAST, true);
+    assert_eq!(network.called(EAST), "e");
+    assert_eq!(reason(&network), "no other site has it");
+
+    network.start(WEST, "w", PLAIN);
+    network.set_evacuated(WEST, WEST, true);
+    assert_eq!(network.called(EAST), "e");
+    assert_eq!(reason(&network), "no other available site has a healthy instance");
+}
