@@ -130,3 +130,46 @@ async fn sites_link_fail_over_evacuate_survive_an_outage_and_unlink() {
     wait_for_instances(&west, "", &[]).await;
     west.fails(4, "service get web --site east", &["no link"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sites_warn_administrators_about_services_that_they_cannot_read() {
+    let clusters = [Cluster::start(1).await, Cluster::start(1).await];
+    let [east, west] = clusters.each_ref().map(|it| Shell { endpoints: it.endpoints() });
+
+    // On an overloaded machine, `link` can give up waiting while the link is still coming up.
+    let token = east.ok("site invite west --as east").await;
+    west.run(&format!("site link {}", token.trim())).await;
+    register(&east, "a", "127.0.0.1").await;
+    east.ok("setacl /services/web/providers/a ip:192.0.2.1:r").await;
+    east.ok("setacl /services/web/providers ip:192.0.2.1:r").await;
+    east.ok("setacl /services/web ip:192.0.2.1:r").await;
+    east.ok(r#"policy set export all '{"pattern":"/**","protected":true}' --reason test"#).await;
+
+    let add_administrator = async |site: &Shell| {
+        let auth = format!("--auth {}", site.ok("access user admin").await.trim());
+        site.ok("access grant administer '/**' --to user:admin").await;
+        site.ok("access grant read '/**' --to anyone").await;
+        assert_eq!(site.run(&format!("{auth} access require --force")).await.code, 0);
+        auth
+    };
+    let east_admin = add_administrator(&east).await;
+    let west_admin = add_administrator(&west).await;
+
+    eventually("west names the service that has failed over", async || {
+        west.ok(&format!("{west_admin} sites")).await.contains("web (1)").then_some(())
+    })
+    .await;
+
+    let loss = ["web would lose 1 of its instances, leaving no instance"];
+    let off = r#"policy set failover all '{"pattern":"/**","mode":"off"}' --reason test"#;
+    east.fails(1, &format!("{east_admin} --require-force policy rm export all"), &loss).await;
+    west.fails(1, &format!("{west_admin} --require-force {off}"), &["web would lose"]).await;
+
+    let evacuate = format!("{east_admin} site evacuate east --reason test --deadline 5m");
+    assert!(east.ok(&evacuate).await.contains("stays: web"));
+
+    // Other clients do not learn the name, even in an open cluster.
+    assert!(!west.ok("sites").await.contains("web"));
+    assert_eq!(west.run(&format!("{west_admin} access open")).await.code, 0);
+    assert!(!west.ok("sites").await.contains("web"));
+}

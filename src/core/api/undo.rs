@@ -28,7 +28,7 @@ pub struct HarmedService {
     pub service: String,
     /// The number of instances that receive traffic and would be removed.
     pub instances: u64,
-    /// The IDs of the first few of those instances.
+    /// The IDs of the first few of those instances. Empty if the client may not read them.
     pub ids: Vec<String>,
     /// The number of remaining instances that receive traffic.
     pub left: u64,
@@ -40,7 +40,9 @@ impl fmt::Display for HarmedService {
         write!(f, "{} would lose {}", full_name(namespace, service), ids.join(", "))?;
 
         let unlisted = instances.saturating_sub(ids.len() as u64);
-        if unlisted > 0 {
+        if ids.is_empty() {
+            write!(f, "{unlisted} of its instances")?;
+        } else if unlisted > 0 {
             write!(f, " and {unlisted} more")?;
         }
 

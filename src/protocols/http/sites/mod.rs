@@ -19,6 +19,7 @@ use roost_core::types::{Code, Error};
 
 use super::cluster::format_cluster_id;
 use super::{HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, read};
+use crate::services::admin::may_know_all_services;
 use crate::services::{Selection, ServiceView};
 
 /// How other sites connect to this node's HTTP port.
@@ -47,7 +48,8 @@ pub(crate) async fn get_sites(
     // Do not reveal the names of services that the caller may not see.
     let is_visible = |namespace: &str, service: &str| {
         let selection = Selection::new(namespace, service);
-        ServiceView::for_listing(server.node(), &caller, &view.tree, selection).is_some()
+        may_know_all_services(&view.tree, &caller.authority)
+            || ServiceView::for_listing(server.node(), &caller, &view.tree, selection).is_some()
     };
     for link in &mut sites.links {
         link.failovers.retain(|it| is_visible(&it.namespace, &it.service));

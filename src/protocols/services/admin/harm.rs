@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::on_behalf;
+use roost_core::access::Right;
 use roost_core::api::{EmptiedService, HarmedService, full_name};
 use roost_core::sites::{FailoverForecast, LostExport, copy_namespace};
 use roost_core::tree::Tree;
@@ -131,10 +132,13 @@ fn traffic_loss(
 /// Like `removal_impact`, but omits the services that the client may not see and those that lose no
 /// traffic.
 pub(crate) fn visible_impact(tree: &Tree, authority: &[AclId], leaving: &[ZnodePath]) -> Impact {
-    visible_impact_after(tree, tree, authority, leaving)
+    let mut impact = visible_impact_after(tree, tree, authority, leaving);
+    impact.harmed.retain(|it| is_visible(tree, authority, &it.namespace, &it.service));
+    impact
 }
 
-/// Like `visible_impact`, for a change that leads to the policies in `after`.
+/// Like `visible_impact`, for a change that leads to the policies in `after`. Policies also affect
+/// services that their author cannot read, so administrators get those too, but without any IDs.
 pub(super) fn visible_impact_after(
     tree: &Tree,
     after: &Tree,
@@ -142,9 +146,8 @@ pub(super) fn visible_impact_after(
     leaving: &[ZnodePath],
 ) -> Impact {
     let mut impact = removal_impact(tree, after, leaving);
-    impact
-        .harmed
-        .retain(|it| it.instances > 0 && is_visible(tree, authority, &it.namespace, &it.service));
+    let harmed = impact.harmed.into_iter().filter(|it| it.instances > 0);
+    impact.harmed = harmed.filter_map(|it| redact(tree, authority, it)).collect();
     impact.emptied.retain(|it| is_visible(tree, authority, &it.namespace, &it.service));
     impact
 }
@@ -159,13 +162,26 @@ pub(super) fn export_harm(
     let LostExport { site, namespace, service, instances, left } = lost;
     let ids = instances.iter().take(LISTED_IDS_MAX).map(|path| path.name().to_owned());
 
-    is_visible(tree, authority, &namespace, &service).then(|| HarmedService {
-        namespace: copy_namespace(&namespace, &site),
-        service,
-        instances: instances.len() as u64,
-        ids: ids.collect(),
-        left,
-    })
+    let instances = instances.len() as u64;
+    let harmed = HarmedService { namespace, service, instances, ids: ids.collect(), left };
+    let harmed = redact(tree, authority, harmed)?;
+    Some(HarmedService { namespace: copy_namespace(&harmed.namespace, &site), ..harmed })
+}
+
+/// Returns as much of `harmed` as the client may know.
+fn redact(tree: &Tree, authority: &[AclId], harmed: HarmedService) -> Option<HarmedService> {
+    if is_visible(tree, authority, &harmed.namespace, &harmed.service) {
+        return Some(harmed);
+    }
+
+    // The ID of a Dubbo provider is its whole URL.
+    may_know_all_services(tree, authority).then(|| HarmedService { ids: Vec::new(), ..harmed })
+}
+
+/// Returns whether warnings may name services that the client cannot read. That reveals nothing to
+/// an administrator, who can make a backup. In an open cluster, everyone would pass for one.
+pub(crate) fn may_know_all_services(tree: &Tree, authority: &[AclId]) -> bool {
+    tree.access().are_logins_required() && tree.may(authority, "/", Right::Administer)
 }
 
 fn is_visible(tree: &Tree, authority: &[AclId], namespace: &str, service: &str) -> bool {

@@ -37,7 +37,7 @@ pub(crate) use drain::{
 };
 pub(crate) use ending::{SessionFilter, check_may_close, close_other_sessions};
 pub(crate) use frameworks::is_dubbo_provider;
-pub(crate) use harm::{Impact, registrations_via_node, visible_impact};
+pub(crate) use harm::{Impact, may_know_all_services, registrations_via_node, visible_impact};
 pub(crate) use listed::{find_instance, list_patterns};
 pub(crate) use overrides::{instance_overrides, set_status, set_values};
 pub(crate) use simulation::{Simulation, deletion_impact};

@@ -933,7 +933,7 @@ export const text = {
       saved: (path) => `${pathText(path)} was saved.`,
       created: (path) => `${pathText(path)} was created.`,
       deleted: (path) => `${pathText(path)} was deleted.`,
-      loses: (service, ids) => `This will remove ${ids.join(', ')} from ${service}.`,
+      loses: (service, ids) => `This will remove ${ids.join(', ') || 'instances'} from ${service}.`,
     },
     affects: (value, all) => `This will affect ${number(value)} of ${instances(all)}.`,
     remain: (value) => `${instances(Math.max(value, 0))} will remain.`,
