@@ -1,5 +1,6 @@
 //! Reads drain records, and finds those that are no longer needed.
 
+use super::config_center::drain_rules;
 use super::configurators::is_same_provider;
 use super::effects::{InstanceLocation, locate_instance};
 use crate::limits::ABSENT_RUN_MS_MAX;
@@ -27,6 +28,37 @@ pub fn drained_session(tree: &Tree, path: &ZnodePath) -> Option<SessionId> {
     let record = tree.get(Drain::record_path(path).ok()?.as_str())?;
     let drain = Drain::read(record.bytes().filter(|data| Drain::is_lasting(data))?)?;
     drain.session.parse().ok().filter(|session| tree.session(*session).is_some())
+}
+
+/// Returns the record and the target of each drain that has removed an interface of the Dubbo
+/// application at `path`. Their rules select providers by address, so they also keep traffic away
+/// from the application. Cost: O(drains).
+pub fn leftover_interface_drains(tree: &Tree, path: &ZnodePath) -> Vec<(ZnodePath, ZnodePath)> {
+    let interfaces = drain_rules(tree, path).interfaces;
+    let is_interface_provider = |path: &ZnodePath| {
+        let interface = path.parent().and_then(|list| list.parent());
+        interface.is_some_and(|interface| interfaces.contains(&interface))
+    };
+    if interfaces.is_empty() || is_interface_provider(path) {
+        return Vec::new();
+    }
+
+    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+    let own_addresses = tree.layouts().read_claim(path.as_str(), data).addresses;
+    let has_own_address = |target: &ZnodePath| {
+        let addresses = tree.layouts().read_claim(target.as_str(), None).addresses;
+        addresses.iter().any(|address| own_addresses.contains(address))
+    };
+
+    let leftover = |record: &ZnodePath| {
+        let (target, drain) = read_drain(tree, record)?;
+        let is_leftover = drain.is_overdue
+            && is_interface_provider(&target)
+            && has_own_address(&target)
+            && !is_registered(tree, &target, &drain);
+        is_leftover.then(|| (record.clone(), target))
+    };
+    tree.get(DRAINS).into_iter().flat_map(|parent| parent.children()).filter_map(leftover).collect()
 }
 
 /// Returns whether the Dubbo provider that was drained at `path` has been restarted.

@@ -27,7 +27,7 @@ mod selected;
 
 pub use config_center::{DrainRules, drain_rules, plan as plan_config_center};
 pub use configurators::is_same_provider;
-pub use drain::{drained_session, is_registered, read_drain};
+pub use drain::{drained_session, is_registered, leftover_interface_drains, read_drain};
 pub use effects::{
     InstanceLocation, Observed, dedup_creates, drain_ops, is_needed, locate_instance, observed,
     observed_with_index, plan, plan_with_index, preview,

@@ -38,6 +38,10 @@ impl Projection for GroupedServices {
         if is_dubbo_provider(&instance.metadata) && registered.has_overridden_weight() {
             let weight = instance.weight.to_string();
             instance.to_mut().metadata.insert("weight".to_owned(), weight);
+        } else if instance.metadata.contains_key("dubbo.metadata.revision") {
+            // A consumer that discovers by application compares only the keys of the new metadata,
+            // so it would keep an overridden weight if that key merely disappeared.
+            instance.to_mut().metadata.insert("roost.weight".to_owned(), "own".to_owned());
         }
 
         NacosInstance::new(service, &instance, registered.checked.as_ref(), registered.health.0)

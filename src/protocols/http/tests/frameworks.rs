@@ -166,6 +166,35 @@ async fn a_dubbo_provider_that_restarts_after_a_crash_is_not_drained() {
     assert!(api.node.local().session(crashed).is_some());
 }
 
+/// After a reconnection, Dubbo registers its application again, but not its interfaces.
+#[tokio::test]
+async fn ending_the_drain_of_a_dubbo_application_removes_the_rules_of_its_removed_interfaces() {
+    let api = TestApi::new().await;
+    let [_, session] = start_dubbo_provider(&api.node).await;
+    let neighbor = provider_path(2).replace("20880", "20881");
+    create(&api.node, open_session(&api.node).await, &neighbor, "").await;
+    for path in [provider_path(1).as_str(), APPLICATION, &neighbor] {
+        drain_past_deadline(&api, path).await;
+    }
+
+    create(&api.node, session, APPLICATION, &application_data()).await;
+    let response = api.send(&format!("DELETE /v1/drains?instance={APPLICATION}"), &[], "").await;
+    assert_eq!(response.status, 200, "{}", response.text());
+
+    wait_until(&api.node, "only the neighbor has a rule", |tree| {
+        let rules = tree.get(RULES_FILE).and_then(|znode| znode.bytes()).unwrap_or_default();
+        let rules = String::from_utf8_lossy(rules);
+        rules.contains(":20881") && !rules.contains(":20880")
+    })
+    .await;
+}
+
+async fn set_canary_weight(api: &TestApi, pattern: &str) {
+    let canary = json!({"pattern": pattern, "weight": 5, "reason": "a canary"});
+    let response = api.send("PUT /v1/policies/overrides/canary", &[], canary.to_string()).await;
+    assert!(response.status < 300, "{}", response.text());
+}
+
 /// Connects a Dubbo 3 consumer with the URL parameters `query`. It watches the children of `lists`,
 /// and the data of `znodes`.
 async fn start_dubbo_consumer(
@@ -449,15 +478,35 @@ async fn dubbo_on_nacos_finds_an_overridden_weight_in_the_metadata() {
     let mut client = start_nacos_provider(&server, "demo", metadata).await;
     assert_eq!(nacos_hosts(&mut client, "demo").await[0]["metadata"]["weight"], "200");
 
-    let canary =
-        json!({"pattern": "/services/demo/providers/*", "weight": 5, "reason": "a canary"});
-    let response = api.send("PUT /v1/policies/overrides/canary", &[], canary.to_string()).await;
-    assert!(response.status < 300, "{}", response.text());
+    set_canary_weight(&api, "/services/demo/providers/*").await;
 
     let path = ZnodePath::parse(&first_instance(&api.node, "demo")).unwrap();
     wait_until(&api.node, "the override applies", |tree| !tree.patched(&path).shown.is_empty())
         .await;
     assert_eq!(nacos_hosts(&mut client, "demo").await[0]["metadata"]["weight"], "5");
+}
+
+#[tokio::test]
+async fn dubbo_on_nacos_notices_when_the_weight_of_an_application_is_no_longer_overridden() {
+    let api = TestApi::new().await;
+    let server = NacosTestServer::start(api.node.clone());
+    let metadata = json!({"dubbo.metadata.revision": "r"});
+    let mut client = start_nacos_provider(&server, "shop", metadata).await;
+    let path = ZnodePath::parse(&first_instance(&api.node, "shop")).unwrap();
+    let is_overridden = |tree: &Tree| !tree.patched(&path).shown.is_empty();
+
+    set_canary_weight(&api, "/services/shop/providers/*").await;
+    wait_until(&api.node, "the override applies", is_overridden).await;
+    let old = nacos_hosts(&mut client, "shop").await[0]["metadata"].take();
+
+    let response = api.send("DELETE /v1/policies/overrides/canary?reason=done", &[], "").await;
+    assert_eq!(response.status, 200, "{}", response.text());
+    wait_until(&api.node, "the override has ended", |tree| !is_overridden(tree)).await;
+    let new = nacos_hosts(&mut client, "shop").await[0]["metadata"].take();
+
+    // This is the comparison in `DefaultServiceInstance.equals`.
+    let is_equal = new.as_object().unwrap().iter().all(|(key, value)| old[key] == *value);
+    assert!(!is_equal && new["weight"].is_null(), "{old} became {new}");
 }
 
 #[tokio::test]

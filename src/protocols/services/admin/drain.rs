@@ -17,6 +17,7 @@ use roost_core::access::Right;
 use roost_core::api::{Deregistration, Drain, DrainDelay, DrainMany, DrainedMany, NotDrained};
 use roost_core::identity::client_display_name;
 use roost_core::limits::{DRAIN_MS_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, REASON_BYTES_MAX};
+use roost_core::overrides::leftover_interface_drains;
 use roost_core::sites::imported_message;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, ZnodePath, Zxid};
@@ -350,6 +351,17 @@ pub(crate) async fn end_drain(
     let not_draining = || format!("{path} is not draining");
     let (record, _) = find_drain(&tree, path)
         .ok_or_else(|| ServiceError::with_message(Code::NoNode, not_draining()))?;
+
+    // These drains have no registration left through which the caller could cancel them.
+    for (leftover, target) in leftover_interface_drains(&tree, path) {
+        check_may_drain(node, &tree, &caller, &target)?;
+        let mut caller = caller.for_next_request();
+        caller.authority.push(on_behalf());
+        match write::submit(node, caller, Op::Delete { path: leftover, version: None }).await {
+            Err(err) if !err.has_code(Code::NoNode) => return Err(err),
+            _ => {}
+        }
+    }
 
     // The permission to drain does not cover writing system records, so the registry deletes the
     // record on the caller's behalf. The leader then reverts the drain's effects.
