@@ -350,7 +350,9 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
         "roost-etcd" | "roost-etcd-strict" => roost(AccessMode::Etcd),
         "roost-consul" | "roost-consul-strict" => roost(AccessMode::Consul),
         "roost-tuned" => roost(AccessMode::Tuned),
-        "rnacos" => Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?)),
+        "rnacos" => {
+            Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?.with_session_timeout(args.timeout)))
+        }
         "zookeeper" => match ZooKeeper::missing() {
             Some(reason) => Err(reason),
             None => Ok(Arc::new(ZooKeeper { tick_ms: args.zk_tick })),

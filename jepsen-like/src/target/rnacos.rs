@@ -19,14 +19,18 @@ const PROGRAM: &str = "rnacos";
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a node may take to join the cluster.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long r-nacos waits for a silent client to respond, in seconds. This is not configurable.
+const RESPONSE_TIMEOUT_S: u64 = 3;
 
-/// Runs `rnacos` with its default settings.
+/// Runs `rnacos` with its default settings, except for the timeout of silent clients.
 #[derive(Clone, Debug)]
 pub struct Rnacos {
     /// The path of the `rnacos` binary.
     pub program: PathBuf,
     /// The instances that the cluster's clients have registered.
     registered: SessionInstances,
+    /// How long a client may be silent before r-nacos asks it to respond, in seconds.
+    detection_timeout_s: u64,
 }
 
 impl Rnacos {
@@ -49,7 +53,14 @@ impl Rnacos {
                     .into()
             }
         })?;
-        Ok(Rnacos { program, registered: SessionInstances::default() })
+        Ok(Rnacos { program, registered: SessionInstances::default(), detection_timeout_s: 15 })
+    }
+
+    /// Removes silent clients as close to `timeout_ms` as r-nacos allows. Nacos clients cannot
+    /// choose a session timeout, and the server's default would distort a comparison.
+    pub fn with_session_timeout(self, timeout_ms: u64) -> Rnacos {
+        let detection_timeout_s = (timeout_ms / 1_000).saturating_sub(RESPONSE_TIMEOUT_S).max(1);
+        Rnacos { detection_timeout_s, ..self }
     }
 }
 
@@ -112,9 +123,12 @@ impl System for Rnacos {
     }
 
     fn settings(&self) -> String {
-        "Default settings, with the log level that its manual recommends for clusters. \
-             Clients use gRPC, as Nacos clients have since version 2."
-            .into()
+        format!(
+            "Clients use gRPC, as Nacos clients have since version 2. A silent client times out \
+             after {} s, which is checked every 2 s. Nodes time each other out after 15 s, which \
+             is not configurable.",
+            self.detection_timeout_s + RESPONSE_TIMEOUT_S
+        )
     }
 
     fn needs_majority(&self) -> bool {
@@ -146,6 +160,7 @@ impl System for Rnacos {
             ("CONSOLE_HOST", host.to_string()),
             ("HTTP_PORT", http.to_string()),
             ("GRPC_PORT", client.to_string()),
+            ("GRPC_DETECTION_TIMEOUT_SECOND", self.detection_timeout_s.to_string()),
             ("HTTP_CONSOLE_PORT", "0".to_owned()),
             ("RAFT_NODE_ID", id.to_string()),
             ("RAFT_NODE_ADDR", peer_addr.clone()),
@@ -191,6 +206,13 @@ mod tests {
     fn the_error_for_a_missing_binary_has_its_path() {
         let error = Rnacos::find(Some(Path::new("/nowhere/rnacos"))).unwrap_err();
         assert_eq!(error, "/nowhere/rnacos does not exist");
+    }
+
+    #[test]
+    fn the_session_timeout_includes_the_wait_for_a_response() {
+        let rnacos = Rnacos::find(Some(&std::env::current_exe().unwrap())).unwrap();
+        let detection = |ms| rnacos.clone().with_session_timeout(ms).detection_timeout_s;
+        assert_eq!([3_000, 10_000].map(detection), [1, 7]);
     }
 
     #[test]
