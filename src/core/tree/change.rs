@@ -62,23 +62,21 @@ impl Tree {
             });
         }
 
-        let znode = self.insert_znode(path.clone(), znode);
+        self.account_for_znode(path, &znode);
+        let znode = Arc::new(znode);
+        self.nodes.insert(path.clone(), Arc::clone(&znode));
         self.update_derived_state(path, None, Some(&znode));
     }
 
-    /// Inserts a znode into the table and updates the totals and its session, but does not link it
-    /// to its parent. Returns the stored znode.
-    pub(super) fn insert_znode(&mut self, path: ZnodePath, znode: Znode) -> Arc<Znode> {
-        self.rolling_hash += digest::hash_znode(&path, &znode);
+    /// Adds a new znode to the digest, the totals, the due index and its session. The caller
+    /// inserts it into the table.
+    pub(super) fn account_for_znode(&mut self, path: &ZnodePath, znode: &Znode) {
+        self.rolling_hash += digest::hash_znode(path, znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
-        self.update_ownership(&path, None, znode.ephemeral_owner());
+        self.update_ownership(path, None, znode.ephemeral_owner());
         if let Some(due) = znode.due() {
             self.due.insert((due, path.clone()));
         }
-
-        let znode = Arc::new(znode);
-        self.nodes.insert(path, Arc::clone(&znode));
-        znode
     }
 
     /// Removes a childless znode and emits its event. Returns false if the znode does not exist.

@@ -103,6 +103,8 @@ pub struct Loader {
     /// The stack of znodes from the root to the last one read. More children may follow for each of
     /// them.
     open: Vec<OpenZnode>,
+    /// The complete znodes. They enter the tree's table together at the end, which is faster.
+    closed: Vec<(ZnodePath, Arc<Znode>)>,
 
     /// The expected digest, znode count and session count, once the end record has been read.
     end: Option<(Digest, u64, u64)>,
@@ -124,6 +126,7 @@ impl Default for Loader {
             format: None,
             stage: 0,
             open: Vec::new(),
+            closed: Vec::new(),
             end: None,
         }
     }
@@ -177,6 +180,8 @@ impl Loader {
         debug_assert!(self.open.is_empty(), "the end record must close all znodes");
 
         let mut tree = self.tree;
+        tree.nodes.insert_all(self.closed);
+
         for path in BUILT_IN {
             let is_present =
                 tree.get(path).is_some_and(|znode| znode.lifetime == Lifetime::Persistent);
@@ -360,7 +365,7 @@ impl Loader {
             ensure!(is_next, "the znode {path} is out of order");
             open.children.push(path.clone());
         } else {
-            let is_first = self.open.is_empty() && self.tree.znode_count() == 0;
+            let is_first = self.open.is_empty() && self.closed.is_empty();
             ensure!(is_first, "the root appears twice");
         }
 
@@ -396,14 +401,10 @@ impl Loader {
         }
     }
 
-    /// Pops the deepest open znode, whose children are now complete, and inserts it into the tree.
-    /// Returns false if the stack is empty.
+    /// Pops the deepest open znode, whose children are now complete. Returns false if the stack is
+    /// empty.
     fn close_znode(&mut self) -> bool {
         let Some(OpenZnode { path, mut znode, children }) = self.open.pop() else { return false };
-        debug_assert!(
-            !self.tree.nodes.contains_key(path.as_str()),
-            "{path} must be loaded only once"
-        );
 
         if !children.is_empty() {
             znode.child_state_mut().children = PathSet::from_sorted(children);
@@ -414,7 +415,8 @@ impl Loader {
             child_state.last_removal_ms = self.tree.time.cluster_ms;
         }
 
-        self.tree.insert_znode(path, znode);
+        self.tree.account_for_znode(&path, &znode);
+        self.closed.push((path, Arc::new(znode)));
         true
     }
 }

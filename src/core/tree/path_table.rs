@@ -78,6 +78,33 @@ impl<V: Clone> PathTable<V> {
         self.slots.insert(slot, (path, value)).map(|(_, previous)| previous)
     }
 
+    /// Inserts many entries with new, distinct paths. Going through their slots in order avoids a
+    /// cache miss at each level of the map.
+    pub(super) fn insert_all(&mut self, entries: Vec<(ZnodePath, V)>) {
+        let with_hash = |entry: (ZnodePath, V)| (self.first_slot(entry.0.as_str()), entry);
+        let mut entries: Vec<_> = entries.into_iter().map(with_hash).collect();
+        entries.sort_unstable_by_key(|(slot, _)| *slot);
+
+        let mut insert = |(slot, entry)| {
+            // After a collision, the displaced entry moves to the next free slot.
+            if let Some((path, value)) = self.slots.insert(slot, entry) {
+                self.insert(path, value);
+            }
+        };
+
+        // Ascending keys leave every node of the map half empty. A second pass with every third
+        // entry fills them to three quarters.
+        let mut second_pass = Vec::with_capacity(entries.len() / 3);
+        for (index, entry) in entries.into_iter().enumerate() {
+            if index % 3 == 2 {
+                second_pass.push(entry);
+            } else {
+                insert(entry);
+            }
+        }
+        second_pass.into_iter().for_each(insert);
+    }
+
     pub(super) fn remove(&mut self, path: &str) -> Option<V> {
         let (mut slot, ..) = self.find(path).ok()?;
         let (_, removed) = self.slots.remove(&slot)?;
@@ -95,9 +122,13 @@ impl<V: Clone> PathTable<V> {
         Some(removed)
     }
 
+    fn first_slot(&self, path: &str) -> u64 {
+        (self.hash)(path.as_bytes(), self.seed)
+    }
+
     /// Returns the slot and entry of `path`, or else the free slot in which to insert it.
     fn find(&self, path: &str) -> Result<(u64, &ZnodePath, &V), u64> {
-        let mut slot = (self.hash)(path.as_bytes(), self.seed);
+        let mut slot = self.first_slot(path);
         loop {
             match self.slots.get(&slot) {
                 Some((stored_path, value)) if stored_path.as_str() == path => {
@@ -196,6 +227,19 @@ mod tests {
         // to 0.
         let hash = |path: &[u8], _| u64::MAX - u64::from(path[path.len() - 1] % 3);
         compare(PathTable { hash, ..PathTable::default() });
+    }
+
+    #[test]
+    fn a_bulk_insertion_keeps_colliding_paths() {
+        let hash = |path: &[u8], _| u64::MAX - u64::from(path[path.len() - 1] % 3);
+        let mut table = PathTable { hash, ..PathTable::default() };
+        let entry = |n: u32| (ZnodePath::parse(&format!("/{n}")).unwrap(), n);
+        table.insert_all((0..50).map(entry).collect());
+
+        assert_eq!(table.len(), 50);
+        for n in 0..50 {
+            assert_eq!(table.remove(&format!("/{n}")), Some(n));
+        }
     }
 
     #[test]
