@@ -28,6 +28,11 @@ const LOG_BYTES_PER_CHANGE: u64 = 8 << 10;
 /// The minimum interval between snapshots that the number of changes triggers, in milliseconds. A
 /// burst of writes would otherwise cause several per second.
 const INTERVAL_MS_MIN: u64 = 5_000;
+/// Replaying one change takes about as long as loading this many records from a snapshot.
+const RECORDS_PER_CHANGE: u64 = 8;
+/// A node that takes snapshots early, to shorten its next start, writes at most this many records
+/// per millisecond on average. That costs a few percent of a core.
+const EARLY_RECORDS_PER_MS_MAX: u64 = 20;
 
 /// An amount of log, or the size of a state in the same units.
 #[derive(Clone, Copy, Debug, Default)]
@@ -51,9 +56,16 @@ struct SnapshotSchedule {
     /// The log that had been applied when the last snapshot started.
     covered: LogAmount,
     last_attempt_ms: u64,
+    /// The number of records in the last snapshot that this process started.
+    last_records: u64,
 }
 
 impl SnapshotSchedule {
+    fn new(node: NodeId, log_bytes_min: u64) -> SnapshotSchedule {
+        let covered = LogAmount::default();
+        SnapshotSchedule { node, log_bytes_min, covered, last_attempt_ms: 0, last_records: 0 }
+    }
+
     /// Returns whether a snapshot is due. `applied` counts from the start of the process, and
     /// includes the log that was replayed then.
     fn is_due(&self, applied: LogAmount, state: LogAmount, now_ms: u64) -> bool {
@@ -61,14 +73,21 @@ impl SnapshotSchedule {
         let stagger = |threshold: u64| threshold.saturating_add(threshold / 8 * (self.node % 4));
         let bytes_max = stagger(self.log_bytes_min.max(state.bytes));
         let changes_min = CHANGES_MIN.max(self.log_bytes_min / LOG_BYTES_PER_CHANGE);
-        let changes_max = stagger(changes_min.max(state.changes));
+
+        // A growing state always has more records than the log has changes. So if the last snapshot
+        // was long enough ago, take one as soon as replaying would take longer than loading.
+        let elapsed_ms = now_ms - self.last_attempt_ms;
+        let may_be_early = elapsed_ms >= stagger(self.last_records / EARLY_RECORDS_PER_MS_MAX);
+        let changes = if may_be_early { state.changes / RECORDS_PER_CHANGE } else { state.changes };
+        let changes_max = stagger(changes_min.max(changes));
 
         let is_large = applied.bytes - self.covered.bytes >= bytes_max;
         let is_long = applied.changes - self.covered.changes >= changes_max;
-        is_large || (is_long && now_ms - self.last_attempt_ms >= INTERVAL_MS_MIN)
+        is_large || (is_long && elapsed_ms >= INTERVAL_MS_MIN)
     }
 
-    fn record_attempt(&mut self, applied: LogAmount, now_ms: u64) {
+    fn record_attempt(&mut self, applied: LogAmount, state: LogAmount, now_ms: u64) {
+        self.last_records = state.changes;
         self.covered = applied;
         self.last_attempt_ms = now_ms;
     }
@@ -77,12 +96,7 @@ impl SnapshotSchedule {
 /// Checks every `interval` whether a snapshot is due, and starts it. Returns when Raft has stopped.
 pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
     let Inner { applier, consensus, snapshots, .. } = &*node.inner;
-    let mut schedule = SnapshotSchedule {
-        node: node.id(),
-        log_bytes_min,
-        covered: LogAmount::default(),
-        last_attempt_ms: 0,
-    };
+    let mut schedule = SnapshotSchedule::new(node.id(), log_bytes_min);
 
     loop {
         tokio::time::sleep(interval).await;
@@ -102,7 +116,7 @@ pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
         let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= RETRY_MS;
 
         if schedule.is_due(applied, state, now_ms) || is_retry {
-            schedule.record_attempt(applied, now_ms);
+            schedule.record_attempt(applied, state, now_ms);
             if consensus.snapshot().await.is_err() {
                 return;
             }
@@ -121,9 +135,7 @@ mod tests {
     /// of snapshots, and the most changes that a restart would have replayed.
     fn simulate(records: u64, per_second: u64, seconds: u64) -> (u64, u64) {
         let state = LogAmount { bytes: records * 100, changes: records };
-        let covered = LogAmount::default();
-        let mut schedule =
-            SnapshotSchedule { node: 4, log_bytes_min: 64 << 20, covered, last_attempt_ms: 0 };
+        let mut schedule = SnapshotSchedule::new(4, 64 << 20);
         let (mut snapshots, mut longest_replay) = (0, 0);
 
         for second in 1..=seconds {
@@ -131,7 +143,7 @@ mod tests {
             let applied = LogAmount { bytes: changes * 100, changes };
             longest_replay = longest_replay.max(changes - schedule.covered.changes);
             if schedule.is_due(applied, state, second * 1_000) {
-                schedule.record_attempt(applied, second * 1_000);
+                schedule.record_attempt(applied, state, second * 1_000);
                 snapshots += 1;
             }
         }
@@ -143,7 +155,19 @@ mod tests {
         const WEEK_S: u64 = 7 * 24 * 3_600;
 
         assert_eq!(simulate(100, 1, WEEK_S), (60, CHANGES_MIN));
-        assert_eq!(simulate(200_000, 1, WEEK_S), (3, 200_000));
+        assert_eq!(simulate(200_000, 1, WEEK_S), (24, 25_000));
+    }
+
+    #[test]
+    fn a_growing_state_gets_snapshots_too() {
+        let mut schedule = SnapshotSchedule::new(4, 64 << 20);
+        for second in 1..=1_000 {
+            let created = LogAmount { bytes: second * 100_000, changes: second * 1_000 };
+            if schedule.is_due(created, created, second * 1_000) {
+                schedule.record_attempt(created, created, second * 1_000);
+            }
+        }
+        assert!(schedule.covered.changes >= 875_000, "{:?}", schedule.covered);
     }
 
     #[tokio::test]
@@ -168,5 +192,6 @@ mod tests {
     #[test]
     fn a_burst_of_writes_causes_few_snapshots() {
         assert_eq!(simulate(100, 50_000, 60).0, 60_000 / INTERVAL_MS_MIN);
+        assert_eq!(simulate(1_000_000, 20_000, 500).0, 10);
     }
 }
