@@ -26,7 +26,8 @@ impl Metric {
 
     /// Returns the metric's value in `run`, or `None` if the run had no occasion to measure it.
     pub(super) fn of(&self, run: &RunResult) -> Option<f64> {
-        (self.value)(run, run.measures.as_ref()?)
+        // An empty sum is a negative zero, which would be printed with its sign.
+        (self.value)(run, run.measures.as_ref()?).map(f64::abs)
     }
 }
 

@@ -187,6 +187,15 @@ mod tests {
     }
 
     #[test]
+    fn zero_has_no_sign() {
+        let mut run = result("cp", 0, &[]);
+        run.measures.as_mut().unwrap().callers.different_percent = -0.0;
+
+        let text = Results::new(&Comparison::default(), &[run]).to_lines().unwrap();
+        assert!(!text.contains("-0.0"), "{text}");
+    }
+
+    #[test]
     fn the_chart_shows_each_scenario_with_medians_and_ranges() {
         let chart = chart(&results());
         for part in ["zone-cut", "quorum-loss", "cp: 2.0 (1.0 to 6.0)", "cp: 50.0"] {

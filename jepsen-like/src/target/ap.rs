@@ -43,7 +43,9 @@ impl System for ApRegistry {
     }
 
     fn settings(&self) -> String {
-        "Built into this suite, following published descriptions of this design.".into()
+        "Built into this suite, following published descriptions of this design. Unlike Eureka, \
+         it has no self-preservation mode."
+            .into()
     }
 
     fn needs_majority(&self) -> bool {
