@@ -13,8 +13,9 @@ const INTRODUCTION: &str = "\
 `roost-jepsen render` generates this page from a results file.
 
 Each cell shows the median across seeds, followed by the range if the seeds differ. One system beats another if it has
-at least three runs and all of them are better than all of the other's. A value is **bold** if the system beats another
-and is beaten by none, and *italic* in the opposite case. A dash means that the scenario has nothing to measure.
+at least three runs and all of them are better than all of the other's, by more than 0.25. A value is **bold** if the
+system beats another and is beaten by none, and *italic* in the opposite case. A dash means that the scenario has nothing
+to measure.
 ";
 
 /// Renders a table with all metrics for each scenario, and one with the safety verdicts.

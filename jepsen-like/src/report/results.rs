@@ -187,6 +187,27 @@ mod tests {
     }
 
     #[test]
+    fn a_tiny_difference_decides_nothing() {
+        let mut results = results();
+        for run in &mut results.runs {
+            run.values[0] = Some(if run.target == "cp" { 0.01 } else { 0.02 });
+        }
+        assert!(markdown(&results).contains("| Calls fail after two retries, % | 0.0 | 0.0 |"));
+    }
+
+    #[test]
+    fn the_published_tables_and_chart_match_their_results() {
+        let read = |extension: &str| {
+            let path = format!("{}/../docs/FAULTS.{extension}", env!("CARGO_MANIFEST_DIR"));
+            std::fs::read_to_string(path).unwrap()
+        };
+
+        let results: Results = read("jsonl").parse().unwrap();
+        let is_current = markdown(&results) == read("md") && chart(&results) == read("svg");
+        assert!(is_current, "run `roost-jepsen render docs/FAULTS.jsonl`");
+    }
+
+    #[test]
     fn zero_has_no_sign() {
         let mut run = result("cp", 0, &[]);
         run.measures.as_mut().unwrap().callers.different_percent = -0.0;

@@ -12,6 +12,9 @@ const RUNS_MIN: usize = 3;
 /// If the clients' timers lag by more than this, the machine was overloaded. The figures are in
 /// seconds, so a smaller lag does not matter.
 const LAG_MS_MAX: f64 = 200.0;
+/// The margin by which one system must beat another, in the unit of the metric. Lists are sampled
+/// every 0.25 s, so a smaller difference can be an artifact.
+const MARGIN_MIN: f64 = 0.25;
 
 /// Where a system stands on one metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +114,9 @@ impl<'a> Spreads<'a> {
             return false;
         }
 
-        if METRICS[metric].is_higher_better { low > other_high } else { high < other_low }
+        let is_higher_better = METRICS[metric].is_higher_better;
+        let margin = if is_higher_better { low - other_high } else { other_low - high };
+        margin > MARGIN_MIN
     }
 
     /// Returns the rank of `system`, or `None` if it is neither among the best nor among the worst.

@@ -85,7 +85,7 @@ macro_rules! all_pages {
             "HTTP requests": "REQUESTS" "REQUESTS_ACCESS" "REQUESTS_CLUSTER" "REQUESTS_KEYS" "REQUESTS_OPERATION" "REQUESTS_POLICIES" "REQUESTS_SERVICES"
                 "REQUESTS_SESSIONS" "REQUESTS_SITES" "REQUESTS_WATCH" "REQUESTS_ZNODES";
             "Reference": "CONFIGURATION" "COMMANDS" "PROTECTION" "NOTIFY" "SERVICES" "CONSISTENCY" "LIMITS" "ERRORS" "METRICS"
-                "PERFORMANCE" "CHANGELOG" = "CHANGELOG.md";
+                "PERFORMANCE" "FAULTS" "CHANGELOG" = "CHANGELOG.md";
             "Contribute": "ARCHITECTURE" = "ARCHITECTURE.md" "TESTS" = "tests/README.md";
         }
     };
@@ -103,7 +103,7 @@ macro_rules! files {
 /// The files that pages embed or link to. The site serves them by file name, without their
 /// directories.
 const FILES: &[(&str, &[u8])] = files! {
-    "docs/console.png" "docs/concepts.svg" "docs/storm.svg"
+    "docs/console.png" "docs/concepts.svg" "docs/storm.svg" "docs/FAULTS.svg" "docs/FAULTS.jsonl"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
