@@ -344,8 +344,8 @@ impl Node {
             let mut shell = Command::new("sh");
             let limits = limits.iter().map(|limit| format!("ulimit {limit} && "));
             let limited = limits.collect::<String>() + "exec \"$0\" \"$@\"";
-            // Thread stacks count toward the memory limit, so do not let the machine decide how many
-            // there are.
+            // Thread stacks count toward the memory limit, so do not let the machine decide how
+            // many there are.
             shell.args(["-c", &limited, ROOST]).args(args).arg("--threads=2");
             Process::spawn(shell, &log)
         });
