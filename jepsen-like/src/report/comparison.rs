@@ -62,8 +62,8 @@ const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of
      registry has acknowledged plays no part.</li><li>Once per second, a prober at each node \
      registers a new instance, reads the list and subscribes. A probe counts as with or without a \
      quorum only if it started and ended within the same fault.</li><li>Each figure is the median across seeds, with the \
-     minimum and maximum. Two systems are considered different if these ranges do not \
-     overlap.</li><li>A run counts only if it had enough activity and its faults had an \
+     minimum and maximum. Two systems are considered different if these ranges are more than \
+     0.25 apart.</li><li>A run counts only if it had enough activity and its faults had an \
      observable effect. If a run fails, for example because a cluster does not start, the suite \
      retries it up to twice.</li></ul>\n";
 
@@ -72,9 +72,10 @@ const LIMITATIONS: &str = "<h2>Limitations</h2>\n<ul><li>The authors of roost wr
      cache, retry and balance load differently.</li><li>r-nacos is a separate, Nacos-compatible \
      implementation. Its results may not apply to Nacos itself.</li><li>All nodes and clients \
      share one machine. Network faults are injected by proxies, so a partitioned link stalls \
-     traffic but does not drop it.</li><li>Clients request the same session timeout from every \
+     traffic but does not drop it. The proxies may also delay ZooKeeper's elections.</li>\
+     <li>Clients request the same session timeout from every \
      system. r-nacos does not let clients choose one: it removes an instance when its connection \
-     closes, or after at least 15 s without a heartbeat.</li><li>Faults are much more frequent \
+     closes, or after the timeout in its configuration.</li><li>Faults are much more frequent \
      than in production, and a few seeds are not proof. The ranges are not confidence \
      intervals.</li></ul>\n";
 

@@ -16,6 +16,9 @@ Each cell shows the median across seeds, followed by the range if the seeds diff
 at least three runs and all of them are better than all of the other's, by more than 0.25. A value is **bold** if the
 system beats another and is beaten by none, and *italic* in the opposite case. A dash means that the scenario has nothing
 to measure.
+
+An error that outlasts its run counts only until the end of the run. If providers are missing or dead ones are listed at
+the end, the lists never recovered. Before you quote a figure, read the [method and limits](PERFORMANCE.md#method-and-limits).
 ";
 
 /// Renders a table with all metrics for each scenario, and one with the safety verdicts.
