@@ -45,7 +45,8 @@ fn link_pages(text: &str) -> String {
     let mut parts = text.split("docs/");
     let mut linked = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        let name: String = part.chars().take_while(char::is_ascii_uppercase).collect();
+        let name: String =
+            part.chars().take_while(|c| c.is_ascii_uppercase() || *c == '_').collect();
         match part[name.len()..].strip_prefix(".md") {
             Some(rest) if !name.is_empty() => linked += &format!("[{name}.md]({name}.md){rest}"),
             _ => linked += &format!("docs/{part}"),

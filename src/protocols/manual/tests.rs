@@ -73,7 +73,7 @@ fn every_page_and_heading_referenced_in_the_sources_exists() {
         let name: String = rest.chars().take_while(|c| is_link_char(*c)).collect();
         let Some((page, anchor)) = name.split_once(".md") else { continue };
         let anchor = anchor.trim_start_matches('#').trim_end_matches('.');
-        let is_page_name = page.chars().all(|c| c.is_ascii_uppercase());
+        let is_page_name = page.chars().all(|c| c.is_ascii_uppercase() || c == '_');
         if !is_page_name || ["NAME", "NOTHING"].contains(&page) {
             continue; // A placeholder, not a real page.
         }
