@@ -20,7 +20,8 @@ const SECTION: &str = "1";
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
-    /// Page to print, such as `backup`. If omitted, lists all pages.
+    /// Page to print: its name, such as `backup`, its title, or words from its title. If omitted,
+    /// lists all pages.
     pub page: Option<String>,
     /// Export the manual to this directory as a searchable website. Created if missing.
     #[arg(long, value_name = "DIR", conflicts_with = "page")]
@@ -55,14 +56,51 @@ pub(super) fn manual(args: &ManualArgs) -> Result<(), CliError> {
             })?;
             format!("{}\n", dir.join("index.html").display())
         }
-        (None, Some(page)) => manual.markdown(page).ok_or_else(|| {
-            local(format!("the manual has no page {page}: list the pages with `roost manual`"))
-        })?,
-        (None, None) => {
-            manual.pages().map(|(name, title)| format!("{name:<16} {title}\n")).collect()
-        }
+        (None, Some(page)) => find_page(&manual, page)?,
+        (None, None) => list_pages(&manual.pages().collect::<Vec<_>>()),
     };
     Output { json: false }.write(text.as_bytes())
+}
+
+/// Returns the Markdown of the page that `query` selects. A page's name takes precedence over a
+/// whole title, and a whole title over words from a title.
+fn find_page(manual: &Manual, query: &str) -> Result<String, CliError> {
+    if let Some(text) = manual.markdown(query) {
+        return Ok(text);
+    }
+
+    let wanted = lowercase_words(query);
+    let mut names = Vec::new();
+    for (name, title) in manual.pages() {
+        let title = lowercase_words(title);
+        if title == wanted {
+            names = vec![name];
+            break;
+        }
+        if !wanted.is_empty() && wanted.iter().all(|word| title.contains(word)) {
+            names.push(name);
+        }
+    }
+
+    if names.len() > 1 {
+        let names = names.join(", ");
+        return Err(local(format!("several pages match {query}: choose one of {names}")));
+    }
+    names.first().and_then(|name| manual.markdown(name)).ok_or_else(|| {
+        local(format!("the manual has no page {query}: list the pages with `roost manual`"))
+    })
+}
+
+/// Splits `text` into lowercase words, without punctuation.
+fn lowercase_words(text: &str) -> Vec<String> {
+    let words = text.split(|c: char| !c.is_alphanumeric());
+    words.filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
+}
+
+/// Formats the names and titles of `pages` as two columns.
+fn list_pages(pages: &[(&str, &str)]) -> String {
+    let width = pages.iter().map(|(name, _)| name.len()).max().unwrap_or_default();
+    pages.iter().map(|(name, title)| format!("{name:<width$} {title}\n")).collect()
 }
 
 /// Renders the command reference as Markdown.
@@ -297,6 +335,41 @@ mod tests {
             assert!(text.contains(known), "{known} is not in\n{text:.9000}");
         }
         assert!(!text.contains("roost man\n"), "hidden commands are for packages");
+    }
+
+    #[test]
+    fn every_page_is_found_by_its_title() {
+        let manual = all();
+        for (name, title) in manual.pages() {
+            assert!(find_page(&manual, title).ok() == manual.markdown(name), "{title}");
+        }
+    }
+
+    #[test]
+    fn a_page_is_found_by_its_name_or_by_words_from_its_title() {
+        let manual = all();
+        for (query, heading) in [
+            ("traffic", "# Deploy and drain instances, set weights"),
+            ("DRAIN", "# Deploy and drain instances, set weights"),
+            ("traffic-reference", "# Traffic reference"),
+            ("policies", "# Policies"),
+            ("web console", "# The web console"),
+        ] {
+            assert_eq!(find_page(&manual, query).unwrap().lines().next(), Some(heading), "{query}");
+        }
+    }
+
+    #[test]
+    fn an_ambiguous_or_unknown_title_is_an_error() {
+        let manual = all();
+        for (query, expected) in [
+            ("migrate", "choose one of MIGRATION_ZOOKEEPER, MIGRATION"),
+            ("web nothing", "the manual has no page web nothing"),
+            ("?", "the manual has no page ?"),
+        ] {
+            let message = find_page(&manual, query).unwrap_err().to_string();
+            assert!(message.contains(expected), "{message}");
+        }
     }
 
     #[test]
