@@ -423,7 +423,9 @@ pub enum Verb {
     /// Manage users, tokens, permissions and authentication.
     #[command(subcommand)]
     Access(AccessCommand),
-    /// Print recent administrative changes and denied requests from one node's audit log.
+    /// Print the audit log. Use it to find out who changed something, or who was denied access.
+    ///
+    /// Prints recent administrative changes and denied requests from one node's audit log.
     Audit(AuditArgs),
     /// Override the status, weight or metadata of instances.
     #[command(subcommand)]
@@ -501,7 +503,7 @@ pub enum Verb {
         #[arg(required = true)]
         words: Vec<String>,
     },
-    /// Show which services are down, why, and what to do.
+    /// Show which services are down, why, and what to do. Use it first in an outage.
     ///
     /// Problems with the same cause are grouped into one incident. The worst incident is listed
     /// first.
@@ -509,7 +511,9 @@ pub enum Verb {
         #[command(subcommand)]
         command: Option<IncidentCommand>,
     },
-    /// List the instances that left in the last hour and have not returned, and why each left.
+    /// Show why instances left in the last hour. Use it when an instance is missing.
+    ///
+    /// Lists only the instances that have not returned.
     Departures(ServiceFilter),
     /// Check whether it is safe to restart a node now, and what would remain.
     ///
@@ -520,7 +524,7 @@ pub enum Verb {
         #[arg(long)]
         node: Option<u64>,
     },
-    /// Show which instances came and went recently.
+    /// Show when instances came and went. Use it to retrace a deployment or a past outage.
     ///
     /// Lists individual instances for the last hour, and counts for up to a week. The history comes
     /// from a single node's memory.

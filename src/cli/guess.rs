@@ -8,19 +8,17 @@ use clap::Command;
 use roost_core::types::is_key_label;
 
 /// The commands, grouped by task.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 8] = [
     ("Getting started", "dev run services service manual"),
-    (
-        "Services",
-        "search watch render drain override deregister prune undo history departures incidents",
-    ),
-    ("Configuration", "kv"),
+    ("Services", "search watch render drain override deregister prune"),
+    ("Finding out what happened", "incidents departures history audit"),
+    ("Configuration and undo", "kv undo"),
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (
         "Cluster",
         "status doctor mode prepare init serve join leave promote transfer address restart-check backup restore dump mirror cert site sites",
     ),
-    ("Access and policies", "access whoami audit policy protection"),
+    ("Access and policies", "access whoami policy protection"),
     ("Others", "xds bench completions"),
 ];
 
@@ -62,7 +60,7 @@ const SUGGESTIONS: &[(&str, &str)] = &[
     ("config", "roost manual configuration"),
     ("console, ui, dashboard", "roost manual console"),
     ("elect, txn, compaction, defrag", "roost manual etcd"),
-    ("listquota, setquota, delquota", "roost manual zookeeper"),
+    ("listquota, setquota, delquota", "roost manual operations"),
     ("rollout", "roost manual traffic"),
     ("version", "roost --version"),
     ("login, auth status, auth can-i", "roost whoami"),
