@@ -200,10 +200,13 @@ pub fn client_display_name(authority: &[AclId]) -> String {
 pub fn identity_label(authority: &[AclId]) -> String {
     let digest = authority.iter().find(|id| id.scheme == "digest").map(|id| {
         let name = id.id.split(':').next().unwrap_or_default();
-        format!("digest:{name}")
+        ["digest:", name].concat()
     });
     let label_for = |scheme: &str| {
-        authority.iter().find(|id| id.scheme == scheme).map(|id| format!("{scheme}:{}", id.id))
+        authority
+            .iter()
+            .find(|id| id.scheme == scheme)
+            .map(|id| [scheme, ":", id.id.as_str()].concat())
     };
 
     let label = digest

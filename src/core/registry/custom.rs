@@ -8,7 +8,7 @@ use super::place::{
     instance_lists, list_at, namespaced,
 };
 use crate::limits::PARENT_PATH_BYTES_MAX;
-use crate::types::{Data, Event, PathError, Stat, ZnodePath, Zxid, registering_owner};
+use crate::types::{Data, Event, KEYS, PathError, Stat, ZnodePath, Zxid, registering_owner};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -23,6 +23,8 @@ const CONFIGURATORS: &str = "configurators";
 
 /// The name of the layout that many articles about ZooKeeper registries use.
 pub const TEXTBOOK_LAYOUT: &str = "textbook";
+/// The root of that layout.
+const TEXTBOOK_ROOT: &str = "/service";
 
 /// That layout. It needs nothing that a policy could not express, so it is defined like one.
 static TEXTBOOK: LazyLock<CustomLayout> = LazyLock::new(|| CustomLayout {
@@ -287,9 +289,25 @@ impl Layouts {
         }
     }
 
+    /// Returns whether `path` is certain to be outside all layouts. A write classifies its path
+    /// several times, and this spares it the parsing if it has nothing to do with services.
+    fn rules_out(&self, path: &str) -> bool {
+        let Some(relative) = path.strip_prefix('/') else { return false };
+        let starts_with = |root: &&str| path.starts_with(*root);
+
+        !ROOTS.iter().any(starts_with)
+            && ![KEYS, TEXTBOOK_ROOT].iter().any(starts_with)
+            && (self.custom.is_empty()
+                || !self.custom.contains_key(relative.split('/').next().unwrap_or_default()))
+    }
+
     /// Identifies the list at `path`, based on the path alone. Runs in O(length) per layout with
     /// the same root.
     pub fn list_at<'a>(&'a self, path: &'a str) -> Option<List<'a>> {
+        if self.rules_out(path) {
+            return None;
+        }
+
         if let Some(list) = list_at(path) {
             return if self.is_folder(path, &list) { None } else { Some(list) };
         }
@@ -351,6 +369,10 @@ impl Layouts {
 
     /// If `path` is an entry, returns its list and the path of that list.
     pub fn entry_at<'a>(&'a self, path: &'a ZnodePath) -> Option<(List<'a>, &'a str)> {
+        if self.rules_out(path.as_str()) {
+            return None;
+        }
+
         let parent = path.parent_str()?;
         let list = self.list_at(parent)?;
         list.layout.is_entry(path.name()).then_some((list, parent))
@@ -370,8 +392,10 @@ impl Layouts {
             )
         };
 
-        let former_key = || event.former.as_deref().filter(|_| event.path.key().is_some());
-        let was_entry = || former_key().is_some_and(|(data, stat)| is_entry(data, stat));
+        let was_entry = || {
+            event.former.as_deref().is_some_and(|(data, stat)| is_entry(data, stat))
+                && event.path.key().is_some()
+        };
         (is_entry(&event.data, &event.stat) || was_entry()).then_some(list)
     }
 
@@ -394,6 +418,9 @@ impl Layouts {
     /// Of the textbook layout, only the entries count. Other applications, such as Patroni, keep
     /// their own data under `/service`.
     pub fn contains_path(&self, path: &str) -> bool {
+        if self.rules_out(path) {
+            return false;
+        }
         if path.rsplit_once('/').is_some_and(|(parent, _)| self.is_textbook_list(parent)) {
             return true;
         }

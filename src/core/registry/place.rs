@@ -269,6 +269,9 @@ pub(super) fn etcd_list_at(path: &str) -> Option<List<'_>> {
 
 /// Percent-decodes a service name. Returns it unchanged if the result is not valid UTF-8.
 pub(super) fn decode_service_name(service: &str) -> Cow<'_, str> {
+    if !service.contains('%') {
+        return Cow::Borrowed(service);
+    }
     percent_decode_str(service).decode_utf8().unwrap_or(Cow::Borrowed(service))
 }
 

@@ -74,6 +74,9 @@ impl Tree {
         self.rolling_hash += digest::hash_znode(path, znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
         self.update_ownership(path, None, znode.ephemeral_owner());
+        if let Some(count) = self.record_counts.counter_for(path) {
+            *count += 1;
+        }
         if let Some(due) = znode.due() {
             self.due.insert((due, path.clone()));
         }
@@ -87,6 +90,9 @@ impl Tree {
         self.rolling_hash -= digest::hash_znode(path, &znode);
         self.data_bytes -= (path.as_str().len() + znode.data_len()) as u64;
         self.update_ownership(path, znode.ephemeral_owner(), None);
+        if let Some(count) = self.record_counts.counter_for(path) {
+            *count -= 1;
+        }
         if let Some(due) = znode.due() {
             let removed = self.due.remove(&(due, path.clone()));
             debug_assert!(removed.is_some(), "the due index must contain {path}");

@@ -242,7 +242,7 @@ impl Tree {
 
     /// Returns whether health records may exist. Callers use this to skip lookups.
     pub(super) fn has_health_records(&self) -> bool {
-        self.get(HEALTH).is_some_and(|root| root.num_children() > 0)
+        self.record_counts.health > 0
     }
 
     /// Returns the health record of the instance that was registered at `path` by `czxid`, and the

@@ -104,12 +104,12 @@ impl Tree {
                     KeyReply::Range(self.query_keys(client, query, budget)?)
                 }
                 KeyRequest::Put { key, value, lease, wants_former } => {
-                    let former = match self.get_key(key) {
-                        Some((_, znode)) if *wants_former => {
-                            Some(read_key(client, key, znode, KeyProjection::Values, budget)?)
-                        }
-                        _ => None,
-                    };
+                    let existing = if *wants_former { self.get_key(key) } else { None };
+                    let former = existing
+                        .map(|(_, znode)| {
+                            read_key(client, key, znode, KeyProjection::Values, budget)
+                        })
+                        .transpose()?;
                     self.put_key(client, key, value.as_ref(), *lease)?;
                     KeyReply::Put(former)
                 }

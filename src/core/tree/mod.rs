@@ -60,6 +60,7 @@ mod policies;
 mod protect;
 mod quota;
 mod read;
+mod record_counts;
 mod registered;
 mod restore;
 mod secrets;
@@ -120,6 +121,7 @@ use lists::AclTable;
 use mode::Settings;
 use path_table::PathTable;
 use quota::Quotas;
+use record_counts::RecordCounts;
 use watch_history::WatchHistory;
 use znode::DeletionTime;
 
@@ -153,6 +155,7 @@ pub struct Tree {
     providers: PathTable<u64>,
     /// Derived from the znodes in service lists.
     services: Services,
+    record_counts: RecordCounts,
     keys: KeyIndex,
     consul: ConsulIndex,
     watch_history: WatchHistory,
@@ -247,6 +250,7 @@ impl Tree {
             access: Access::default(),
             providers: PathTable::default(),
             services: Services::default(),
+            record_counts: RecordCounts::default(),
             keys: KeyIndex::default(),
             consul: ConsulIndex::default(),
             watch_history: WatchHistory::default(),

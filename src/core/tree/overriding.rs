@@ -18,7 +18,7 @@ use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
 use crate::system::{
-    DRAINS, Drain, DrainedRun, EVACUATION_OVERRIDE, Effect, Patched, RUN_ID_FIELD, read_run_id,
+    Drain, DrainedRun, EVACUATION_OVERRIDE, Effect, Patched, RUN_ID_FIELD, read_run_id,
     set_at_pointer,
 };
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
@@ -142,7 +142,7 @@ impl Tree {
         !self.policies().has_none(Kind::Overrides)
             || self.has_effects()
             || self.has_withdrawals()
-            || self.get(DRAINS).is_some_and(|drains| drains.num_children() > 0)
+            || self.record_counts.drains > 0
     }
 
     /// Returns the overlay for the stored znode, or `None` if it is missing or not a registration.

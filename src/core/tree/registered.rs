@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::Tree;
 use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
-use crate::system::{BACKUP, EFFECTS, Effect, LastBackup, Patched, set_at_pointer};
+use crate::system::{BACKUP, Effect, LastBackup, Patched, set_at_pointer};
 use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
 
 impl Tree {
@@ -28,7 +28,7 @@ impl Tree {
 
     /// Returns whether any effect records exist.
     pub(super) fn has_effects(&self) -> bool {
-        self.get(EFFECTS).is_some_and(|root| root.num_children() > 0)
+        self.record_counts.effects > 0
     }
 
     /// Returns the path and contents of the effect record for the registration at `path`, if an

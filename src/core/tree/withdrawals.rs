@@ -10,8 +10,7 @@ use crate::types::{Feature, ZnodePath};
 impl Tree {
     /// Returns whether an evacuation has taken any local instances out of service.
     pub fn has_withdrawals(&self) -> bool {
-        self.has(Feature::Sites)
-            && self.nodes.get(WITHDRAWN).is_some_and(|records| records.num_children() > 0)
+        self.has(Feature::Sites) && self.record_counts.withdrawals > 0
     }
 
     /// Iterates over the lists whose local instances an evacuation has taken out of service.

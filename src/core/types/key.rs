@@ -36,7 +36,9 @@ impl ZnodePath {
         }
 
         let name_start = directory_end(key);
-        let mut text = directory_path(root, &key[..name_start]);
+        let mut text = String::with_capacity(root.len() + "/^=".len() + key.len());
+        text.push_str(root);
+        push_directories(&key[..name_start], &mut text);
         text.push_str("/=");
         escape(&key[name_start..], &mut text);
         ZnodePath::parse(&text)
@@ -70,8 +72,10 @@ impl ZnodePath {
         }
         unescape(name.strip_prefix('=')?, &mut key)?;
 
-        // Each key has exactly one path, so reject paths with unnecessary escapes.
-        let is_canonical = if relative.contains('^') {
+        // Each key has exactly one path, so reject paths with unnecessary escapes. A key's
+        // leading slash can only be written in one way.
+        let has_escapes = relative.strip_prefix("^/").unwrap_or(relative).contains('^');
+        let is_canonical = if has_escapes {
             ZnodePath::from_key_below(root, &key).is_ok_and(|path| path == *self)
         } else {
             !key.is_empty()
@@ -88,7 +92,13 @@ pub(super) fn directory_end(key: &[u8]) -> usize {
 /// Returns the znode path for the directory part of a key. `key` must be empty or end with a slash.
 pub(super) fn directory_path(root: &str, key: &[u8]) -> String {
     let mut text = root.to_owned();
-    let Some((_, parts)) = key.split_last() else { return text };
+    push_directories(key, &mut text);
+    text
+}
+
+/// Appends the directories of `key`, which must be empty or end with a slash, to `text`.
+fn push_directories(key: &[u8], text: &mut String) {
+    let Some((_, parts)) = key.split_last() else { return };
 
     for part in parts.split(|byte| *byte == b'/') {
         text.push('/');
@@ -97,14 +107,12 @@ pub(super) fn directory_path(root: &str, key: &[u8]) -> String {
             [first @ (b'=' | b'.'), rest @ ..]
                 if *first == b'=' || rest.is_empty() || rest == b"." =>
             {
-                escape_byte(*first, &mut text);
-                escape(rest, &mut text);
+                escape_byte(*first, text);
+                escape(rest, text);
             }
-            part => escape(part, &mut text),
+            part => escape(part, text),
         }
     }
-
-    text
 }
 
 fn escape_byte(byte: u8, out: &mut String) {
@@ -113,6 +121,14 @@ fn escape_byte(byte: u8, out: &mut String) {
 
 /// Appends `bytes` to `out`, escaping `^` and everything that is not allowed in a path.
 pub(super) fn escape(bytes: &[u8], out: &mut String) {
+    // Most keys need no escapes.
+    if bytes.iter().all(|byte| matches!(byte, b' '..=b'~') && *byte != b'^')
+        && let Ok(text) = str::from_utf8(bytes)
+    {
+        out.push_str(text);
+        return;
+    }
+
     for chunk in bytes.utf8_chunks() {
         for char in chunk.valid().chars() {
             if char == '^' || is_forbidden_char(char) {
@@ -133,12 +149,13 @@ pub(super) fn escape(bytes: &[u8], out: &mut String) {
 /// Appends the unescaped bytes of `name` to `out`. Returns `None` if an escape is truncated or is
 /// not hexadecimal.
 fn unescape(name: &str, out: &mut Vec<u8>) -> Option<()> {
-    let mut parts = name.split('^');
-    out.extend(parts.next()?.bytes());
-    for part in parts {
-        out.push(u8::from_str_radix(part.get(..2)?, 16).ok()?);
-        out.extend(part[2..].bytes());
+    let mut rest = name;
+    while let Some(index) = rest.bytes().position(|byte| byte == b'^') {
+        out.extend_from_slice(&rest.as_bytes()[..index]);
+        out.push(u8::from_str_radix(rest.get(index + 1..index + 3)?, 16).ok()?);
+        rest = &rest[index + 3..];
     }
+    out.extend_from_slice(rest.as_bytes());
     Some(())
 }
 
@@ -318,6 +335,9 @@ mod tests {
             "/etcd/=",
             "/etcd/=a/=b",
             "/etcd/=^41",
+            "/etcd/^/=^41",
+            "/etcd/^/=a/=b",
+            "/etcd/^/a",
             "/etcd/=^5e",
             "/etcd/=^5",
             "/etcd/=^é",

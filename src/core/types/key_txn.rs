@@ -234,8 +234,12 @@ impl KeyTxn {
         let mut total_budget = KEY_REQUESTS_TOTAL_MAX;
         self.check_size(KEY_REQUESTS_MAX, 0, &mut total_budget)?;
 
-        WriteSet::from_requests(&self.then)?;
-        WriteSet::from_requests(&self.otherwise)?;
+        for requests in [&self.then, &self.otherwise] {
+            // A single put has nothing to conflict with.
+            if !matches!(requests[..], [] | [KeyRequest::Put { .. }]) {
+                WriteSet::from_requests(requests)?;
+            }
+        }
         Ok(())
     }
 

@@ -144,7 +144,30 @@ fn last_slash(text: &str) -> Option<usize> {
     text.rfind('/')
 }
 
+/// Recognizes most valid paths in a single pass: those that are short, consist of printable ASCII
+/// characters, and have no name that is empty or starts with a dot.
+fn is_plain_path(text: &str) -> bool {
+    let [b'/', rest @ ..] = text.as_bytes() else { return false };
+    if text.len() > PARENT_PATH_BYTES_MAX {
+        return false;
+    }
+
+    let mut previous = b'/';
+    for &byte in rest {
+        match byte {
+            b'/' | b'.' if previous == b'/' => return false,
+            b' '..=b'~' => previous = byte,
+            _ => return false,
+        }
+    }
+    previous != b'/'
+}
+
 fn validate_path(text: &str) -> Result<(), PathError> {
+    if is_plain_path(text) {
+        return Ok(());
+    }
+
     let reject = |reason: String| Err(PathError { reason });
 
     if text.len() > PATH_BYTES_MAX {

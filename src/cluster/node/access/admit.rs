@@ -154,9 +154,16 @@ fn find_denial(
     op: &Op,
     multi_index: Option<u32>,
 ) -> Result<Option<(String, Denial)>, Error> {
+    let existing = match op {
+        Op::SetData { path, .. } | Op::SetOwn { path, .. } | Op::Delete { path, .. } => {
+            root.get(path.as_str())
+        }
+        _ => None,
+    };
+
     // The tree would reject these writes too, but could not say why.
     if let Op::SetData { path, .. } | Op::Delete { path, .. } = op
-        && let Some(site) = root.get(path.as_str()).and_then(|znode| znode.site())
+        && let Some(site) = existing.and_then(|znode| znode.site())
         && !is_super(authority)
     {
         return Err(Error::NotPermitted { why: sites::imported_message(path, site), multi_index });
@@ -172,7 +179,7 @@ fn find_denial(
             (path, data, mode.is_ephemeral(), mode.ttl_ms().is_some())
         }
         Op::SetData { path, data, .. } | Op::SetOwn { path, data } => {
-            let lifetime = root.get(path.as_str()).map(|znode| znode.lifetime());
+            let lifetime = existing.map(|znode| znode.lifetime());
             let is_ephemeral = matches!(lifetime, Some(Lifetime::Ephemeral(_)));
             let is_ttl = matches!(lifetime, Some(Lifetime::Ttl { .. }));
             (path.as_str().to_owned(), data, is_ephemeral, is_ttl)

@@ -80,10 +80,25 @@ impl TxnAccesses {
     }
 }
 
+/// Returns an upper bound on the number of directories that `txn` creates: each byte of a key could
+/// be a slash, and the root of all keys could be missing.
+fn directories_upper_bound(txn: &KeyTxn) -> usize {
+    let bounds = txn.then.iter().chain(&txn.otherwise).map(|request| match request {
+        KeyRequest::Put { key, .. } => key.len() + 1,
+        KeyRequest::Txn(inner) => directories_upper_bound(inner),
+        KeyRequest::Range(_) | KeyRequest::Delete { .. } => 0,
+    });
+    bounds.sum()
+}
+
 /// Fails if the puts in `txn` would create so many directories that applying it stalls every node.
 ///
 /// This is checked before submission, because released versions apply such a transaction.
 pub(super) fn check_new_directories(root: &Tree, txn: &KeyTxn) -> Result<(), Error> {
+    if directories_upper_bound(txn) <= KEY_NEW_DIRECTORIES_MAX {
+        return Ok(());
+    }
+
     let mut directories = HashSet::new();
     for op in TxnAccesses::from_txn(root, txn).ops {
         let Op::Create { parent, .. } = op else { continue };

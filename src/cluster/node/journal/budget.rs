@@ -18,9 +18,9 @@ const REFILL_PAUSE_MS: u64 = 60_000;
 /// The interval between the summary lines of a writer that has no budget left, in milliseconds.
 const SUMMARY_INTERVAL_MS: u64 = 3_600_000;
 
-/// The paths that only select a protocol or a namespace, and so are too coarse to be a folder. `*`
-/// stands for any name, and `^` for the leading slash of an etcd key.
-const PREFIXES: [&[&str]; 5] = [&["ns", "*"], &["etcd"], &["^"], &["consul", "kv"], &["nacos"]];
+/// The paths that only select a protocol, and so are too coarse to be a folder. `^` stands for the
+/// leading slash of an etcd key.
+const PREFIXES: [&str; 4] = ["/etcd", "/^", "/consul/kv", "/nacos"];
 
 /// The budgets of the clients that have written recently.
 #[derive(Default)]
@@ -107,18 +107,24 @@ impl Budget {
 pub(super) fn top_level_folder(path: &ZnodePath) -> &str {
     let parent = path.parent_str().unwrap_or("/");
 
-    let mut depth = 0;
+    let mut rest = strip_folder(parent, "/ns").map_or(parent, skip_name);
     for prefix in PREFIXES {
-        let mut names = parent.split('/').skip(1 + depth);
-        let is_next = |part: &&str| names.next().is_some_and(|name| [name, "*"].contains(part));
-        if prefix.iter().all(is_next) {
-            depth += prefix.len();
-        }
+        rest = strip_folder(rest, prefix).unwrap_or(rest);
     }
 
-    // The folder ends at the slash after the first name that follows the prefixes.
-    let end = parent.match_indices('/').nth(depth + 1).map_or(parent.len(), |(index, _)| index);
-    &parent[..end]
+    // The folder ends with the first name that follows the namespace and the prefixes.
+    &parent[..parent.len() - skip_name(rest).len()]
+}
+
+/// Returns the part of `path` below `folder`, with its leading slash.
+fn strip_folder<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
+    path.strip_prefix(folder).filter(|rest| rest.starts_with('/'))
+}
+
+/// Returns what follows the first name in `path`: `/b/c` for `/a/b/c`.
+fn skip_name(path: &str) -> &str {
+    let name_len = path.bytes().skip(1).position(|byte| byte == b'/');
+    name_len.map_or("", |len| &path[1 + len..])
 }
 
 #[cfg(test)]
@@ -130,6 +136,11 @@ mod tests {
     fn folder_is_the_first_name_after_the_prefix_of_a_protocol() {
         for (znode, folder) in [
             ("/flag", "/"),
+            ("/ns/dev", "/ns"),
+            ("/ns/dev/flag", "/ns/dev"),
+            ("/etcdctl/a/b", "/etcdctl"),
+            ("/consul/sessions/a", "/consul"),
+            ("/consul/kv/=a", "/consul/kv"),
             ("/config/db/url", "/config"),
             ("/etcd/=key", "/etcd"),
             ("/etcd/config/app/=db", "/etcd/config"),
