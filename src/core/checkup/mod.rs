@@ -177,7 +177,7 @@ impl Cluster<'_> {
     }
 }
 
-/// Runs all checks and returns the findings, most urgent first. Runs in O(znodes).
+/// Runs all checks and returns the findings, most urgent first. Runs in O(instances + sessions).
 pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = members::examine(cluster);
     findings.extend(resources::examine(cluster));

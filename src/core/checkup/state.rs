@@ -147,7 +147,7 @@ fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
 /// Reports services with instances that are failing their health probes or checks.
 fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     let tree = cluster.tree;
-    let lists = tree.services().all_after(None).flat_map(|(_, _, lists)| lists.iter());
+    let lists = tree.services().occupied().flat_map(|(_, _, lists)| lists.iter());
     let lists = lists.filter(|list| !tree.is_copy(list.as_str()));
     let entries = lists.filter_map(|list| tree.get(list.as_str())).flat_map(|list| list.children());
     let has_failed_check =
@@ -183,17 +183,14 @@ fn check_quotas(cluster: &Cluster<'_>) -> Option<Finding> {
 fn check_sizes(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut large = Vec::new();
     let mut wide = Vec::new();
-    for (path, znode) in cluster.tree.subtree("/") {
+    for (path, znode) in cluster.tree.large_znodes() {
         let bytes = znode.data_len();
         if bytes * 100 >= DATA_BYTES_MAX * NEAR_PERCENT && cluster.is_visible(path) {
             large.push(path.to_string());
         }
 
-        // Only add up the names of long child lists. Shorter lists cannot get near the limit, so
-        // most znodes are skipped cheaply.
-        let has_many_children = znode.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024;
         let bytes = |child: &ZnodePath| child.name().len() + NAME_EXTRA_BYTES;
-        if has_many_children
+        if znode.has_many_children()
             && znode.children().map(bytes).sum::<usize>() * 100
                 >= ZK_FRAME_BYTES_DEFAULT * NEAR_PERCENT
             && cluster.is_visible(path)

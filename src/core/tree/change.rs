@@ -68,12 +68,13 @@ impl Tree {
         self.update_derived_state(path, None, Some(&znode));
     }
 
-    /// Adds a new znode to the digest, the totals, the due index and its session. The caller
+    /// Adds a new znode to the digest, the totals, the indexes and its session. The caller
     /// inserts it into the table.
     pub(super) fn account_for_znode(&mut self, path: &ZnodePath, znode: &Znode) {
         self.rolling_hash += digest::hash_znode(path, znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
         self.update_ownership(path, None, znode.ephemeral_owner());
+        self.update_large_index(path, false, znode.is_large());
         if let Some(count) = self.record_counts.counter_for(path) {
             *count += 1;
         }
@@ -90,6 +91,7 @@ impl Tree {
         self.rolling_hash -= digest::hash_znode(path, &znode);
         self.data_bytes -= (path.as_str().len() + znode.data_len()) as u64;
         self.update_ownership(path, znode.ephemeral_owner(), None);
+        self.update_large_index(path, znode.is_large(), false);
         if let Some(count) = self.record_counts.counter_for(path) {
             *count -= 1;
         }
@@ -170,6 +172,7 @@ impl Tree {
     pub(super) fn update(&mut self, path: &str, change: impl FnOnce(&mut Znode)) {
         let Some((path, slot)) = self.nodes.get_key_value_mut(path) else { return };
         let due_before = slot.due();
+        let was_large = slot.is_large();
         let owner = slot.ephemeral_owner();
         let data_len = slot.data_len();
 
@@ -180,8 +183,10 @@ impl Tree {
         debug_assert_eq!(slot.data_len(), data_len, "a metadata update must keep the data");
 
         let due_after = slot.due();
+        let is_large = slot.is_large();
         let path = path.clone();
         self.update_due_index(&path, due_before, due_after);
+        self.update_large_index(&path, was_large, is_large);
     }
 
     /// Replaces a znode's data and applies `change` to its other fields. Returns the stored path
@@ -204,6 +209,7 @@ impl Tree {
 
         self.rolling_hash += digest::hash_delta(&path, &before, &after);
         self.update_due_index(&path, before.due(), after.due());
+        self.update_large_index(&path, before.is_large(), after.is_large());
         self.update_ownership(&path, before.ephemeral_owner(), after.ephemeral_owner());
         self.data_bytes += after.data_len() as u64;
         self.data_bytes -= before.data_len() as u64;

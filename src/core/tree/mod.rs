@@ -49,6 +49,7 @@ mod imports;
 mod instances;
 mod key_txn;
 mod keys;
+mod large;
 mod lists;
 mod load;
 mod mode;
@@ -156,6 +157,8 @@ pub struct Tree {
     /// Derived from the znodes in service lists.
     services: Services,
     record_counts: RecordCounts,
+    /// The znodes with much data or many children.
+    large: OrdSet<ZnodePath>,
     keys: KeyIndex,
     consul: ConsulIndex,
     watch_history: WatchHistory,
@@ -251,6 +254,7 @@ impl Tree {
             providers: PathTable::default(),
             services: Services::default(),
             record_counts: RecordCounts::default(),
+            large: OrdSet::new(),
             keys: KeyIndex::default(),
             consul: ConsulIndex::default(),
             watch_history: WatchHistory::default(),

@@ -7,7 +7,7 @@ use imbl::ordmap::DiffItem;
 
 use super::path_set::PathSet;
 use super::{PathTable, Tree, Znode};
-use crate::registry::{self, Health, LayoutKind, Layouts};
+use crate::registry::{self, Category, CheckedService, Health, LayoutKind, Layouts};
 use crate::types::{KEYS, ZnodePath, Zxid, registering_owner};
 
 /// A summary of a list, without its entries. It can be recomputed from the znodes.
@@ -23,6 +23,38 @@ pub struct ListState {
     /// For a directory of etcd keys, the number of registrations, including those of dead
     /// providers. A directory without registrations is not a list.
     registered: usize,
+    /// The number of children, including dead instances. Not counted for etcd keys.
+    children: usize,
+    /// How many of those children have the name of a Consul instance.
+    consul_candidates: usize,
+}
+
+impl ListState {
+    /// Returns whether this list, which must be in the native layout, may contain instances with
+    /// health checks.
+    pub fn may_have_checks(&self) -> bool {
+        self.consul_candidates > 0
+    }
+
+    /// Counts a child that was created (1) or deleted (-1).
+    fn count_child(&mut self, layout: LayoutKind<'_>, name: &str, delta: isize) {
+        // The directories of a native service are children of its Curator list.
+        let is_directory = layout == LayoutKind::Curator && !layout.is_entry(name);
+        if is_directory || layout == LayoutKind::Etcd {
+            return;
+        }
+
+        self.children = self.children.saturating_add_signed(delta);
+        if CheckedService::is_candidate_name(name) {
+            self.consul_candidates = self.consul_candidates.saturating_add_signed(delta);
+        }
+    }
+
+    /// Returns whether `list` is more than an empty folder. A directory of etcd keys is only a list
+    /// while it has registrations, and a mapping refers to the instances in other lists.
+    fn is_occupied(&self, list: &registry::List<'_>) -> bool {
+        self.children > 0 || list.layout == LayoutKind::Etcd || list.category == Category::Mapping
+    }
 }
 
 /// A service's namespace, which is empty for the default namespace, and its name.
@@ -36,6 +68,8 @@ pub struct Services {
 
     /// The paths of each service's lists.
     names: OrdMap<ServiceKey, Arc<PathSet>>,
+    /// The number of occupied lists of each service that has any.
+    occupied: OrdMap<ServiceKey, usize>,
 }
 
 /// The lists of one service, ordered by path.
@@ -109,6 +143,22 @@ impl Services {
         later.map(|((namespace, name), lists)| (&**namespace, &**name, Lists(Some(lists))))
     }
 
+    /// Like [`Services::all_after`] from the start, but without the services that consist of empty
+    /// folders, which clients leave behind by the thousand. Each step takes O(log services).
+    pub fn occupied(&self) -> impl Iterator<Item = (&str, &str, Lists<'_>)> {
+        self.occupied.keys().filter_map(move |key| self.service(key))
+    }
+
+    /// Returns the namespace, the name and all lists of the service that `list` belongs to.
+    pub fn service_for(&self, list: &registry::List<'_>) -> Option<(&str, &str, Lists<'_>)> {
+        self.service(&service_key(list))
+    }
+
+    fn service(&self, key: &ServiceKey) -> Option<(&str, &str, Lists<'_>)> {
+        let ((namespace, name), lists) = self.names.get_key_value(key)?;
+        Some((&**namespace, &**name, Lists(Some(lists))))
+    }
+
     /// Iterates over the namespaces and names of the services that were added or removed since
     /// `earlier`. Takes O(changes · log n).
     pub fn added_or_removed_since<'a>(
@@ -125,7 +175,9 @@ impl Services {
 
     /// Adds the list at `path`. Takes O(log lists), even if all lists belong to one service.
     fn insert_list(&mut self, path: &ZnodePath, list: &registry::List<'_>, state: ListState) {
-        self.lists.insert(path.clone(), state);
+        let previous = self.lists.insert(path.clone(), state);
+        self.update_occupancy(list, previous, Some(state));
+
         let lists = self.names.entry(service_key(list)).or_default();
         Arc::make_mut(lists).insert(path.clone());
     }
@@ -133,13 +185,48 @@ impl Services {
     /// Removes the list at `path`, and its service if that was the last list. Has the same cost as
     /// [`Services::insert_list`].
     fn remove_list(&mut self, path: &str, list: &registry::List<'_>) {
-        self.lists.remove(path);
+        let previous = self.lists.remove(path);
+        self.update_occupancy(list, previous, None);
 
         let key = service_key(list);
         let Some(lists) = self.names.get_mut(&key) else { return };
         Arc::make_mut(lists).remove(path);
         if lists.len() == 0 {
             self.names.remove(&key);
+        }
+    }
+
+    /// Counts a child of the list at `path` that was created (1) or deleted (-1).
+    fn count_child(&mut self, path: &str, list: &registry::List<'_>, name: &str, delta: isize) {
+        let Some(state) = self.lists.get_mut(path) else { return };
+        let before = *state;
+        state.count_child(list.layout, name, delta);
+
+        let after = *state;
+        self.update_occupancy(list, Some(before), Some(after));
+    }
+
+    /// Updates `occupied` after the state of `list` changed. `None` means that it is not indexed.
+    fn update_occupancy(
+        &mut self,
+        list: &registry::List<'_>,
+        before: Option<ListState>,
+        after: Option<ListState>,
+    ) {
+        let was_occupied = before.is_some_and(|state| state.is_occupied(list));
+        let is_occupied = after.is_some_and(|state| state.is_occupied(list));
+        if was_occupied == is_occupied {
+            return;
+        }
+
+        let key = service_key(list);
+        let count = self.occupied.get(&key).copied().unwrap_or(0);
+        if is_occupied {
+            self.occupied.insert(key, count + 1);
+        } else if count > 1 {
+            self.occupied.insert(key, count - 1);
+        } else {
+            self.occupied.remove(&key);
         }
     }
 }
@@ -198,6 +285,9 @@ impl Tree {
             let new_entry = after.filter(is_entry);
             if list.layout == LayoutKind::Etcd {
                 self.count_registrations(path, &list, old_entry.is_some(), new_entry.is_some());
+            } else if before.is_some() != after.is_some() {
+                let delta = if after.is_some() { 1 } else { -1 };
+                self.services.count_child(parent, &list, path.name(), delta);
             }
 
             if list.layout.is_entry(path.name()) {
@@ -344,11 +434,17 @@ impl Tree {
     /// Computes the state of the list `znode` from its children.
     fn scan_list(&self, layout: LayoutKind<'_>, znode: &Znode) -> ListState {
         let mut state = ListState { revision: znode.pzxid(), ..ListState::default() };
-        for path in znode.children().filter(|path| layout.is_entry(path.name())) {
+        for path in znode.children() {
+            let name = path.name();
+            state.count_child(layout, name, 1);
+            if !layout.is_entry(name) {
+                continue;
+            }
+
             let Some(entry) = self.get(path.as_str()) else { continue };
             let (created, modified) = entry.stamp();
             state.revision = state.revision.max(modified);
-            if !self.is_entry(layout, path.name(), entry) {
+            if !self.is_entry(layout, name, entry) {
                 continue;
             }
 
@@ -401,6 +497,8 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::tree::testing::{path, put};
+    use crate::types::SessionId;
 
     /// Returns how many of `paths` have a different reference count than in `before`, and updates
     /// `before`.
@@ -449,5 +547,34 @@ mod tests {
 
         let remaining = services.lists("", "web").iter().filter(|path| **path != extra);
         assert!(remaining.eq(published.lists("", "web").iter().filter(|path| **path != paths[7])));
+    }
+
+    #[test]
+    fn a_service_is_occupied_until_its_last_list_is_empty() {
+        let occupied = |tree: &Tree| -> Vec<String> {
+            assert_eq!(tree.services(), &tree.scan_services());
+            tree.services().occupied().map(|(_, name, _)| name.to_owned()).collect()
+        };
+        let may_have_checks = |tree: &Tree| {
+            tree.services().list("/services/web/providers").unwrap().may_have_checks()
+        };
+
+        let mut tree = Tree::new();
+        let entries = [
+            "/services/web/providers/a@host",
+            "/services/web/providers/b",
+            "/dubbo/web/consumers/c",
+        ];
+        for znode in entries.into_iter().chain(["/dubbo/empty/providers", "/dubbo/mapping/api"]) {
+            put(&mut tree, SessionId::NONE, znode, "");
+        }
+        assert!(may_have_checks(&tree));
+
+        for entry in entries {
+            assert_eq!(occupied(&tree), ["api", "web"]);
+            tree.unlink(&path(entry));
+            assert!(!may_have_checks(&tree));
+        }
+        assert_eq!(occupied(&tree), ["api"]);
     }
 }

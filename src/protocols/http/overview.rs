@@ -157,7 +157,13 @@ pub(crate) async fn get_overview(
 
     let view = fresh.view(&server).await?;
     long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
-        let fleet = Fleet::new(server.node(), tree, &caller.authority, &server.0.overviews);
+        let overviews = &server.0.overviews;
+        let fleet = if params.empty {
+            let departures = server.node().monitoring().departures();
+            Fleet::with_subset(&departures, tree, &caller.authority, overviews, None)
+        } else {
+            Fleet::new(server.node(), tree, &caller.authority, overviews)
+        };
         let body = build_overview(&fleet, &params, limit, tree);
 
         let tag = body.etag();

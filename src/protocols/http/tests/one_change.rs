@@ -107,3 +107,24 @@ async fn an_updated_overview_equals_a_fresh_one() {
         assert_eq!(overview(&cache), overview(&OverviewCache::new(node.clone())), "step {step}");
     }
 }
+
+#[tokio::test]
+async fn empty_folders_add_nothing_to_the_cost_of_finding_incidents() {
+    let mut costs = Vec::new();
+    for folders in [0, 100] {
+        let (mut tree, _) = with_session();
+        put(&mut tree, SessionId::NONE, &instance_path(0), &instance_data(0));
+        for n in 0..folders {
+            put(&mut tree, SessionId::NONE, &format!("/dubbo/a.Service{n}/providers"), "");
+        }
+
+        let node = Node::with_tree(tree).await;
+        let cache = OverviewCache::new(node.clone());
+        let tree = node.local();
+        let (services, lookups) =
+            looked_up::during(|| Fleet::new(&node, &tree, &[], &cache).services.len());
+        assert_eq!(services, 1);
+        costs.push(lookups);
+    }
+    assert_eq!(costs[0], costs[1]);
+}

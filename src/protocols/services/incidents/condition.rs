@@ -127,6 +127,9 @@ pub(super) struct InstanceProblem {
     pub(super) removed_at: Option<u64>,
 }
 
+/// The namespace, name and lists of a service.
+type IndexedService<'a> = (&'a str, &'a str, Lists<'a>);
+
 /// The condition of all services that a client may see, at one zxid.
 pub(crate) struct Fleet<'a> {
     pub(crate) tree: &'a Tree,
@@ -137,14 +140,26 @@ pub(crate) struct Fleet<'a> {
 }
 
 impl<'a> Fleet<'a> {
-    /// Evaluates all services. Runs in O(services + problems + instances of changed services).
+    /// Evaluates all services except those that consist of empty folders and have not lost an
+    /// instance recently. Runs in O(evaluated services + problems + instances of changed services).
     pub(crate) fn new(
         node: &Node,
         tree: &'a Tree,
         authority: &'a [AclId],
         overviews: &OverviewCache,
     ) -> Fleet<'a> {
-        Fleet::with_subset(&node.monitoring().departures(), tree, authority, overviews, None)
+        let departures = node.monitoring().departures();
+        let vacated: BTreeSet<&str> =
+            departures.iter().filter_map(|departure| departure.path.parent_str()).collect();
+        let vacated = vacated
+            .into_iter()
+            .filter_map(|path| tree.services().service_for(&tree.layouts().list_at(path)?));
+
+        let mut services: Vec<IndexedService<'a>> =
+            tree.services().occupied().chain(vacated).collect();
+        services.sort_by_key(|(namespace, name, _)| (*namespace, *name));
+        services.dedup_by_key(|(namespace, name, _)| (*namespace, *name));
+        Fleet::evaluate(&departures, tree, authority, overviews, services, true)
     }
 
     /// Evaluates the services in `subset`, given as a namespace and names, or all services if it is
@@ -156,29 +171,40 @@ impl<'a> Fleet<'a> {
         overviews: &OverviewCache,
         subset: Option<(&'a str, &[&'a str])>,
     ) -> Fleet<'a> {
+        let index = tree.services();
+        let services = match subset {
+            None => index.all_after(None).collect(),
+            Some((namespace, names)) => {
+                names.iter().map(|name| (namespace, *name, index.lists(namespace, name))).collect()
+            }
+        };
+        Fleet::evaluate(departures, tree, authority, overviews, services, subset.is_none())
+    }
+
+    /// Evaluates `services`. If `has_all` is set, they stand for the whole site.
+    fn evaluate(
+        departures: &[Arc<Departure>],
+        tree: &'a Tree,
+        authority: &'a [AclId],
+        overviews: &OverviewCache,
+        services: Vec<IndexedService<'a>>,
+        has_all: bool,
+    ) -> Fleet<'a> {
         let mut fleet = Fleet { tree, authority, services: Vec::new(), problems: Vec::new() };
         let reader = OverviewReader::new(overviews, tree, authority);
         let mut lists = BTreeMap::new();
 
-        match subset {
-            None => {
-                for (namespace, name, service_lists) in tree.services().all_after(None) {
-                    // The copies of another site's services are that site's concern.
-                    if service_lists.iter().next().is_some_and(|list| tree.is_copy(list.as_str())) {
-                        continue;
-                    }
-                    fleet.add_service((namespace, name), service_lists, &reader, &mut lists);
-                }
+        for (namespace, name, service_lists) in services {
+            // The copies of another site's services are that site's concern.
+            let is_copy =
+                service_lists.iter().next().is_some_and(|list| tree.is_copy(list.as_str()));
+            if has_all && is_copy {
+                continue;
             }
-            Some((namespace, names)) => {
-                for name in names {
-                    let service_lists = tree.services().lists(namespace, name);
-                    fleet.add_service((namespace, *name), service_lists, &reader, &mut lists);
-                }
-            }
+            fleet.add_service((namespace, name), service_lists, &reader, &mut lists);
         }
 
-        fleet.add_departures(departures, &mut lists, subset.is_none());
+        fleet.add_departures(departures, &mut lists, has_all);
         fleet.add_registered(&lists);
 
         // Add up the problems of each service.

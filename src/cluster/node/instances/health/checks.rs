@@ -36,17 +36,19 @@ pub(super) fn checked_service(tree: &Tree, path: &ZnodePath) -> Option<CheckedSe
 }
 
 /// Yields each check that the leader must run, with its probe configuration, or `None` if its
-/// address may not be probed. Cost: O(instances in roost's native layout), and very little for the
-/// instances of other clients.
+/// address may not be probed. Cost: O(services + instances of the services that Consul clients
+/// have registered in).
 pub(super) fn check_probes<'a>(
     tree: &'a Tree,
     reach: &'a ProbeScope,
 ) -> impl Iterator<Item = Option<(Subject, ProbeConfig)>> + 'a {
     // Visit every service in the default namespace.
-    let lists = tree.services().named("", "", "").flat_map(|(_, lists)| lists.iter());
+    let services = tree.services().occupied().take_while(|(namespace, ..)| namespace.is_empty());
+    let lists = services.flat_map(|(_, _, lists)| lists.iter());
     let lists = lists.filter(move |path| {
         let list = tree.layouts().list_at(path.as_str());
         list.is_some_and(|list| list.layout == LayoutKind::Roost && list.category.is_instances())
+            && tree.services().list(path.as_str()).is_some_and(|state| state.may_have_checks())
     });
 
     let instances = lists.filter_map(move |list| tree.get(list.as_str()));
