@@ -16,8 +16,9 @@ use roost_core::registry::{EUREKA, Health, LayoutKind, StatusSource};
 use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 
 use super::instance::{EurekaMetadata, InstanceFacts, app_name};
-use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS, EUREKA_NEW_MAX, EUREKA_NEW_MS};
+use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS};
 use super::page::{Action, EurekaInstance, ListedApplications};
+use super::recent_changes::{InstanceKey, RecentChange, RecentChanges};
 use super::request::Query;
 use crate::services::{Projection, Registered};
 
@@ -174,19 +175,6 @@ fn visible_keys(members: &Members) -> BTreeSet<&Key> {
     members.keys().filter(is_latest).collect()
 }
 
-/// An entry of the delta.
-struct RecentChange {
-    at: Instant,
-    action: Action,
-    instance: Arc<EurekaInstance>,
-    /// Whether no client can have an earlier version of the instance. A delta may omit such a
-    /// change: a client that misses it has fewer instances than the hash code says, and fetches the
-    /// full list.
-    is_new: bool,
-    /// The value of the read counter when the change happened.
-    reads: u64,
-}
-
 /// The projection of all instances to Eureka applications.
 #[derive(Default)]
 pub(super) struct Applications {
@@ -203,7 +191,7 @@ pub(super) struct Applications {
 
     /// The number of queries served, which tells whether any client has seen a change.
     reads: u64,
-    changes: BTreeMap<(Arc<str>, String), RecentChange>,
+    changes: RecentChanges,
     /// Set after the delta overflowed. Until this time, clients must fetch the full list.
     incomplete_until: Option<Instant>,
     /// When to prune old changes. This is later than necessary, so that they are pruned in batches.
@@ -334,13 +322,13 @@ impl Applications {
             return;
         }
 
-        let key = (app.clone(), id);
+        let key: InstanceKey = (app.clone(), id.into());
         let now = Instant::now();
         let at = now.checked_sub(Duration::from_millis(age_ms)).unwrap_or(now);
 
         // Nothing is known about the time before the first state, so its instances are not new.
         let mut is_new = first_ms.is_none() && action == Action::Added;
-        if let Some(earlier) = self.changes.get(&key) {
+        if let Some(earlier) = self.changes.by_instance().get(&key) {
             // An added instance that no client has read yet stays new when it is modified.
             let is_unread = earlier.reads == self.reads && earlier.action == Action::Added;
             if is_unread && action == Action::Modified {
@@ -360,34 +348,22 @@ impl Applications {
             return;
         }
 
-        let old_len = self.changes.len();
-        let retention = Duration::from_millis(EUREKA_DELTA_MS);
-        let has_many_new =
-            self.changes.values().filter(|recent| recent.is_new).count() > EUREKA_NEW_MAX;
-        let lifetime = |change: &RecentChange| {
-            if change.is_new && has_many_new {
-                Duration::from_millis(EUREKA_NEW_MS)
-            } else {
-                retention
-            }
-        };
-        self.changes.retain(|_, change| change.at + lifetime(change) > now);
-
+        let old_len = self.changes.by_instance().len();
+        let mut due = self.changes.expire(now);
         let is_complete_again = self.incomplete_until.take_if(|until| *until <= now).is_some();
 
         // The delta has overflowed. Clients must fetch the full list until the dropped changes
         // would have expired anyway.
-        if self.changes.len() > EUREKA_CHANGES_MAX {
-            self.changes.clear();
-            self.incomplete_until = Some(now + retention);
+        if self.changes.by_instance().len() > EUREKA_CHANGES_MAX {
+            self.changes = RecentChanges::default();
+            self.incomplete_until = Some(now + Duration::from_millis(EUREKA_DELTA_MS));
+            due = None;
         }
-
-        // Wait for twice the lifetime, so that changes are pruned in batches.
-        let due = self.changes.values().map(|change| change.at + 2 * lifetime(change));
-        self.prune_at = due.chain(self.incomplete_until).min();
+        self.prune_at = due.into_iter().chain(self.incomplete_until).min();
 
         // Invalidate cached responses if the delta has changed.
-        self.generation += u64::from(is_complete_again || self.changes.len() != old_len);
+        self.generation +=
+            u64::from(is_complete_again || self.changes.by_instance().len() != old_len);
     }
 
     /// Returns the zxid of the latest change, and Eureka's `apps__hashcode`: the number of
@@ -438,7 +414,7 @@ impl Applications {
     /// of a delta after a deletion from an application that it does not know.
     fn delta(&self) -> ListedApplications {
         let mut listed = ListedApplications::new();
-        for ((name, _), change) in &self.changes {
+        for ((name, _), change) in self.changes.by_instance() {
             let change = (change.instance.clone(), change.action);
             match listed.last_mut() {
                 Some((last, changes)) if last == name => changes.push(change),
@@ -482,6 +458,7 @@ mod tests {
     use roost_core::types::{Acl, Op, Perms, SessionId};
 
     use super::*;
+    use crate::eureka::limits::{EUREKA_NEW_MAX, EUREKA_NEW_MS};
     use crate::services::discovery::ServiceIndex;
 
     const SPRING: &str =
@@ -628,5 +605,15 @@ mod tests {
 
         tokio::time::advance(Duration::from_millis(2 * EUREKA_NEW_MS)).await;
         assert_eq!(delta(&tree), (hash, 1), "i0 stays");
+
+        // A later change to the same instance gets a full lifetime of its own.
+        deregister(&mut tree, &path_of(0));
+        assert_eq!(delta(&tree).1, 1);
+        tokio::time::advance(Duration::from_millis(EUREKA_DELTA_MS - 1)).await;
+        deregister(&mut tree, &path_of(1));
+        assert_eq!(delta(&tree).1, 2);
+
+        tokio::time::advance(Duration::from_millis(2 * EUREKA_DELTA_MS)).await;
+        assert_eq!(delta(&tree).1, 0);
     }
 }

@@ -10,7 +10,7 @@
 //! | `format` | JSON and XML |
 //! | `instance` | conversion between Eureka's instances and the registry's |
 //! | `writes` | registrations, heartbeats and updates |
-//! | `applications` | the applications, and the recent changes for deltas |
+//! | `applications`, `recent_changes` | the applications, and the recent changes for deltas |
 //! | `interface` | configuration section and startup |
 //! | `lists`, `page` | responses to reads |
 //!
@@ -35,6 +35,7 @@ mod interface;
 pub mod limits;
 mod lists;
 mod page;
+mod recent_changes;
 mod request;
 #[cfg(test)]
 mod testing;
