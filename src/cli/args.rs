@@ -318,7 +318,7 @@ pub struct ServeArgs {
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
     /// Number of threads that serve clients. Defaults to the number of cores that the process may
-    /// use, but at least 2.
+    /// use, but at least 2. The other thread pools are sized in proportion.
     #[arg(long, env = "ROOST_THREADS", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub threads: Option<u16>,

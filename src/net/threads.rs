@@ -4,12 +4,62 @@ use std::io;
 use std::pin::Pin;
 use std::time::Duration;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 
 /// How long an idle blocking thread is kept alive. When it exits, the memory that it has freed is
 /// returned to the system.
 const BLOCKING_THREADS_IDLE: Duration = Duration::from_secs(1);
+
+/// The maximum number of threads for consensus, the state machine and peer connections. Only a few
+/// of their tasks can run at the same time.
+const NODE_THREADS_MAX: usize = 4;
+/// The largest factor by which the limits on new clients grow with the number of threads. Their
+/// sessions must leave room in the node's queue of writes.
+const ADMISSION_FACTOR_MAX: usize = 16;
+/// The maximum number of concurrent password hashes. Each takes 19 MiB of memory.
+const PASSWORD_HASHES_MAX: usize = 8;
+
+/// How much work of each kind a node does in parallel. All sizes derive from the number of threads
+/// that serve clients, so that one setting controls them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PoolSizes {
+    /// The threads that serve clients.
+    pub client_threads: usize,
+
+    /// The threads for consensus, the state machine and peer connections. A small machine gets only
+    /// one, because two would often wake each other, which makes an isolated write 10% slower.
+    pub node_threads: usize,
+
+    /// The threads for TLS handshakes. They leave a quarter of the cores to established clients.
+    pub tls_threads: usize,
+
+    /// The number of passwords that are hashed concurrently.
+    pub password_hashes: usize,
+
+    /// The multiplier for the limit on sessions that are being opened concurrently.
+    pub admission_factor: usize,
+}
+
+impl PoolSizes {
+    /// Returns the sizes for a node whose clients are served by the current runtime.
+    pub fn current() -> PoolSizes {
+        let workers = Handle::try_current().map_or(1, |runtime| runtime.metrics().num_workers());
+        PoolSizes::for_client_threads(workers)
+    }
+
+    /// Returns the sizes for a node that serves its clients on `client_threads` threads.
+    pub fn for_client_threads(client_threads: usize) -> PoolSizes {
+        PoolSizes {
+            client_threads,
+            node_threads: (client_threads / 2).clamp(1, NODE_THREADS_MAX),
+            tls_threads: (client_threads * 3 / 4).max(1),
+            password_hashes: (client_threads / 4).clamp(1, PASSWORD_HASHES_MAX),
+            admission_factor: (client_threads / 2).clamp(1, ADMISSION_FACTOR_MAX),
+        }
+    }
+}
 
 /// A task with no output. Boxing avoids monomorphizing tokio's task machinery for every future
 /// type.
@@ -83,5 +133,23 @@ impl Threads {
     #[deprecated(since = "0.6.0", note = "use `new`, which has a typed error")]
     pub fn start(name: &'static str, count: usize) -> Result<Threads, String> {
         Threads::new(name, count).map_err(|err| err.to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pools_grow_with_the_client_threads() {
+        let sizes = |threads| {
+            let pools = PoolSizes::for_client_threads(threads);
+            [pools.node_threads, pools.tls_threads, pools.password_hashes, pools.admission_factor]
+        };
+
+        assert_eq!(sizes(1), [1, 1, 1, 1]);
+        assert_eq!(sizes(2), [1, 1, 1, 1]);
+        assert_eq!(sizes(8), [4, 6, 2, 4]);
+        assert_eq!(sizes(64), [4, 48, 8, 16]);
     }
 }

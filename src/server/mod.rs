@@ -16,10 +16,8 @@ use std::io::{self, IsTerminal};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
-use std::thread::available_parallelism;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -34,7 +32,7 @@ use roost_core::limits::HTTP_DRAIN_MS_MAX;
 use roost_core::types::{Member, parse_address};
 use roost_net::panics;
 use roost_net::process;
-use roost_net::threads::Threads;
+use roost_net::threads::{PoolSizes, Threads};
 use roost_net::tls::{Listener, Port, Tls, TlsFiles, TlsMode, names_in};
 use roost_protocols::config::Config;
 use roost_protocols::http::{self, HttpExtras, SiteTls};
@@ -62,10 +60,6 @@ const FATAL_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 const HOSTS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the client threads signal that they are responsive.
 const CLIENT_TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// The maximum number of threads for consensus, the state machine and peer connections. Small
-/// machines get only one, because two would often wake each other, which makes an isolated write
-/// about 10% slower.
-const NODE_THREADS_MAX: usize = 2;
 /// How often the node checks whether an essential component has stopped.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -112,8 +106,8 @@ pub async fn run(
 
     // Give the node its own threads. When thousands of clients connect or disconnect at once, their
     // tasks queue up, and consensus must not wait behind them.
-    let cores = available_parallelism().map_or(1, usize::from);
-    let threads = Threads::new("node", (cores / 2).clamp(1, NODE_THREADS_MAX))
+    let pools = PoolSizes::current();
+    let threads = Threads::new("node", pools.node_threads)
         .map_err(|err| err.to_string())?;
     let listen_net = net.clone();
     let address = peer_addr.clone();
@@ -141,15 +135,15 @@ pub async fn run(
     warn_if_insecure(&options);
     parts::warn_if_unpatched();
     let node = run_on(&threads, Node::start(options)).await?;
+    node.sessions().scale_admission(pools);
     node.spawn(tick_client_threads(node.clone()));
     let open_files_max = process::descriptors_max();
-    let client_threads = Handle::current().metrics().num_workers();
     tracing::info!(
         node = node.id(),
         http = %config.http.listen,
         peer = %peer_addr,
         open_files_max,
-        client_threads,
+        client_threads = pools.client_threads,
         "the node has started"
     );
 

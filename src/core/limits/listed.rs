@@ -329,7 +329,8 @@ limits! { LOAD
     /// with 400.
     pub const HTTP_BODY_MS_MAX: u64 = 30_000;
     /// Maximum number of ZooKeeper clients for which one node opens or resumes sessions
-    /// concurrently. The same limit applies separately to HTTP clients. Additional clients wait.
+    /// concurrently, for every two of its first 32 client threads. The same limit applies
+    /// separately to HTTP clients. Additional clients wait.
     pub const SESSIONS_OPENING_MAX: usize = 256;
     /// Size of each port's listen backlog. When it is full, the client's operating system retries
     /// after a second or more. During a long reconnect storm, the ZooKeeper port uses a shorter
@@ -339,8 +340,8 @@ limits! { LOAD
     /// start a TLS handshake, in ms. The request is then rejected with 429, or the connection is
     /// closed.
     pub const ARRIVAL_MS_MAX: u64 = 5_000;
-    /// Maximum number of TLS handshakes on one port that are waiting for CPU time. Additional
-    /// clients wait for their turn.
+    /// Maximum number of TLS handshakes on one port that are waiting for CPU time, per handshake
+    /// thread. Additional clients wait for their turn.
     pub const TLS_HANDSHAKES_MAX: usize = 64;
     /// How long a client may take to complete the TLS handshake, in ms. The connection is then
     /// closed.

@@ -93,9 +93,6 @@ struct Inner {
     purpose: &'static str,
     clock: Clock,
 
-    /// The upper bound of the concurrency limit.
-    limit_max: usize,
-
     /// The lower bound of the concurrency limit.
     limit_min: usize,
     queue: Mutex<Queue>,
@@ -110,6 +107,8 @@ struct Queue {
     pending: usize,
     /// The current concurrency limit.
     limit: usize,
+    /// The upper bound of the concurrency limit.
+    limit_max: usize,
     running: usize,
     /// The waiting clients, keyed by order of arrival. Empty unless the limit has been reached.
     waiting: BTreeMap<u64, oneshot::Sender<Turn>>,
@@ -159,16 +158,22 @@ impl Gate {
 
     fn with_bounds(what: &'static str, clock: Clock, (places_min, places): (usize, usize)) -> Gate {
         let (relaxed, said) = Default::default();
-        let queue = Mutex::new(Queue { limit: places, ..Queue::default() });
+        let queue = Mutex::new(Queue { limit: places, limit_max: places, ..Queue::default() });
         Gate(Arc::new(Inner {
             purpose: what,
             clock,
-            limit_max: places,
             limit_min: places_min,
             queue,
             capacity_available: relaxed,
             log_throttle: said,
         }))
+    }
+
+    /// Lets the concurrency limit grow to `limit_max`. It rises by one with each fast turn, so a
+    /// node only reaches it if it keeps up.
+    pub fn allow_up_to(&self, limit_max: usize) {
+        let mut queue = self.0.queue.lock();
+        queue.limit_max = queue.limit_max.max(limit_max);
     }
 
     fn give_turn(&self, now_ms: u64) -> Turn {
@@ -394,7 +399,7 @@ impl Drop for Turn {
             queue.limit = if now_ms.saturating_sub(*since_ms) > TURN_MS_MAX {
                 gate.0.limit_min.max(queue.limit - 1)
             } else {
-                gate.0.limit_max.min(queue.limit + 1)
+                queue.limit_max.min(queue.limit + 1)
             };
 
             // Admit the newest clients first.

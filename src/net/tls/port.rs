@@ -5,7 +5,6 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use std::thread::available_parallelism;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -33,7 +32,7 @@ use super::{HandshakeError, TlsError, reason};
 use crate::log_throttle::LogThrottle;
 use crate::overload::Gate;
 use crate::panics::for_one_client;
-use crate::threads::{Threads, boxed};
+use crate::threads::{PoolSizes, Threads, boxed};
 
 /// The first byte of a TLS connection: the content type of a handshake record. No HTTP request,
 /// ZooKeeper request or four-letter command starts with it.
@@ -49,7 +48,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The byte that a node sends to a peer once it has accepted the peer's certificate. In TLS 1.3,
 /// the handshake alone does not tell the connecting side.
 const ADMITTED: u8 = 1;
-const THREADS_MAX: usize = 4;
 
 const PEER_PORT: &str = "peer";
 
@@ -95,8 +93,7 @@ impl Tls {
     /// or invalid.
     pub fn from_files(files: Files) -> Result<Arc<Tls>, TlsError> {
         let credentials = Arc::new(NodeCredentials::load(files)?);
-        let cores = available_parallelism().map_or(1, usize::from);
-        let threads = Threads::new("tls", (cores / 2).clamp(1, THREADS_MAX))?;
+        let threads = Threads::new("tls", PoolSizes::current().tls_threads)?;
         threads.spawn(boxed(watch_files(Arc::downgrade(&credentials))));
 
         Ok(Arc::new(Tls {
@@ -357,7 +354,8 @@ impl Port {
         let tls = tls.filter(|_| mode != TlsMode::Off);
         let is_required = mode == TlsMode::Required;
         Port(tls.map(|tls| {
-            let gate = Gate::new("TLS", tls.credentials.clock.clone(), TLS_HANDSHAKES_MAX);
+            let limit = TLS_HANDSHAKES_MAX * PoolSizes::current().tls_threads;
+            let gate = Gate::new("TLS", tls.credentials.clock.clone(), limit);
             PortTls { tls, name, gate: Some(gate), is_required, protocols: &[] }
         }))
     }

@@ -8,9 +8,10 @@ use tokio::net::TcpListener;
 use tokio::time::sleep;
 
 use roost_core::identity::client_address;
-use roost_core::limits::BACKLOG_MAX;
+use roost_core::limits::{BACKLOG_MAX, SESSIONS_OPENING_MAX};
 use roost_core::types::{Error, Txn};
 use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
+use roost_net::threads::PoolSizes;
 
 use crate::node::{Gauge, NodeSessions};
 
@@ -24,6 +25,16 @@ const STORM_MS: u64 = 500;
 const STORM_BATCH_MS: u64 = 100;
 
 impl NodeSessions<'_> {
+    /// Raises the limits on concurrent new sessions and logins, which initially suit two cores.
+    /// Call this once, before serving clients.
+    pub fn scale_admission(self, pools: PoolSizes) {
+        let state = &self.node.inner.sessions;
+        for gate in [&state.zk_gate, &state.request_gate] {
+            gate.allow_up_to(SESSIONS_OPENING_MAX * pools.admission_factor);
+        }
+        self.node.access().allow_more_hashes(pools.password_hashes.saturating_sub(1));
+    }
+
     /// Waits until this node has capacity to open or resume the session of a ZooKeeper client.
     pub async fn turn(self) -> Turn {
         let gate = &self.node.inner.sessions.zk_gate;
@@ -122,7 +133,6 @@ mod tests {
     use futures::FutureExt;
 
     use roost_core::identity::address_identity;
-    use roost_core::limits::SESSIONS_OPENING_MAX;
     use roost_core::types::{Op, SessionId};
 
     use super::*;
@@ -151,6 +161,24 @@ mod tests {
 
         drop(turns);
         assert!(submit(open()).await.unwrap().result.is_ok());
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_node_with_more_threads_opens_more_sessions_at_once() {
+        let node = Node::in_memory().await;
+        node.sessions().scale_admission(PoolSizes::for_client_threads(8));
+        tokio::time::pause();
+
+        // The limit rises with each turn that finishes quickly.
+        let gate = &node.inner.sessions.zk_gate;
+        for _ in 0..8 * SESSIONS_OPENING_MAX {
+            drop(gate.turn().await);
+        }
+        let turns: Vec<_> = std::iter::from_fn(|| gate.turn().now_or_never()).collect();
+        assert_eq!(turns.len(), 4 * SESSIONS_OPENING_MAX);
+
+        tokio::time::resume();
         node.stop().await;
     }
 

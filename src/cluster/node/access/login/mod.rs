@@ -5,8 +5,8 @@
 //!
 //! - The node caches verified passwords until the user changes, as a fast hash keyed with a secret
 //!   that only this process knows. Clients that share a user and password cost one slow hash.
-//! - Only one slow hash runs at a time, which leaves the other CPUs to consensus. Addresses take
-//!   turns (see `queue`).
+//! - Slow hashes use one CPU, or a quarter of them on a large machine, which leaves the others to
+//!   consensus. Addresses take turns (see `queue`).
 //! - Each failed attempt doubles the delay before the next attempt for the same address and user. A
 //!   password that is known to be wrong, or that has already succeeded from this address, gets an
 //!   immediate response. One client with an outdated password therefore cannot lock out others
@@ -183,6 +183,11 @@ pub struct NewToken {
 }
 
 impl<'a> NodeAccess<'a> {
+    /// Lets `count` more passwords be hashed concurrently.
+    pub(crate) fn allow_more_hashes(self, count: usize) {
+        self.node.inner.access.logins.queue.add_turns(count);
+    }
+
     /// Returns whether the user `name` exists and has the given `password`. The response is delayed
     /// after failed attempts from `peer`. Fails with `Busy` if too many attempts are waiting.
     pub async fn log_in(self, peer: &str, name: &str, password: &str) -> Result<bool, Error> {

@@ -1,8 +1,8 @@
-//! Schedules password verification. The node computes one slow hash at a time, and client addresses
-//! take turns:
+//! Schedules password verification. The node computes only a few slow hashes at a time (one on a
+//! small machine), and client addresses take turns:
 //!
 //! ```text
-//! slot: one per address, user and password ─▶ one attempt per address ─▶ one attempt per node
+//! slot: one per address, user and password ─▶ one attempt per address ─▶ a few per node
 //! ```
 //!
 //! Each arrow is a FIFO lock. An attempt therefore waits for at most one hash per other address, no
@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::{Mutex as Line, OwnedMutexGuard};
+use tokio::sync::{Mutex as Line, OwnedMutexGuard, OwnedSemaphorePermit, Semaphore};
 
 use roost_core::limits::{
     LOGINS_CLIENTS_PER_ADDRESS_MAX, LOGINS_WAITING_MAX, LOGINS_WAITING_PER_ADDRESS_MAX,
@@ -26,11 +26,16 @@ use super::memory::CacheKey;
 
 type Key = (LoginSource, CacheKey);
 
-#[derive(Default)]
 pub(super) struct Queue {
-    /// Held while a slow hash is being computed.
-    node: Arc<Line<()>>,
+    /// One permit is held for each slow hash that is being computed.
+    hashes: Arc<Semaphore>,
     waiting: Mutex<Waiting>,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        Queue { hashes: Arc::new(Semaphore::new(1)), waiting: Mutex::default() }
+    }
 }
 
 #[derive(Default)]
@@ -60,7 +65,7 @@ pub(super) struct QueueSlot {
 
 /// A permit to compute a slow hash, which is released on drop.
 pub(super) struct Turn {
-    _node: OwnedMutexGuard<()>,
+    _node: OwnedSemaphorePermit,
     _address: Option<OwnedMutexGuard<()>>,
 }
 
@@ -112,7 +117,13 @@ impl Queue {
 
     /// Waits for a turn to compute a hash outside of an authentication attempt.
     pub(super) async fn turn(&self) -> Turn {
-        Turn { _node: self.node.clone().lock_owned().await, _address: None }
+        let permit = self.hashes.clone().acquire_owned().await;
+        Turn { _node: permit.expect("the semaphore is never closed"), _address: None }
+    }
+
+    /// Lets `count` more hashes run concurrently.
+    pub(super) fn add_turns(&self, count: usize) {
+        self.hashes.add_permits(count);
     }
 }
 
@@ -125,7 +136,7 @@ impl QueueSlot {
     /// Waits for the address's turn, and then for the node's.
     pub(super) async fn turn(&self) -> Turn {
         let address = self.address.clone().lock_owned().await;
-        Turn { _node: self.queue.node.clone().lock_owned().await, _address: Some(address) }
+        Turn { _address: Some(address), ..self.queue.turn().await }
     }
 }
 
