@@ -22,7 +22,7 @@ use super::intake::{self, classify, client_address, ready_reply};
 use super::limits::{ZK_BYTES_FREE, ZK_OUTPUT_BYTES_MAX, ZK_PENDING_BYTES_MAX, ZK_PENDING_MAX};
 use super::meters::{ConnectionStats, Latency};
 use super::pending::{PendingRequest, PendingWork, estimate_memory};
-use super::plan::{Plan, plan};
+use super::plan::{Plan, is_plain_read, plan, plan_plain_reads};
 use super::reads::{self, ReadResult, Requester};
 use super::reconfig;
 use super::sasl::SaslExchange;
@@ -323,23 +323,30 @@ impl ConnectionState {
         self.was_full = !wants_notifications;
         let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
 
-        // Plan under the lock that apply holds while it publishes.
+        // Plan under the lock that apply holds while it publishes. Plain reads only need a root
+        // and the notifications up to it, so they are planned after the lock is released.
         let ConnectionState { channel, pending, inbox, .. } = self;
+        let has_plain_reads = !low_memory && pending.front().is_some_and(is_plain_read);
         let ((root, plan), is_complete) =
             channel.poll(inbox, wants_notifications, |root, inbox, mut watches| {
-                let requester = Requester::from_channel(channel);
                 // If notifications were lost, no reply may suggest to the client that it has all of
                 // them.
                 let has_gap =
                     matches!(inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
-                let plan = if wants_notifications && !has_gap {
-                    plan(pending, inbox, root, requester, &mut watches, (capacity, low_memory))
+                let plan = if !wants_notifications || has_gap {
+                    Some(Plan::default())
+                } else if has_plain_reads && inbox.ended.is_none() {
+                    None
                 } else {
-                    Plan::default()
+                    let requester = Requester::from_channel(channel);
+                    let budget = (capacity, low_memory);
+                    Some(plan(pending, inbox, root, requester, &mut watches, budget))
                 };
-                let made_progress = plan.made_progress;
-                ((root.clone(), plan), made_progress)
+                let reveals_state = plan.as_ref().is_none_or(|plan| plan.made_progress);
+                ((root.clone(), plan), reveals_state)
             });
+        let plan =
+            plan.unwrap_or_else(|| plan_plain_reads(pending, &root, channel.session(), capacity));
 
         // Write the replies, and record the latencies of reads and of updates.
         let mut latencies = [Latency::default(); 2];

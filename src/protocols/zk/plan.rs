@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 use roost_cluster::node::{ChannelWatches, Inbox};
 use roost_core::jute::{EventType, Response, errors};
 use roost_core::tree::Tree;
+use roost_core::types::SessionId;
 
 use super::limits::{ZK_BYTES_FREE, ZK_READS_AT_ONCE, ZK_REARMED_AT_ONCE};
 use super::pending::{PendingRequest, PendingWork};
@@ -21,6 +22,37 @@ pub(super) struct Plan {
     /// Whether another step may find more to do. This is true after every reply or event that
     /// reveals the state.
     pub(super) made_progress: bool,
+}
+
+/// Returns whether `entry` is a read that neither sets nor inspects a watch.
+pub(super) fn is_plain_read(entry: &PendingRequest) -> bool {
+    matches!(&entry.work, PendingWork::Read(request) if !reads::involves_watches(request))
+}
+
+/// Like [`plan`], but only for the plain reads at the front of the queue. They depend on nothing
+/// but `root`, so this runs without the lock that all connections share.
+pub(super) fn plan_plain_reads(
+    pending: &VecDeque<PendingRequest>,
+    root: &Tree,
+    session: SessionId,
+    mut capacity: usize,
+) -> Plan {
+    let mut ready = 0;
+    for entry in pending.iter().take(ZK_READS_AT_ONCE).take_while(|entry| is_plain_read(entry)) {
+        ready += 1;
+
+        // The size of the last reply does not matter, which saves a lookup for a single read.
+        if let PendingWork::Read(request) = &entry.work
+            && ready < pending.len()
+        {
+            capacity = capacity.saturating_sub(reads::estimate_reply_size(root, session, request));
+        }
+        if capacity == 0 {
+            break;
+        }
+    }
+
+    Plan { ready, missed: Vec::new(), made_progress: ready > 0 }
 }
 
 /// Finds the requests that can be answered now, and sets their watches.

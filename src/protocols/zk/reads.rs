@@ -232,6 +232,12 @@ pub(super) fn requested_watch(request: &Request) -> Option<(&str, WatchMode)> {
     }
 }
 
+/// Returns whether `request` sets, checks or removes a watch.
+pub(super) fn involves_watches(request: &Request) -> bool {
+    matches!(request, Request::AddWatch(_) | Request::CheckWatches(_) | Request::RemoveWatches(_))
+        || requested_watch(request).is_some()
+}
+
 /// Parses the mode of an `addWatch` request. See ZooKeeper's `AddWatchMode`.
 fn parse_add_watch_mode(mode: i32) -> Option<WatchMode> {
     match mode {
