@@ -149,8 +149,14 @@ pub(super) async fn serve_connection(
         sessions.on_client_disconnect(channel.session(), Some(channel.owner()));
         sessions.on_connection_closed(peer, channel.session());
     }
-    flush_and_close(&mut socket.stream, state.output().get(socket.sent..).unwrap_or_default())
-        .await;
+
+    // A client that has left needs no TLS alert, which would only be answered with a reset.
+    let unsent = state.output().get(socket.sent..).unwrap_or_default();
+    if socket.closed_by_client && unsent.is_empty() {
+        let _ = tokio::time::timeout(FLUSH_TIMEOUT, socket.stream.flush()).await;
+    } else {
+        flush_and_close(&mut socket.stream, unsent).await;
+    }
     reason
 }
 

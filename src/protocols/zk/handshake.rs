@@ -79,6 +79,11 @@ async fn attach(
     address: IpAddr,
     request: &ConnectRequest,
 ) -> Result<HandshakeOutcome, &'static str> {
+    // The request shows that the client is alive, even if it gives up before its turn.
+    if is_resuming_live_session(node, request) {
+        node.sessions().touch(request.session);
+    }
+
     let turn = node.sessions().turn().await;
     let last_seen = Zxid(u64::try_from(request.last_zxid_seen).unwrap_or(0));
 
@@ -137,6 +142,21 @@ async fn attach(
     }
 }
 
+/// Returns whether `request` has the password of `session`.
+fn has_password(request: &ConnectRequest, session: &Session) -> bool {
+    session.password()[..].ct_eq(request.password.as_deref().unwrap_or_default()).into()
+}
+
+/// Returns whether this node already knows that it can resume the client's session. A client that
+/// is rejected again and again must not keep its session alive by trying.
+fn is_resuming_live_session(node: &Node, request: &ConnectRequest) -> bool {
+    let root = node.local();
+    let is_resumable =
+        |session: &Session| has_password(request, session) && session.awaited_since().is_none();
+    request.last_zxid_seen <= root.zxid().0 as i64
+        && root.session(request.session).is_some_and(is_resumable)
+}
+
 /// Ends the session of a client that has seen changes made after the backup from which this cluster
 /// was restored. Returns whether the session has ended. A client without the session's password
 /// learns nothing.
@@ -145,9 +165,8 @@ async fn end_if_outdated(
     request: &ConnectRequest,
     last_seen: Zxid,
 ) -> Result<bool, Error> {
-    let password = request.password.as_deref().unwrap_or_default();
-    let has_password = |session: &Session| session.password()[..].ct_eq(password).into();
-    if !node.local().session(request.session).is_some_and(has_password) {
+    let is_owner = |session: &Session| has_password(request, session);
+    if !node.local().session(request.session).is_some_and(is_owner) {
         return Ok(false);
     }
 
@@ -222,6 +241,33 @@ mod tests {
         drop(turns);
         assert!(matches!(staying.await, Ok(HandshakeOutcome::Connected { .. })));
         assert_eq!(node.local().session_count(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_session_lives_while_its_client_keeps_trying_to_resume_it() {
+        let node = Node::in_memory().await;
+        let mut turns = Vec::new();
+        for _ in 0..SESSIONS_OPENING_MAX {
+            turns.push(node.sessions().turn().await);
+        }
+
+        for (password, survives) in [([7; 16], true), ([8; 16], false)] {
+            let open = Op::OpenSession { timeout_ms: 5_000, password: [7; 16], owner: None };
+            let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
+                panic!("expected it to open")
+            };
+
+            // The node is overloaded, so the client gives up each attempt before its turn.
+            for _ in 0..5 {
+                let password = Some(Data::new(&password));
+                let request = ConnectRequest { session, password, ..connect_request() };
+                let attempt = perform_handshake(&node, IpAddr::from([127, 0, 0, 1]), request);
+                assert!(futures::poll!(Box::pin(attempt)).is_pending());
+                node.advance_time(2_000).await;
+            }
+            assert_eq!(node.local().session(session).is_some(), survives);
+        }
+        node.stop().await;
     }
 
     #[tokio::test]

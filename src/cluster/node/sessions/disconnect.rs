@@ -15,7 +15,8 @@ impl NodeSessions<'_> {
     /// Records that a connection from `host` has closed, with the `session` that it carried, if
     /// any. The leader then probes the providers on that host.
     pub fn on_connection_closed(self, host: IpAddr, session: SessionId) {
-        self.node.inner.sessions.reports.record_closed_connection(host, session);
+        let now_ms = self.node.now_ms();
+        self.node.inner.sessions.reports.record_closed_connection(host, session, now_ms);
     }
 
     /// Records that the client itself closed its connection. ZooKeeper has no equivalent of this.
@@ -59,7 +60,7 @@ impl NodeSessions<'_> {
         if grace_ms.is_some() || is_provider {
             let grace_ms = grace_ms.unwrap_or(timeout_ms);
             let lost = (session, owner.unwrap_or(NO_OWNER), grace_ms);
-            self.node.inner.sessions.reports.record_disconnect(lost);
+            self.node.inner.sessions.reports.record_disconnect(lost, now_ms);
         }
     }
 }

@@ -44,6 +44,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
+/// How many closed connections per second are reported without waiting for the next report.
+const URGENT_DISCONNECTS_PER_S_MAX: u64 = 32;
+
 /// A gap of this many milliseconds means that the process was stalled, and clients may have left
 /// because of that.
 const STALL_MS: u64 = 1_000;
@@ -77,6 +80,9 @@ pub(crate) struct Reports {
     disconnects: Mutex<Vec<Disconnect>>,
     /// The client address and session of each connection that has closed.
     closed_connections: Mutex<BTreeSet<(IpAddr, SessionId)>>,
+    /// The latest second in which a connection closed, and how many did.
+    disconnect_second: AtomicU64,
+    disconnects_this_second: AtomicU64,
     steadiness: Mutex<NodeStability>,
     /// How long this node was unable to serve its clients, in milliseconds.
     client_stall_ms: AtomicU64,
@@ -92,6 +98,8 @@ impl Default for Reports {
             urgent: Notify::new(),
             disconnects: Mutex::default(),
             closed_connections: Mutex::default(),
+            disconnect_second: AtomicU64::new(0),
+            disconnects_this_second: AtomicU64::new(0),
             steadiness: Mutex::new(NodeStability::new(STALL_MS)),
             client_stall_ms: AtomicU64::new(0),
             is_frequent: AtomicBool::new(false),
@@ -129,18 +137,32 @@ impl Reports {
 
     /// Records that a client closed its connection. Beyond the limit this is dropped, and the
     /// session keeps its full timeout.
-    pub(crate) fn record_disconnect(&self, disconnect: Disconnect) {
+    pub(crate) fn record_disconnect(&self, disconnect: Disconnect, now_ms: u64) {
         let mut disconnects = self.disconnects.lock();
         if disconnects.len() < LOST_CONNECTIONS_MAX {
             disconnects.push(disconnect);
-            self.urgent.notify_one();
+            self.schedule_disconnect_report(now_ms);
         }
     }
 
     /// Records that a connection from `host` has closed. Beyond the limit this is dropped.
-    pub(crate) fn record_closed_connection(&self, host: IpAddr, session: SessionId) {
+    pub(crate) fn record_closed_connection(&self, host: IpAddr, session: SessionId, now_ms: u64) {
         let mut closed = self.closed_connections.lock();
         if closed.len() < LOST_CONNECTIONS_MAX && closed.insert((host.to_canonical(), session)) {
+            self.schedule_disconnect_report(now_ms);
+        }
+    }
+
+    /// Starts a report right away, unless many connections are closing. They then share the regular
+    /// reports, which leaves the CPU to the clients that are reconnecting.
+    fn schedule_disconnect_report(&self, now_ms: u64) {
+        let second = now_ms / 1_000;
+        if self.disconnect_second.swap(second, Relaxed) != second {
+            self.disconnects_this_second.store(0, Relaxed);
+        }
+
+        let earlier = self.disconnects_this_second.fetch_add(1, Relaxed);
+        if earlier < URGENT_DISCONNECTS_PER_S_MAX || !self.is_frequent.load(Relaxed) {
             self.urgent.notify_one();
         }
     }
@@ -479,6 +501,20 @@ mod tests {
             assert_eq!(reports.urgent.notified().now_or_never().is_some(), starts_report);
             assert_eq!(reports.take(0, false).renewals.len(), 1);
         }
+    }
+
+    #[test]
+    fn a_mass_disconnect_shares_the_regular_reports() {
+        let reports = Reports { is_frequent: true.into(), ..Reports::default() };
+        let starts_report = |session, now_ms| {
+            reports.record_closed_connection([10, 0, 0, 1].into(), SessionId(session), now_ms);
+            reports.urgent.notified().now_or_never().is_some()
+        };
+
+        let urgent = (1..=100).filter(|session| starts_report(*session, 5_000)).count();
+        assert_eq!(urgent as u64, URGENT_DISCONNECTS_PER_S_MAX);
+        assert_eq!(reports.closed_connections.lock().len(), 100);
+        assert!(starts_report(101, 6_000));
     }
 
     #[test]
