@@ -107,8 +107,7 @@ pub async fn run(
     // Give the node its own threads. When thousands of clients connect or disconnect at once, their
     // tasks queue up, and consensus must not wait behind them.
     let pools = PoolSizes::current();
-    let threads = Threads::new("node", pools.node_threads)
-        .map_err(|err| err.to_string())?;
+    let threads = Threads::new("node", pools.node_threads).map_err(|err| err.to_string())?;
     let listen_net = net.clone();
     let address = peer_addr.clone();
     let acceptor = run_on(&threads, async move { listen_net.listen(&address).await })

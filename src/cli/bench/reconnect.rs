@@ -24,7 +24,7 @@ use rand::Rng;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, BufReader, stdin};
 use tokio::net::{TcpSocket, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use roost_client::zk_client::Connection;
@@ -54,6 +54,9 @@ const EPHEMERAL: i32 = 1;
 /// connect timeout, which does not depend on the timeouts of calls.
 const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// How many clients start a connection attempt before the others get to run.
+const ATTEMPTS_AT_ONCE: usize = 256;
+
 const EXPIRED: &str = "expired";
 
 /// A future that completes when a client loses its connection.
@@ -66,6 +69,7 @@ struct ReconnectPhase {
     /// The number of clients that are currently connected.
     connected: watch::Sender<u32>,
     tally: Mutex<Tally>,
+    attempts: Semaphore,
 }
 
 impl ReconnectPhase {
@@ -74,7 +78,18 @@ impl ReconnectPhase {
             start: Instant::now(),
             connected: watch::Sender::new(0),
             tally: Mutex::default(),
+            attempts: Semaphore::new(ATTEMPTS_AT_ONCE),
         })
+    }
+
+    /// Waits until this process has CPU time for another connection attempt. It never waits for a
+    /// server.
+    ///
+    /// Real clients have their own CPUs. Here, thousands of attempts would delay the heartbeats and
+    /// handshakes of the other clients, and the servers would be blamed for the timeouts.
+    async fn wait_for_cpu(&self) {
+        let _permit = self.attempts.acquire().await;
+        tokio::task::yield_now().await;
     }
 }
 
@@ -165,6 +180,7 @@ impl BenchClient {
 
         loop {
             let phase = phases.borrow_and_update().clone();
+            phase.wait_for_cpu().await;
             let code = match self.connect().await {
                 Ok(connection_loss) => {
                     let elapsed = phase.start.elapsed();
