@@ -211,6 +211,7 @@ impl Node {
         );
 
         // Start consensus, which replays the log into the state machine.
+        applier.replay.set_last_index(log.committed_index());
         let membership =
             Membership::new(identity, peer_identity.clone(), wal.clone(), clock.clone());
         let state_machine = StateMachine::new(snapshots.clone(), applier.clone(), options.tree);

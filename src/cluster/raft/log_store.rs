@@ -43,6 +43,12 @@ impl LogStore {
         Ok(LogStore { reader: wal.reader(), wal, purged, committed: committed(recovered)? })
     }
 
+    /// Returns the index of the last entry that is known to be committed. openraft replays the log
+    /// up to there before it starts.
+    pub(crate) fn committed_index(&self) -> Option<u64> {
+        self.committed.map(|id| id.index)
+    }
+
     async fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let reader = self.reader.clone();
         let entries = if reader.is_cached(range.start) {

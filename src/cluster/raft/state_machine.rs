@@ -25,6 +25,9 @@ const INLINE_DELETIONS_MAX: usize = 1_000;
 /// Receives every change to the replicated state, synchronously and in log order. Implementations
 /// must not block.
 pub trait ApplySink: Send + Sync + 'static {
+    /// Called before the entry at `index` is applied to `tree`, if it has transactions.
+    fn will_apply(&self, _index: u64, _tree: &Tree, _txns: &[Txn]) {}
+
     /// Called after the entry at `index`, which is `bytes` long, was applied. `txns` are its
     /// transactions with their outcomes, and `tree` is the resulting state.
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>);
@@ -109,6 +112,8 @@ impl StateMachine {
         let term = id.committed_leader_id().term;
         let (time, txns) = read_batch(encoded)
             .map_err(|reason| io::Error::other(format!("log entry {index} is {reason}")))?;
+
+        self.sink.will_apply(index, &self.tree, &txns);
 
         let is_slow = self.count_closing_ephemerals(&txns) > INLINE_DELETIONS_MAX
             || txns.iter().any(deletes_ranges);

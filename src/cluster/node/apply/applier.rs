@@ -26,6 +26,7 @@ use roost_net::clock::Clock;
 use super::channels::{ChannelTable, CloseReason};
 use super::drains::Drains;
 use super::outbox::Outbox;
+use super::replay::Replay;
 use super::spread;
 use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
 use crate::node::TxnResult;
@@ -96,6 +97,7 @@ pub(crate) struct Applier {
     pub(crate) clock: Clock,
     pub(crate) journal: Journal,
     root: ArcSwap<Tree>,
+    pub(crate) replay: Replay,
     /// Held while a new root is published, changes are delivered and responses are sent, so whoever
     /// holds this lock sees either all of those steps or none.
     ///
@@ -133,6 +135,7 @@ impl Applier {
             clock,
             journal,
             root: ArcSwap::from_pointee(Tree::new()),
+            replay: Replay::default(),
             subscribers: Mutex::new(Subscribers {
                 hub: Hub::new(Zxid(0), bounds),
                 channels: ChannelTable::new(bounds),
@@ -183,10 +186,12 @@ impl Applier {
         result
     }
 
-    /// Publishes `tree` as the new root, and then notifies subscribers of `changes`.
+    /// Publishes `tree` as the root after the entry at `index`, and then notifies subscribers of
+    /// `changes`.
     fn publish(
         &self,
         subscribers: &mut Subscribers,
+        index: u64,
         now_ms: u64,
         tree: &Tree,
         changes: Vec<AppliedTxn>,
@@ -195,7 +200,11 @@ impl Applier {
             self.root.load().zxid() <= tree.zxid(),
             "applying an entry never moves the published state backwards"
         );
-        let before = self.root.swap(Arc::new(tree.clone()));
+        let before = if self.replay.skips_root_after(index) {
+            self.root()
+        } else {
+            self.root.swap(Arc::new(tree.clone()))
+        };
 
         let previous_due_ms = subscribers.next_due_ms();
         let mut may_change_view = before.mode() != tree.mode();
@@ -356,6 +365,12 @@ fn session_part<'a>(op: &'a Op, reply: &'a Reply) -> (&'a Op, &'a Reply) {
 }
 
 impl ApplySink for Applier {
+    fn will_apply(&self, index: u64, tree: &Tree, txns: &[Txn]) {
+        if self.replay.needs_root_before(index, txns) {
+            self.root.store(Arc::new(tree.clone()));
+        }
+    }
+
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>) {
         let change_counts = txns.iter().map(|(_, outcome)| match outcome {
             Outcome::Applied(applied) => applied.events.len().max(1) as u64,
@@ -440,7 +455,7 @@ impl ApplySink for Applier {
                 subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }
 
-            self.publish(subscribers, now_ms, tree, changes);
+            self.publish(subscribers, index, now_ms, tree, changes);
             for (op, reply) in &session_changes {
                 subscribers.channels.on_session_change(op, reply);
             }

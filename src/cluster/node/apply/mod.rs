@@ -7,6 +7,7 @@
 //! | `outbox` | holds each transaction until this node has applied it |
 //! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
 //! | `channels`, `withheld` | connections of protocols that respond in request order |
+//! | `replay` | skips needless roots while a starting node replays its log |
 //! | `spread` | delays events as policies require |
 //! | `drains` | tracks which clients must be notified of each drain |
 //! | `receipts` | the streams whose clients confirm when a change is in effect |
@@ -16,6 +17,7 @@ pub(super) mod channels;
 pub(super) mod drains;
 pub(super) mod outbox;
 pub(super) mod receipts;
+mod replay;
 pub(super) mod spread;
 pub(super) mod subscribers;
 mod withheld;
