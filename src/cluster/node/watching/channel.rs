@@ -32,6 +32,9 @@ pub struct Channel {
     session: SessionId,
     authority: Vec<AclId>,
     waker: Arc<Notify>,
+    /// Known once a session is bound, because the cluster's id can no longer change then. Looking
+    /// it up takes a lock that all connections share.
+    curator_by_default: Option<bool>,
     /// The memory reserved for the paths that the channel watches.
     watch_memory: Mutex<Permit>,
 }
@@ -80,7 +83,16 @@ impl Node {
         let watched = Mutex::new(self.inner.watching.watched.empty_permit(network));
         let node = self.clone();
         let session = SessionId::NONE;
-        Ok(Channel { node, id, owner, session, authority, waker, watch_memory: watched })
+        Ok(Channel {
+            node,
+            id,
+            owner,
+            session,
+            authority,
+            waker,
+            curator_by_default: None,
+            watch_memory: watched,
+        })
     }
 }
 
@@ -103,7 +115,8 @@ impl Channel {
     /// Returns whether Curator consumers see the providers in roost's native layout when no policy
     /// says otherwise. Pass this to [`Tree::client_view`].
     pub fn curator_by_default(&self) -> bool {
-        self.node.inner.cluster.membership.shows_to_curator()
+        let membership = &self.node.inner.cluster.membership;
+        self.curator_by_default.unwrap_or_else(|| membership.shows_to_curator())
     }
 
     /// Adds an authenticated identity, unless the client already has it.
@@ -128,6 +141,8 @@ impl Channel {
     /// poll reports that.
     pub fn bind(&mut self, session: SessionId) {
         self.session = session;
+        self.curator_by_default = Some(self.curator_by_default());
+
         let applier = &self.node.inner.applier;
         applier.with_subscribers(|subscribers| {
             subscribers.channels.bind(self.id, session, &applier.root())
