@@ -30,26 +30,21 @@ use super::config_center;
 use super::configurators::{Configurators, RuleListsByApplication, is_same_provider};
 use super::drain;
 use super::index::InstanceIndex;
-use super::selected::{Selected, overridable_claim, select_instances, set_at, sorted_overrides};
+use super::selected::{Selected, overridable_claim, select_instances, set_at};
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
 use crate::policy::{Kind, Mode, Overrides, policy_path};
-use crate::system::{DRAINS, Drain, EFFECTS, EVACUATION_OVERRIDE, Effect, Patched, set_at_pointer};
+use crate::system::{DRAINS, Drain, EFFECTS, EVACUATION_OVERRIDE, Effect, OverridePatch};
 use crate::tree::{Tree, Znode};
 use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
 
-/// Values to set, keyed by JSON pointer.
-type Patch = BTreeMap<String, Value>;
-
-/// Returns the op that applies a patch to an instance. The last argument names the override behind
-/// each value.
-type PatchPlanner = fn(&Tree, &ZnodePath, &Patch, &BTreeMap<String, String>) -> Option<Op>;
+/// Returns the op that applies a patch to an instance.
+type PatchPlanner = fn(&Tree, &ZnodePath, &OverridePatch) -> Option<Op>;
 
 /// The state that the overrides and drains call for.
 #[derive(Default)]
 struct DesiredState {
-    /// The patch for each instance, and the name of the override behind each value.
-    patches: BTreeMap<ZnodePath, (Patch, BTreeMap<String, String>)>,
+    patches: BTreeMap<ZnodePath, OverridePatch>,
     configurators: Configurators,
     /// The names of the drains whose process still runs. Their configurators stay even if the
     /// registration is gone, because a Dubbo provider usually has further registrations.
@@ -98,7 +93,7 @@ fn plan_with(tree: &Tree, index: &mut InstanceIndex, patch_op: PatchPlanner) -> 
     // one.
     let removals = effect_records(tree).filter_map(|(path, target, effect)| match effect {
         Effect::Patched(_) if wanted.patches.contains_key(&target) => None,
-        Effect::Patched(_) => patch_op(tree, &target, &Patch::new(), &BTreeMap::new()),
+        Effect::Patched(_) => patch_op(tree, &target, &OverridePatch::default()),
         Effect::Made { .. } if desired.contains_key(&target) => None,
         Effect::Made { policy, .. } if wanted.running_drains.contains(&policy) => None,
         Effect::Made { .. } if wanted.configurators.has_overrides_for(&target) => {
@@ -192,16 +187,13 @@ impl DesiredState {
         self.configurators.add(tree, path, claimed, overrides, *by, is_drain);
 
         let json = if path.key().is_some() { tree.registered(path) } else { json_of(znode) };
-        if let Some(patch) = json.and_then(|json| overrides.patch_for(&json)) {
-            let sources = patch.keys().map(|pointer| (pointer.clone(), by.0.to_owned()));
-            let (values, by) = self.patches.entry((*path).clone()).or_default();
-            by.extend(sources);
-            values.extend(patch);
+        if let Some(values) = json.and_then(|json| overrides.patch_for(&json)) {
+            self.patches.entry((*path).clone()).or_default().add(by.0, values);
         }
     }
 
     fn patch_ops(&self, tree: &Tree, patch_op: PatchPlanner) -> impl Iterator<Item = Op> {
-        self.patches.iter().filter_map(move |(path, (patch, by))| patch_op(tree, path, patch, by))
+        self.patches.iter().filter_map(move |(path, patch)| patch_op(tree, path, patch))
     }
 
     /// Takes the local instances of `list` out of service, except those that overrides have already
@@ -210,10 +202,8 @@ impl DesiredState {
         let overrides = &Overrides::evacuating();
         let paths = tree.get(list.as_str()).into_iter().flat_map(|list| list.children());
 
-        for path in paths.filter(|path| !stopped.contains(path) && tree.is_instance_withdrawn(path))
-        {
-            let znode = tree.get(path.as_str()).filter(|znode| znode.site().is_none());
-            if let Some(znode) = znode
+        for path in paths.filter(|path| tree.evacuation_applies(path, stopped.contains(path))) {
+            if let Some(znode) = tree.get(path.as_str())
                 && let Some(claimed) = tree.instance_claim(path, znode).map(Arc::new)
             {
                 let by = (EVACUATION_OVERRIDE, 0);
@@ -306,14 +296,11 @@ pub fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>
         .get(path.as_str())
         .and_then(|found| Some((found, overridable_claim(tree, path, found)?)));
     if let Some((znode, claimed)) = instance {
-        for (name, policy, overrides) in sorted_overrides(tree, Mode::Enforce) {
-            if policy.pattern.matches(path.as_str())
-                && overrides.target.selects(path.as_str(), &claimed)
-            {
-                let claimed = claimed.clone();
-                let by = (name, set_at(tree, name));
-                wanted.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
-            }
+        let entry = znode.entry(path);
+        for (name, overrides) in &tree.selecting_overrides(&entry, tree.role(&entry)) {
+            let claimed = claimed.clone();
+            let by = (name.as_str(), set_at(tree, name));
+            wanted.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
         }
     }
     wanted.add_drain(tree, path, drain);
@@ -367,14 +354,9 @@ fn json_of(znode: &Znode) -> Option<Value> {
 
 /// Returns the op that makes an instance show exactly the values in `wanted`, or `None` if it
 /// already does.
-fn patch_op(
-    tree: &Tree,
-    target: &ZnodePath,
-    wanted: &Patch,
-    by: &BTreeMap<String, String>,
-) -> Option<Op> {
+fn patch_op(tree: &Tree, target: &ZnodePath, wanted: &OverridePatch) -> Option<Op> {
     // This comparison is cheap, while the tree compares an instance with every override.
-    let writes = patch_writes(tree, target, wanted, by)?;
+    let writes = patch_writes(tree, target, wanted)?;
     if !tree.has(Feature::OverridesInWrites) {
         return Some(writes);
     }
@@ -384,36 +366,22 @@ fn patch_op(
 
 /// Returns the writes that update an instance's data and its effect record, or `None` if both are
 /// up to date.
-fn patch_writes(
-    tree: &Tree,
-    target: &ZnodePath,
-    wanted: &Patch,
-    by: &BTreeMap<String, String>,
-) -> Option<Op> {
+fn patch_writes(tree: &Tree, target: &ZnodePath, wanted: &OverridePatch) -> Option<Op> {
     let record_path = Effect::record_path(target).ok()?;
     let record = tree.get(record_path.as_str());
-    let (Some(instance), Some(mut json)) = (tree.get(target.as_str()), tree.registered(target))
+    let (Some(instance), Some(own)) =
+        (tree.get(target.as_str()), tree.registered_for_editing(target))
     else {
         return record.map(|_| Op::Delete { path: record_path, version: None });
     };
-
-    // Patch the registered data, remembering the previous values.
-    let mut before = Patch::new();
-    for (pointer, value) in wanted {
-        before.insert(pointer.clone(), json.pointer(pointer).cloned().unwrap_or_default());
-        set_at_pointer(&mut json, pointer, value.clone());
-    }
+    let overlay = wanted.clone().apply(own);
 
     // Update the effect record.
-    let mut ops = Vec::new();
-    let effect = Effect::Patched(Patched { shown: wanted.clone(), before, by: by.clone() });
-    if wanted.is_empty() {
-        if record.is_some() {
-            ops.push(Op::Delete { path: record_path, version: None });
-        }
-    } else if record.and_then(|znode| Effect::read(znode.data()?)).as_ref() != Some(&effect) {
-        ops.extend(tree.put_ops(&record_path, Data::new(&effect.to_data())));
-    }
+    let mut ops = match &overlay.record {
+        _ if overlay.matches_record(tree.effect_record(target).as_ref()) => Vec::new(),
+        Some(record) => tree.put_ops(&record_path, record.data.clone()),
+        None => vec![Op::Delete { path: record_path, version: None }],
+    };
 
     // Update the instance. An etcd key keeps its stored value, but is rewritten whenever its record
     // changes.
@@ -422,8 +390,8 @@ fn patch_writes(
         if !ops.is_empty() {
             ops.push(Op::SetData { path: target.clone(), data: instance.data().cloned(), version });
         }
-    } else if json_of(instance).as_ref() != Some(&json) {
-        let data = Some(Data::new(json.to_string().as_bytes()));
+    } else if tree.differs_from(target, &overlay.json) {
+        let data = Some(overlay.json.to_data());
         ops.push(Op::SetData { path: target.clone(), data, version });
     }
 

@@ -10,7 +10,7 @@ use crate::policy::{
 };
 use crate::registry::Claim;
 use crate::tree::{Tree, Znode};
-use crate::types::ZnodePath;
+use crate::types::{Feature, ZnodePath};
 
 /// An instance, and one override that selects it.
 pub(super) struct Selected<'a> {
@@ -46,16 +46,12 @@ pub(super) fn select_instances<'a>(
     // Adds the znode at `path` for each override in `ranks` that selects it.
     let mut select = |path: &'a ZnodePath, znode: &'a Znode, ranks: &[usize]| {
         let Some(claimed) = overridable_claim(tree, path, znode) else { return };
-
-        // A znode that is not confirmed to be an instance is only selected by patterns that do not
-        // start with a wildcard.
         let is_confirmed = tree.is_instance(path, znode);
 
         for &rank in ranks {
             let (name, policy, overrides) = all[rank];
             if policy.pattern.matches(path.as_str())
-                && (is_confirmed || policy.pattern.has_literal_prefix())
-                && overrides.target.selects(path.as_str(), &claimed)
+                && overrides.selects(&policy.pattern, path.as_str(), &claimed, is_confirmed)
             {
                 let claimed = claimed.clone();
                 let by = (name, set_at(tree, name));
@@ -104,11 +100,21 @@ pub(super) fn overridable_claim(
     path: &ZnodePath,
     znode: &Znode,
 ) -> Option<Arc<Claim>> {
-    tree.named_claim(path, znode).map(Arc::new)
+    let mut claim = tree.named_claim(path, znode)?;
+
+    // The tree matches selectors against the labels that an instance has registered, and ignores
+    // those that overrides have set.
+    if tree.has(Feature::OverridesInWrites)
+        && tree.patched(path).shown.keys().any(|pointer| pointer.contains("/metadata/"))
+    {
+        let own = tree.restorable_data(path);
+        claim.labels = tree.layouts().read_claim(path.as_str(), own.as_deref()).labels;
+    }
+    Some(Arc::new(claim))
 }
 
 /// Returns the overrides in `mode`, in increasing order of precedence.
-pub(super) fn sorted_overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
+fn sorted_overrides(tree: &Tree, mode: Mode) -> Vec<(&str, &Policy, &Overrides)> {
     let overrides = tree.policies().iter().filter_map(|(_, (name, policy))| match &policy.terms {
         PolicySpec::Overrides(overrides) if policy.mode == mode => {
             Some((&**name, policy, overrides))

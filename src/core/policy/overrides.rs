@@ -88,6 +88,20 @@ impl Overrides {
         Overrides { target: Target::All, status, weight: None, labels: BTreeMap::new() }
     }
 
+    /// Returns whether the override selects the znode at `path`, which matches its `pattern`.
+    ///
+    /// A znode that is not confirmed to be an instance could be a lock, so it is only selected if
+    /// the pattern names its folder instead of starting with a wildcard.
+    pub(crate) fn selects(
+        &self,
+        pattern: &Pattern,
+        path: &str,
+        claim: &Claim,
+        is_confirmed: bool,
+    ) -> bool {
+        (is_confirmed || pattern.has_literal_prefix()) && self.target.selects(path, claim)
+    }
+
     /// Returns a rank for the override with this name and pattern. If several overrides set the
     /// same value, the one with the highest rank wins: an override for a single instance, then the
     /// more specific pattern, then the later name.

@@ -144,9 +144,10 @@ impl Claim {
         let object = |name: &str| json.get(name).and_then(Value::as_object);
 
         // Serverset members keep their addresses in nested objects, so search those as well as the
-        // top level.
-        let additional = object("additionalEndpoints").into_iter().flatten();
-        let additional = additional.filter_map(|(_, value)| value.as_object());
+        // top level. The tree compares lists of addresses, so sort them here: the order of a JSON
+        // object depends on the features of serde_json.
+        let additional = BTreeMap::from_iter(object("additionalEndpoints").into_iter().flatten());
+        let additional = additional.into_values().filter_map(Value::as_object);
         for object in
             [Some(json), object("serviceEndpoint")].into_iter().flatten().chain(additional)
         {

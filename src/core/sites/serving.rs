@@ -15,7 +15,7 @@ use crate::registry::{
     CheckStatus, DUBBO_APPLICATION, DubboRules, EffectiveInstance, EntryRole, Health, Instance,
     LayoutKind, List, StatusSource, StoredEntry, effective, parse_instance, parse_rule,
 };
-use crate::system::{EVACUATION_OVERRIDE, set_at_pointer};
+use crate::system::EVACUATION_OVERRIDE;
 use crate::tree::{Tree, Znode};
 use crate::types::{Data, IMPORTED_LEASE, ZnodePath, bare_host, normalize_host};
 
@@ -81,12 +81,12 @@ impl<'a> LocalList<'a> {
         // The value of an etcd key is never overridden, so it needs no repair.
         let mut data = znode.data().cloned();
         if !evacuated.is_empty() && path.key().is_none() {
-            let mut json: Value = serde_json::from_slice(znode.bytes()?).ok()?;
-            for pointer in &evacuated {
-                let own = patched.before.get(*pointer).cloned().unwrap_or_default();
-                set_at_pointer(&mut json, pointer, own);
-            }
-            data = Some(Data::new(json.to_string().as_bytes()));
+            let mut record = tree.effect_record(path)?;
+            record.patched.before.retain(|pointer, _| evacuated.contains(&pointer));
+
+            let mut json = tree.parse_for_editing(znode.bytes()?)?;
+            json.restore(&record);
+            data = Some(json.to_data());
         }
 
         let mut shown = if evacuated.is_empty() {

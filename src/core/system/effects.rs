@@ -6,6 +6,7 @@ use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
+use super::json_text::unescape;
 use crate::types::{PathError, ZnodePath, escape_name};
 
 /// The parent znode of the records that track the effects of overrides, each named after the path
@@ -65,7 +66,7 @@ pub fn set_at_pointer(json: &mut Value, pointer: &str, value: Value) {
     }
     let Value::Object(fields) = current else { return };
 
-    let key = key.replace("~1", "/").replace("~0", "~");
+    let key = unescape(key);
     if value.is_null() {
         fields.remove(&key);
     } else {

@@ -8,6 +8,8 @@ mod backup;
 mod drains;
 mod effects;
 mod incidents;
+mod json_text;
+mod overlay;
 mod sites;
 mod suspects;
 mod tombstones;
@@ -19,6 +21,7 @@ pub use backup::{BACKUP, LastBackup};
 pub use drains::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, RUN_ID_FIELD, read_run_id};
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
+pub(crate) use overlay::{EffectRecord, InstanceJson, Overlay, OverridePatch};
 pub use sites::{
     EVACUATION_OVERRIDE, LINK_SECRETS, LINKS, SITES, WITHDRAWN, copy_site, exemptions_path,
     split_namespace, withdrawal_path, withdrawn_list,

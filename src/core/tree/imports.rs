@@ -13,9 +13,10 @@ use super::overriding::Incarnation;
 use super::{Lifetime, Tree, Znode};
 use crate::identity::is_super;
 use crate::limits::DATA_BYTES_MAX;
-use crate::system::{LINK_SECRETS, copy_site, split_namespace};
+use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::types::{
-    AclId, Code, Data, ImportChange, Readers, SessionId, ZnodePath, imported_from, is_below_keys,
+    AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
+    is_below_keys,
 };
 
 impl Znode {
@@ -73,10 +74,20 @@ impl Tree {
             return znode.bytes() == data;
         }
 
-        // Applying and reverting an override reformats the JSON, so equal bytes are not required.
-        if self.effect_record(path).is_none() && znode.bytes() == data {
+        let record = self.effect_record(path);
+        if record.is_none() && znode.bytes() == data {
             return true;
         }
+
+        if self.has(Feature::VerbatimJson) {
+            let Some(record) = record else { return false };
+            let Some(json) = data.and_then(InstanceJson::verbatim) else { return false };
+            let overlay = record.patch().apply(json);
+            return overlay.matches_record(Some(&record))
+                && (znode.bytes() == data || znode.data() == Some(&overlay.json.to_data()));
+        }
+
+        // At older levels, an override reformats the JSON, so equal bytes are not required.
         let wanted = data.and_then(|data| serde_json::from_slice::<Value>(data).ok());
         wanted.is_some() && self.registered(path) == wanted
     }

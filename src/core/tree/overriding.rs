@@ -1,9 +1,9 @@
 //! Applies overrides and drains to a registration, in the transaction that writes it.
 //!
 //! The stored registration contains the operator's values, so that consumers of every framework see
-//! them. An *effect record* under `/roost/effects` keeps the instance's own values ([`Patched`]),
-//! which are restored when the override ends. The value of an etcd key is never modified, so only
-//! its effect record changes.
+//! them. An *effect record* under `/roost/effects` keeps the instance's own values, which are
+//! restored when the override ends. The value of an etcd key is never modified, so only its
+//! effect record changes.
 //!
 //! Because the tree does this itself, consumers never see an instance without its override, and it
 //! is always clear who wrote a value. When an override is set or removed, the leader finds the
@@ -18,8 +18,8 @@ use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
 use crate::system::{
-    Drain, DrainedRun, EVACUATION_OVERRIDE, Effect, Patched, RUN_ID_FIELD, read_run_id,
-    set_at_pointer,
+    Drain, DrainedRun, EVACUATION_OVERRIDE, Effect, InstanceJson, Overlay, OverridePatch,
+    RUN_ID_FIELD, read_run_id,
 };
 use crate::types::{Data, EventKind, Feature, SessionId, ZnodePath, Zxid, is_below_keys};
 
@@ -29,14 +29,6 @@ pub(super) struct Incarnation<'a> {
     pub(super) path: &'a ZnodePath,
     pub(super) czxid: Zxid,
     pub(super) owner: Option<SessionId>,
-}
-
-/// The result of applying overrides and drains to an instance's own registration.
-struct Overlay {
-    /// The registration with the operator's values applied.
-    json: Value,
-    /// The effect record, or `None` if no override or drain applies.
-    effect: Option<Patched>,
 }
 
 impl Tree {
@@ -52,27 +44,35 @@ impl Tree {
         if !self.may_have_overrides() || is_below_keys(path.as_str()) {
             return data;
         }
-        let Some(written) = data.as_deref().and_then(parse_object) else { return data };
+        let object = data.as_deref().filter(|data| is_object(data));
+        let Some(mut own) = object.and_then(|data| self.parse_for_editing(data)) else {
+            return data;
+        };
+        let written = own.value().clone();
         if let Some(run_id) = written[RUN_ID_FIELD].as_str() {
             self.end_drain_of_earlier_run(incarnation, run_id);
         }
 
-        // The owner always writes its own values, even if they equal those of an override. Any
-        // other client has probably read the overridden data and changed a part of it, so the
-        // operator's values must be removed first. The same applies to a transaction that has just
-        // written the effect record, as the leader does below feature level 5.
-        let mut own = written.clone();
+        // The owner and an import always write the instance's own values, even if they equal those
+        // of an override. Any other client has probably read the overridden data and changed a part
+        // of it, so the operator's values must be removed first. The same applies to a transaction
+        // that has just written the effect record, as the leader does below feature level 5.
         let is_new = incarnation.czxid == self.zxid;
         let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
-        if !is_new && !is_owner {
-            self.patched(path).restore(&mut own);
+        let is_import = self.has(Feature::VerbatimJson) && self.is_from_other_site(path);
+        if !is_new
+            && !is_owner
+            && !is_import
+            && let Some(record) = self.effect_record(path)
+        {
+            own.restore(&record);
         }
 
-        let Overlay { json, effect } = self.overlay(incarnation, own, None);
-        if !self.store_effect(path, effect) || json == written {
+        let overlay = self.overlay(incarnation, own, None);
+        if !self.store_effect(path, &overlay) || *overlay.json.value() == written {
             return data;
         }
-        Some(Data::new(json.to_string().as_bytes()))
+        Some(overlay.json.to_data())
     }
 
     /// Applies overrides to the keys that the current transaction has written, and to the instances
@@ -99,10 +99,12 @@ impl Tree {
     /// Returns whether [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides) would change
     /// anything for the znode at `path`.
     pub fn has_outdated_overrides(&self, path: &ZnodePath) -> bool {
-        let current = self.effect_record(path).map(|(_, patched)| patched);
+        let current = self.effect_record(path);
 
         match self.current_overlay(path) {
-            Some(overlay) => overlay.effect != current || self.differs_from(path, &overlay.json),
+            Some(overlay) => {
+                !overlay.matches_record(current.as_ref()) || self.differs_from(path, &overlay.json)
+            }
             None => current.is_some(),
         }
     }
@@ -114,20 +116,19 @@ impl Tree {
             return;
         }
 
-        let Some(Overlay { json, effect }) = self.current_overlay(path) else {
-            self.store_effect(path, None);
+        let Some(overlay) = self.current_overlay(path) else {
+            self.remove_effect(path);
             return;
         };
-        if !self.store_effect(path, effect) {
+        if !self.store_effect(path, &overlay) {
             return;
         }
 
         if path.key().is_some() {
             // The value is unchanged, but the service's subscribers need a new revision.
             self.touch_key(path);
-        } else if self.differs_from(path, &json) {
-            let data = Data::new(json.to_string().as_bytes());
-            let result = self.replace_data(path, Some(data), None);
+        } else if self.differs_from(path, &overlay.json) {
+            let result = self.replace_data(path, Some(overlay.json.to_data()), None);
             debug_assert!(result.is_ok(), "the instance exists");
         }
     }
@@ -151,45 +152,36 @@ impl Tree {
         let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
         let key = is_below_keys(path.as_str()).then_some(&**znode);
 
-        Some(self.overlay(incarnation, self.registered(path)?, key))
+        Some(self.overlay(incarnation, self.registered_for_editing(path)?, key))
     }
 
     /// Applies the operator's values to `own`, the JSON that the instance registered. For an etcd
     /// key, `own` is only a translation of the value, and `key` is the stored znode.
-    fn overlay(&self, incarnation: Incarnation<'_>, own: Value, key: Option<&Znode>) -> Overlay {
-        let own_text = own.to_string();
+    fn overlay(
+        &self,
+        incarnation: Incarnation<'_>,
+        own: InstanceJson,
+        key: Option<&Znode>,
+    ) -> Overlay {
+        let own_data = own.to_data();
         let entry = match key {
             Some(znode) => znode.entry(incarnation.path),
             None => StoredEntry {
                 path: incarnation.path.as_str(),
-                data: Some(own_text.as_bytes()),
+                data: Some(&own_data[..]),
                 owner: incarnation.owner.unwrap_or(SessionId::NONE),
                 is_conditional: false,
             },
         };
 
-        let mut effect = Patched::default();
+        let overrides = self.overrides_for(incarnation, &entry);
+        let overlay = OverridePatch::combine(&overrides, own.value()).apply(own.clone());
 
-        // The overrides come in ascending order of precedence, so the last one to set a field wins.
-        for (name, overrides) in self.overrides_for(incarnation, &entry) {
-            for (pointer, value) in overrides.patch_for(&own).unwrap_or_default() {
-                effect.by.insert(pointer.clone(), name.clone());
-                effect.shown.insert(pointer, value);
-            }
+        if can_store(incarnation.path, &overlay) {
+            overlay
+        } else {
+            Overlay { json: own, record: None }
         }
-
-        let mut json = own.clone();
-        for (pointer, value) in &effect.shown {
-            effect
-                .before
-                .insert(pointer.clone(), own.pointer(pointer).cloned().unwrap_or_default());
-            set_at_pointer(&mut json, pointer, value.clone());
-        }
-
-        if effect.shown.is_empty() || !can_store(incarnation.path, &json, &effect) {
-            return Overlay { json: own, effect: None };
-        }
-        Overlay { json, effect: Some(effect) }
     }
 
     /// Returns the overrides that select an instance, with their names, in ascending order of
@@ -206,14 +198,8 @@ impl Tree {
 
         let mut selected = self.selecting_overrides(entry, role);
 
-        // An evacuation must not mask an override that stops traffic, because other sites are shown
-        // the instance as it would be without the evacuation.
-        let is_imported = || self.get(entry.path).is_some_and(|znode| znode.site().is_some());
-        if role == EntryRole::Instance
-            && self.is_instance_withdrawn(incarnation.path)
-            && !is_imported()
-            && !selected.iter().any(|(_, overrides)| overrides.stops_traffic())
-        {
+        let is_stopped = selected.iter().any(|(_, overrides)| overrides.stops_traffic());
+        if role == EntryRole::Instance && self.evacuation_applies(incarnation.path, is_stopped) {
             selected.push((EVACUATION_OVERRIDE.to_owned(), Overrides::evacuating()));
         }
 
@@ -226,6 +212,19 @@ impl Tree {
         selected
     }
 
+    /// Returns whether an evacuation takes the instance at `path` out of service. `is_stopped` says
+    /// whether an override has already stopped its traffic.
+    ///
+    /// An evacuation must not mask such an override, because other sites are shown the instance as
+    /// it would be without the evacuation.
+    pub(crate) fn evacuation_applies(&self, path: &ZnodePath, is_stopped: bool) -> bool {
+        !is_stopped && self.is_instance_withdrawn(path) && !self.is_from_other_site(path)
+    }
+
+    fn is_from_other_site(&self, path: &ZnodePath) -> bool {
+        self.get(path.as_str()).is_some_and(|znode| znode.site().is_some())
+    }
+
     /// Returns the override policies that select an entry with the given `role`, with their names,
     /// in ascending order of precedence. The entry need not exist yet.
     pub(crate) fn selecting_overrides(
@@ -234,16 +233,14 @@ impl Tree {
         role: EntryRole,
     ) -> Vec<(String, Overrides)> {
         let claim = self.layouts().read_claim(entry.path, entry.data);
+        let is_confirmed = role == EntryRole::Instance;
 
         let mut by_precedence = BTreeMap::new();
         for (name, policy) in self.policies().matching(Kind::Overrides, entry.path) {
             let PolicySpec::Overrides(overrides) = &policy.terms else { continue };
 
-            // An unconfirmed entry could be a lock, so it is only overridden if the pattern names
-            // its folder instead of starting with a wildcard.
             if policy.mode == Mode::Enforce
-                && (role == EntryRole::Instance || policy.pattern.has_literal_prefix())
-                && overrides.target.selects(entry.path, &claim)
+                && overrides.selects(&policy.pattern, entry.path, &claim, is_confirmed)
             {
                 let precedence = overrides.precedence(name, &policy.pattern);
                 by_precedence.insert(precedence, (name.to_string(), overrides.clone()));
@@ -306,32 +303,36 @@ impl Tree {
 
     /// Returns whether the stored registration differs from `json`. Always false for an etcd key,
     /// whose value is never modified.
-    fn differs_from(&self, path: &ZnodePath, json: &Value) -> bool {
+    pub(crate) fn differs_from(&self, path: &ZnodePath, json: &InstanceJson) -> bool {
         if path.key().is_some() {
             return false;
         }
 
-        let stored = self.get(path.as_str()).and_then(|znode| parse_object(znode.bytes()?));
-        stored.is_some_and(|stored| stored != *json)
+        let stored = self.get(path.as_str()).and_then(|znode| znode.bytes());
+        let Some(stored) = stored.filter(|data| is_object(data)) else { return false };
+        serde_json::from_slice::<Value>(stored).is_ok_and(|stored| stored != *json.value())
     }
 
     /// Writes or removes the effect record for `path`.
     ///
     /// Returns false if the record cannot be written. The registration must then be left unchanged,
     /// because its own values would be lost.
-    fn store_effect(&mut self, path: &ZnodePath, effect: Option<Patched>) -> bool {
-        match (self.effect_record(path), effect) {
-            (None, None) => true,
-            (Some((_, current)), Some(effect)) if current == effect => true,
-            (Some((record, _)), None) => {
-                self.remove_record(&record);
-                true
-            }
-            (_, Some(effect)) => {
-                let data = Effect::Patched(effect).to_data();
-                Effect::record_path(path)
-                    .is_ok_and(|record| self.put_record(&record, &data, Lifetime::Persistent))
-            }
+    fn store_effect(&mut self, path: &ZnodePath, overlay: &Overlay) -> bool {
+        if overlay.matches_record(self.effect_record(path).as_ref()) {
+            return true;
+        }
+
+        let Some(record) = &overlay.record else {
+            self.remove_effect(path);
+            return true;
+        };
+        Effect::record_path(path)
+            .is_ok_and(|at| self.put_record(&at, &record.data, Lifetime::Persistent))
+    }
+
+    fn remove_effect(&mut self, path: &ZnodePath) {
+        if let Ok(record) = Effect::record_path(path) {
+            self.remove_record(&record);
         }
     }
 
@@ -343,17 +344,19 @@ impl Tree {
     }
 }
 
-/// Parses `data` as a JSON object. Checks the first character to avoid parsing anything else.
-fn parse_object(data: &[u8]) -> Option<Value> {
-    if !data.trim_ascii_start().starts_with(b"{") {
-        return None;
-    }
-    serde_json::from_slice(data).ok()
+/// Returns whether `data` starts like a JSON object, so that nothing else has to be parsed.
+fn is_object(data: &[u8]) -> bool {
+    data.trim_ascii_start().starts_with(b"{")
 }
 
 /// Returns whether an overridden registration and its effect record each fit in a znode.
-fn can_store(path: &ZnodePath, json: &Value, effect: &Patched) -> bool {
+fn can_store(path: &ZnodePath, overlay: &Overlay) -> bool {
+    let Some(record) = &overlay.record else { return true };
+
     Effect::record_path(path).is_ok()
-        && json.to_string().len() <= DATA_BYTES_MAX
-        && Effect::Patched(effect.clone()).to_data().len() <= DATA_BYTES_MAX
+        && overlay.json.to_data().len() <= DATA_BYTES_MAX
+        && record.data.len() <= DATA_BYTES_MAX
 }
+
+#[cfg(test)]
+mod tests;

@@ -12,7 +12,9 @@ use serde_json::{Value, json};
 
 use super::Tree;
 use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
-use crate::system::{BACKUP, Effect, LastBackup, Patched, set_at_pointer};
+use crate::system::{
+    BACKUP, Effect, EffectRecord, InstanceJson, LastBackup, Patched, set_at_pointer,
+};
 use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
 
 impl Tree {
@@ -23,7 +25,7 @@ impl Tree {
 
     /// Returns the changes that overrides and drains have made to the registration at `path`.
     pub fn patched(&self, path: &ZnodePath) -> Patched {
-        self.effect_record(path).map(|(_, patched)| patched).unwrap_or_default()
+        self.effect_record(path).map(|record| record.patched).unwrap_or_default()
     }
 
     /// Returns whether any effect records exist.
@@ -31,18 +33,41 @@ impl Tree {
         self.record_counts.effects > 0
     }
 
-    /// Returns the path and contents of the effect record for the registration at `path`, if an
-    /// override or a drain has changed it.
-    pub(super) fn effect_record(&self, path: &ZnodePath) -> Option<(ZnodePath, Patched)> {
+    /// Returns the effect record for the registration at `path`, if an override or a drain has
+    /// changed it.
+    pub(crate) fn effect_record(&self, path: &ZnodePath) -> Option<EffectRecord> {
         if !self.has_effects() {
             return None;
         }
 
         let record = Effect::record_path(path).ok()?;
-        match Effect::read(self.get(record.as_str())?.data()?)? {
-            Effect::Patched(patched) => Some((record, patched)),
+        let data = self.get(record.as_str())?.data()?;
+        match Effect::read(data)? {
+            Effect::Patched(patched) => Some(EffectRecord { patched, data: data.clone() }),
             Effect::Made { .. } => None,
         }
+    }
+
+    /// Parses a registration so that it can be edited under the rules of the active feature level.
+    pub(crate) fn parse_for_editing(&self, data: &[u8]) -> Option<InstanceJson> {
+        if self.has(Feature::VerbatimJson) {
+            InstanceJson::verbatim(data)
+        } else {
+            serde_json::from_slice(data).ok().map(InstanceJson::from_value)
+        }
+    }
+
+    /// Like [`Tree::registered`], for a registration that is going to be stored again.
+    pub(crate) fn registered_for_editing(&self, path: &ZnodePath) -> Option<InstanceJson> {
+        if path.key().is_some() {
+            return self.registered(path).map(InstanceJson::from_value);
+        }
+
+        let mut json = self.parse_for_editing(self.get(path.as_str())?.data()?)?;
+        if let Some(record) = self.effect_record(path) {
+            json.restore(&record);
+        }
+        Some(json)
     }
 
     /// Returns the registration at `path` as its provider wrote it. An etcd registration is
@@ -144,26 +169,21 @@ impl Tree {
     /// With [`Feature::OverridesInWrites`], the tree does this itself, so `own` is returned
     /// unchanged.
     pub fn with_patches(&self, path: &ZnodePath, own: &Data) -> (Data, Option<Op>) {
-        let patched = self.effect_record(path).filter(|_| !self.has(Feature::OverridesInWrites));
-        let (Some((record, mut patched)), Ok(mut json)) =
-            (patched, serde_json::from_slice::<Value>(own))
+        let stored = self.effect_record(path).filter(|_| !self.has(Feature::OverridesInWrites));
+        let Some(stored) = stored else { return (own.clone(), None) };
+        let (Ok(record_path), Some(json)) =
+            (Effect::record_path(path), self.parse_for_editing(own))
         else {
             return (own.clone(), None);
         };
 
-        let mut is_record_current = true;
-        for (pointer, value) in &patched.shown {
-            let own = json.pointer(pointer).cloned().unwrap_or_default();
-            is_record_current &= patched.before.insert(pointer.clone(), own.clone()) == Some(own);
-            set_at_pointer(&mut json, pointer, value.clone());
-        }
-
-        let record_op = (!is_record_current).then(|| {
-            let version = self.get(record.as_str()).map(|record| record.stat().version);
-            let data = Some(Data::new(&Effect::Patched(patched).to_data()));
-            Op::SetData { path: record, data, version }
+        let overlay = stored.patch().apply(json);
+        let changed = overlay.record.as_ref().filter(|_| !overlay.matches_record(Some(&stored)));
+        let record_op = changed.map(|record| {
+            let version = self.get(record_path.as_str()).map(|znode| znode.stat().version);
+            Op::SetData { path: record_path, data: Some(record.data.clone()), version }
         });
-        (Data::new(json.to_string().as_bytes()), record_op)
+        (overlay.json.to_data(), record_op)
     }
 }
 

@@ -106,8 +106,8 @@ impl Tree {
     /// values, because an override or a drain may have ended by then.
     pub fn restorable_data(&self, path: &ZnodePath) -> Option<Data> {
         let is_rewritten = path.key().is_none() && !self.patched(path).shown.is_empty();
-        if is_rewritten && let Some(own) = self.registered(path) {
-            return Some(Data::new(own.to_string().as_bytes()));
+        if is_rewritten && let Some(own) = self.registered_for_editing(path) {
+            return Some(own.to_data());
         }
 
         self.get(path.as_str())?.data().cloned()

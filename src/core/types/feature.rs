@@ -172,6 +172,9 @@ table! {
         ProtectedImports = 6,
         /// The pattern of an `export` or `failover` policy can match the folder of a service.
         ServicePatterns = 6,
+        /// An override changes only its own fields in the text of a registration, and the effect
+        /// record keeps the text of the replaced values. Imports compare registrations as text.
+        VerbatimJson = 6,
         /// Quotas do not count the znodes that are imported from other sites.
         LocalQuotas = 6,
     }

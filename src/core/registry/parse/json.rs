@@ -159,7 +159,7 @@ pub(super) fn parse_serverset(
     instance.endpoints.push(Endpoint { protocol: String::new(), host, port });
 
     let additional = json.get("additionalEndpoints").and_then(Value::as_object);
-    for (name, endpoint) in additional.into_iter().flatten() {
+    for (name, endpoint) in BTreeMap::from_iter(additional.into_iter().flatten()) {
         let (host, port) = parse_host_and_port(
             edition,
             endpoint.as_object().ok_or(EntryError::InvalidEndpoint)?,
