@@ -14,6 +14,8 @@ pub mod panics;
 pub mod probe;
 #[cfg(feature = "server")]
 pub mod process;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 pub mod text;
 pub mod threads;
 pub mod tls;

@@ -9,8 +9,9 @@ use roost::sdk::{
     Discovery, PoolOptions, Registrar, RegistrarOptions, Registry, ServicePool, ServiceProvider,
     ShutdownOptions, Subscription, SubscriptionOptions,
 };
+use roost_net::testing::ReservedPort;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 use crate::harness::{Cluster, eventually};
@@ -28,9 +29,9 @@ struct Provider {
 }
 
 impl Provider {
-    async fn start(registry: &Registry) -> Provider {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
+    async fn start(registry: &Registry, reserved: &ReservedPort) -> Provider {
+        let listener = reserved.listen().await;
+        let port = reserved.addr().port();
         let served = Arc::new(AtomicU64::new(0));
         let counter = served.clone();
         let serving = tokio::spawn(async move {
@@ -56,9 +57,10 @@ impl Provider {
 async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
     let cluster = Cluster::start(3).await;
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
+    let ports = [(); 2 * PROVIDERS].map(|()| ReservedPort::reserve());
     let mut providers = Vec::new();
-    for _ in 0..PROVIDERS {
-        providers.push(Provider::start(&registry).await);
+    for port in &ports[..PROVIDERS] {
+        providers.push(Provider::start(&registry, port).await);
     }
 
     let done = Arc::new(AtomicBool::new(false));
@@ -98,8 +100,8 @@ async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
     // The grace period is much longer than a call, so calls that have already picked a provider
     // finish in time.
     let options = ShutdownOptions { drain: TIMEOUT, grace: Duration::from_secs(2) };
-    for _ in 0..PROVIDERS {
-        let fresh = Provider::start(&registry).await;
+    for port in &ports[PROVIDERS..] {
+        let fresh = Provider::start(&registry, port).await;
         eventually("the new instance receives requests", async || {
             (fresh.served.load(Ordering::Relaxed) > 0).then_some(())
         })

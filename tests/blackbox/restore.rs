@@ -8,6 +8,7 @@ use roost::client::model::{Create, Registration, WatchEvent};
 use roost::client::{Client, WatchFilter, WatchKind};
 use roost::sdk::{Registrar, RegistrarOptions, Registry, ServiceProvider};
 use roost::types::SessionId;
+use roost_net::testing::PollDeadline;
 use tokio::sync::watch;
 use tokio::time::interval;
 
@@ -185,7 +186,9 @@ async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     assert!(late.2.borrow().to_owned() != sessions.1, "its session is not in the backup");
 
     // The watch recovers with a snapshot from the restored cluster.
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         match stream.next().await {
             Ok(WatchEvent::Snapshot(snapshot)) if snapshot.zxid > before + 1_000_000_000 => break,
             _ => {}

@@ -11,6 +11,7 @@ use roost::sdk::{
     RegistrationState, Registry, ServicePool, ServiceProvider, SessionStore, ShutdownOptions,
     Subscription, SubscriptionOptions, sign,
 };
+use roost_net::testing::PollDeadline;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -124,7 +125,9 @@ async fn a_provider_that_restarts_after_a_crash_replaces_its_registration_withou
     assert!(after.providers[0].session != before[0].session);
     assert!(after.providers[0].czxid > before[0].czxid, "it is a different process");
 
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         match watch.next().await.unwrap() {
             WatchEvent::Change(change) => {
                 let kinds: Vec<ChangeKind> = change.changes.iter().map(|item| item.kind).collect();
@@ -563,14 +566,17 @@ async fn a_dubbo_provider_follows_its_override_and_reverts_when_that_is_removed(
     let mut changes = consumer.subscription.changes();
     client.close_session(&session).await.unwrap();
     let session = register_dubbo(&client, 1).await;
-    loop {
-        changes.changed().await.unwrap();
-        let Some(instance) = consumer.instance_at(1) else { continue };
-        assert_eq!(instance.weight, 0, "{instance:?}");
-        if instance.incarnation != before {
-            break;
+    let restarted = async {
+        loop {
+            changes.changed().await.unwrap();
+            let Some(instance) = consumer.instance_at(1) else { continue };
+            assert_eq!(instance.weight, 0, "{instance:?}");
+            if instance.incarnation != before {
+                break;
+            }
         }
-    }
+    };
+    tokio::time::timeout(TIMEOUT, restarted).await.expect("the consumer sees the restart");
     consumer
         .expect_instance("no weight after a restart", 1, |instance| instance.weight == 0, &[2])
         .await;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use roost::jute::{ConnectRequest, Create, PathVersion, PathWatch, Request, Response, WriteOp};
 use roost::types::SessionId;
 use roost::zk_client::Connection;
+use roost_net::testing::PollDeadline;
 use tokio::time::sleep;
 
 /// The delay between connection attempts.
@@ -85,7 +86,9 @@ impl ZooKeeper {
     /// Sets the data of a znode that is at `version`, exactly once.
     pub(crate) async fn set(&mut self, path: &str, version: i32) {
         let set = Request::Write(WriteOp::set(path, version.to_string().as_bytes(), version));
+        let deadline = PollDeadline::start();
         while self.send(&set).await.is_none() {
+            deadline.check();
             // The session has moved, so the write on the lost connection has either been applied by
             // now or never will be.
             match self.version(path).await {
@@ -99,7 +102,9 @@ impl ZooKeeper {
 /// Connects to the first server that accepts the session. Retries forever, because the test has its
 /// own timeout.
 async fn attach(servers: &mut [u16], mut hello: ConnectRequest, may_expire: bool) -> Connection {
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         match Connection::connect(("127.0.0.1", servers[0]), &hello).await {
             Ok(opened) if !opened.session.is_expired() => return opened,
             Ok(_) if may_expire => {

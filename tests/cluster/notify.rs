@@ -15,6 +15,7 @@ use roost::node::{Channel, Delivery, Inbox, Node};
 use roost::tree::Tree;
 use roost::types::{CreateMode, Event, EventKind, Op, Reply, SessionId};
 use roost::watch::{Bounds, Filter, WatchKind, WatchMode, turn_of};
+use roost_net::testing::PollDeadline;
 
 use crate::harness::{Cluster, Setup, until};
 use crate::ops::{create, create_as, delete, must_succeed, path, request};
@@ -270,10 +271,14 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
     // A round has more changes than a mailbox can hold, and a client that has overflowed still
     // waits for its wave. Make many changes concurrently, because on a busy machine a single change
     // can take longer than a wave.
+    let deadline = PollDeadline::start();
     while fixture.changes - changes < 200 {
+        deadline.check();
         fixture.flap_all().await;
     }
+    let deadline = PollDeadline::start();
     let ran_ms = loop {
+        deadline.check();
         fixture.flap().await;
         let ran_ms = fixture.node.local().cluster_ms() - start_ms;
         if ran_ms > 2 * WAVES * INTERVAL_MS {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use roost::node::Node;
 use roost::types::{Code, NodeId, Op, Owner, Reply, SessionId, Zxid};
+use roost_net::testing::PollDeadline;
 
 use crate::harness::{Cluster, Setup, TICK, eventually, in_time, until};
 use crate::ops::{
@@ -194,7 +195,9 @@ async fn assert_full_timeout_from(
 /// Opens a session and waits for half of its timeout. Starts over if the machine was so slow that
 /// much more time passed.
 async fn open_half_expired(cluster: &Cluster, node: &Node, timeout_ms: u32) -> SessionId {
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         let opened_ms = cluster.clock.now_ms();
         let session = open_session(node, timeout_ms).await;
         // The age of the session is what this function is for.

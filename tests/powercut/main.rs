@@ -12,6 +12,8 @@ mod failed_sync;
 mod script;
 mod volume;
 
+use roost_net::testing::PollDeadline;
+
 use std::env;
 use std::fs::{self, DirEntry};
 use std::io::{BufRead, BufReader};
@@ -143,7 +145,9 @@ fn freeze(child: &Child) {
     };
 
     let tasks = format!("/proc/{}/task", child.id());
+    let deadline = PollDeadline::start();
     while fs::read_dir(&tasks).unwrap().flatten().any(is_running) {
+        deadline.check();
         // Poll again shortly.
         thread::sleep(Duration::from_micros(100));
     }

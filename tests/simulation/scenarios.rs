@@ -6,6 +6,7 @@ use roost::node::{Consistency, Request};
 use roost::probe::ProbeOutcome;
 use roost::tree::Health;
 use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, ZnodePath, Zxid};
+use roost_net::testing::PollDeadline;
 
 use crate::clients::{create_op, set_data_op, submit_ok};
 use crate::world::{Setup, World};
@@ -243,7 +244,9 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
 
     // Make the slow node start a snapshot that takes a long time to write.
     world.make_sluggish(Some(slow));
+    let deadline = PollDeadline::start();
     while !is_writing(&world) {
+        deadline.check();
         write(&mut world);
     }
     world.make_sluggish(None);

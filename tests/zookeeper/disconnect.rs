@@ -1,6 +1,7 @@
 //! Tests that a session survives the loss of its connection, unless a policy shortens its timeout.
 
 use roost::jute::{ConnectRequest, Create, Request, WriteOp};
+use roost_net::testing::PollDeadline;
 
 use crate::client::{Client, cluster, create, set};
 use crate::harness::until;
@@ -88,7 +89,9 @@ async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     // Repeat until the node has been healthy for a full session timeout.
     let mut sessions = Vec::new();
     let mut attempt = 0;
+    let deadline = PollDeadline::start();
     let line = loop {
+        deadline.check();
         let mut client = Client::connect(servers[0], ConnectRequest::new(1_000)).await.unwrap();
         client.call(create(&format!("/quick/{attempt}"), 1)).await.unwrap();
         sessions.push(client.session.to_string());

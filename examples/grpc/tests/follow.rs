@@ -21,7 +21,7 @@ use roost::peer::MemoryLinks;
 use roost::sdk::{Discovery, Registry, Subscription, SubscriptionOptions};
 use roost::types::{CreateMode, Data, Member, Op, SessionId, ZnodePath};
 use roost::watch::Bounds;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -181,7 +181,12 @@ async fn a_channel_follows_its_service_through_resets_and_restarts_of_the_regist
     let setup = Setup { watch_bounds: bounds, window_ms: Some(WINDOW_MS), ..Setup::default() };
     let cluster = Cluster::empty(MemoryLinks::default(), setup);
     let mut node = cluster.boot(1).await;
-    let at = open(&cluster, (Ipv4Addr::LOCALHOST, 0).into()).await;
+
+    // This socket never listens, but keeps the port from being reassigned during the restarts.
+    let reservation = TcpSocket::new_v4().unwrap();
+    reservation.set_reuseaddr(true).unwrap();
+    reservation.bind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+    let at = open(&cluster, reservation.local_addr().unwrap()).await;
     found(&cluster, at).await;
     let mut serving = JoinSet::new();
     let (one, other) = (Provider::start(&mut serving), Provider::start(&mut serving));
@@ -201,10 +206,13 @@ async fn a_channel_follows_its_service_through_resets_and_restarts_of_the_regist
         gauges.iter().find(|(name, ..)| *name == "roost_watch_overflows").unwrap().1
     };
     let (mut now, mut before) = (&one, &other);
-    while overflows(&node) == 0.0 {
-        (now, before) = (before, now);
-        write(&node, now.replaces(before)).await;
-    }
+    let overflowing = async {
+        while overflows(&node) == 0.0 {
+            (now, before) = (before, now);
+            write(&node, now.replaces(before)).await;
+        }
+    };
+    harness::in_time("the stream falls behind", overflowing).await;
     now.is_called(&channel).await;
 
     // The registry restarts without the changes that the channel missed. In the meantime, the

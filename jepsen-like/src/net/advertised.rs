@@ -10,10 +10,10 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use nix::sys::socket::{Backlog, listen};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
 use super::Links;
@@ -23,6 +23,8 @@ use crate::schedule::{End, Network};
 #[derive(Debug)]
 pub struct AdvertisedPort {
     addr: SocketAddr,
+    /// Never listens, but keeps the kernel from reassigning the port while it refuses connections.
+    _reservation: TcpSocket,
     /// `None` while the port refuses connections.
     listener: Option<TcpListener>,
     /// The connection that fills the accept queue while the port does not respond.
@@ -32,8 +34,13 @@ pub struct AdvertisedPort {
 impl AdvertisedPort {
     /// Opens a free port on the loopback interface.
     pub async fn bind() -> io::Result<AdvertisedPort> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        Ok(AdvertisedPort { addr: listener.local_addr()?, listener: Some(listener), filler: None })
+        let reservation = TcpSocket::new_v4()?;
+        reservation.set_reuseaddr(true)?;
+        reservation.bind((Ipv4Addr::LOCALHOST, 0).into())?;
+
+        let addr = reservation.local_addr()?;
+        let listener = Some(TcpListener::bind(addr).await?);
+        Ok(AdvertisedPort { addr, _reservation: reservation, listener, filler: None })
     }
 
     /// Returns the port's number.
@@ -90,8 +97,7 @@ impl AdvertisedPort {
     }
 
     async fn stop_responding(&mut self) -> io::Result<()> {
-        // A refusal must not cross the partition either. If another socket has taken the port
-        // since the provider stopped, the port is no longer the provider's.
+        // A refusal must not cross the partition either.
         if self.listener.is_none() {
             self.listener = TcpListener::bind(self.addr).await.ok();
         }

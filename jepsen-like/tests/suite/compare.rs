@@ -133,7 +133,9 @@ fn a_run_that_gets_sigterm_leaves_no_process_behind() {
     let mut run = command.stdout(std::process::Stdio::null()).spawn().unwrap();
 
     let mut nodes = children(run.id());
+    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
     while nodes.len() < 3 {
+        assert!(tokio::time::Instant::now() < deadline, "the nodes did not start");
         assert!(run.try_wait().unwrap().is_none(), "the process exited on its own");
         std::thread::sleep(std::time::Duration::from_millis(20));
         nodes = children(run.id());

@@ -80,7 +80,7 @@ mod tests {
     use roost_protocols::config::{Config, INTERFACES};
 
     use super::super::{prepare, tests::args};
-    use super::{BASE, check, free_base};
+    use super::{BLOCK, check, free_base_from};
 
     #[test]
     fn only_the_http_and_peer_ports_are_required() {
@@ -108,10 +108,12 @@ mod tests {
 
     #[test]
     fn a_new_cluster_takes_ports_that_are_free() {
-        // If this bind fails, another process has the port, which works just as well.
-        let _occupant = TcpListener::bind(("127.0.0.1", BASE + 1));
-        let base = free_base(3);
-        assert!(base > BASE + 1 && TcpListener::bind(("127.0.0.1", base)).is_ok(), "{base}");
-        assert!(free_base(1) <= base, "one node needs fewer ports");
+        // The second node would get the port that is taken.
+        let occupant = TcpListener::bind("127.0.0.1:0").unwrap();
+        let first = occupant.local_addr().unwrap().port() - 1;
+
+        let base = free_base_from(first, 3);
+        assert!(base > first, "{base}");
+        assert_eq!((base - first) % BLOCK, 0);
     }
 }

@@ -62,6 +62,8 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
+    use roost_net::testing::PollDeadline;
+
     use super::*;
 
     #[tokio::test]
@@ -73,7 +75,9 @@ mod tests {
             }
 
             node.spawn_essential("the work", async move { assert!(!panics, "as it has to") });
+            let deadline = PollDeadline::start();
             while !is_stopped && node.inner.failed_task.get().is_none() {
+                deadline.check();
                 tokio::task::yield_now().await;
             }
 

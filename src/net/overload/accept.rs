@@ -221,6 +221,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+    use crate::testing::PollDeadline;
 
     async fn acceptor(gates: Vec<Gate>) -> (Acceptor, SocketAddr) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -310,7 +311,9 @@ mod tests {
         tokio::time::advance(Duration::from_millis(2 * QUEUE_MS_MAX)).await;
         drop(pending);
         let mut next = Box::pin(acceptor.accept());
+        let deadline = PollDeadline::start();
         let client = loop {
+            deadline.check();
             assert!(futures::poll!(next.as_mut()).is_pending());
             if let Ok(client) = Client::connect(address) {
                 break client;

@@ -245,6 +245,7 @@ mod tests {
 
     use super::*;
     use crate::probe::{NetProber, Probe, ProbeTarget, Prober};
+    use crate::testing::ReservedPort;
 
     /// Probes a server that sends `responses`, one per connection. Returns the probe result and the
     /// requests that the server received.
@@ -349,10 +350,8 @@ mod tests {
         assert!(received[1].starts_with("GET /a/ HTTP/1.1\r\nHost: localhost\r\n"), "{received:?}");
         assert!(received[1].contains("\r\nReferer: http://localhost/a?b\r\n"), "{received:?}");
 
-        let port = {
-            let free = TcpListener::bind("127.0.0.1:0").await.unwrap();
-            free.local_addr().unwrap().port()
-        };
+        let closed = ReservedPort::reserve();
+        let port = closed.addr().port();
         let (probed, _) =
             send(get("http://localhost/a"), &[&redirect_to("http://elsewhere.example/")]).await;
         assert!(

@@ -187,8 +187,8 @@ fn outcome_for_os_error(code: Option<i32>) -> ProbeOutcome {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::ReservedPort;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
 
     const TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -201,8 +201,9 @@ mod tests {
         let allows_some = |network| prober.allows_some(Network::parse(network).unwrap());
         assert!(allows_some("0.0.0.0/0") && allows_some("127.0.0.9") && !allows_some("10.0.0.0/8"));
 
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let at = listener.local_addr().unwrap();
+        let port = ReservedPort::reserve();
+        let listener = port.listen().await;
+        let at = port.addr();
         let tcp = Probe::Tcp { addr: at.to_string() };
         let http = Probe::Http { url: format!("http://{at}/health") };
         let server = tokio::spawn(async move {
@@ -257,11 +258,8 @@ mod tests {
 
     #[tokio::test]
     async fn os_error_code_is_preserved_for_every_probe_kind() {
-        // A bound socket that does not listen refuses connections, and no other test can take its
-        // port.
-        let socket = tokio::net::TcpSocket::new_v4().unwrap();
-        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
-        let addr = socket.local_addr().unwrap();
+        let closed = ReservedPort::reserve();
+        let addr = closed.addr();
 
         for probe in [format!("tcp://{addr}"), format!("http://{addr}/"), format!("grpc://{addr}")]
         {

@@ -25,6 +25,7 @@ use super::{
     reason,
 };
 use crate::clock::Clock;
+use crate::testing::PollDeadline;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -253,7 +254,9 @@ async fn queued_handshake_is_abandoned_when_the_client_disconnects() {
     let (socket, peer) = listener.accept().await.unwrap();
     let mut accepting = Box::pin(port.open(socket, peer, TIMEOUT));
 
+    let deadline = PollDeadline::start();
     while gate.load().waiting == 0 {
+        deadline.check();
         assert!(futures::poll!(connecting.as_mut()).is_pending());
         assert!(futures::poll!(accepting.as_mut()).is_pending());
         tokio::task::yield_now().await;

@@ -83,6 +83,8 @@ impl<T: Send + 'static> PendingResponse<T> {
 
 #[cfg(test)]
 mod tests {
+    use roost_net::testing::PollDeadline;
+
     use super::*;
 
     #[tokio::test]
@@ -98,7 +100,9 @@ mod tests {
         assert!(reserve_all().is_none());
 
         drop(finish);
+        let deadline = PollDeadline::start();
         while reserve_all().is_none() {
+            deadline.check();
             tokio::task::yield_now().await;
         }
         node.stop().await;

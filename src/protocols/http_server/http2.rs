@@ -314,6 +314,7 @@ mod tests {
     use tokio::time::timeout;
 
     use roost_cluster::fair_limit::ClientNetwork;
+    use roost_net::testing::PollDeadline;
 
     use super::*;
     use crate::http_server::unread::UnreadResponses;
@@ -417,7 +418,9 @@ mod tests {
             tokio::spawn(async move { response.await.unwrap().collect().await.unwrap().to_bytes() })
         });
         let responses: Vec<_> = responses.collect();
+        let deadline = PollDeadline::start();
         while arrived.load(Ordering::Relaxed) < REQUESTS {
+            deadline.check();
             tokio::task::yield_now().await;
         }
 

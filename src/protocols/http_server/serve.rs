@@ -471,6 +471,8 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
     use tokio::task::JoinHandle;
 
+    use roost_net::testing::ReservedPort;
+
     use super::*;
     use crate::http::serve;
 
@@ -532,7 +534,11 @@ mod tests {
 
     #[tokio::test]
     async fn connections_are_kept_alive_until_shutdown() {
-        let (address, stop, server) = start_server(Node::in_memory().await).await;
+        let port = ReservedPort::reserve();
+        let address = port.addr();
+        let node = Node::in_memory().await;
+        let stop = CancellationToken::new();
+        let server = tokio::spawn(serve(port.listen().await, node, Arc::default(), stop.clone()));
 
         let twice = "GET /healthz HTTP/1.1\r\nhost: x\r\n\r\n".repeat(2);
         let mut idle = send_raw(address, &twice).await;

@@ -17,6 +17,7 @@ use roost_core::identity::{Network, guest};
 use roost_core::tree::Tree;
 use roost_core::types::{Data, Op, SessionId};
 use roost_core::values::private_networks;
+use roost_net::testing::PollDeadline;
 
 use super::messages::{ClientNode, ClusterLoadAssignment, DeltaDiscoveryRequest, DiscoveryRequest};
 use super::resources::{ResourceKind, encode_resource};
@@ -404,7 +405,9 @@ async fn total_size_of_subscriptions_is_limited() {
 
     drop(first);
     let taken = || server.0.names.taken();
+    let deadline = PollDeadline::start();
     while taken() > server.0.names.max() - (8 << 20) {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     let mut third = Client::new(&router, "10.0.0.8").await;

@@ -533,6 +533,7 @@ mod tests {
         Jute, Request, RequestHeader, SetData, WriteOp, append_frame, append_message,
     };
     use roost_core::types::Data;
+    use roost_net::testing::PollDeadline;
 
     use super::*;
     use crate::zk::limits::ZK_CONNECTIONS_MAX;
@@ -562,13 +563,17 @@ mod tests {
 
         let client_task = async {
             client.write_all(first).await.unwrap();
+            let deadline = PollDeadline::start();
             while server.memory.taken() == server.memory.max() {
+                deadline.check();
                 tokio::task::yield_now().await;
             }
             node.advance_time(ZK_PART_MS_MAX + 1_000).await;
             drop(reserved);
             client.write_all(rest).await.unwrap();
+            let deadline = PollDeadline::start();
             while node.local().get("/").unwrap().data().is_none_or(|data| data.len() != BYTES) {
+                deadline.check();
                 tokio::task::yield_now().await;
             }
         };

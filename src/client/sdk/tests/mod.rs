@@ -18,6 +18,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+use roost_net::testing::{PollDeadline, ReservedPort};
+
 use super::{
     AccrualOptions, Discovery, Instance, LookupError, MergeRule, PoolOptions, Providers, Registry,
     RequestError, ServicePool, Subscription, SubscriptionOptions, sign,
@@ -95,12 +97,11 @@ impl TestServer {
 
 #[tokio::test]
 async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_recovers() {
-    let mut addrs = Vec::new();
+    let ports = [(); 3].map(|()| ReservedPort::reserve());
+    let addrs: Vec<String> = ports.iter().map(|port| port.addr().to_string()).collect();
     let mut servers = Vec::new();
-    for _ in 0..3 {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        addrs.push(listener.local_addr().unwrap().to_string());
-        servers.push(TestServer::spawn(listener));
+    for port in &ports {
+        servers.push(TestServer::spawn(port.listen().await));
     }
 
     let accrual = AccrualOptions { failures: 3, probe_interval_ms: 20 };
@@ -129,8 +130,10 @@ async fn dead_instance_is_ejected_after_three_errors_and_readmitted_when_it_reco
     assert!(errors <= 3 && retried == 0, "{errors} errors, {retried} retried");
     assert_eq!(pool.unavailable(), addrs[..1]);
 
-    let _healed = TestServer::spawn(TcpListener::bind(&addrs[0]).await.unwrap());
+    let _healed = TestServer::spawn(ports[0].listen().await);
+    let deadline = PollDeadline::start();
     while !pool.unavailable().is_empty() {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 

@@ -530,6 +530,8 @@ pub(super) fn check_members(members: &[Member]) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use roost_net::testing::PollDeadline;
+
     use super::*;
     use crate::peer::MemoryLinks;
 
@@ -558,7 +560,9 @@ mod tests {
 
         let zxid = nodes[0].local().zxid();
         assert!(zxid.0 >= 1_700_000_000_000_000, "{zxid}");
+        let deadline = PollDeadline::start();
         while nodes[1].local().zxid() < zxid {
+            deadline.check();
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         assert_eq!(nodes.each_ref().map(Node::cluster_id), [Some(id); 2]);

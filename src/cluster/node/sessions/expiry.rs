@@ -168,6 +168,7 @@ mod tests {
     use std::time::Duration;
 
     use roost_core::types::{CreateMode, Data, Reply};
+    use roost_net::testing::PollDeadline;
 
     use super::*;
     use crate::node::testing::path;
@@ -214,7 +215,9 @@ mod tests {
     async fn disconnect(node: &Node, session: SessionId) {
         node.sessions().on_client_disconnect(session, None);
         let is_known = || node.inner.applier.expiry.lock().has_lost_connection(session);
+        let deadline = PollDeadline::start();
         while !is_known() {
+            deadline.check();
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

@@ -1,3 +1,5 @@
+use roost_net::testing::{PollDeadline, ReservedPort};
+
 use super::*;
 
 fn memory_peer(links: &MemoryLinks, shutdown: &CancellationToken) -> Peer {
@@ -90,14 +92,17 @@ async fn calls_fail_fast_during_a_bounded_backoff() {
 
 #[tokio::test]
 async fn a_restarted_node_is_reached_again_over_tcp() {
-    let node = Node::tcp().await;
-    let addr = node.addr.clone();
+    let port = ReservedPort::reserve();
+    let addr = port.addr().to_string();
+    let node = Node::start(&TcpNet::default(), &addr, 2).await;
     let peer = node.peer();
     assert!(echo(&peer, b"").await.is_ok());
     node.stop().await;
 
     let node = Node::start(&TcpNet::default(), &addr, 2).await;
+    let deadline = PollDeadline::start();
     while let Err(error) = echo(&peer, b"").await {
+        deadline.check();
         assert!(matches!(error, PeerError::Unreachable(_)), "{error}");
         tokio::task::yield_now().await;
     }
@@ -153,13 +158,17 @@ async fn a_cancelled_token_stops_a_peer_and_the_last_handle_closes_the_connectio
     assert_eq!(metrics.num_alive_tasks(), 5);
 
     drop(dropped);
+    let deadline = PollDeadline::start();
     while metrics.num_alive_tasks() > 3 {
+        deadline.check();
         tokio::task::yield_now().await;
     }
 
     shutdown.cancel();
     assert_eq!(echo(&stopped, b"").await, Err(PeerError::Stopping));
+    let deadline = PollDeadline::start();
     while metrics.num_alive_tasks() > 1 {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     node.stop().await;

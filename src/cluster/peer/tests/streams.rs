@@ -1,3 +1,5 @@
+use roost_net::testing::PollDeadline;
+
 use super::*;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -51,7 +53,9 @@ async fn sending_fails_once_the_remote_side_has_dropped_both_halves() {
     sender.send(Bytes::from("go")).await.unwrap();
     assert_eq!(receiver.next().await, None, "the handler has returned");
 
+    let deadline = PollDeadline::start();
     let error = loop {
+        deadline.check();
         match sender.send(Bytes::from("anybody?")).await {
             Ok(()) => tokio::time::advance(Duration::from_millis(100)).await,
             Err(error) => break error,

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use roost_core::limits::LOG_ROOM_BYTES;
 use roost_core::tree::{SnapshotWriter, Tree};
 use roost_net::clock::Clock;
+use roost_net::testing::PollDeadline;
 
 use super::{Store, create_entry, log_id, vote};
 use crate::peer::{
@@ -290,7 +291,9 @@ async fn a_snapshot_whose_sender_is_cut_off_leaves_nothing_behind() {
     sender.send(header(1, &meta)).await.unwrap();
     let mut writer = SnapshotWriter::new(tree);
     sender.send(writer.next_chunk().unwrap().into()).await.unwrap();
+    let deadline = PollDeadline::start();
     while bed.disks.generations().is_empty() {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(1)).await;
     }
 

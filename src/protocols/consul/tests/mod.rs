@@ -28,6 +28,7 @@ use roost_core::limits::SESSIONS_OPENING_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, Op, Perms, SessionId, ZnodePath};
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
+use roost_net::testing::PollDeadline;
 
 use super::{ConsulServer, DATACENTER, router};
 use crate::http_server::testing::audited::check_audit_log;
@@ -634,7 +635,9 @@ async fn users_on_one_host_can_use_the_same_ids_independently() {
     testing::put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
 
     let node = Node::with_tree(tree).await;
+    let deadline = PollDeadline::start();
     while !node.local().access().are_logins_required() {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     let bed = TestBed::from_node(node);
@@ -673,7 +676,9 @@ async fn blocking_query_fails_after_its_token_is_revoked() {
     }
 
     let node = Node::with_tree(tree).await;
+    let deadline = PollDeadline::start();
     while !node.local().access().are_logins_required() {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     let bed = TestBed::from_node(node);

@@ -4,6 +4,7 @@ use roost_cluster::fair_limit::ClientNetwork;
 use roost_core::identity::superuser;
 use roost_core::limits::CONSUL_VALUE_BYTES_MAX;
 use roost_core::types::{ConsulOperation, ConsulVerb, CreateMode, Data, Txn};
+use roost_net::testing::PollDeadline;
 
 use super::*;
 use crate::http_server::testing::permissions::start_node_with_users;
@@ -26,7 +27,9 @@ impl TestBed {
 
     /// Waits until a blocking query has begun.
     pub(super) async fn wait_for_blocking_query(&self) {
+        let deadline = PollDeadline::start();
         while Arc::strong_count(&self.server.blocking_queries) == 1 {
+            deadline.check();
             tokio::task::yield_now().await;
         }
     }

@@ -21,6 +21,7 @@ use roost_cluster::node::{NewToken, Node, on_behalf, testing};
 use roost_core::access::{GRANTS, LOGINS, TOKENS, USERS};
 use roost_core::tree::Tree;
 use roost_core::types::{Data, KeyRequest, KeyTxn, Op, SessionId, Txn};
+use roost_net::testing::PollDeadline;
 
 use super::messages::{
     Anything, Event, LeaseRequest, LeaseResponse, WatchCancelRequest, WatchCreateRequest,
@@ -459,7 +460,9 @@ async fn node_with_user(mut tree: Tree, prefix: &str) -> (Node, String, String) 
     }
 
     let node = Node::with_tree(tree).await;
+    let deadline = PollDeadline::start();
     while !node.local().access().are_logins_required() {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     (node, token, record)

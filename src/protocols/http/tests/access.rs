@@ -1,5 +1,7 @@
 use serde_json::{Value, json};
 
+use roost_net::testing::PollDeadline;
+
 use super::{TestApi, next_event};
 
 #[tokio::test]
@@ -32,7 +34,9 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
     for mut stream in streams {
         let mut paths = Vec::new();
         let mut buffer = String::new();
+        let deadline = PollDeadline::start();
         loop {
+            deadline.check();
             let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
             if kind == "progress" && id >= Some(last) {
                 break;

@@ -22,6 +22,7 @@ use roost_cluster::node::Node;
 use roost_cluster::peer::MemoryLinks;
 use roost_core::sites::Invitation;
 use roost_core::tree::Tree;
+use roost_net::testing::PollDeadline;
 
 use super::hostile::make_hostile;
 use crate::http::serve;
@@ -215,7 +216,9 @@ async fn every_operation_of_the_document_responds_as_documented() {
             call = call.with_header("roost-session", &token);
         }
 
+        let deadline = PollDeadline::start();
         let response = loop {
+            deadline.check();
             let response = api.send(&call).await;
             // Retry while leadership is moving. On a busy machine the transfer itself can fail.
             let transfer_failed =

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use roost_cluster::node::{Delivery, Subscription};
 use roost_core::types::ZnodePath;
 use roost_core::watch::{Filter, WatchKind};
+use roost_net::testing::PollDeadline;
 
 use super::{TestApi, advance_time};
 
@@ -90,7 +91,9 @@ async fn a_drain_reports_progress_and_removes_the_provider_at_its_deadline() {
     let sooner = api.send(DRAIN, &auth, r#"{"deadline_ms":1000,"wait":"none"}"#).await;
     assert_eq!(sooner.status, 200);
     drop(stalled);
+    let deadline = PollDeadline::start();
     while api.node.local().get(PATH).is_some() {
+        deadline.check();
         api.send("GET /v1/services/web", &auth, "").await;
         advance_time(Duration::from_millis(100)).await;
     }
@@ -130,7 +133,9 @@ async fn a_drain_does_not_affect_a_new_incarnation_with_the_same_id() {
     api.send("DELETE /v1/services/web/providers/a", &auth, "").await;
     register(&api, &token).await;
 
+    let deadline = PollDeadline::start();
     while api.node.local().get("/roost/drains").unwrap().num_children() > 0 {
+        deadline.check();
         advance_time(Duration::from_millis(100)).await;
     }
     let reregistered = first_provider(&api).await;
@@ -154,7 +159,9 @@ async fn a_draining_dubbo_provider_has_a_configurator_until_it_is_removed() {
     let names = configurators(&api);
     assert!(names.len() == 1 && names[0].contains("weight%3D0"), "{names:?}");
 
+    let deadline = PollDeadline::start();
     while !configurators(&api).is_empty() {
+        deadline.check();
         advance_time(Duration::from_millis(100)).await;
     }
     assert!(api.node.local().get(path).is_none());

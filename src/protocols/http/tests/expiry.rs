@@ -2,6 +2,8 @@ use axum::body::BodyDataStream;
 use futures::StreamExt;
 use serde_json::json;
 
+use roost_net::testing::PollDeadline;
+
 use super::TestApi;
 
 /// Every streaming route that reports changes to the service `web`.
@@ -25,7 +27,10 @@ async fn open_stream(
     assert_eq!(response.status(), 200, "{request_line}");
 
     let mut stream = response.into_body().into_data_stream();
-    while !stream.next().await.unwrap().unwrap().windows(5).any(|bytes| bytes == b"data:") {}
+    let deadline = PollDeadline::start();
+    while !stream.next().await.unwrap().unwrap().windows(5).any(|bytes| bytes == b"data:") {
+        deadline.check();
+    }
     stream
 }
 
@@ -105,7 +110,9 @@ async fn anonymous_streams_end_when_authentication_becomes_mandatory() {
     change_service(&api, "a").await;
 
     for (request_line, mut stream) in streams {
+        let deadline = PollDeadline::start();
         while let Some(chunk) = stream.next().await {
+            deadline.check();
             let chunk = String::from_utf8(chunk.unwrap().to_vec()).unwrap();
             assert!(!chunk.contains("10.0.0.1"), "{request_line}: {chunk}");
         }

@@ -5,6 +5,7 @@ use futures::StreamExt;
 use serde_json::{Value, json};
 
 use roost_core::tree::{Loader, SnapshotWriter};
+use roost_net::testing::PollDeadline;
 
 use super::health::set_health_at;
 use super::increments::{ListCopy, checksum_of, open_stream};
@@ -186,7 +187,9 @@ async fn subscribers_see_every_change_of_a_services_layout() {
     // Streams that the change does not affect stay open.
     create_ephemeral(&api, &token, "/services/web/providers/x", r#"{"host":"h","port":3}"#).await;
     let mut update = next_event(&mut web, &mut web_buffer).await;
+    let deadline = PollDeadline::start();
     while update.0 == "progress" {
+        deadline.check();
         update = next_event(&mut web, &mut web_buffer).await;
     }
     assert_eq!((update.0.as_str(), &update.2["upsert"][0]["id"]), ("delta", &json!("x")));

@@ -2,6 +2,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use roost_net::testing::PollDeadline;
+
 use super::{TestApi, TestResponse};
 
 /// Reads the events of a list stream.
@@ -19,7 +21,9 @@ impl ListReader {
 
     /// Returns the raw text of the next event that has data.
     async fn next(&mut self) -> String {
+        let deadline = PollDeadline::start();
         loop {
+            deadline.check();
             if let Some((event, rest)) = self.buffer.split_once("\n\n") {
                 let event = event.to_owned();
                 self.buffer = rest.to_owned();

@@ -53,6 +53,7 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::Node;
 use roost_core::types::{Op, SessionId};
+use roost_net::testing::PollDeadline;
 
 use super::{HttpServer, router};
 use crate::http_server::testing::{TestResponse, send};
@@ -136,7 +137,9 @@ async fn next_event(
     stream: &mut axum::body::BodyDataStream,
     buffer: &mut String,
 ) -> (String, Option<u64>, Value) {
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         if let Some((text, rest)) = buffer.split_once("\n\n") {
             let field = |name: &str| {
                 text.lines().find_map(|line| line.strip_prefix(name)).map(str::to_owned)

@@ -6,6 +6,7 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::Node;
 use roost_core::types::AclId;
+use roost_net::testing::PollDeadline;
 
 use super::{HttpServer, TestApi, router};
 use crate::http::HttpExtras;
@@ -151,7 +152,9 @@ async fn the_members_and_their_zookeeper_addresses_are_shown_in_the_tree() {
     assert_eq!(init.status, 200);
 
     let data = || api.node.local().get("/zookeeper/config").unwrap().data().cloned();
+    let deadline = PollDeadline::start();
     while data().is_none_or(|data| data.is_empty()) {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let shown = api.get("/v1/znodes/zookeeper/config").await.json();
@@ -166,7 +169,9 @@ async fn the_members_and_their_zookeeper_addresses_are_shown_in_the_tree() {
     // The superuser may write the znode, but the node restores its content.
     let root = [("authorization", "Basic c3VwZXI6dGVzdA==")];
     assert_eq!(api.send("PUT /v1/znodes/zookeeper/config", &root, "x").await.status, 200);
+    let deadline = PollDeadline::start();
     while data().is_some_and(|data| &data[..] == b"x") {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let again = api.get("/v1/znodes/zookeeper/config").await.json();

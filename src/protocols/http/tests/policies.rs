@@ -1,6 +1,7 @@
 use serde_json::{Value, json};
 
 use roost_core::policy::Kind;
+use roost_net::testing::PollDeadline;
 
 use super::{TestApi, advance_time, advance_until};
 use std::time::Duration;
@@ -49,7 +50,9 @@ async fn a_policy_with_a_ttl_expires() {
     let exists = || api.node.local().policies().get(Kind::Disconnect, "web").is_some();
     assert!(exists());
     advance_time(Duration::from_secs(61)).await;
+    let deadline = PollDeadline::start();
     while exists() {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let gone = api.get("/v1/policies/disconnect/web").await;

@@ -3,6 +3,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use roost_cluster::node::Node;
+use roost_net::testing::PollDeadline;
 
 use super::{TestApi, advance_time};
 
@@ -23,13 +24,17 @@ async fn only_requests_with_a_valid_token_keep_a_session_alive() {
         assert!(rejected_status == 401 || rejected_status == 410, "{rejected_status}");
     }
 
+    let deadline = PollDeadline::start();
     while exists(&other) {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     assert!(exists(&mine));
 
     advance_time(Duration::from_secs(6)).await;
+    let deadline = PollDeadline::start();
     while exists(&mine) {
+        deadline.check();
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

@@ -5,6 +5,7 @@ use futures::{FutureExt, StreamExt};
 use serde_json::{Value, json};
 
 use roost_core::limits::{MAILBOX_MESSAGES_MAX, SNAPSHOT_SENT_MS_MAX};
+use roost_net::testing::PollDeadline;
 
 use super::{TestApi, advance_time, next_event};
 
@@ -211,7 +212,9 @@ async fn a_client_that_does_not_read_its_snapshot_cannot_pin_the_tree_forever() 
     let mut streams = Vec::new();
     for request in ["GET /v1/watch?watch=subtree:/big", "GET /v1/poll?watch=subtree:/big"] {
         let mut stream = api.send_streaming(request, &[], "").await.into_body().into_data_stream();
+        let deadline = PollDeadline::start();
         while !stream.next().await.unwrap().unwrap().windows(7).any(|window| window == b"watches") {
+            deadline.check();
         }
         streams.push(stream);
     }

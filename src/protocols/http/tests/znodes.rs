@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use roost_core::limits::{DATA_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::types::{CreateMode, Feature, Op, SessionId, ZnodePath};
+use roost_net::testing::PollDeadline;
 
 use super::{TestApi, advance_time};
 
@@ -91,7 +92,9 @@ async fn a_ttl_znode_expires_after_its_ttl_and_before_one_with_a_longer_ttl() {
     // On this node, both the expiry check interval and the tick are 100 ms.
     assert_eq!(api.post("/v1/znodes/later?mode=ttl&ttl_ms=1400", "").await.status, 201);
 
+    let deadline = PollDeadline::start();
     loop {
+        deadline.check();
         let tree = api.node.local();
         if tree.get("/lease").is_none() {
             let lived_ms = tree.cluster_ms() - created_ms;

@@ -11,6 +11,7 @@ use serde_json::Value;
 use roost_cluster::node::{AuditLine, Node};
 use roost_core::sites::Invitation;
 use roost_core::types::{Feature, Op, SessionId, Txn};
+use roost_net::testing::PollDeadline;
 
 use crate::http_server::testing::{TestResponse, send};
 
@@ -75,7 +76,9 @@ pub(crate) async fn run_rows(api: &str, node: &Node, router: &Router) {
         failures.extend(outcome.err().map(|problem| format!("{request}: {problem}")));
 
         // A new cluster starts at the lowest feature level, and later rows need the highest.
+        let deadline = PollDeadline::start();
         while expected == "init" && !node.cluster().wait_for_feature(Feature::SharedEdits).await {
+            deadline.check();
             tokio::task::yield_now().await;
         }
     }
@@ -109,7 +112,9 @@ impl TableClient<'_> {
         }
 
         let request_line = format!("{method} {uri}");
+        let deadline = PollDeadline::start();
         let response = loop {
+            deadline.check();
             let response = send(self.router, CLIENT, &request_line, &headers, body.to_owned());
             let response = response.await;
             // A new cluster has no leader yet.
@@ -166,7 +171,9 @@ impl<'a> AuditReader<'a> {
     pub(crate) async fn check_new_lines(&mut self, expected: &str) -> Result<(), String> {
         // A node applies its transactions in order, so this waits for all earlier ones.
         let no_op = || Txn::new(SessionId::NONE, Vec::new(), Op::NOOP);
+        let deadline = PollDeadline::start();
         while self.node.submit(no_op()).await.is_err() {
+            deadline.check();
             tokio::task::yield_now().await;
         }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use roost_cluster::peer::MemoryLinks;
 use roost_core::types::{ClusterMode, Member};
+use roost_net::testing::PollDeadline;
 
 use super::*;
 
@@ -46,7 +47,9 @@ async fn connect(server: &NacosTestServer, version: &str) -> Client {
     client.open_stream(&setup).await;
 
     let check = json!({"headers": {}, "requestId": "2", "module": "internal"});
+    let deadline = PollDeadline::start();
     while client.request("HealthCheckRequest", check.clone()).await.0 != "HealthCheckResponse" {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     client
@@ -280,7 +283,9 @@ async fn every_request_counts_as_a_heartbeat() {
     let mut client = connect(&test_server, "0.3").await;
     let server = &test_server.server;
     let start_ms = test_server.server.now_ms();
+    let deadline = PollDeadline::start();
     while server.now_ms() == start_ms {
+        deadline.check();
         tokio::task::yield_now().await;
     }
 

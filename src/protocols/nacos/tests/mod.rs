@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
 use roost_cluster::node::Node;
 use roost_core::tree::Tree;
+use roost_net::testing::PollDeadline;
 
 use super::frame::{ClientMessage, encode_message};
 use super::{NacosServer, http, serve};
@@ -332,7 +333,9 @@ impl NacosTestServer {
         let connected = clients.len();
 
         drop(client);
+        let deadline = PollDeadline::start();
         while clients.len() == connected {
+            deadline.check();
             tokio::task::yield_now().await;
         }
     }

@@ -6,6 +6,7 @@ use roost_core::limits::{
     LOGINS_CLIENTS_PER_ADDRESS_MAX, LOGINS_WAITING_PER_ADDRESS_MAX, LOGINS_WAITING_PER_USER_MAX,
 };
 use roost_core::tree::Tree;
+use roost_net::testing::PollDeadline;
 
 use super::*;
 use crate::node::{Node, testing};
@@ -21,7 +22,9 @@ async fn node_with_user() -> Node {
     testing::put(&mut tree, SessionId::NONE, &format!("{USERS}/ann"), &user);
 
     let node = Node::with_tree(tree).await;
+    let deadline = PollDeadline::start();
     while node.local().access().user("ann").is_none() {
+        deadline.check();
         tokio::task::yield_now().await;
     }
     node
@@ -49,7 +52,9 @@ async fn guessing_from_one_address_does_not_delay_other_addresses() {
             })
         })
         .collect();
+    let deadline = PollDeadline::start();
     while node.inner.access.logins.queue.waiting() < LOGINS_WAITING_PER_ADDRESS_MAX {
+        deadline.check();
         tokio::task::yield_now().await;
     }
 
@@ -63,7 +68,9 @@ async fn guessing_from_one_address_does_not_delay_other_addresses() {
         attempt.abort();
     }
     join_all(attempts).await;
+    let deadline = PollDeadline::start();
     while node.inner.access.logins.queue.waiting() > 0 {
+        deadline.check();
         tokio::task::yield_now().await;
     }
 }

@@ -147,18 +147,13 @@ impl NodeInstances<'_> {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::identity::superuser;
+    use std::sync::Arc;
+
     use roost_core::policy::{Kind, policy_path};
     use roost_core::types::{Op, Reply};
 
     use super::*;
-    use crate::node::Request;
-    use crate::node::testing::create;
-
-    async fn submit_as_super(node: &Node, op: Op) -> Reply {
-        let request = Request::new(SessionId::NONE, vec![superuser()], op);
-        node.submit(request).await.unwrap().result.unwrap()
-    }
+    use crate::node::testing::{path, put};
 
     #[test]
     fn one_stall_does_not_delay_the_next_override() {
@@ -179,37 +174,35 @@ mod tests {
         assert_eq!(pace.pause_after(took, EFFECTS_PER_LOOK_MAX - 1), took * PAUSE_FACTOR);
     }
 
-    #[tokio::test(flavor = "multi_thread")]
+    #[tokio::test(start_paused = true)]
     async fn slow_planning_does_not_delay_session_expiry() {
-        let node = Node::in_memory().await;
-        let instance = r#"{"host":"10.0.0.5","port":80}"#;
-        // These overrides examine every instance but select none.
-        let overriding =
-            r#"{"set_by":"a","reason":"b","pattern":"/i/*","weight":0,"ip":"10.0.0.9"}"#;
-        let folders = ["/i", "/roost", "/roost/policies", "/roost/policies/overrides"];
-        let mut ops: Vec<Op> = folders.map(|path| create(path, "")).into();
-        ops.extend((0..2_000).map(|n| create(&format!("/i/{n}"), instance)));
-        let overrides = (0..40).map(|n| policy_path(Kind::Overrides, &format!("o{n}")));
-        ops.extend(overrides.map(|path| create(&path, overriding)));
-        for ops in ops.chunks(500) {
-            submit_as_super(&node, Op::Multi(ops.to_vec())).await;
-        }
+        const INSTANCE: &str = "/services/web/providers/a";
+        const PLANNING_TIME: Duration = Duration::from_secs(10);
+        /// The session's timeout of 1 s, and two ticks.
+        const EXPIRY_TIME: Duration = Duration::from_millis(1_200);
+
+        let mut tree = Tree::new();
+        let policy = r#"{"set_by":"a","reason":"b","pattern":"/services/web/**","weight":0}"#;
+        put(&mut tree, SessionId::NONE, INSTANCE, r#"{"host":"10.0.0.5","port":80}"#);
+        put(&mut tree, SessionId::NONE, &policy_path(Kind::Overrides, "o"), policy);
+        let node = Node::with_commit_time(tree, None, Arc::new(|| Duration::ZERO)).await;
+        let is_overridden = || !node.local().patched(&path(INSTANCE)).shown.is_empty();
+
+        // Let a slow planning run begin.
+        blocking::simulate(Box::new(|| PLANNING_TIME));
+        tokio::time::sleep(2 * EFFECTS_INTERVAL).await;
+        blocking::simulate(Box::new(|| Duration::ZERO));
 
         let open = Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: None };
-        let Reply::Session { session, .. } = submit_as_super(&node, open).await else { panic!() };
-
-        // Each write triggers another planning run.
-        let expiry = async {
-            while node.local().session(session).is_some() {
-                let path = ZnodePath::parse("/i").unwrap();
-                submit_as_super(&node, Op::SetData { path, data: None, version: None }).await;
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
+        let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
+            panic!()
         };
-        tokio::time::timeout(Duration::from_secs(30), expiry)
-            .await
-            .expect("the expiry finishes in time");
+        tokio::time::sleep(EXPIRY_TIME).await;
+        assert!(node.local().session(session).is_none(), "the session expires on time");
+        assert!(!is_overridden(), "planning is still in progress");
 
+        tokio::time::sleep(PLANNING_TIME).await;
+        assert!(is_overridden());
         node.stop().await;
     }
 }
