@@ -147,6 +147,22 @@ groups:
           summary: "The data disk of {{ $labels.instance }} has only {{ $value | humanizePercentage }} free"
           description: "Free up disk space. A node stops when it cannot write its log."
           console: *console
+      - alert: RoostStateAlmostFull
+        expr: max by (job, cluster_id) (roost_state_bytes / roost_state_max_bytes * on (job, instance) group_left (cluster_id) roost_cluster_info) >= 0.8
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster's state has reached {{ $value | humanizePercentage }} of its size limit"
+          description: "At the limit, the cluster rejects new data. Delete unused data, or raise the limit."
+          console: *console
+      - alert: RoostStateFull
+        expr: max by (job, cluster_id) (roost_state_full * on (job, instance) group_left (cluster_id) roost_cluster_info) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The cluster is full and rejects new data"
+          description: "Delete unused data, or raise the limit. `roost doctor` shows which clients are rejected, and why."
+          console: *console
       - alert: RoostSnapshotFails
         expr: roost_snapshot_failed == 1
         for: 1m

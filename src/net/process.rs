@@ -116,8 +116,8 @@ pub fn memory_bytes_max() -> Option<u64> {
 }
 
 /// Returns the candidate memory limit files for `groups`, the contents of `/proc/self/cgroup`.
-/// Covers cgroup v1 and v2. The root group is included too, because a container may see its own
-/// group there.
+/// Covers cgroup v1 and v2. All ancestors are included, because the limit may be on a pod or a
+/// systemd slice, and because a container may see its own group at the root.
 fn limit_files(groups: &str) -> Vec<String> {
     let groups = groups.lines().filter_map(|line| line.split_once(':')?.1.split_once(':'));
     let files = groups.flat_map(|(kind, group)| {
@@ -125,7 +125,8 @@ fn limit_files(groups: &str) -> Vec<String> {
             "memory" => ("/memory", "memory.limit_in_bytes"),
             _ => ("", "memory.max"),
         };
-        [group, ""].map(|group| format!("/sys/fs/cgroup{folder}{group}/{file}"))
+        let ancestors = group.match_indices('/').map(move |(end, _)| &group[..end]);
+        ancestors.chain([group]).map(move |group| format!("/sys/fs/cgroup{folder}{group}/{file}"))
     });
     files.collect()
 }
@@ -175,6 +176,7 @@ mod tests {
         let files = limit_files("4:memory:/docker/a\n0::/b");
         for file in [
             "/sys/fs/cgroup/memory/docker/a/memory.limit_in_bytes",
+            "/sys/fs/cgroup/memory/docker/memory.limit_in_bytes",
             "/sys/fs/cgroup/memory/memory.limit_in_bytes",
             "/sys/fs/cgroup/b/memory.max",
         ] {

@@ -11,10 +11,14 @@ use roost_cluster::peer::{Acceptor, Net, Secret};
 use roost_cluster::raft;
 use roost_net::clock::Clock;
 use roost_net::probe::{NetNodeFinder, NetProber, Prober};
+use roost_net::process;
 use roost_net::tls::{Files, TlsFiles};
-use roost_protocols::config::{ClusterConfig, Config, ProbeConfig, TlsConfig};
+use roost_protocols::config::{AuditConfig, ClusterConfig, Config, ProbeConfig, TlsConfig};
 
 use super::settings;
+
+/// By default, the audit files take at most one over this number of their disk.
+const AUDIT_DISK_DIVISOR: u64 = 10;
 
 /// Returns the node's TLS settings, or `None` if no certificate is configured.
 pub(super) fn tls_files(config: &Config) -> Option<Files> {
@@ -45,6 +49,24 @@ fn secret(config: &ClusterConfig) -> Secret {
 fn prober(config: &Config) -> Option<NetProber> {
     let ProbeConfig { clients, networks } = config.probe.clone();
     NetProber::new(networks, clients, ca_file(&config.tls))
+}
+
+/// Returns the size at which the audit file is rotated. The defaults would let clients fill a small
+/// disk, so they are scaled down for one. An operator's own values always apply.
+fn audit_bytes_max(config: &Config) -> u64 {
+    let AuditConfig { path, bytes_max, files_kept } = &config.audit;
+    let defaults = AuditConfig::default();
+    if (*bytes_max, *files_kept) != (defaults.bytes_max, defaults.files_kept) {
+        return *bytes_max;
+    }
+
+    // The file and its directory may not exist yet.
+    let path = PathBuf::from(".").join(&config.node.data_dir).join(path);
+    let disk = path.ancestors().find_map(process::disk_bytes).filter(|(_, size)| *size > 0);
+
+    // The lines that are not routine are repeated in a second set of files.
+    let files = 2 * (u64::from(*files_kept) + 1);
+    disk.map_or(u64::MAX, |(_, size)| size / AUDIT_DISK_DIVISOR / files).min(*bytes_max)
 }
 
 pub(super) fn node_options(
@@ -87,10 +109,14 @@ pub(super) fn node_options(
         })),
         audit: (!config.audit.path.as_os_str().is_empty()).then(|| AuditFile {
             path: config.node.data_dir.join(&config.audit.path),
-            bytes_max: config.audit.bytes_max,
+            bytes_max: audit_bytes_max(config),
             kept: config.audit.files_kept,
         }),
-        surroundings: ProcessInfo { settings: settings::shared(config), ..ProcessInfo::default() },
+        surroundings: ProcessInfo {
+            settings: settings::shared(config),
+            state_bytes_max: Some(config.znodes.state_bytes_max).filter(|bytes| *bytes > 0),
+            ..ProcessInfo::default()
+        },
         window_ms: None,
         tree: Default::default(),
         ignores_health: false,

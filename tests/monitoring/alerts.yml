@@ -512,3 +512,30 @@ tests:
               summary: The site east has been evacuated for 12 hours
               description: If it can take traffic again, run `roost site resume`.
               console: http://a/ui/
+  - name: the state grows until the cluster is full
+    interval: 15s
+    input_series:
+      - {series: 'up{job="roost", instance="a"}', values: '1x40'}
+      - {series: 'roost_cluster_info{job="roost", instance="a", cluster_id="one", role="voter"}', values: '1x40'}
+      - {series: 'roost_state_bytes{job="roost", instance="a"}', values: '79x11 80x11 100x11'}
+      - {series: 'roost_state_max_bytes{job="roost", instance="a"}', values: '100x40'}
+      - {series: 'roost_state_full{job="roost", instance="a"}', values: '0x23 1x11'}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: RoostStateAlmostFull}
+      - eval_time: 5m
+        alertname: RoostStateAlmostFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: roost, cluster_id: one}
+            exp_annotations:
+              summary: The cluster's state has reached 80% of its size limit
+              description: At the limit, the cluster rejects new data. Delete unused data, or raise the limit.
+              console: http://a/ui/
+      - {eval_time: 5m, alertname: RoostStateFull}
+      - eval_time: 8m
+        alertname: RoostStateFull
+        exp_alerts:
+          - exp_labels: {severity: critical, job: roost, cluster_id: one}
+            exp_annotations:
+              summary: The cluster is full and rejects new data
+              description: Delete unused data, or raise the limit. `roost doctor` shows which clients are rejected, and why.
+              console: http://a/ui/

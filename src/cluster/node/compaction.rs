@@ -3,7 +3,7 @@
 //! A starting node loads its latest snapshot and replays the rest of the log. The size of that rest
 //! determines the disk usage, and the number of changes in it determines the start time. Both are
 //! kept proportional to the state, so that snapshots remain a constant fraction of the cost of
-//! writes.
+//! writes. A node that is short of disk space compacts sooner, and keeps no entries for followers.
 //!
 //! A node takes no snapshot when it stops. That would delay the shutdown, and it would not help
 //! after a crash.
@@ -95,7 +95,7 @@ impl SnapshotSchedule {
 
 /// Checks every `interval` whether a snapshot is due, and starts it. Returns when Raft has stopped.
 pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
-    let Inner { applier, consensus, snapshots, .. } = &*node.inner;
+    let Inner { applier, capacity, consensus, snapshots, .. } = &*node.inner;
     let mut schedule = SnapshotSchedule::new(node.id(), log_bytes_min);
 
     loop {
@@ -115,7 +115,20 @@ pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
         let now_ms = applier.clock.now_ms();
         let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= RETRY_MS;
 
-        if schedule.is_due(applied, state, now_ms) || is_retry {
+        // To free up disk space, first drop the entries that the last snapshot already covers.
+        let mut is_urgent = false;
+        if capacity.disk.needs_compaction() {
+            let status = consensus.status();
+            if let Some(index) = status.snapshot.filter(|_| status.purged < status.snapshot) {
+                if consensus.purge_log(index).await.is_err() {
+                    return;
+                }
+            } else {
+                is_urgent = status.applied > status.snapshot && stats.failure.is_none();
+            }
+        }
+
+        if schedule.is_due(applied, state, now_ms) || is_retry || is_urgent {
             schedule.record_attempt(applied, state, now_ms);
             if consensus.snapshot().await.is_err() {
                 return;

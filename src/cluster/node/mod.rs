@@ -15,12 +15,13 @@
 //!
 //! A node consists of a shared core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`,
 //! `time`) and six parts, each in its own folder. A part owns its state and its tasks, and may use
-//! only the core and the parts listed before it in `parts!`. `start`, `serve` and `housekeeping`
-//! tie the parts together.
+//! only the core and the parts listed before it in `parts!`. `start`, `serve`, `capacity` and
+//! `housekeeping` tie the parts together.
 
 mod access;
 mod apply;
 mod barrier;
+mod capacity;
 mod compaction;
 mod housekeeping;
 mod instances;
@@ -51,6 +52,8 @@ use access::AccessState;
 use apply::applier::{Applier, Progress};
 use apply::outbox::{self, Waiter};
 use barrier::Barrier;
+use capacity::CapacityState;
+use capacity::admission::SpaceClaim;
 use instances::InstancesState;
 use membership::ClusterState;
 use monitoring::MonitoringState;
@@ -220,6 +223,7 @@ struct Inner {
     consensus: Consensus,
     peers: Arc<Peers>,
     barrier: Barrier,
+    capacity: CapacityState,
     /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
     proposals: Mutex<writing::propose::PendingProposals>,
@@ -307,7 +311,7 @@ impl Node {
         self.enqueue_racing_writes();
 
         let (waiter, response) = tokio::sync::oneshot::channel();
-        self.enqueue(&mut request, Waiter::Once(waiter))?;
+        self.enqueue_if_space(&mut request, Waiter::Once(waiter))?;
         match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
             Ok(Ok(result)) => Ok(result),
             Ok(Err(_)) | Err(_) => Err(Error::OutcomeUnknown),
@@ -331,6 +335,21 @@ impl Node {
 
     /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
     fn enqueue(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
+        self.enqueue_with_claim(request, waiter, SpaceClaim::default())
+    }
+
+    /// Like `enqueue`, for a request that is subject to the limit on the state.
+    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
+        let claim = self.claim_space(request)?;
+        self.enqueue_with_claim(request, waiter, claim)
+    }
+
+    fn enqueue_with_claim(
+        &self,
+        request: &mut Txn,
+        waiter: Waiter,
+        claim: SpaceClaim,
+    ) -> Result<(), Error> {
         let path_bytes = request.op.path_bytes();
         if path_bytes > PARENT_PATH_BYTES_MAX && !self.local().has(Feature::LongNames) {
             // Members at the initial feature level would be unable to decode the transaction.
@@ -346,7 +365,7 @@ impl Node {
         request.origin = Origin { node: self.id(), incarnation, seq: 0 };
         let encoded = outbox::encode(request)?;
 
-        self.inner.applier.outbox.lock().push(encoded, waiter)?;
+        self.inner.applier.outbox.lock().push(encoded, waiter, claim)?;
         self.inner.applier.outbox_grew.notify_one();
         Ok(())
     }

@@ -12,6 +12,7 @@ use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::SessionId;
 
 use super::Node;
+use super::capacity::voters;
 use super::journal::{deletions, edits};
 use super::membership::{NO_CLUSTER_PREFIX, claim, level, members};
 use super::monitoring::checkup;
@@ -107,6 +108,10 @@ impl Handler for PeerDispatcher {
 
         match kind {
             CallKind::Append => match self.require_participant(caller) {
+                Ok(node) if !node.inner.capacity.disk.try_append(payload.len()) => {
+                    let reason = "this node is compacting its log to free up disk space";
+                    std::future::ready(Err(reason.to_owned())).boxed()
+                }
                 Ok(node) => node.consensus().serve_append(&payload),
                 Err(reason) => std::future::ready(Err(reason)).boxed(),
             },
@@ -170,6 +175,7 @@ impl Handler for PeerDispatcher {
             CallKind::ClientReport => respond_now(member, &payload, |node, change: Option<_>| {
                 node.access().local_client_report(change.as_ref())
             }),
+            CallKind::Capacity => respond_now(member, &payload, voters::serve),
             CallKind::Deletions => respond_now(member, &payload, deletions::serve),
             CallKind::DetailedDeletions => {
                 respond_now(member, &payload, deletions::serve_with_details)

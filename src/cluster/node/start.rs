@@ -27,6 +27,7 @@ use super::access::AccessState;
 use super::access::founder::Founder;
 use super::apply::applier::Applier;
 use super::barrier::Barrier;
+use super::capacity::{self, CapacityState};
 use super::instances::InstancesState;
 use super::journal::audit_file::{AuditFile, Writer};
 use super::journal::{Journal, sharing};
@@ -49,6 +50,11 @@ use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
 use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
 };
+
+/// The folder of the log in the data directory.
+pub(super) const LOG_STORE: &str = "raft";
+/// The folder of the snapshots in the data directory.
+pub(super) const SNAPSHOT_STORE: &str = "snap";
 
 /// The maximum size of the metadata records that this module decodes from the log store.
 const RECORD_BYTES_MAX: usize = 1024;
@@ -80,11 +86,11 @@ impl Storage for PathBuf {
     }
 
     fn open_log(&self) -> io::Result<Arc<dyn Disk>> {
-        Ok(Arc::new(LogFiles::open(&self.join("raft"))?))
+        Ok(Arc::new(LogFiles::open(&self.join(LOG_STORE))?.with_reserve()))
     }
 
     fn open_snapshots(&self, current: Option<u64>) -> io::Result<SnapshotStore> {
-        SnapshotStore::open(&self.join("snap"), current)
+        SnapshotStore::open(&self.join(SNAPSHOT_STORE), current)
     }
 }
 
@@ -237,6 +243,7 @@ impl Node {
                 consensus,
                 peers,
                 barrier,
+                capacity: CapacityState::new(directory, options.surroundings.state_bytes_max),
                 anchor: Mutex::default(),
                 proposals: Mutex::default(),
                 wal,
@@ -259,6 +266,7 @@ impl Node {
         };
 
         // Start the background tasks.
+        capacity::start(&node).await;
         let dispatch = Arc::new(PeerDispatcher { node: node.clone(), batcher: batcher.clone() });
         let serving = peer::serve(options.acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their

@@ -80,6 +80,8 @@ table! {
         ImportProgress = 32,
         /// Asks a node about the consumers of a list that poll or may be reconnecting.
         Unconnected = 33,
+        /// Asks how large a state a node can hold.
+        Capacity = 34,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -364,6 +364,12 @@ impl Consensus {
         self.raft.trigger().snapshot().await.map_err(|_| Error::Stopping)
     }
 
+    /// Removes the entries up to `index`, which a snapshot must cover, regardless of
+    /// [`Options::log_entries_kept`]. A leader first finishes sending them.
+    pub(crate) async fn purge_log(&self, index: u64) -> Result<(), Error> {
+        self.raft.trigger().purge_log(index).await.map_err(|_| Error::Stopping)
+    }
+
     /// Stops Raft on this node and waits until it has stopped.
     pub async fn shutdown(&self) {
         // Ignore the error: after a fatal error, the tasks have already exited.

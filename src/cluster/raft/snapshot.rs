@@ -237,6 +237,11 @@ impl Snapshots {
 
         // The outer error is fatal. The inner one is a failed write.
         let attempt = async {
+            // A replaced snapshot is still on disk if it was being sent to a follower at the time.
+            if let Err(err) = self.remove_unused().await {
+                return Ok(Err(err));
+            }
+
             let written = blocking::run(move || snapshots.write(tree, &meta));
             match written.await.map_err(io::Error::other)? {
                 Ok(stored) => self.publish(stored).await.map(Ok),

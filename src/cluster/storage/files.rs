@@ -9,13 +9,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nix::fcntl::{Flock, posix_fallocate};
+use nix::fcntl::{Flock, PosixFadviseAdvice, posix_fadvise, posix_fallocate};
 use parking_lot::Mutex;
 
 use roost_core::limits::LOG_FILE_BYTES;
+use roost_net::process;
 
 use super::error;
 use super::legacy;
+use super::reserve;
 use super::sled_store::{is_missing, list_numbered, lock, sync_directory};
 
 /// The log's subdirectory in the store.
@@ -27,6 +29,8 @@ const UNFINISHED: &str = "new";
 /// The lock file in the store's directory. Version 0.2 locks the same file, and also keeps its mark
 /// in it.
 const LOCK_FILE: &str = "mark";
+/// The file in the store's directory that holds disk space for emergencies.
+const RESERVE_FILE: &str = "reserve";
 
 /// How many bytes of zeros are written ahead of a commit.
 ///
@@ -50,6 +54,11 @@ pub trait Disk: Send + Sync {
 
     /// Atomically creates or replaces `file` with `content`. The file is durable when this returns.
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()>;
+
+    /// Like `create`, for the newest file after a restart, which already starts with `content`.
+    fn resume(&self, file: u64, content: &[u8]) -> io::Result<()> {
+        self.create(file, content)
+    }
 
     /// Writes `bytes` at offset `at` of the most recently created file, and syncs. A crash can
     /// leave any part of the write on disk.
@@ -83,6 +92,8 @@ pub struct LogFiles {
     /// The files that are expected to exist.
     known: Mutex<BTreeSet<u64>>,
     open: Mutex<Option<OpenLogFiles>>,
+    /// The path of the reserve, if this log keeps one.
+    reserve: Option<PathBuf>,
     /// Held for as long as the store is open.
     _lock: Option<Flock<File>>,
 }
@@ -117,16 +128,69 @@ impl LogFiles {
         open().map_err(|err| error::with_store_name(store.display(), err))
     }
 
+    /// Makes the log keep a reserve of disk space, which it releases when the disk is full.
+    pub(crate) fn with_reserve(self) -> LogFiles {
+        LogFiles { reserve: Some(self.dir.with_file_name(RESERVE_FILE)), ..self }
+    }
+
     /// Returns the log in the existing subdirectory `subdir` of `store`, without locking it.
     pub(super) fn in_subdir(store: &Path, subdir: &str) -> LogFiles {
         let name = store.display().to_string();
         let dir = store.join(subdir);
-        LogFiles { name, dir, known: Mutex::default(), open: Mutex::new(None), _lock: None }
+        LogFiles {
+            name,
+            dir,
+            known: Mutex::default(),
+            open: Mutex::new(None),
+            reserve: None,
+            _lock: None,
+        }
     }
 
     fn path(&self, file: u64) -> PathBuf {
         self.dir.join(file.to_string())
     }
+
+    fn free_bytes(&self) -> u64 {
+        process::disk_bytes(&self.dir).map_or(u64::MAX, |(free, _)| free)
+    }
+
+    /// Makes the name of `file` durable, and directs further writes to `new`, which is its handle.
+    fn set_newest(&self, file: u64, new: File, written: u64) -> io::Result<()> {
+        sync_directory(&self.dir)?;
+
+        let mut options = File::options();
+        let mark = options.write(true).create(true).truncate(false).open(self.dir.join(MARK))?;
+        *self.open.lock() = Some(OpenLogFiles { newest: (file, Arc::new(new)), written, mark });
+        self.known.lock().insert(file);
+        Ok(())
+    }
+
+    /// Continues `file` without copying it, after checking that `content` is really on the device.
+    fn resume_in_place(&self, file: u64, content: &[u8]) -> io::Result<()> {
+        // Give back what the failed copy has taken, if it got that far.
+        let _ = File::create(self.dir.join(UNFINISHED)).and_then(|copy| copy.sync_all());
+
+        // Cut off a torn commit, which also frees the preallocated space.
+        let existing = File::options().write(true).open(self.path(file))?;
+        existing.set_len(content.len() as u64)?;
+        existing.sync_all()?;
+
+        evict_from_page_cache(&existing)?;
+        if self.read(file, 0..u64::MAX)? != content {
+            return Err(io::Error::other(
+                "the last commit did not reach the disk: restart the node",
+            ));
+        }
+
+        // There is no space to write zeros ahead of the commits.
+        self.set_newest(file, existing, self.file_bytes())
+    }
+}
+
+/// Makes the next reads of `file`, which must be synced, come from the device.
+fn evict_from_page_cache(file: &File) -> io::Result<()> {
+    Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
 }
 
 impl Disk for LogFiles {
@@ -145,22 +209,30 @@ impl Disk for LogFiles {
     }
 
     fn create(&self, file: u64, content: &[u8]) -> io::Result<()> {
+        if let Some(path) = &self.reserve {
+            reserve::adjust(path, self.free_bytes());
+        }
+
         let unfinished = self.dir.join(UNFINISHED);
         let mut new = File::create(&unfinished)?;
-        // Preallocation is best effort: without it, the file grows with each commit. A nearly full
-        // disk is no reason to stop, because a single write needs less space.
-        let _ = posix_fallocate(&new, 0, self.file_bytes() as i64);
+        // Preallocation is best effort: without it, the file grows with each commit. On a nearly
+        // full disk, it would take the space that opening or writing a snapshot needs.
+        if self.free_bytes() >= self.file_bytes() * 3 / 2 {
+            let _ = posix_fallocate(&new, 0, self.file_bytes() as i64);
+        }
         new.write_all(content)?;
         new.sync_all()?;
         fs::rename(unfinished, self.path(file))?;
-        sync_directory(&self.dir)?;
+        self.set_newest(file, new, content.len() as u64)
+    }
 
-        let mut options = File::options();
-        let mark = options.write(true).create(true).truncate(false).open(self.dir.join(MARK))?;
-        let written = content.len() as u64;
-        *self.open.lock() = Some(OpenLogFiles { newest: (file, Arc::new(new)), written, mark });
-        self.known.lock().insert(file);
-        Ok(())
+    fn resume(&self, file: u64, content: &[u8]) -> io::Result<()> {
+        match self.create(file, content) {
+            Err(err) if err.kind() == io::ErrorKind::StorageFull => {
+                self.resume_in_place(file, content)
+            }
+            outcome => outcome,
+        }
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -296,6 +296,11 @@ impl Log {
         self.tend_failed = result.is_err();
     }
 
+    /// Returns the number of files that the log consists of.
+    pub(super) fn file_count(&self) -> usize {
+        self.extent.files.len()
+    }
+
     fn write_mark(&mut self, committed: Option<Bytes>) -> io::Result<()> {
         debug_assert!(
             self.failed.is_none()
@@ -320,7 +325,7 @@ impl Log {
         if let Some(tail) = &mut self.tail
             && let Some(content) = &tail.inherited
         {
-            disk.create(tail.file, content)?;
+            disk.resume(tail.file, content)?;
             tail.inherited = None;
         }
 

@@ -27,7 +27,7 @@
 //! - After a failed commit, nothing more is acknowledged, because the page cache may hold data that
 //!   is not on disk. This remains true if the process restarts on the same machine, so the first
 //!   commit after startup rewrites the last file. A node makes that commit before it does anything
-//!   else.
+//!   else. If the disk has no space for a copy, the file is read back from the device instead.
 //! - A crash can only tear the last commit, because each commit waits for the previous one. If a
 //!   later commit exists, or if the mark file counts more commits, the log is damaged. The mark is
 //!   written after each commit but not synced, so it may lag behind the log but is never ahead of
@@ -59,10 +59,12 @@ mod legacy;
 mod log;
 mod reader;
 mod recovery;
+mod reserve;
 mod sled_store;
 mod snapshot;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
+mod usage;
 mod wal;
 
 #[cfg(test)]
@@ -77,6 +79,7 @@ pub use snapshot::{
 };
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{MemoryDisk, MemoryDisks};
+pub(crate) use usage::DiskUsage;
 pub use wal::{Clock, Done, StorageStats, TEND_INTERVAL, WalHandle, WalWriter, spawn_writer, wal};
 
 // Deprecated names from version 0.5 and earlier.

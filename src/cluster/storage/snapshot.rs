@@ -199,12 +199,16 @@ impl SnapshotStore {
     /// same generation.
     ///
     /// Fails with `AlreadyExists` if the generation is in use, with `StorageFull` if it would leave
-    /// less than [`LOG_ROOM_BYTES`] for the log, or on an I/O error.
+    /// too little for the log (see [`LOG_ROOM_BYTES`]), or on an I/O error.
     pub fn begin(&self, generation: u64, bytes: u64) -> io::Result<GenerationWriter> {
         self.remove(generation)?;
-        self.check_free_space(bytes)?;
+
+        // On a nearly full disk, a small snapshot is the only way to get rid of a long log.
+        let log_room_bytes = LOG_ROOM_BYTES.min(self.disk.free_bytes().unwrap_or(u64::MAX) / 2);
+        self.check_free_space(bytes.saturating_add(log_room_bytes))?;
         Ok(GenerationWriter {
             store: self.clone(),
+            log_room_bytes,
             generation,
             values: Some(self.values(generation)?),
             chunks: 0,
@@ -229,14 +233,13 @@ impl SnapshotStore {
         self.remove_all(|_| true)
     }
 
-    /// Checks that the log still has enough free space after a snapshot takes `bytes` more.
-    fn check_free_space(&self, bytes: u64) -> io::Result<()> {
-        let needed = bytes.saturating_add(LOG_ROOM_BYTES);
+    /// Checks that the disk has `needed` bytes free.
+    fn check_free_space(&self, needed: u64) -> io::Result<()> {
         let Some(free) = self.disk.free_bytes().filter(|free| *free < needed) else {
             return Ok(());
         };
 
-        let [free, needed] = [free, needed].map(|bytes| bytes >> 20);
+        let (free, needed) = (free >> 20, needed.div_ceil(1 << 20));
         let name = self.disk.name();
         let message = format!("{name}: {free} MiB are free, but {needed} MiB are needed");
         Err(io::Error::new(io::ErrorKind::StorageFull, message))
@@ -305,6 +308,8 @@ impl StoredSnapshot {
 /// is deleted.
 pub struct GenerationWriter {
     store: SnapshotStore,
+    /// The disk space that must remain free.
+    log_room_bytes: u64,
     generation: u64,
     /// `None` once finished.
     values: Option<Arc<dyn Values>>,
@@ -318,7 +323,7 @@ impl GenerationWriter {
     ///
     /// Fails with `StorageFull` like [`SnapshotStore::begin`], or on an I/O error.
     pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
-        self.store.check_free_space(chunk.len() as u64)?;
+        self.store.check_free_space(chunk.len() as u64 + self.log_room_bytes)?;
 
         let compressed = lz4_flex::block::compress_prepend_size(chunk);
         let mut rest = compressed.as_slice();

@@ -149,11 +149,16 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
                 continue;
             }
 
+            let file_count = writer.log.file_count();
             writer.tend();
             if closed {
                 return;
             }
-            thread::park_timeout(TEND_INTERVAL);
+
+            // Keep removing obsolete files, because writes may be waiting for their space.
+            if writer.log.file_count() == file_count {
+                thread::park_timeout(TEND_INTERVAL);
+            }
         }
     })?;
 

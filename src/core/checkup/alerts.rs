@@ -69,6 +69,7 @@ mod tests {
         ("slow_disk", Ok("RoostSlowDisk")),
         ("snapshot", Ok("RoostSnapshotFails")),
         ("stalled", Ok("RoostNodeStalls")),
+        ("state_size", Ok("RoostStateAlmostFull")),
         ("subscriptions", Ok("RoostNearLimit")),
         ("suspects", Ok("RoostProvidersSilent")),
         ("unhealthy", Ok("RoostInstancesUnhealthy")),

@@ -36,7 +36,15 @@ struct Resource {
     remedy: &'static str,
 }
 
-const RESOURCES: [Resource; 8] = [
+const RESOURCES: [Resource; 9] = [
+    Resource {
+        code: "state_size",
+        name: "space for znodes, keys and sessions",
+        used: |facts| facts.gauge("roost_state_bytes"),
+        max: "roost_state_max_bytes",
+        remedy: "at 100 %, the cluster rejects new data: delete unused data, or raise the limit \
+             (docs/CAPACITY.md)",
+    },
     Resource {
         code: "disk",
         name: "disk space",

@@ -69,7 +69,13 @@ fn each_problem_of_a_node_is_found_and_names_the_node() {
     let day_s = 86_400.0;
     let expires = |days: f64| NOW_MS as f64 / 1e3 + days * day_s;
     type Gauges<'a> = &'a [(&'a str, f64)];
-    let cases: [(Gauges<'_>, &str, Urgency, &str); 11] = [
+    let cases: [(Gauges<'_>, &str, Urgency, &str); 12] = [
+        (
+            &[("roost_state_bytes", 80.0), ("roost_state_max_bytes", 100.0)],
+            "state_size",
+            Urgency::Warning,
+            "80 % on node 2",
+        ),
         (
             &[
                 ("roost_disk_size_bytes", 1e9),

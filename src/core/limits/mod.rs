@@ -410,9 +410,20 @@ pub const STORE_VALUE_BYTES_MAX: usize = 48 << 10;
 /// Size of a log file, in bytes. The log then rolls over to a new file. A larger write gets its own
 /// file.
 pub const LOG_FILE_BYTES: u64 = 8 << 20;
-/// Disk space that is reserved for the log when writing a snapshot, in bytes. A node without space
-/// for a new snapshot keeps using the previous one.
+/// Disk space that is reserved for the log when writing a snapshot, in bytes, or half of the free
+/// space if that is less. A node without space for a new snapshot keeps using the previous one.
 pub const LOG_ROOM_BYTES: u64 = 2 * LOG_FILE_BYTES;
+/// Disk space that a node holds in a file, in bytes. When the disk is full, the node releases it,
+/// so that it can still start and delete data.
+pub const DISK_RESERVE_BYTES: u64 = 2 * LOG_FILE_BYTES;
+/// The lowest limit on the size of the state, in bytes. A configuration with a lower one is
+/// rejected.
+pub const STATE_LIMIT_BYTES_MIN: u64 = 1 << 20;
+/// Maximum size of a registration or a system record that a full cluster still accepts, in bytes. A
+/// larger one is rejected like any other data.
+pub const RESERVED_REGISTRATION_BYTES_MAX: u64 = 64 << 10;
+/// Like [`RESERVED_REGISTRATION_BYTES_MAX`], for a lock.
+pub const RESERVED_LOCK_BYTES_MAX: u64 = 4 << 10;
 /// Maximum memory for caching log entries that followers or the state machine will need soon, in
 /// bytes. Older entries are read from storage.
 pub const LOG_CACHE_BYTES_MAX: usize = 2 << 20;

@@ -41,7 +41,7 @@ pub(super) struct Results {
     by_key: OrdMap<(SessionId, Arc<str>), Zxid>,
 
     /// The total encoded size of the results.
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 impl Results {

@@ -28,7 +28,7 @@ pub(super) struct KeyIndex {
     deleted: OrdSet<(Zxid, Data)>,
 
     /// The total length of the keys in `deleted`.
-    deleted_bytes: usize,
+    pub(super) deleted_bytes: usize,
     /// The zxid of the latest deletion of each key in `deleted`.
     last_deleted: OrdMap<Data, Zxid>,
     /// The keys in `present` that ranges leave out. Derived from their `KeyState`.

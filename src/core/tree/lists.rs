@@ -6,6 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::Tree;
+use super::size::acl_bytes;
 use crate::identity::{guest, matches_authority, may_subscribe_to_all, permits, superuser};
 use crate::types::{Acl, AclId, AclList, Perms};
 
@@ -17,6 +18,8 @@ pub(super) struct AclTable {
     /// The identities that have read access to a list that is not world-readable, with the number
     /// of entries that grant it.
     readers: OrdMap<AclId, u64>,
+    /// The approximate memory for the lists and their readers.
+    pub(super) bytes: u64,
 }
 
 /// Returns the shared list for `rules` and increments its reference count. The empty list is not
@@ -32,6 +35,7 @@ pub(super) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
             for id in readers(&rules) {
                 *acls.readers.entry(id.clone()).or_insert(0) += 1;
             }
+            acls.bytes += acl_bytes(&rules);
             Arc::from(rules)
         }
     };
@@ -49,6 +53,7 @@ pub(super) fn release(acls: &mut AclTable, list: &AclList) {
     }
 
     acls.lists.remove(list);
+    acls.bytes -= acl_bytes(list);
     for id in readers(list) {
         if let Some(entries) = acls.readers.get_mut(id) {
             *entries -= 1;

@@ -68,6 +68,7 @@ mod secrets;
 mod services;
 mod sessions;
 mod shown;
+mod size;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -109,6 +110,7 @@ pub use read::looked_up;
 pub use services::{ListState, Lists, Services};
 pub use sessions::Session;
 pub use shown::{ClientEvent, ClientView};
+pub use size::WritePriority;
 pub use snapshot::SnapshotWriter;
 pub use visibility::Visibility;
 pub use watch_resume::ServiceRemovals;

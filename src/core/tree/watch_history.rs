@@ -99,6 +99,11 @@ impl HistoryTable {
 pub(super) struct WatchHistory([HistoryTable; KINDS.len()]);
 
 impl WatchHistory {
+    /// Returns the total size of the names in all tables.
+    pub(super) fn bytes(&self) -> usize {
+        self.0.iter().map(|table| table.name_bytes).sum()
+    }
+
     /// Returns the revision of an entry.
     pub(super) fn get(&self, kind: HistoryKind, name: &[u8]) -> Option<Zxid> {
         self.0[kind as usize].revisions.get(name).copied()

@@ -57,6 +57,8 @@ pub enum Error {
     Stopping,
     /// Local storage or a socket failed. The message says what failed and how to fix it.
     Io(String),
+    /// The cluster has no space for the write, which had no effect. The message names the limit.
+    NoSpace(String),
 }
 
 impl Error {
@@ -74,6 +76,7 @@ impl Error {
             Error::NotInitialized => "not_initialized",
             Error::Stopping => "stopping",
             Error::Io(_) => "io",
+            Error::NoSpace(_) => "quota_exceeded",
         }
     }
 }
@@ -106,7 +109,7 @@ impl fmt::Display for Error {
                      init`, `roost restore` or `roost join`",
             ),
             Error::Stopping => f.write_str("the node is stopping"),
-            Error::Io(what) => f.write_str(what),
+            Error::Io(what) | Error::NoSpace(what) => f.write_str(what),
         }
     }
 }

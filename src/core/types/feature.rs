@@ -170,6 +170,9 @@ table! {
         /// An import can restrict a znode to the [`Readers`](super::Readers) of its original, and
         /// add an application to a Dubbo mapping.
         ProtectedImports = 6,
+        /// Nodes can ask each other how large a state they can hold. Earlier versions do not
+        /// understand that request.
+        CapacityReports = 6,
         /// The pattern of an `export` or `failover` policy can match the folder of a service.
         ServicePatterns = 6,
         /// An override changes only its own fields in the text of a registration, and the effect

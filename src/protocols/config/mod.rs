@@ -14,7 +14,8 @@ use roost_cluster::node::Founder;
 use roost_cluster::raft::Options;
 use roost_core::identity::{Network, SuperDigest};
 use roost_core::limits::{
-    CONTAINER_EMPTY_MS, SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, TTL_MS_MAX,
+    CONTAINER_EMPTY_MS, SESSION_TIMEOUT_MS_MAX, SESSION_TIMEOUT_MS_MIN, STATE_LIMIT_BYTES_MIN,
+    TTL_MS_MAX,
 };
 use roost_core::types::{NodeId, ensure, opaque};
 use roost_core::values;
@@ -58,7 +59,7 @@ macro_rules! interfaces {
             /// Session timeouts.
             #[serde(default)]
             pub sessions: SessionsConfig,
-            /// Cleanup of container and TTL znodes.
+            /// The size limit, and the cleanup of container and TTL znodes.
             #[serde(default)]
             pub znodes: ZnodesConfig,
             /// Which addresses the node may probe.
@@ -262,6 +263,10 @@ section! {
         /// How long the folders that roost created for a service or a namespace are kept once they
         /// are empty, in ms. With 0, they are kept forever.
         pub folder_retention_ms: u64 = 86_400_000,
+        /// The size of the state at which the cluster rejects new data, in bytes. With 0, it
+        /// follows from this node's memory and disk size. The lowest limit of all voters applies.
+        #[serde(deserialize_with = "values::bytes")]
+        pub state_bytes_max: u64 = 0,
     }
 }
 
@@ -388,6 +393,10 @@ impl Config {
         ensure!(
             znodes.folder_retention_ms == 0 || znodes.folder_retention_ms >= 1_000,
             "znodes.folder_retention_ms: must be at least 1000, or 0 to keep empty services forever"
+        );
+        ensure!(
+            znodes.state_bytes_max == 0 || znodes.state_bytes_max >= STATE_LIMIT_BYTES_MIN,
+            "znodes.state_bytes_max: must be at least 1 MiB (1048576), or 0 to derive it from the memory and the disk"
         );
         ensure!(audit.bytes_max >= 1 << 16, "audit.bytes_max: must be at least 65536");
         ensure!(audit.files_kept <= 1_000, "audit.files_kept: must be at most 1000");
@@ -561,6 +570,7 @@ mod tests {
                 "[raft]\nsnapshot_log_bytes = \"64 apples\"\n[cluster]",
                 "such as 67108864",
             ),
+            ("[cluster]", "[znodes]\nstate_bytes_max = 512\n[cluster]", "at least 1 MiB"),
             ("[cluster]", "[raft]\nsnapshot_log_bytes = true\n[cluster]", "\"64MiB\""),
             ("[cluster]", "[access]\nsuper_digest = \"super:test\"\n[cluster]", "super_digest"),
         ] {

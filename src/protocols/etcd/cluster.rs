@@ -15,10 +15,15 @@ use super::calls::{
 use super::error::node_error_status;
 use super::kv::requested_zxid;
 use super::messages::{
-    Anything, CompactionRequest, Done, Member, MemberListRequest, MemberListResponse,
-    StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, Anything, CompactionRequest, Done, Member,
+    MemberListRequest, MemberListResponse, StatusResponse,
 };
 use crate::http_server::grpc::{Code, Status};
+
+/// The action that lists the active alarms.
+const ALARM_GET: i32 = 0;
+/// The alarm of a cluster that is full.
+const ALARM_NOSPACE: i32 = 1;
 
 /// The etcd methods that roost does not implement: the prefix of the gRPC method, the prefix of the
 /// JSON path, and the alternative to suggest.
@@ -73,7 +78,7 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
             &["/v3/maintenance/status"],
             maintenance_status,
         )
-        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], no_op)
+        .unary(policy, "/etcdserverpb.Maintenance/Alarm", &["/v3/maintenance/alarm"], alarm)
         .unary(
             policy,
             "/etcdserverpb.Maintenance/Defragment",
@@ -84,9 +89,20 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
 }
 
 /// Succeeds without doing anything, so that existing compaction and defragmentation jobs keep
-/// working. roost bounds its history and files automatically, and raises no alarms.
+/// working. roost bounds its history and files automatically.
 async fn no_op(client: EtcdClient, _: Anything) -> Result<Done, Status> {
     Ok(Done { header: client.server.header(client.node().local().zxid()) })
+}
+
+/// Lists `NOSPACE` while the cluster is full. The alarm clears itself, so activating or
+/// deactivating it does nothing.
+async fn alarm(client: EtcdClient, request: AlarmRequest) -> Result<AlarmResponse, Status> {
+    let node = client.node();
+    let is_listed = request.action == ALARM_GET && node.is_full();
+    let alarm = is_listed.then(|| AlarmMember { memberID: node.id(), alarm: ALARM_NOSPACE });
+
+    let header = client.server.header(node.local().zxid());
+    Ok(AlarmResponse { header, alarms: Vec::from_iter(alarm) })
 }
 
 /// Only validates the revision. A future revision fails, because the client probably meant another
@@ -99,13 +115,17 @@ async fn compact(client: EtcdClient, request: CompactionRequest) -> Result<Done,
 async fn maintenance_status(client: EtcdClient, _: Anything) -> Result<StatusResponse, Status> {
     let tree = client.node().local();
     let status = client.node().cluster().local_status();
-    let bytes = i64::try_from(tree.data_bytes()).unwrap_or(i64::MAX);
+    let bytes = i64::try_from(tree.state_bytes()).unwrap_or(i64::MAX);
+    let quota = client.node().state_bytes_max().and_then(|bytes| i64::try_from(bytes).ok());
 
     // Monitoring tools look for this message, and for a leader ID of 0.
     let leader = client.node().cluster().reachable_leader();
     let mut errors = Vec::from_iter(status.obstacle);
     if leader.is_none() {
         errors.push("etcdserver: no leader".to_owned());
+    }
+    if client.node().is_full() {
+        errors.push(format!("memberID:{} alarm:NOSPACE ", client.node().id()));
     }
 
     Ok(StatusResponse {
@@ -120,6 +140,7 @@ async fn maintenance_status(client: EtcdClient, _: Anything) -> Result<StatusRes
         dbSizeInUse: bytes,
         isLearner: client.node().cluster().is_voter() == Some(false),
         storageVersion: VERSION.to_owned(),
+        dbSizeQuota: quota.unwrap_or_default(),
     })
 }
 

@@ -83,6 +83,8 @@ const SORT_ORDER: &[&str] = &["NONE", "ASCEND", "DESCEND"];
 const SORT_TARGET: &[&str] = &["KEY", "VERSION", "CREATE", "MOD", "VALUE"];
 const COMPARE_RESULT: &[&str] = &["EQUAL", "GREATER", "LESS", "NOT_EQUAL"];
 const COMPARE_TARGET: &[&str] = &["VERSION", "CREATE", "MOD", "VALUE", "LEASE"];
+const ALARM_TYPE: &[&str] = &["NONE", "NOSPACE", "CORRUPT"];
+const ALARM_ACTION: &[&str] = &["GET", "ACTIVATE", "DEACTIVATE"];
 const EVENT_TYPE: &[&str] = &["PUT", "DELETE"];
 const FILTER_TYPE: &[&str] = &["NOPUT", "NODELETE"];
 
@@ -307,6 +309,21 @@ messages! {
         9 dbSizeInUse: int64,
         10 isLearner: bool,
         11 storageVersion: string,
+        12 dbSizeQuota: int64,
+    }
+
+    AlarmRequest {
+        1 action: enum ALARM_ACTION,
+    }
+
+    AlarmMember {
+        1 memberID: uint64,
+        2 alarm: enum ALARM_TYPE,
+    }
+
+    AlarmResponse {
+        1 header: ResponseHeader,
+        2 alarms: [AlarmMember],
     }
 
     AuthStatusResponse {

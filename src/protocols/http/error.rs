@@ -158,9 +158,10 @@ fn status_for_error(error: &Error) -> StatusCode {
         Error::Refused(_) => StatusCode::CONFLICT,
         Error::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         // These are converted to a `Code`, which determines their status.
-        Error::Invalid { .. } | Error::Forbidden { .. } | Error::NotPermitted { .. } => {
-            StatusCode::BAD_REQUEST
-        }
+        Error::Invalid { .. }
+        | Error::Forbidden { .. }
+        | Error::NotPermitted { .. }
+        | Error::NoSpace(_) => StatusCode::BAD_REQUEST,
         Error::OutcomeUnknown | Error::Io(_) => StatusCode::INTERNAL_SERVER_ERROR,
     }
 }

@@ -228,6 +228,7 @@ impl From<Error> for ServiceError {
         let (code, multi_index, rule) = match error {
             Error::Invalid { multi_index, .. } => (Code::BadArguments, multi_index, None),
             Error::NotPermitted { multi_index, .. } => (Code::NoAuth, multi_index, None),
+            Error::NoSpace(_) => (Code::QuotaExceeded, None, None),
             Error::Forbidden { rule, multi_index, .. } => (Code::NoAuth, multi_index, Some(rule)),
             error => {
                 let retry_after_ms = match &error {

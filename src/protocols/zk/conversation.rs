@@ -288,6 +288,7 @@ impl ConnectionState {
                     Error::Invalid { multi_index, .. } => reject(Code::BadArguments, multi_index),
                     Error::Forbidden { multi_index, .. }
                     | Error::NotPermitted { multi_index, .. } => reject(Code::NoAuth, multi_index),
+                    Error::NoSpace(_) => reject(Code::QuotaExceeded, None),
                     Error::TooLarge { .. } => Err(Code::BadArguments.number()),
                     Error::Stopping | Error::NotInitialized => return Err(NOT_SERVING),
                     // There is no leader, or the queue is full. Submit the write again later.

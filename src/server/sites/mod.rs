@@ -213,11 +213,25 @@ impl Importing {
         let transactions =
             work_on(changes.len(), || sites::import_transactions(&self.node.local(), changes));
 
-        for changes in transactions {
-            self.submit(Op::Import { site: site.to_owned(), changes, term: self.term }).await?;
+        let import = |changes| Op::Import { site: site.to_owned(), changes, term: self.term };
+        let mut outcome = Ok(());
+        for mut changes in transactions {
+            if outcome.is_ok() {
+                match self.submit(import(changes.clone())).await {
+                    Ok(()) => continue,
+                    Err(err @ Error::NoSpace(_)) => outcome = Err(err),
+                    Err(err) => return Err(err),
+                }
+            }
+
+            // A full cluster must still stop listing the instances that are gone.
+            changes.retain(|change| matches!(change, ImportChange::Remove { .. }));
+            if !changes.is_empty() {
+                self.submit(import(changes)).await?;
+            }
         }
 
-        Ok(())
+        outcome
     }
 
     /// Submits `op` as the registry itself. A rejection by the tree is not an error, because it

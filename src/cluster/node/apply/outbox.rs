@@ -20,10 +20,13 @@ use roost_core::watch::WatcherId;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
+use crate::node::capacity::admission::SpaceClaim;
 
 struct Slot {
     encoded: Bytes,
     waiter: Waiter,
+    /// How much the transaction can add to the state, in bytes.
+    growth: u64,
 }
 
 /// The recipient of a transaction's result.
@@ -62,17 +65,36 @@ pub(crate) struct Outbox {
 
     /// The total size of the encoded transactions.
     bytes: usize,
+    /// The total growth of the slots.
+    growth: u64,
 }
 
 impl Outbox {
     pub(crate) fn new() -> Outbox {
-        Outbox { slots: VecDeque::new(), front_seq: 1, cursor: 1, sent_before_rewind: 0, bytes: 0 }
+        Outbox {
+            slots: VecDeque::new(),
+            front_seq: 1,
+            cursor: 1,
+            sent_before_rewind: 0,
+            bytes: 0,
+            growth: 0,
+        }
     }
 
     /// Appends an encoded transaction, overwriting its sequence number with the next one. Its
-    /// result will go to `waiter`. Fails with `Busy` if the queue is full.
-    pub(crate) fn push(&mut self, mut encoded: Vec<u8>, waiter: Waiter) -> Result<(), Error> {
-        if self.slots.len() >= OUTBOX_TXNS_MAX || self.bytes + encoded.len() > OUTBOX_BYTES_MAX {
+    /// result will go to `waiter`. Fails with `Busy` if the queue is full, or if the queued
+    /// transactions may use up the space that `claim` needs.
+    pub(crate) fn push(
+        &mut self,
+        mut encoded: Vec<u8>,
+        waiter: Waiter,
+        claim: SpaceClaim,
+    ) -> Result<(), Error> {
+        let lacks_space = claim.growth > 0 && self.growth > claim.pending_growth_max;
+        if lacks_space
+            || self.slots.len() >= OUTBOX_TXNS_MAX
+            || self.bytes + encoded.len() > OUTBOX_BYTES_MAX
+        {
             return Err(Error::Busy { what: "the node's write queue", retry_after_ms: 100 });
         }
 
@@ -81,7 +103,8 @@ impl Outbox {
         tracing::debug!(seq, bytes = encoded.len(), "queued a write for the leader");
 
         self.bytes += encoded.len();
-        self.slots.push_back(Slot { encoded: encoded.into(), waiter });
+        self.growth += claim.growth;
+        self.slots.push_back(Slot { encoded: encoded.into(), waiter, growth: claim.growth });
         Ok(())
     }
 
@@ -156,6 +179,7 @@ impl Outbox {
     fn pop(&mut self) -> Option<Slot> {
         let slot = self.slots.pop_front()?;
         self.bytes -= slot.encoded.len();
+        self.growth -= slot.growth;
         self.front_seq += 1;
         self.cursor = self.cursor.max(self.front_seq);
 
@@ -222,7 +246,7 @@ mod tests {
     /// Queues a transaction and returns the receiver for its result.
     fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
-        outbox.push(encoded(), Waiter::Once(waiter)).map(|()| receiver)
+        outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default()).map(|()| receiver)
     }
 
     fn txn(op: Op) -> Txn {
@@ -323,7 +347,9 @@ mod tests {
         let mut outbox = Outbox::new();
         let (waiter, mut keyed) = oneshot::channel();
         let with_key = Txn { idempotency_key: Some("k".into()), ..txn(check()) };
-        outbox.push(encode(&with_key).unwrap(), Waiter::Once(waiter)).unwrap();
+        outbox
+            .push(encode(&with_key).unwrap(), Waiter::Once(waiter), SpaceClaim::default())
+            .unwrap();
         let mut unkeyed = push(&mut outbox).unwrap();
         let mut later = push(&mut outbox).unwrap();
         outbox.take_unsent(9, usize::MAX);

@@ -41,6 +41,9 @@ pub struct ProcessInfo {
     pub gauges: Option<Arc<dyn Fn() -> Vec<Gauge> + Send + Sync>>,
     /// Returns the status of the node's certificate, if it has one.
     pub certificate: Option<Arc<dyn Fn() -> Certificate + Send + Sync>>,
+    /// The limit on the size of the state, in bytes. With `None`, it follows from the memory and
+    /// the disk.
+    pub state_bytes_max: Option<u64>,
 }
 
 impl NodeMonitoring<'_> {
@@ -156,7 +159,7 @@ impl NodeMonitoring<'_> {
     }
 
     fn local_facts(self) -> Facts {
-        let ProcessInfo { settings, gauges, certificate } =
+        let ProcessInfo { settings, gauges, certificate, .. } =
             &self.node.inner.monitoring.surroundings;
         let process_gauges = gauges.as_ref().map(|gauges| gauges()).unwrap_or_default();
         let gauges = self.gauges().into_iter().chain(process_gauges);

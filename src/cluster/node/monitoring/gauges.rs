@@ -165,6 +165,7 @@ impl NodeMonitoring<'_> {
 
         gauges.extend(expiry_gauges(applier));
         gauges.extend(self.vital_gauges());
+        gauges.extend(self.node.capacity_gauges());
         gauges.extend(self.node.sessions().arrival_gauges());
         gauges.extend(self.node.sessions().unread_gauges());
         gauges.extend(storage_gauges(&wal.stats()));

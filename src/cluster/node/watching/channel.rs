@@ -217,7 +217,7 @@ impl Channel {
         // Lend the identities to the transaction rather than cloning them. They are put back below.
         let mut request = Txn::new(self.session, std::mem::take(&mut self.authority), *op);
         request.owner = (!self.session.is_none()).then_some(self.owner);
-        let outcome = self.node.enqueue(&mut request, Waiter::Channel(self.id));
+        let outcome = self.node.enqueue_if_space(&mut request, Waiter::Channel(self.id));
         self.authority = request.authority;
         outcome.map_err(|err| (err, Box::new(request.op)))
     }

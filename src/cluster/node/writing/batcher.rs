@@ -72,6 +72,9 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
         // ones small too.
         typical_txns = txns.len().max(typical_txns - typical_txns.div_ceil(8));
 
+        let bytes = txns.iter().map(Bytes::len).sum();
+        node.inner.capacity.disk.wait_to_append(bytes).await;
+
         let encoded = batch::encode(node.batch_time(), &txns);
         applier.counters.proposals.lock().record_size(encoded.len() as u64);
         let (applier, started_us) = (applier.clone(), applier.clock.now_micros());

@@ -204,8 +204,11 @@ fn a_finished_snapshot_survives_a_crash() {
 fn a_snapshot_leaves_space_for_the_log() {
     let disks = MemoryDisks::new();
     let store = SnapshotStore::in_memory(disks.clone(), None).unwrap();
-    disks.set_free_bytes(Some(LOG_ROOM_BYTES + 100));
-    assert_eq!(store.begin(1, 101).err().unwrap().kind(), io::ErrorKind::StorageFull);
+    for (free, largest) in [(200, 100), (3 * LOG_ROOM_BYTES, 2 * LOG_ROOM_BYTES)] {
+        disks.set_free_bytes(Some(free));
+        assert!(store.begin(1, largest).is_ok());
+        assert_eq!(store.begin(1, largest + 1).err().unwrap().kind(), io::ErrorKind::StorageFull);
+    }
 
     let mut writer = store.begin(1, 100).unwrap();
     writer.push(&[1; 100]).unwrap();

@@ -1,0 +1,131 @@
+//! Decides whether the cluster has space for a client's write.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use roost_core::identity::client_address;
+use roost_core::tree::WritePriority;
+use roost_core::types::{Error, NodeId, Txn};
+
+use super::voters::LimitSource;
+use crate::node::Node;
+
+/// The reserves are percentages of the limit, or of this many bytes if that is more.
+const RESERVE_BASIS_BYTES_MIN: u64 = 8 << 20;
+
+/// The limit on the size of the state, as this node knows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct StateLimit {
+    pub(super) bytes_max: u64,
+    /// The voter that determines the limit.
+    pub(super) node: NodeId,
+    pub(super) source: LimitSource,
+    /// The size at which the reserves begin. This is the limit, unless the state was already larger
+    /// when the limit took effect. Such a cluster must still accept sessions and registrations.
+    pub(super) baseline_bytes: u64,
+    /// A node that is needed for writes but cannot compact its log.
+    pub(super) full_disk: Option<NodeId>,
+    /// The number of nodes that accept writes, and so share the remaining space.
+    pub(super) members: u64,
+}
+
+/// The space that a write takes up until it is applied.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct SpaceClaim {
+    /// How much the write can add to the state.
+    pub(crate) growth: u64,
+    /// How much this node's earlier pending writes may add, if this one is to be accepted.
+    pub(crate) pending_growth_max: u64,
+}
+
+impl StateLimit {
+    pub(super) const NONE: StateLimit = StateLimit {
+        bytes_max: u64::MAX,
+        node: 0,
+        source: LimitSource::Configuration,
+        baseline_bytes: u64::MAX,
+        full_disk: None,
+        members: 1,
+    };
+
+    /// Returns the baseline for a state of `used` bytes. It follows a shrinking state down to the
+    /// limit, and never follows a growing one.
+    pub(super) fn baseline_at(&self, used: u64) -> u64 {
+        self.baseline_bytes.min(used).max(self.bytes_max)
+    }
+
+    /// Returns the size of the state at which writes with `priority` are rejected.
+    fn ceiling(&self, priority: WritePriority, used: u64) -> u64 {
+        let reserve_percent = match priority {
+            WritePriority::Data => return self.bytes_max,
+            WritePriority::Lock => 5,
+            WritePriority::Registration => 15,
+            WritePriority::Session => 18,
+            WritePriority::System => 20,
+        };
+        let reserve = self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100 * reserve_percent;
+        self.baseline_at(used).saturating_add(reserve)
+    }
+
+    /// Checks a write that adds `growth` bytes to a state of `used` bytes. `priority` is only
+    /// called if space is getting scarce.
+    pub(super) fn claim(
+        &self,
+        used: u64,
+        growth: u64,
+        priority: impl FnOnce() -> WritePriority,
+    ) -> Result<SpaceClaim, Error> {
+        let is_scarce = used + growth > self.bytes_max / 2 && growth > 0;
+        let priority =
+            if is_scarce || self.full_disk.is_some() { priority() } else { WritePriority::Data };
+
+        // Even a write that leaves the state as large as it is makes the log longer.
+        if let Some(node) = self.full_disk
+            && priority < WritePriority::Registration
+        {
+            return Err(Error::NoSpace(format!(
+                "the cluster is full: node {node} has no disk space to compact its log. Delete \
+                 data or free up disk space (docs/CAPACITY.md)"
+            )));
+        }
+        if growth == 0 {
+            return Ok(SpaceClaim::default());
+        }
+
+        match self.ceiling(priority, used).checked_sub(used + growth) {
+            Some(left) => Ok(SpaceClaim { growth, pending_growth_max: left / self.members }),
+            None => Err(Error::NoSpace(format!(
+                "the cluster is full: this write would take its state over the limit of {} MiB, \
+                 which is set by {} of node {}. Delete data or raise the limit (docs/CAPACITY.md)",
+                self.bytes_max >> 20,
+                self.source.describe(),
+                self.node
+            ))),
+        }
+    }
+}
+
+impl Node {
+    /// Checks that there is space for a client's `request`. Fails with `NoSpace`.
+    pub(crate) fn claim_space(&self, request: &Txn) -> Result<SpaceClaim, Error> {
+        let Txn { session, op, .. } = request;
+        let tree = self.local();
+        let Some(growth) = tree.growth(*session, op) else { return Ok(SpaceClaim::default()) };
+
+        let capacity = &self.inner.capacity;
+        let limit = *capacity.limit.lock();
+        let claim = limit.claim(tree.state_bytes(), growth, || tree.write_priority(*session, op));
+        let Err(err) = claim else { return claim };
+
+        // The retry of a write that has been applied must get its result.
+        let key = request.idempotency_key.as_deref();
+        if key.is_some_and(|key| tree.stored_result(*session, key).is_some()) {
+            return Ok(SpaceClaim::default());
+        }
+
+        // ZooKeeper's and etcd's errors cannot carry the reason, so `roost doctor` shows it.
+        let client = client_address(&request.authority);
+        self.inner.access.refusals.record(client, &err.to_string(), self.wall_ms());
+        capacity.rejections.fetch_add(1, Relaxed);
+        Err(err)
+    }
+}

@@ -1,0 +1,96 @@
+//! Keeps clients from exhausting the memory or the disks of the cluster.
+//!
+//! | file | task |
+//! |---|---|
+//! | `voters` | derives the limit on the state from the resources of the voters |
+//! | `admission` | rejects the writes that would exceed that limit |
+//! | `disk` | keeps the log from taking the space that the next snapshot needs |
+//!
+//! None of this is replicated. The client's own node rejects a write before it reaches the log,
+//! where even a rejected transaction would take disk space. Whatever is in the log or in a snapshot
+//! is always applied, so a state of any size can be opened.
+
+pub(super) mod admission;
+pub(super) mod disk;
+#[cfg(test)]
+mod tests;
+pub(super) mod voters;
+
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
+
+use roost_core::limits::DATA_BYTES_MAX;
+
+use super::{Gauge, Node};
+use admission::StateLimit;
+use disk::DiskMonitor;
+
+pub(super) struct CapacityState {
+    /// `None` for a node in memory, which has no limit.
+    data_dir: Option<PathBuf>,
+    /// The operator's limit on the state, which replaces the default.
+    configured_bytes_max: Option<u64>,
+    /// What this node last found out about its own resources.
+    report: Mutex<Option<voters::CapacityReport>>,
+    limit: Mutex<StateLimit>,
+    pub(super) disk: DiskMonitor,
+    /// The number of writes that were rejected for lack of space.
+    rejections: AtomicU64,
+}
+
+impl CapacityState {
+    pub(super) fn new(data_dir: Option<&Path>, configured_bytes_max: Option<u64>) -> CapacityState {
+        CapacityState {
+            data_dir: data_dir.map(Path::to_path_buf),
+            configured_bytes_max,
+            report: Mutex::default(),
+            limit: Mutex::new(StateLimit::NONE),
+            disk: DiskMonitor::default(),
+            rejections: AtomicU64::new(0),
+        }
+    }
+}
+
+/// Measures this node's resources, and starts the tasks that keep the limits up to date.
+pub(super) async fn start(node: &Node) {
+    let Some(data_dir) = node.inner.capacity.data_dir.clone() else { return };
+
+    disk::measure(node, &data_dir).await;
+    node.spawn_essential("the disk space monitor", disk::run(node.clone(), data_dir));
+    node.spawn_essential("the state limit task", voters::run(node.clone()));
+}
+
+impl Node {
+    /// Returns the size of the state at which the cluster rejects new data, if there is a limit.
+    pub fn state_bytes_max(&self) -> Option<u64> {
+        Some(self.inner.capacity.limit.lock().bytes_max).filter(|bytes| *bytes < u64::MAX)
+    }
+
+    /// Returns whether the cluster is out of space. The write that would cross the limit is
+    /// rejected, so this includes a state that is just below it.
+    pub fn is_full(&self) -> bool {
+        let limit = *self.inner.capacity.limit.lock();
+        let margin = (DATA_BYTES_MAX as u64).min(limit.bytes_max / 10);
+        limit.full_disk.is_some() || self.local().state_bytes() >= limit.bytes_max - margin
+    }
+
+    /// Limits the state of a node in memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_state_bytes_max(&self, bytes_max: u64) {
+        let baseline_bytes = self.local().state_bytes().max(bytes_max);
+        *self.inner.capacity.limit.lock() =
+            StateLimit { bytes_max, baseline_bytes, node: self.id(), ..StateLimit::NONE };
+    }
+
+    pub(super) fn capacity_gauges(&self) -> [Gauge; 4] {
+        let capacity = &self.inner.capacity;
+        [
+            ("roost_state_bytes", self.local().state_bytes() as f64),
+            ("roost_state_max_bytes", self.state_bytes_max().unwrap_or(u64::MAX) as f64),
+            ("roost_state_full", f64::from(u8::from(self.is_full()))),
+            ("roost_state_writes_rejected", capacity.rejections.load(Relaxed) as f64),
+        ]
+    }
+}
