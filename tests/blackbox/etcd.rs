@@ -30,14 +30,21 @@ pub(crate) struct Etcd {
 impl Etcd {
     /// Sends a request that must succeed, and returns the response.
     pub(crate) async fn call(&self, method: &str, request: Value) -> Value {
+        let (status, body) = self.send(method, &request).await;
+        assert!(status.is_success(), "{method} {request}: {status} {body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
+    /// Sends a request, and returns the status and body of the response.
+    pub(crate) async fn send(
+        &self,
+        method: &str,
+        request: &Value,
+    ) -> (reqwest::StatusCode, String) {
         let http = reqwest::Client::builder().no_proxy().build().unwrap();
         let url = format!("http://127.0.0.1:{}/v3/{method}", self.port);
         let response = http.post(url).body(request.to_string()).send().await.unwrap();
-
-        let status = response.status();
-        let body = response.text().await.unwrap();
-        assert!(status.is_success(), "{method} {request}: {status} {body}");
-        serde_json::from_str(&body).unwrap()
+        (response.status(), response.text().await.unwrap())
     }
 
     /// Grants a lease and returns its id in decimal.

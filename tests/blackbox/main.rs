@@ -9,6 +9,7 @@ mod alive;
 mod backup;
 mod bounds;
 mod by_service;
+mod capacity;
 mod cli;
 mod copies;
 mod crash;

@@ -20,7 +20,13 @@ pub(crate) struct TestNode {
 
 impl TestNode {
     pub(crate) async fn start() -> TestNode {
+        TestNode::start_with("").await
+    }
+
+    /// Like `start`, with additional configuration `sections`.
+    pub(crate) async fn start_with(sections: &str) -> TestNode {
         let cluster = Cluster::start_with(1..=1, |node, ports| {
+            node.more += sections;
             for (protocol, index) in [
                 ("zk", ZK_PORT_INDEX),
                 ("etcd", ETCD_PORT_INDEX),

@@ -76,6 +76,13 @@ impl ZooKeeper {
         }
     }
 
+    /// Tries to create a znode, which must fail, and returns the error number.
+    pub(crate) async fn create_error(&mut self, path: &str, data: &str) -> i32 {
+        let create = WriteOp::Create(Create::open(path, data.as_bytes(), 0));
+        let (_, response) = self.connection.ask(&Request::Write(create)).await.unwrap();
+        response.unwrap_err()
+    }
+
     /// Deletes a znode, and returns whether it existed. Panics if the connection is lost.
     pub(crate) async fn delete(&mut self, path: &str) -> bool {
         let delete = WriteOp::Delete(PathVersion { path: path.to_owned(), version: -1 });

@@ -47,8 +47,8 @@ fn check_rejected_clients(cluster: &Cluster<'_>) -> Option<Finding> {
     let descriptions: Vec<String> =
         clients.iter().map(|client| describe_rejection(client, cluster.now_ms)).collect();
     let remedy = "fix the reported causes: give each client valid credentials or a valid certificate, \
-         grant the missing permissions (docs/SECURITY.md), or correct the policy. The clients \
-         then register again automatically. `roost access show` lists users and permissions, and \
+         grant the missing permissions (docs/SECURITY.md), correct the policy, or free up space. \
+         The clients then register again automatically. `roost access show` lists users and permissions, and \
          `roost audit` lists the rejected requests";
     about(Urgency::Warning, "refused_clients", "clients are being rejected", &descriptions, remedy)
 }
