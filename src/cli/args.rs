@@ -8,7 +8,6 @@ use clap::builder::{BoolishValueParser, PossibleValuesParser};
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
-use roost_client::client::model::Member;
 use roost_client::sdk::Registry;
 use roost_protocols::config::INTERFACES;
 
@@ -17,7 +16,7 @@ use super::agent::args::{RenderArgs, RunArgs};
 use super::backup::BackupArgs;
 use super::bench::args::BenchArgs;
 use super::cert::{CertCommand, TlsArgs};
-use super::cluster::{AddressArgs, JoinArgs};
+use super::cluster::{AddressArgs, InitArgs, JoinArgs};
 use super::dev::DevArgs;
 use super::drain::DrainArgs;
 use super::dump::DumpArgs;
@@ -35,6 +34,7 @@ use super::prepare::PrepareArgs;
 use super::protection::ProtectionCommand;
 use super::prune::PruneArgs;
 use super::reason;
+use super::recover::RecoverArgs;
 use super::restore::RestoreArgs;
 use super::service::{InstanceArgs, NamespaceArgs};
 use super::session::SessionCommand;
@@ -245,7 +245,7 @@ pub enum Command {
     Dev(DevArgs),
     /// Run a cluster node.
     Serve(ServeArgs),
-    /// Generate the configuration, certificates and secrets for a new cluster.
+    /// Generate the configuration, certificates and secrets for a new cluster or a new node.
     ///
     /// Creates one directory per node and prints the next steps. The cluster requires TLS and
     /// authentication from the start. Run this on a trusted machine. Existing files are never
@@ -277,6 +277,12 @@ pub enum Command {
     Backup(BackupArgs),
     /// Start a new cluster from a backup, or restore one path into a running cluster.
     Restore(RestoreArgs),
+    /// Start a new cluster from a surviving node, after a majority of the disks were lost.
+    ///
+    /// Run this on the machine of a node with automatic membership, whether it is running or not.
+    /// The node keeps everything in its log, and becomes the only voter of a cluster with a new id,
+    /// which the empty nodes then join. Writes that had not reached the node are lost.
+    Recover(RecoverArgs),
     /// Mirror data between roost and ZooKeeper, etcd, Consul, Eureka or Nacos.
     ///
     /// Copies a tree between ZooKeeper and roost, or service instances between roost and etcd,
@@ -446,23 +452,10 @@ pub enum Verb {
     /// precedence in both modes.
     Mode(ModeArgs),
     /// Create a new cluster.
-    Init {
-        /// Create the cluster in strict mode, in which a timeout always removes an instance. The
-        /// default is protective mode. See `roost mode --help`.
-        #[arg(long)]
-        strict: bool,
-        /// A voting member: its id, peer address, client address and optional ZooKeeper address.
-        /// Repeat for each voter.
-        #[arg(
-            long,
-            required = true,
-            env = "ROOST_MEMBERS",
-            value_delimiter = ' ',
-            value_name = "ID=PEER_ADDR,HTTP_ADDR[,ZK_ADDR]",
-            value_parser = parse::member
-        )]
-        member: Vec<Member>,
-    },
+    ///
+    /// With --wait, the command is safe to run at every deployment. It succeeds without a change if
+    /// the cluster exists, and fails if the record shows that the cluster has lost all its disks.
+    Init(InitArgs),
     /// Add a node to the cluster. It becomes a voter once it has caught up.
     Join(JoinArgs),
     /// Update a member's addresses. It must already be reachable at the new ones.
@@ -810,6 +803,9 @@ mod tests {
         "backup verify --identity key file",
         "backup key file",
         "restore file",
+        "restore file --wait --nodes 5",
+        "init --wait --record file",
+        "recover --force",
         "restore file --path /services/web --overwrite",
         "prepare roost-1 roost-2 roost-3",
         "prune --dry-run",

@@ -11,10 +11,12 @@ use roost_client::client::model::{
     Checkup, Cluster, ClusterMode, Finding, Member, NewAddresses, NodeStatus, Urgency,
 };
 
-use super::Context;
+use super::founding::{self, WaitArgs};
 use super::output::{
     CliError, cell, escape_controls, items, local, status_table, table_with_heading,
 };
+use super::record::RecordPlace;
+use super::{Context, parse};
 
 /// How long to wait for each member's digest.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,6 +29,31 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The finding of a node that cannot reach a quorum. Other nodes may still have one.
 const NO_WRITES: &str = "no_writes";
+
+#[derive(Debug, clap::Args)]
+pub struct InitArgs {
+    /// Create the cluster in strict mode, in which a timeout always removes an instance. The
+    /// default is protective mode. See `roost mode --help`.
+    #[arg(long)]
+    pub strict: bool,
+    /// A voting member: its id, peer address, client address and optional ZooKeeper address.
+    /// Repeat for each voter.
+    #[arg(
+        long,
+        required_unless_present = "wait",
+        env = "ROOST_MEMBERS",
+        value_delimiter = ' ',
+        value_name = "ID=PEER_ADDR,HTTP_ADDR[,ZK_ADDR]",
+        value_parser = parse::member
+    )]
+    pub member: Vec<Member>,
+    #[command(flatten)]
+    pub waiting: WaitArgs,
+    /// With --wait, the file that records that the cluster has been created. Keep it apart from the
+    /// nodes' disks: it prevents an empty registry from being created after they are lost.
+    #[arg(long, value_name = "PLACE", requires = "wait", required_if_eq("wait", "true"))]
+    pub record: Option<RecordPlace>,
+}
 
 #[derive(Debug, clap::Args)]
 pub struct JoinArgs {
@@ -64,12 +91,12 @@ pub struct AddressArgs {
     pub zk: Option<String>,
 }
 
-pub(super) async fn init(
-    context: &Context,
-    members: &[Member],
-    is_strict: bool,
-) -> Result<(), CliError> {
-    let mode = if is_strict { ClusterMode::Strict } else { ClusterMode::Protective };
+pub(super) async fn init(context: &Context, args: &InitArgs) -> Result<(), CliError> {
+    let InitArgs { strict, member: members, waiting, record } = args;
+    let mode = if *strict { ClusterMode::Strict } else { ClusterMode::Protective };
+    if let Some(place) = record {
+        return founding::init(context, waiting.nodes, place, mode).await;
+    }
 
     // Use a longer timeout, because the request includes the first election.
     let client = context.client.with_timeout(context.timeout.unwrap_or(INIT_TIMEOUT));

@@ -193,11 +193,23 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "Generate the files for three nodes in ./cluster",
         "roost prepare roost-1 roost-2 roost-3",
     ),
+    ("prepare", "Generate the files for a fourth node", "roost prepare --add roost-4"),
+    (
+        "prepare",
+        "Generate one set of files for nodes that join automatically",
+        "roost prepare --join 'roost.example.com,*.nodes.example.com'",
+    ),
     (
         "init",
         "Create a cluster from three running nodes",
         "roost init --strict --member 1=roost-1:7081,roost-1:8081 --member 2=roost-2:7081,roost-2:8081 --member 3=roost-3:7081,roost-3:8081",
     ),
+    (
+        "init",
+        "Create a cluster from three nodes with automatic membership",
+        "roost init --strict --wait --nodes 3 --record cluster/record",
+    ),
+    ("recover", "Start a new cluster from the node on this machine", "roost recover"),
     ("serve", "Run a node", "roost serve --config /etc/roost/node.toml"),
     (
         "serve",

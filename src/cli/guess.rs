@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (
         "Cluster",
-        "status doctor mode prepare init serve join leave promote transfer address restart-check backup restore dump mirror cert site sites",
+        "status doctor mode prepare init serve join leave promote transfer address restart-check backup restore recover dump mirror cert site sites",
     ),
     ("Access and policies", "access whoami policy protection"),
     ("Others", "xds bench completions"),

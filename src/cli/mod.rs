@@ -13,8 +13,8 @@
 //! - A failed command prints one line and exits with a status that `roost --help` lists.
 //! - If stdout is closed early (`| head`), the command exits without an error.
 //!
-//! Commands use the HTTP API of any node. The exceptions are `serve`, which runs a node; `dump` and
-//! `backup --offline`, which read the disk of a stopped node; and `prepare` and `cert`, which only
+//! Commands use the HTTP API of any node. The exceptions are `serve`, which runs a node; `dump`,
+//! `recover` and `backup --offline`, which use a node's disk; and `prepare` and `cert`, which only
 //! write files.
 
 mod access;
@@ -31,6 +31,7 @@ mod dump;
 mod examples;
 mod explain;
 mod fleet;
+mod founding;
 mod guess;
 mod incidents;
 mod kv;
@@ -46,8 +47,11 @@ mod prepare;
 mod protection;
 mod prune;
 mod reason;
+mod record;
+mod recover;
 mod restore;
 mod restore_path;
+mod serve;
 mod service;
 mod session;
 mod shell;
@@ -66,20 +70,16 @@ use std::time::Duration;
 pub use args::Args;
 use output::{CliError, Output, local};
 
-use args::{Command, GlobalArgs, ServeArgs, Verb};
+use args::{Command, GlobalArgs, Verb};
 use session::HeldSession;
 
 use roost_client::client::{Client, Credentials, Error, ReadOptions};
 use roost_client::sdk::Registry;
 use roost_cluster::file_access;
 use roost_net::tls::TlsFiles;
-use roost_protocols::config::Config;
 
 /// The default request timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The exit status under systemd when a node must not be restarted until its configuration changes
-/// (`EX_CONFIG` in `sysexits.h`). Other supervisors get status 1, as in earlier versions.
-const EXIT_NO_RESTART: u8 = 78;
 
 impl GlobalArgs {
     /// Returns the request timeout.
@@ -264,6 +264,7 @@ pub async fn execute(args: Args) -> ExitCode {
     if let Command::Dev(_)
     | Command::Serve(_)
     | Command::Dump(_)
+    | Command::Recover(_)
     | Command::Backup(_)
     | Command::Restore(_) = command
     {
@@ -278,26 +279,8 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Bench(args) => bench::execute(args, &global).await.map(|()| 0),
         Command::Dev(args) => dev::execute(args, &global).await.map(|()| 0),
         Command::Serve(args) if args.check => check_config(&args.config, &global).map(|()| 0),
-        Command::Serve(args) => {
-            let ServeArgs { config, closed, everywhere, stop_on_stdin_eof, .. } = &args;
-            let adapt = |config: &mut Config| {
-                for section in closed {
-                    config.close(section);
-                }
-                if *everywhere {
-                    config.listen_everywhere();
-                }
-            };
-            match roost::server::run(config, adapt, *stop_on_stdin_eof, manual::all()).await {
-                Ok(()) => Ok(0),
-                // Tell systemd that restarting the node would not help.
-                Err(exit) if exit.is_final && roost::server::is_notifying() => {
-                    CliError::Local(exit.why).report(global.json);
-                    Ok(EXIT_NO_RESTART)
-                }
-                Err(exit) => Err(CliError::Local(exit.why)),
-            }
-        }
+        Command::Serve(args) => serve::execute(&args, &global).await,
+        Command::Recover(args) => recover::execute(args, &global).await.map(|()| 0),
         Command::Prepare(args) => prepare::execute(&args, &global).map(|()| 0),
         Command::Cert(command) => cert::execute(command, &global).map(|()| 0),
         Command::Xds(command) => xds::execute(&command, &global).map(|()| 0),
@@ -377,7 +360,7 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         Verb::Protection(command) => protection::execute(context, &command).await,
         Verb::Site(command) => site::execute(context, command).await,
         Verb::Sites => site::list(context).await,
-        Verb::Init { member, strict } => cluster::init(context, &member, strict).await,
+        Verb::Init(args) => cluster::init(context, &args).await,
         Verb::Mode(args) => mode::execute(context, args).await,
         Verb::Join(args) => cluster::join(context, &args).await,
         Verb::Address(args) => cluster::address(context, args).await,

@@ -16,6 +16,7 @@ use roost_cluster::backup::{Head, Part, Reader};
 use super::Context;
 use super::args::GlobalArgs;
 use super::backup::{IdentityArgs, describe_backup, for_each_chunk};
+use super::founding::{self, WaitArgs};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::path_style::PathStyle;
@@ -39,10 +40,13 @@ pub struct RestoreArgs {
     /// ZooKeeper address. Repeat for each voter. Defaults to the old cluster's voters, at their old
     /// addresses.
     #[arg(long, value_name = "ID=PEER_ADDR,HTTP_ADDR[,ZK_ADDR]", value_parser = parse::member)]
+    #[arg(conflicts_with = "wait")]
     pub member: Vec<Member>,
+    #[command(flatten)]
+    pub waiting: WaitArgs,
     /// Restore only this znode and its descendants, into the running cluster. Shows the differences
     /// and asks for confirmation first. For keys, write consul:app/port or consul:app/.
-    #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with = "member")]
+    #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with_all = ["member", "wait"])]
     pub(super) path: Option<(String, PathStyle)>,
     /// With --path, also revert data that has changed since the backup.
     #[arg(long, requires = "path")]
@@ -72,10 +76,12 @@ pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<()
 }
 
 async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError> {
-    let RestoreArgs { file, identity, member, .. } = args;
-    let client = global.client()?;
+    let RestoreArgs { file, identity, mut member, waiting, .. } = args;
+    let mut client = global.client()?;
     client.prefer_ready_endpoint().await;
-    check_node_is_empty(&client).await?;
+    if !waiting.wait {
+        check_node_is_empty(&client).await?;
+    }
 
     // Read the file on another thread, and wait for its metadata before starting the upload.
     let (chunks, receiver) = mpsc::channel(QUEUED_CHUNKS_MAX);
@@ -86,6 +92,11 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
         // The reader only exits before the metadata if it has failed.
         return reading.await.map_err(local)?;
     };
+
+    if waiting.wait {
+        member = founding::wait_for_empty_nodes(&client, waiting.nodes, global.timeout).await?;
+        client = founding::first_node(&client, &member)?;
+    }
     if member.is_empty() && head.voters.is_empty() {
         return Err(CliError::Usage(
             "the backup does not list its cluster's voters: specify the voters of the new \

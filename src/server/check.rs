@@ -69,11 +69,14 @@ pub fn check(path: &Path) -> Result<String, Vec<String>> {
 
     problems.dedup();
     let path = path.display();
+    let node = if config.membership.is_automatic() {
+        "the node".to_owned()
+    } else {
+        format!("node {}", config.node.id)
+    };
     match problems.is_empty() {
-        true if is_running => {
-            Ok(format!("{path}: node {} can restart with this configuration", config.node.id))
-        }
-        true => Ok(format!("{path}: node {} can start with this configuration", config.node.id)),
+        true if is_running => Ok(format!("{path}: {node} can restart with this configuration")),
+        true => Ok(format!("{path}: {node} can start with this configuration")),
         false => Err(problems.into_iter().map(|problem| format!("{path}: {problem}")).collect()),
     }
 }

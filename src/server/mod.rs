@@ -1,7 +1,9 @@
 //! Server startup and shutdown: loads the configuration, opens the listeners, starts the node, and
 //! stops everything in the right order.
 
+mod automatic;
 mod check;
+mod data_dir;
 mod filter;
 mod listeners;
 mod options;
@@ -18,6 +20,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -41,7 +44,11 @@ use roost_protocols::manual::Manual;
 use listeners::listen;
 use options::{node_options, tls_files};
 
+#[doc(hidden)]
+pub use automatic::ReplayLog;
 pub use check::{check, is_running};
+#[doc(hidden)]
+pub use data_dir::{DataDir, RecoveryProgress};
 pub use supervisor::is_notifying;
 
 /// The credential files in the data directory, by purpose.
@@ -67,12 +74,40 @@ const HEALTH_INTERVAL: Duration = Duration::from_millis(200);
 /// `adapt` can modify the configuration after it is loaded.
 ///
 /// If storage fails, the node stops with an error, because it must not acknowledge any more writes.
+/// A node with automatic membership also stops with an error when its id changes. Restart the
+/// process in that case.
 pub async fn run(
     config: &Path,
     adapt: impl FnOnce(&mut Config),
     stop_on_stdin_eof: bool,
     manual: Manual,
 ) -> Result<(), StartError> {
+    let replay: ReplayLog = |_| Err("a recovery is pending: run `roost serve` once".to_owned());
+    match run_once(config, adapt, stop_on_stdin_eof, manual, replay).await? {
+        NodeExit::Stopped => Ok(()),
+        NodeExit::Restart => Err("the node's id is changing: start it again".to_owned().into()),
+    }
+}
+
+/// Why a node has stopped without an error.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum NodeExit {
+    /// It was asked to stop.
+    Stopped,
+    /// It continues under another id when the process is restarted.
+    Restart,
+}
+
+/// Like [`run`], for a caller that can restart the process and recover a cluster.
+#[doc(hidden)]
+pub async fn run_once(
+    config: &Path,
+    adapt: impl FnOnce(&mut Config),
+    stop_on_stdin_eof: bool,
+    manual: Manual,
+    replay: ReplayLog,
+) -> Result<NodeExit, StartError> {
     // A missing file may have appeared by the next restart, but an invalid one will not fix itself.
     let is_readable = std::fs::read(config).is_ok();
     let mut config =
@@ -133,7 +168,13 @@ pub async fn run(
 
     warn_if_insecure(&options);
     parts::warn_if_unpatched();
-    let node = run_on(&threads, Node::start(options)).await?;
+    let started = if config.membership.is_automatic() {
+        run_on(&threads, automatic::start(config.clone(), options, replay).boxed()).await?
+    } else {
+        Some(run_on(&threads, Node::start(options)).await?)
+    };
+    let Some(node) = started else { return Ok(NodeExit::Restart) };
+
     node.sessions().scale_admission(pools);
     node.spawn(tick_client_threads(node.clone()));
     let open_files_max = process::descriptors_max();
@@ -192,17 +233,25 @@ pub async fn run(
     // Report readiness even if the node has no cluster yet, because it must be running in order to
     // be initialized.
     supervisor::notify("READY=1");
+    let mut stop_request = Box::pin(signals::wait_for_shutdown(stop_on_stdin_eof, tls));
     let outcome = tokio::select! {
-        reason = signals::wait_for_shutdown(stop_on_stdin_eof, tls) => {
+        reason = &mut stop_request => {
             tracing::info!(reason, "stopping");
-            Ok(())
+            Ok(NodeExit::Stopped)
+        }
+        prepared = automatic::wait_for_restart(&node, DataDir(&config.node.data_dir)) => {
+            tracing::info!("restarting, because the node's id changes");
+            prepared.map(|()| NodeExit::Restart).map_err(|err| StartError::from(format!("node.data_dir: {err}")))
         }
         why = wait_for_failure(&node, &serving, &servers) => {
             Err(StartError { why: format!("the node cannot continue: {why}"), is_final: node.cluster().is_excluded() })
         }
     };
 
-    supervisor::notify("STOPPING=1");
+    let is_restarting = outcome == Ok(NodeExit::Restart);
+    if !is_restarting {
+        supervisor::notify("STOPPING=1");
+    }
     let shutdown = async {
         // Hand over leadership first, while everything still works, so that in-flight requests go
         // to the next leader.
@@ -220,9 +269,14 @@ pub async fn run(
         node.stop().await;
     };
     match &outcome {
-        Ok(()) => shutdown.await,
+        Ok(_) => shutdown.await,
         // The shutdown might wait for the very component that has failed.
         Err(_) => drop(tokio::time::timeout(FATAL_SHUTDOWN_TIMEOUT, shutdown).await),
+    }
+
+    // The new process would not know about a signal that arrived during the shutdown.
+    if is_restarting && stop_request.now_or_never().is_some() {
+        return Ok(NodeExit::Stopped);
     }
     outcome
 }
@@ -389,6 +443,7 @@ async fn wait_for_failure<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serve
         // happened.
         if let Some(reason) = node.fatal()
             && node.monitoring().missing_file().is_none()
+            && node.cluster().pending_restart().is_none()
         {
             return reason;
         }

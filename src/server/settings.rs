@@ -36,6 +36,18 @@ pub(super) fn shared(config: &Config) -> BTreeMap<String, String> {
         ("peer.tls", mode(config.peer.tls)),
     ];
 
+    // Whichever node is the leader follows its own policy.
+    let membership = &config.membership;
+    let join = if membership.is_automatic() { "set" } else { "unset" };
+    settings.extend([
+        ("membership.join", join.to_owned()),
+        ("membership.voters_min", membership.voters_min.to_string()),
+        ("membership.voters_max", membership.voters_max.to_string()),
+        ("membership.demote_after_ms", membership.demote_after_ms.to_string()),
+        ("membership.promote_after_ms", membership.promote_after_ms.to_string()),
+        ("membership.remove_after_ms", membership.remove_after_ms.to_string()),
+    ]);
+
     // The fingerprint depends on the cluster secret, so nodes would disagree while that is being
     // rotated.
     if cluster.other_secret.is_empty() {

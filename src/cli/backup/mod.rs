@@ -199,7 +199,7 @@ async fn save(
 }
 
 /// Replays a stopped node's whole log, and returns the resulting state with its backup metadata.
-fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
+pub(super) fn replay(dir: &Path, plain: bool) -> Result<(Tree, Head), CliError> {
     let mut stopped = StoppedNode::open(dir)?;
     let mut tree = std::mem::take(&mut stopped.tree);
     let mut voters = std::mem::take(&mut stopped.voters);

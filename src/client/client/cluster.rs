@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::model::{
-    Cluster, ClusterMode, CurrentMode, DigestAnswer, Member, ModeSet, NewAddresses, NodeStatus,
-    SetMode,
+    Cluster, ClusterMode, CurrentMode, DigestAnswer, DiscoveredNodes, Member, ModeSet,
+    NewAddresses, NodeStatus, SetMode,
 };
 use super::request::Client;
 use super::znodes::ReadOptions;
@@ -52,6 +52,16 @@ impl Client {
             ClusterMode::Protective => self.init_cluster(members).await,
             mode => self.cluster_post("init", &json!({ "members": members, "mode": mode })).await,
         }
+    }
+
+    /// Lists the nodes that the responding node finds at the addresses in `membership.join`.
+    pub async fn discover_nodes(&self) -> Result<DiscoveredNodes, Error> {
+        self.ask("/v1/cluster/discovery", &[]).await
+    }
+
+    /// Gives the ids 1, 2, 3 and so on to the empty nodes with `disks`, which then restart.
+    pub async fn assign_node_ids(&self, disks: &[String]) -> Result<Value, Error> {
+        self.cluster_post("ids", &json!({ "disks": disks })).await
     }
 
     /// Returns the cluster's mode.

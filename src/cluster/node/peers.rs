@@ -2,7 +2,7 @@
 //! per node, opened on demand.
 
 use std::collections::BTreeMap;
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tokio_util::sync::CancellationToken;
 
 use roost_core::codec;
-use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::limits::{JOIN_ADDRESSES_MAX, PEER_PAYLOAD_BYTES_MAX};
 use roost_core::types::{Error, NodeId, parse_address};
 
 use super::Node;
@@ -84,10 +84,40 @@ impl Peers {
         Peer::new(self.net.clone(), self.identity.clone(), node, addr, check, &self.stop)
     }
 
+    /// Opens a connection to whichever node is at `addr`, without giving this node's id or cluster.
+    pub(super) fn dial_as_stranger(&self, addr: &str) -> Peer {
+        Peer::new(self.net.clone(), self.identity.without_ids(), 0, addr, None, &self.stop)
+    }
+
+    /// Like `dial_as_stranger`, for every IP address of the host in `addr`. Each connection comes
+    /// with a label for messages.
+    pub(super) async fn dial_each_address(&self, addr: &str) -> Vec<(String, Peer)> {
+        let (host, _) = parse_address(addr).unwrap_or_default();
+        let mut ips = self.net.resolve(&host).await;
+        ips.sort_unstable();
+        ips.dedup();
+
+        // A name with addresses of both families has two for each node, and the nodes may listen on
+        // only one of them.
+        if ips.iter().any(IpAddr::is_ipv4) {
+            ips.retain(IpAddr::is_ipv4);
+        }
+        if ips.len() < 2 {
+            return vec![(addr.to_owned(), self.dial_as_stranger(addr))];
+        }
+
+        let dial = |ip: IpAddr| {
+            let net = self.net.pinned_to(ip).unwrap_or_else(|| self.net.clone());
+            let peer = Peer::new(net, self.identity.without_ids(), 0, addr, None, &self.stop);
+            (format!("{addr} at {ip}"), peer)
+        };
+        ips.into_iter().take(JOIN_ADDRESSES_MAX).map(dial).collect()
+    }
+
     /// Returns the shared connection to `node`. Fails if the node is not a member.
     pub(super) fn peer(&self, node: NodeId) -> Result<Peer, PeerError> {
-        let member = self.consensus.get().and_then(|consensus| consensus.member(node));
-        let addr = member
+        let member = |node| self.consensus.get().and_then(|consensus| consensus.member(node));
+        let addr = member(node)
             .ok_or_else(|| {
                 PeerError::Unreachable(format!("node {node} is not a member of this cluster"))
             })?
@@ -97,6 +127,7 @@ impl Peers {
         match peers.get(&node) {
             Some((cached_addr, peer)) if *cached_addr == addr => Ok(peer.clone()),
             _ => {
+                peers.retain(|known, _| member(*known).is_some());
                 let peer = self.dial(node, &addr, None);
                 peers.insert(node, (addr, peer.clone()));
                 Ok(peer)

@@ -14,7 +14,7 @@ use roost_core::types::SessionId;
 use super::Node;
 use super::capacity::voters;
 use super::journal::{deletions, edits};
-use super::membership::{NO_CLUSTER_PREFIX, claim, level, members};
+use super::membership::{NO_CLUSTER_PREFIX, automatic, claim, level, members};
 use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;
@@ -75,6 +75,11 @@ impl Handler for PeerDispatcher {
     /// Admits nodes of the same cluster. A node that has no cluster yet admits any node that knows
     /// the secret, but only so that it can be invited to join.
     fn admit(&self, hello: &Hello) -> Result<(), String> {
+        // A node that is looking for its cluster gives no ids, and fails `require_member`.
+        if (hello.cluster, hello.from) == (0, 0) && self.node.cluster().is_automatic() {
+            return Ok(());
+        }
+
         match self.node.cluster_id() {
             Some(own) if hello.cluster != own => Err(format!(
                 "this node belongs to cluster {own:032x}, but the caller belongs to {:032x}: \
@@ -189,6 +194,9 @@ impl Handler for PeerDispatcher {
             CallKind::About => std::future::ready(level::serve_about(&self.node)).boxed(),
             CallKind::Facts => {
                 std::future::ready(member.and_then(|node| checkup::serve(&node))).boxed()
+            }
+            CallKind::Discovery => {
+                automatic::serve(self.node.clone(), caller.clone(), payload).boxed()
             }
             CallKind::Join => {
                 let membership = self.node.inner.cluster.membership.clone();

@@ -96,7 +96,7 @@ impl Storage for PathBuf {
 
 /// Everything that a node needs to start.
 pub struct NodeOptions {
-    /// The node's id.
+    /// The node's id, or [`UNASSIGNED_ID`](super::UNASSIGNED_ID) for the one in its storage.
     pub node: NodeId,
     /// The shared secret of the cluster.
     pub secret: peer::Secret,
@@ -195,18 +195,18 @@ impl Node {
         let storage = options.storage.clone();
         let OpenedStorage { wal, snapshots, log, identity, acknowledged } =
             open_storage(storage, options.node, mark, clock.clone()).await?;
+        let id = identity.node;
         let current_start = identity.starts.current();
         let restarted_ms = (identity.cluster_id != 0).then_some(started_ms);
 
-        let peer_identity =
-            peer::NodeIdentity::new(options.node, identity.cluster_id, options.secret);
+        let peer_identity = peer::NodeIdentity::new(id, identity.cluster_id, options.secret);
         let peer_identity = peer_identity.with_start(current_start.mark);
         let stop = CancellationToken::new();
         let peers = Arc::new(Peers::new(options.net, peer_identity.clone(), stop.clone()));
 
         let audit_writer = options.audit.map(Writer::start).transpose()?;
         let applier = Applier::new(
-            options.node,
+            id,
             current_start.incarnation,
             clock.clone(),
             Journal::new(peer_identity.clone(), audit_writer),
@@ -222,8 +222,7 @@ impl Node {
             Membership::new(identity, peer_identity.clone(), wal.clone(), clock.clone());
         let state_machine = StateMachine::new(snapshots.clone(), applier.clone(), options.tree);
         let dial = consensus_dialer(&peers, &membership);
-        let starting =
-            Consensus::start(options.node, &raft, clock.clone(), log, state_machine, dial);
+        let starting = Consensus::start(id, &raft, clock.clone(), log, state_machine, dial);
         // Box the future, which is large and would otherwise be copied on the stack again.
         let starting = raft::seeded(options.seed, Box::pin(starting));
         let consensus = starting.await.map_err(|err| err.to_string())?;

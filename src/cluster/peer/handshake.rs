@@ -72,6 +72,11 @@ impl NodeIdentity {
         NodeIdentity { start: Some(start), ..self }
     }
 
+    /// Returns the identity of the same process, without a node id or a cluster.
+    pub(crate) fn without_ids(&self) -> NodeIdentity {
+        NodeIdentity { node: 0, cluster: Arc::default(), ..self.clone() }
+    }
+
     /// Returns this node's id.
     pub fn node(&self) -> NodeId {
         self.node

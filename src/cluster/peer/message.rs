@@ -82,6 +82,8 @@ table! {
         Unconnected = 33,
         /// Asks how large a state a node can hold.
         Capacity = 34,
+        /// A request about automatic membership, possibly from a node that is not a member.
+        Discovery = 35,
     }
 
     /// Returns the byte that identifies this kind on the wire.

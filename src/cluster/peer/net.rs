@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use roost_core::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS_MAX};
+use roost_core::types::parse_address;
 use roost_net::process::ConnectionClass;
 use roost_net::tls::{Duplex, Port, Tls, TlsMode};
 
@@ -38,6 +39,12 @@ pub trait Net: Send + Sync + 'static {
         std::future::ready(host.parse().into_iter().collect()).boxed()
     }
 
+    /// Returns a transport that connects to `ip` whatever a host name resolves to, but still
+    /// verifies certificates against the name. Returns `None` if the transport has no host names.
+    fn pinned_to(&self, _ip: IpAddr) -> Option<Arc<dyn Net>> {
+        None
+    }
+
     /// Listens on `addr` until the acceptor is dropped.
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>>;
 }
@@ -60,6 +67,8 @@ pub trait Acceptor: Send + 'static {
 pub struct TcpNet {
     tls: Option<Arc<Tls>>,
     is_tls_required: bool,
+    /// See [`Net::pinned_to`].
+    pinned_ip: Option<IpAddr>,
     /// When the TLS handshake last failed, by address. Bounded by the number of addresses in the
     /// cluster.
     plaintext_since: Arc<Mutex<HashMap<String, Instant>>>,
@@ -69,12 +78,17 @@ impl TcpNet {
     /// Creates the transport. `tls` holds the node's certificates, if it has any.
     pub fn new(tls: Option<Arc<Tls>>, mode: TlsMode) -> TcpNet {
         let tls = tls.filter(|_| mode != TlsMode::Off);
-        TcpNet { tls, is_tls_required: mode == TlsMode::Required, plaintext_since: Arc::default() }
+        TcpNet { tls, is_tls_required: mode == TlsMode::Required, ..TcpNet::default() }
     }
 
     /// Connects to `addr`, with TLS if possible.
     async fn open_connection(&self, addr: &str) -> io::Result<Box<dyn Duplex>> {
-        let socket = dial(addr).await?;
+        let target = match (self.pinned_ip, parse_address(addr)) {
+            (Some(ip), Some((_, Some(port)))) => SocketAddr::new(ip, port).to_string(),
+            _ => addr.to_owned(),
+        };
+
+        let socket = dial(&target).await?;
         let was_plain = self
             .plaintext_since
             .lock()
@@ -103,7 +117,7 @@ impl TcpNet {
             plain.retain(|_, since| since.elapsed() < TLS_RETRY_INTERVAL);
             plain.insert(addr.to_owned(), Instant::now());
         }
-        Ok(Box::new(dial(addr).await?))
+        Ok(Box::new(dial(&target).await?))
     }
 }
 
@@ -128,6 +142,10 @@ impl Net for TcpNet {
             addresses.map(|address| address.ip().to_canonical()).collect()
         }
         .boxed()
+    }
+
+    fn pinned_to(&self, ip: IpAddr) -> Option<Arc<dyn Net>> {
+        Some(Arc::new(TcpNet { pinned_ip: Some(ip), ..self.clone() }))
     }
 
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {

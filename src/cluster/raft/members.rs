@@ -72,6 +72,15 @@ impl Consensus {
     /// If the change removes this node, it transfers leadership instead and returns `NoLeader`, so
     /// that the caller retries on the new leader.
     pub async fn change(&self, change: &MembershipChange) -> Result<(), Error> {
+        self.commit_change(change).await?;
+        match change {
+            MembershipChange::AddLearner(member) => self.catch_up(member.node).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Like [`Consensus::change`], but does not wait for a new learner to catch up.
+    pub(crate) async fn commit_change(&self, change: &MembershipChange) -> Result<(), Error> {
         loop {
             let (current, log_id) = self.wait_for_stable_membership().await?;
             let next = current.with_change(change).map_err(Error::Refused)?;
@@ -97,11 +106,7 @@ impl Consensus {
                 Err(err) => return Err(from_raft_error(&err)),
             }
         }
-
-        match change {
-            MembershipChange::AddLearner(member) => self.catch_up(member.node).await,
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     /// Checks whether [`Consensus::change`] would succeed, without changing anything.

@@ -15,6 +15,8 @@ pub enum MembershipChange {
     Promote(NodeId),
     /// Removes a member.
     Remove(NodeId),
+    /// Turns a voter other than the leader into a learner.
+    Demote(NodeId),
 }
 
 /// The members of the cluster, and which of them vote.
@@ -54,6 +56,13 @@ impl Roster {
                 if !next.voters.insert(*node) {
                     return Ok(None);
                 }
+            }
+            MembershipChange::Demote(node) => {
+                if !next.voters.remove(node) {
+                    return Ok(None);
+                }
+                let has_voter = !next.voters.is_empty();
+                ensure!(has_voter, "node {node} is the only voter: it cannot be demoted");
             }
             MembershipChange::Remove(node) => {
                 let is_member = next.members.remove(node).is_some();
@@ -158,6 +167,7 @@ mod tests {
         assert_eq!(after(MembershipChange::Promote(4)), Some(roster(&[1, 2, 3, 4], &[])));
         assert_eq!(after(MembershipChange::Remove(2)), Some(roster(&[1, 3], &[4])));
         assert_eq!(after(MembershipChange::Remove(4)), Some(roster(&[1, 2, 3], &[])));
+        assert_eq!(after(MembershipChange::Demote(2)), Some(roster(&[1, 3], &[2, 4])));
 
         // Repeating a change is a no-op.
         assert_eq!(after(MembershipChange::AddLearner(member(4))), None);

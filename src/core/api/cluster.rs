@@ -23,6 +23,32 @@ pub struct NewAddresses {
     pub zk_addr: Option<String>,
 }
 
+/// A node with automatic membership, which need not belong to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct DiscoveredNode {
+    /// The node's addresses and its ID, which is 0 until it has been given one.
+    pub member: Member,
+    /// A random token that identifies the data directory of an empty node.
+    pub disk: String,
+    /// The ID of the node's cluster, or null if it has none.
+    pub cluster_id: Option<String>,
+    /// The last index in the node's log, or null if the node has no data.
+    pub last_log: Option<u64>,
+}
+
+/// What a node has found at the addresses in `membership.join`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+pub struct DiscoveredNodes {
+    /// The nodes, including the responding one. Empty if its membership is manual.
+    pub nodes: Vec<DiscoveredNode>,
+    /// Each address that did not respond, with the reason.
+    pub silent: Vec<String>,
+    /// The last transaction that the responding node has applied.
+    pub zxid: u64,
+}
+
 /// A cluster member, as seen by the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = Member))]

@@ -39,8 +39,8 @@ pub use access::{
 };
 pub use checks::InstanceCheck;
 pub use cluster::{
-    Checkup, Cluster, DigestAnswer, Finding, Member, MemberStatus, NewAddresses, NodeStatus,
-    RecordBackup, Urgency,
+    Checkup, Cluster, DigestAnswer, DiscoveredNode, DiscoveredNodes, Finding, Member, MemberStatus,
+    NewAddresses, NodeStatus, RecordBackup, Urgency,
 };
 pub use edits::{Edit, EditValue, Edits, Purged};
 pub use fleet::{

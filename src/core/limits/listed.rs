@@ -364,6 +364,9 @@ limits! { LOAD
     /// Maximum number of membership or leadership changes in progress on one node. Additional
     /// requests are rejected with 429.
     pub const CLUSTER_CHANGES_MAX: usize = 64;
+    /// Maximum number of members, including learners, with automatic membership. Additional nodes
+    /// wait until a member has been removed.
+    pub const AUTOMATIC_MEMBERS_MAX: usize = 32;
     /// Maximum number of session renewals on one node that are waiting for the leader's response.
     /// Additional renewals are rejected with 429.
     pub const RENEWALS_MAX: usize = 262_144;

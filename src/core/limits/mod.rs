@@ -133,9 +133,13 @@ pub const MISSED_WRITES_BYTES_MAX: usize = 2 << 20;
 pub const SAMPLES_KEPT_MAX: usize = 360;
 /// Maximum size of an encoded transaction, in bytes. Larger transactions are rejected with 413.
 pub const TXN_BYTES_MAX: usize = 6 << 20;
-/// The highest valid node ID. Transactions from a node with a higher ID are rejected with
-/// `bad_arguments`.
+/// The highest node ID that an operator can choose. Higher ones are rejected with `bad_arguments`.
 pub const NODE_ID_MAX: u64 = 255;
+/// The highest node ID that the leader assigns. After that, it admits no more nodes.
+pub const ASSIGNED_NODE_ID_MAX: u64 = (1 << 31) - 1;
+/// Maximum number of IP addresses that a node contacts for one name in `membership.join`.
+/// Additional addresses are ignored.
+pub const JOIN_ADDRESSES_MAX: usize = 64;
 /// How long a container must be empty before it is deleted by default, in ms. The delay lets
 /// clients that have just seen it still create a child.
 pub const CONTAINER_EMPTY_MS: u64 = 5_000;

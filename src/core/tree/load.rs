@@ -8,8 +8,7 @@ use super::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency, lists};
 use crate::codec::{self, DecodeError};
 use crate::identity::normalize_acl;
 use crate::limits::{
-    DATA_BYTES_MAX, IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, NODE_ID_MAX, SESSIONS_MAX,
-    TTL_MS_MAX,
+    DATA_BYTES_MAX, IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, SESSIONS_MAX, TTL_MS_MAX,
 };
 use crate::system::SUSPECTS;
 use crate::types::{Digest, Failure, Feature, Reply, SessionId, ZnodePath, Zxid, ensure};
@@ -262,7 +261,7 @@ impl Loader {
             Record::Origin { node, incarnation, seq } => {
                 let is_next = self.tree.origins.last().is_none_or(|(last, _)| *last < node);
                 ensure!(
-                    (1..=NODE_ID_MAX).contains(&node) && is_next,
+                    (1..=self.tree.node_id_max()).contains(&node) && is_next,
                     "the origin {node} is out of range or out of order"
                 );
                 self.tree.set_origin(node, (incarnation, seq));

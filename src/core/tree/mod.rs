@@ -89,7 +89,7 @@ use imbl::{OrdMap, OrdSet};
 
 use crate::access::Access;
 use crate::identity::ClientNetwork;
-use crate::limits::{NODE_ID_MAX, SESSIONS_MAX};
+use crate::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX, SESSIONS_MAX};
 use crate::policy::Policies;
 use crate::types::{
     Acl, Applied, Code, Data, Event, Failure, Feature, FeatureLevel, NodeId, Origin, Outcome,
@@ -286,7 +286,7 @@ impl Tree {
         }
 
         let Origin { node, incarnation, seq } = txn.origin;
-        if (1..=NODE_ID_MAX).contains(&node) {
+        if (1..=self.node_id_max()).contains(&node) {
             self.set_origin(node, (incarnation, seq));
         }
 
@@ -301,10 +301,15 @@ impl Tree {
         Outcome::Applied(self.process_txn(txn))
     }
 
+    /// Returns the highest node id from which transactions are accepted.
+    fn node_id_max(&self) -> NodeId {
+        if self.has(Feature::AutomaticMembership) { ASSIGNED_NODE_ID_MAX } else { NODE_ID_MAX }
+    }
+
     /// Checks the sequence number of `origin`. Returns `Duplicate` or `Gap` if the transaction must
     /// be ignored, and `None` if it should be applied.
     fn check_sequence(&self, origin: Origin) -> Option<Outcome> {
-        if !(1..=NODE_ID_MAX).contains(&origin.node) {
+        if !(1..=self.node_id_max()).contains(&origin.node) {
             return None;
         }
         let expected = match self.origin_last(origin.node) {
@@ -364,7 +369,7 @@ impl Tree {
     /// the same request may succeed over the right connection.
     fn check_request(&self, txn: &Txn) -> Result<(), Code> {
         let is_valid_key = idempotency::is_valid(txn.idempotency_key.as_deref());
-        if txn.origin.node > NODE_ID_MAX || !is_valid_key {
+        if txn.origin.node > self.node_id_max() || !is_valid_key {
             return Err(Code::BadArguments);
         }
         self.check_session(txn.session, txn.owner)

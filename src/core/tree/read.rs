@@ -288,8 +288,13 @@ impl Tree {
 
     /// Returns the incarnation and the last accepted sequence number of `node`.
     pub fn origin_last(&self, node: NodeId) -> Option<(u64, u64)> {
-        let entry = self.origins.iter().find(|(id, _)| *id == node);
-        entry.map(|(_, last)| *last)
+        let index = self.origins.binary_search_by_key(&node, |(id, _)| *id).ok()?;
+        Some(self.origins[index].1)
+    }
+
+    /// Returns the highest id of a node that has submitted a transaction, or 0 if none has.
+    pub fn highest_origin(&self) -> NodeId {
+        self.origins.last().map_or(0, |(id, _)| *id)
     }
 }
 

@@ -172,7 +172,7 @@ impl Tree {
         }
 
         let byte = session.0 >> SESSION_NODE_SHIFT;
-        // These two values are ambiguous, because two nodes share each of them. See `high_byte`.
+        // These two values are ambiguous, because several nodes share them. See `high_byte`.
         (!session.is_lease() && ![0x7f, 0xfe].contains(&byte)).then_some(byte)
     }
 
@@ -292,9 +292,9 @@ impl Tree {
 }
 
 /// Returns the high byte of the session ids that `node` opens. The values 0, 0x80 and 0xff are
-/// reserved, so those nodes share the byte of a neighbour.
+/// reserved, so those nodes share the byte of a neighbor, and so do nodes whose ids exceed a byte.
 fn high_byte(node: NodeId) -> u64 {
-    match node as u8 {
+    match u8::try_from(node).unwrap_or(u8::MAX) {
         0 => 1,
         0x80 => 0x7f,
         0xff => 0xfe,
@@ -354,7 +354,7 @@ mod tests {
             rejected => panic!("{rejected:?}"),
         };
 
-        for node in 1..=255 {
+        for node in 1..=600 {
             let opened = session(tree.open_session(node, 1_000, [0; 16], None));
             assert!(tree.node_of(opened).is_none_or(|found| found == node), "{node}");
         }

@@ -178,6 +178,9 @@ table! {
         /// An override changes only its own fields in the text of a registration, and the effect
         /// record keeps the text of the replaced values. Imports compare registrations as text.
         VerbatimJson = 6,
+        /// The leader can admit and replace nodes on its own, and the ids that it assigns go up to
+        /// [`ASSIGNED_NODE_ID_MAX`](crate::limits::ASSIGNED_NODE_ID_MAX).
+        AutomaticMembership = 6,
         /// Quotas do not count the znodes that are imported from other sites.
         LocalQuotas = 6,
     }

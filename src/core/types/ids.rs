@@ -3,8 +3,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// The permanent id of a cluster member, from 1 to 255. A node that loses its disk rejoins with a
-/// new id.
+/// The permanent id of a cluster member. A node that loses its disk rejoins with a new id.
 pub type NodeId = u64;
 
 /// The position of a transaction in the total order. This is not the Raft log index.

@@ -13,7 +13,8 @@ pub type ClusterId = u128;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema), schema(as = NewMember))]
 pub struct Member {
-    /// The node's id, from 1 to 255. An id cannot be reused, even after its node has been removed.
+    /// The node's id, from 1 to 255 unless the leader has assigned it. An id cannot be reused, even
+    /// after its node has been removed.
     pub node: u64,
     /// The `host:port` that other nodes connect to.
     pub peer_addr: String,

@@ -4,6 +4,7 @@
 //! other modules.
 
 mod diagnostics;
+mod membership;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -53,6 +54,9 @@ macro_rules! interfaces {
             pub tls: TlsConfig,
             /// Settings that all nodes of the cluster share.
             pub cluster: ClusterConfig,
+            /// Automatic membership.
+            #[serde(default)]
+            pub membership: MembershipConfig,
             /// Raft timing and snapshots.
             #[serde(default)]
             pub raft: RaftConfig,
@@ -119,6 +123,8 @@ const SECRET_BYTES_MIN: usize = 16;
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
     /// The node ID, from 1 to 255. It must never have been used by another member of the cluster.
+    /// With automatic membership, the key is omitted and this is 0.
+    #[serde(default)]
     pub id: NodeId,
     /// The directory for the Raft log and snapshots, which is created if necessary. A relative path
     /// is resolved against the working directory.
@@ -214,6 +220,29 @@ impl ClusterConfig {
                  that other nodes still use, or remove the key"
         );
         Ok(())
+    }
+}
+
+section! {
+    /// `[membership]`
+    pub struct MembershipConfig {
+        /// The peer addresses at which the node looks for its cluster. If empty, membership is
+        /// manual.
+        pub join: Vec<String> = Vec::new(),
+        /// The host at which others reach this node, optionally with the port for other nodes.
+        pub advertise: String = String::new(),
+        /// The node's failure domain.
+        pub zone: String = String::new(),
+        /// The number of voters below which none is demoted.
+        pub voters_min: usize = 3,
+        /// The maximum number of voters.
+        pub voters_max: usize = 5,
+        /// How long a voter may be unresponsive before it is replaced or demoted, in ms.
+        pub demote_after_ms: u64 = 30_000,
+        /// How long a learner must be up to date before it becomes an additional voter, in ms.
+        pub promote_after_ms: u64 = 10_000,
+        /// How long a learner may be unresponsive before it is removed, in ms.
+        pub remove_after_ms: u64 = 600_000,
     }
 }
 
@@ -345,7 +374,10 @@ impl Config {
         let text = roost_net::text::read(path).map_err(|err| {
             format!("cannot read the configuration file {}: {err}", path.display())
         })?;
-        Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))
+        let mut config =
+            Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
+        config.membership.read_environment()?;
+        Ok(config)
     }
 
     /// Parses and validates the text of a configuration file.
@@ -358,7 +390,6 @@ impl Config {
     fn validate(&self) -> Result<(), String> {
         let Config { node, raft, znodes, audit, sessions, .. } = self;
         for (key, value, min, max) in [
-            ("node.id", node.id, 1, 255),
             ("znodes.check_interval_ms", znodes.check_interval_ms, 20, 3_600_000),
             ("sessions.tick_ms", sessions.tick_ms, 20, 10_000),
         ] {
@@ -366,6 +397,7 @@ impl Config {
             ensure!(is_in_range, "{key}: {value} is not between {min} and {max}");
         }
 
+        self.membership.validate(node.id)?;
         self.cluster.validate()?;
         self.validate_tls()?;
         for interface in self.interfaces() {

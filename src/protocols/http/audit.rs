@@ -73,8 +73,8 @@ pub(crate) struct LineBody {
     /// policy with `mode: observe` would have done. `restore` means that the node loaded a complete
     /// state, so earlier entries may be missing. `bulk` summarizes the changes of a high-volume
     /// writer. Membership changes are `init`, `init_from_backup`, `add_member`, `promote_member`,
-    /// `set_addresses`, `remove_member` and `transfer_leadership`. `set_mode` is a change of the
-    /// cluster's mode, and `purge` is a purge of past values.
+    /// `demote_member`, `set_addresses`, `remove_member` and `transfer_leadership`. `set_mode` is a
+    /// change of the cluster's mode, and `purge` is a purge of past values.
     op: &'static str,
     /// The path of the znode. For a change to a member, `/zookeeper/config/server.ID`.
     path: String,

@@ -3,16 +3,18 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{Addresses, MemberChange};
-use roost_core::api::{Checkup, Cluster, Member, MemberStatus, NewAddresses};
-use roost_core::limits::NODE_ID_MAX;
+use roost_cluster::node::{Addresses, MemberChange, UNASSIGNED_ID};
+use roost_core::api::{
+    Checkup, Cluster, DiscoveredNodes, Done, Member, MemberStatus, NewAddresses,
+};
+use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
 use roost_core::types::{ClusterId, ClusterMode, NodeId, Zxid};
 
 use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
 use crate::services::admin::restart::{Voter, check_restart};
 
 fn validate_member(member: &Member) -> Result<(), ServiceError> {
-    validate_node_id(member.node)?;
+    in_range("node", member.node, 1..=NODE_ID_MAX)?;
 
     let required = [("peer_addr", &member.peer_addr), ("http_addr", &member.http_addr)];
     let zk = member.zk_addr.iter().map(|addr| ("zk_addr", addr));
@@ -28,7 +30,7 @@ fn validate_member(member: &Member) -> Result<(), ServiceError> {
 }
 
 fn validate_node_id(node: NodeId) -> Result<NodeId, ServiceError> {
-    in_range("node", node, 1..=NODE_ID_MAX)
+    in_range("node", node, 1..=ASSIGNED_NODE_ID_MAX)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -121,6 +123,28 @@ pub(crate) async fn init_cluster(
     initialized_response(&server, id)
 }
 
+/// Lists the nodes that respond at the addresses in `membership.join`.
+#[utoipa::path(get, path = "/v1/cluster/discovery", tag = "cluster",
+    responses((status = 200, description = "The nodes", body = DiscoveredNodes)))]
+pub(crate) async fn discover_nodes(server: HttpServer) -> HttpResult {
+    let found = server.node().cluster().discover().await;
+    answer::ok(Zxid(found.zxid), &found)
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+pub(crate) struct AssignIds {
+    /// The `disk` of each node, from `GET /v1/cluster/discovery`. The first node gets the ID 1.
+    disks: Vec<String>,
+}
+
+/// Assigns IDs to empty nodes with automatic membership, so that they can form a new cluster.
+#[utoipa::path(post, path = "/v1/cluster/ids", tag = "cluster", request_body = AssignIds,
+    responses((status = 200, description = "The nodes are restarting with their IDs", body = Done)))]
+pub(crate) async fn assign_ids(server: HttpServer, Json(body): Json<AssignIds>) -> HttpResult {
+    server.node().cluster().assign_first_ids(&body.disks).await?;
+    answer::done(server.node().local().zxid())
+}
+
 /// Validates the initial voters of a new cluster and sorts them by node ID. This node must be one
 /// of them.
 pub(super) fn validate_founders(
@@ -132,6 +156,12 @@ pub(super) fn validate_founders(
     }
 
     let id = server.node().id();
+    if id == UNASSIGNED_ID {
+        return Err(ServiceError::bad_arguments(
+            "this node has no ID yet, because its membership is automatic: use `roost init \
+             --wait` or `roost restore --wait`",
+        ));
+    }
     if !members.iter().any(|member| member.node == id) {
         return Err(ServiceError::bad_arguments(format!(
             "this is node {id}, which is not in the member list: send the request to one of \

@@ -151,6 +151,8 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .for_operators(routes!(cluster::get_nodes), false, READERS)
         .for_operators(routes!(history::get_samples), false, READERS)
         .for_operators(routes!(backup::get_backup, backup::record_backup), false, ADMINISTRATORS)
+        .for_operators(routes!(cluster::discover_nodes), true, ADMINISTRATORS)
+        .for_operators(routes!(cluster::assign_ids), true, ADMINISTRATORS)
         .for_operators(routes!(cluster::init_cluster), true, ADMINISTRATORS)
         .for_operators(routes!(backup::restore_cluster), true, ADMINISTRATORS)
         .for_operators(routes!(cluster::add_learner), true, ADMINISTRATORS)

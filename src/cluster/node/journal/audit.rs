@@ -70,8 +70,8 @@ pub struct AuditLine {
     /// - `register`, `update` or `leave`, for a provider acting on registrations that may be its
     ///   own,
     /// - `bulk`, for changes by a high-volume writer that have no lines of their own,
-    /// - `init`, `init_from_backup`, `add_member`, `promote_member`, `set_addresses`,
-    ///   `remove_member` or `transfer_leadership`, for a membership change,
+    /// - `init`, `init_from_backup`, `add_member`, `promote_member`, `demote_member`,
+    ///   `set_addresses`, `remove_member` or `transfer_leadership`, for a membership change,
     /// - `set_mode`, for a change of the cluster's mode,
     /// - `purge`, for a purge of past values,
     /// - `write` or `subscribe`, for a denial,

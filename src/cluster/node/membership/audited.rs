@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use tokio::sync::oneshot;
 
-use roost_core::identity::client_address;
+use roost_core::identity::{client_address, reason_entry};
 use roost_core::types::{AclId, Error, Member, NodeId};
 
 use super::addresses::Addresses;
@@ -102,6 +102,22 @@ impl NodeCluster<'_> {
             Err(error) => self.record_locally(authority, &record, Some(error.name())),
         }
         result
+    }
+
+    /// Logs a change that this leader has made on its own, and records it in the audit log.
+    pub(super) fn record_automatic_change(
+        self,
+        action: MemberAction,
+        member: &Member,
+        reason: &str,
+    ) {
+        tracing::info!(node = member.node, addr = %member.peer_addr, ?action, reason, "changed the membership");
+
+        let authority = [AclId::new("roost", ""), reason_entry(reason)];
+        let addresses = address_fields(member);
+        let record = MemberRecord { action, node: Some(member.node), addresses, is_pending: false };
+        let node = self.node.clone();
+        self.node.spawn(async move { node.cluster().record_everywhere(&authority, &record).await });
     }
 
     /// Records a change on every node, or only on this one if the cluster accepts no writes.

@@ -25,8 +25,15 @@
 //! knows the term of the decision, and ignores the earlier process from now on. No member ever
 //! accepts two different copies, because neither directory descends from the other's start.
 //!
+//! The argument counts the voters in the claimant's own log, so three rules extend it to a changing
+//! membership. A learner that moves counts itself as a voter, because its predecessor may have been
+//! promoted. A process does not move at all if a member has committed a later membership than it
+//! knows. And the leader automatically promotes only a learner that knows the starts of the running
+//! voters.
+//!
 //! One case remains indistinguishable from a restart: an operator stops a node and starts an old
-//! copy at the same address while all members that know better are down.
+//! copy at the same address while all members that know better are down, or have joined since the
+//! copy was made.
 //!
 //! Members that run older versions do not track starts. With them, the only protection is the
 //! process's own check whether another process responds at its address.
@@ -93,6 +100,11 @@ impl Claim {
 
         let starts = node.inner.cluster.membership.starts();
         Claim { step, starts, was_member, membership, last_log }
+    }
+
+    /// Returns whether a member has committed a later membership than the claimant knows.
+    pub(super) fn has_older_membership_than(&self, known: &NodeRecord) -> bool {
+        self.membership < known.membership
     }
 }
 
@@ -174,6 +186,13 @@ fn removed_objection(node: NodeId, claim: &Claim, known: &NodeRecord) -> Option<
         "node {node} was removed from the cluster: to reuse its machine, give it an empty \
              data directory and a new node.id, and run `roost join`"
     ))
+}
+
+/// Returns whether `reason` is the objection that a node has been removed. Objections are exchanged
+/// and stored as text, so this wording must not change.
+pub(super) fn is_removal(reason: &str) -> bool {
+    let after_id = reason.strip_prefix("node ").and_then(|rest| rest.split_once(' '));
+    after_id.is_some_and(|(_, rest)| rest.starts_with("was removed from the cluster"))
 }
 
 /// Returns an objection if the data directory lacks a log entry that `node` acknowledged, or one of
@@ -407,7 +426,7 @@ mod tests {
             |membership, is_member| NodeRecord { membership, is_member, ..NodeRecord::default() };
 
         let reason = removed_objection(3, &own, &known(Some(11), false)).unwrap();
-        assert!(reason.contains("node 3 was removed"), "{reason}");
+        assert!(reason.contains("node 3 was removed") && is_removal(&reason), "{reason}");
         assert!(
             removed_objection(3, &own, &known(Some(10), false)).is_some(),
             "the node has seen the removal itself"
@@ -439,6 +458,7 @@ mod tests {
             (judge(Some(500), 7), "predates the most recent start"),
         ] {
             let reason = reason.unwrap();
+            assert!(!is_removal(&reason), "{reason}");
             let [current, lost] = ["with its current directory", "If that directory is lost"]
                 .map(|words| reason.find(words));
             assert!(reason.contains(expected) && current.is_some() && current < lost, "{reason}");

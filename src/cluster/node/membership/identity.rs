@@ -14,6 +14,8 @@ use serde::{Deserialize, Serialize};
 use roost_core::codec;
 use roost_core::types::{ClusterId, NodeId, ensure};
 
+use super::automatic::UNASSIGNED_ID;
+
 /// The maximum size of the record, in bytes. The record retains removed members too, and this
 /// leaves space for 100,000 of them.
 const BYTES_MAX: usize = 16 << 20;
@@ -52,15 +54,16 @@ impl Identity {
             None => LegacyIdentity { node, cluster_id: 0, incarnation: 0 }.into(),
         };
 
+        let node = if node == UNASSIGNED_ID { last.node } else { node };
         ensure!(
-            last.node == node,
+            last.node == node || last.node == UNASSIGNED_ID,
             "the data directory belongs to node {}, but the configuration says node {node}: correct node.id or node.data_dir",
             last.node
         );
 
         match last.retired {
             Some(reason) => Err(reason),
-            None => Ok(Identity { starts: last.starts.with_start(mark), ..last }),
+            None => Ok(Identity { node, starts: last.starts.with_start(mark), ..last }),
         }
     }
 
@@ -124,6 +127,12 @@ impl Starts {
         self.marks.push(mark);
         self.marks.drain(..self.marks.len().saturating_sub(REMEMBERED_STARTS_MAX));
         Starts { incarnation: self.incarnation + 1, ..self }
+    }
+
+    /// Returns a random token that tells a new data directory from one that replaces it. It stays
+    /// the same for the first [`REMEMBERED_STARTS_MAX`] starts.
+    pub(super) fn disk_token(&self) -> String {
+        format!("{:016x}", self.marks.first().expect("each start adds one"))
     }
 
     pub(crate) fn current(&self) -> Start {

@@ -14,7 +14,7 @@ use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{
     ClusterId, ClusterMode, ClusterStatus, Error, FEATURE_LEVEL_MAX, Feature, Member, MemberStatus,
-    NodeId, Op, Origin, SessionId, Txn,
+    NodeId, Op, Origin, SessionId, Txn, Zxid,
 };
 
 use super::addresses::{self, Addresses};
@@ -148,9 +148,7 @@ impl NodeCluster<'_> {
 
         // The id is random, except for `id_suffix` and the marker of the mode.
         let generate_id = || {
-            let random =
-                ClusterId::from(self.node.random()) << 64 | ClusterId::from(self.node.random());
-            let id = random >> u32::BITS << u32::BITS | ClusterId::from(id_suffix);
+            let id = self.random_cluster_id(id_suffix);
             initial_mode.map_or(id, |initial| mode::mark_id(id, initial))
         };
 
@@ -169,6 +167,13 @@ impl NodeCluster<'_> {
             invite(&self.node.inner.peers, cluster_id, member).await?;
         }
         Ok(cluster_id)
+    }
+
+    /// Returns a random cluster id that ends in `suffix`.
+    pub(super) fn random_cluster_id(self, suffix: u32) -> ClusterId {
+        let random =
+            ClusterId::from(self.node.random()) << 64 | ClusterId::from(self.node.random());
+        random >> u32::BITS << u32::BITS | ClusterId::from(suffix)
     }
 
     /// Returns the mode that the first transaction of a new cluster sets. Returns `None` if one of
@@ -240,11 +245,18 @@ impl NodeCluster<'_> {
         }
         *was_attempted = true;
 
-        // Keep the suffix of the old id, because it selects the defaults that the clients are used
-        // to.
-        let id_suffix = before.map_or(CLUSTER_ID_SUFFIX, |id| id as u32);
-        let cluster_id = self.enroll_members(&members, id_suffix, None).await?;
+        let cluster_id = self.enroll_members(&members, id_suffix_after(before), None).await?;
+        let zxid = self.install_restored_state(tree, members).await?;
+        tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "creating a new cluster from a backup");
+        Ok(cluster_id)
+    }
 
+    /// Stores `tree` as the first state of a cluster of `members`, and returns its new zxid.
+    pub(super) async fn install_restored_state(
+        self,
+        tree: Tree,
+        members: Vec<Member>,
+    ) -> Result<Zxid, Error> {
         let now_us = self.node.inner.applier.clock.wall_ms().saturating_mul(1_000);
         let node = self.node.clone();
         let restored = blocking::run(move || tree.restored(now_us, || node.random_bytes()));
@@ -266,9 +278,7 @@ impl NodeCluster<'_> {
             let reason = "the cluster has since started with a different state";
             return Err(Error::Refused(reason.to_owned()));
         }
-
-        tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "creating a new cluster from a backup");
-        Ok(cluster_id)
+        Ok(zxid)
     }
 
     /// Returns the cluster status, including the leader's view of each member if the leader
@@ -312,14 +322,8 @@ impl NodeCluster<'_> {
     /// leader, or this node is missing entries of the leader's log.
     async fn write_obstacle(self, members: Result<&[MemberStatus], &Error>) -> Option<String> {
         if self.node.cluster_id().is_none() {
-            return Some(
-                self.node
-                    .inner
-                    .cluster
-                    .membership
-                    .survivors_warning()
-                    .unwrap_or(UNINITIALIZED.into()),
-            );
+            let warning = || self.node.inner.cluster.membership.survivors_warning();
+            return Some(self.join_obstacle().or_else(warning).unwrap_or(UNINITIALIZED.into()));
         }
         let Some(leader) = self.node.leadership().leader else {
             return Some("there is no leader".to_owned() + &self.empty_members_advice().await);
@@ -360,6 +364,10 @@ impl NodeCluster<'_> {
     /// Returns a suffix for a status message that names the members with empty disks and says what
     /// to do. The string is empty if there are none.
     async fn empty_members_advice(self) -> String {
+        if self.is_automatic() {
+            return self.join_obstacle().map(|reason| format!("; {reason}")).unwrap_or_default();
+        }
+
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
         let others = members.filter(|id| *id != self.node.id());
         let queries = join_all(others.map(async |id| {
@@ -425,6 +433,12 @@ impl NodeCluster<'_> {
     }
 }
 
+/// Returns the suffix for the id of a cluster that replaces the cluster `before`. The old suffix is
+/// kept, because it selects the defaults that the clients are used to.
+pub(super) fn id_suffix_after(before: Option<ClusterId>) -> u32 {
+    before.map_or(CLUSTER_ID_SUFFIX, |id| id as u32)
+}
+
 /// Handles a `LeaderRequest` from another node. A change runs to completion even if the caller
 /// disconnects.
 pub(crate) async fn serve(node: &Node, payload: &[u8]) -> Result<Bytes, String> {
@@ -482,7 +496,7 @@ async fn add_learner(node: &Node, member: &Member) -> Result<(), Error> {
     node.inner.consensus.change(&MembershipChange::AddLearner(member.clone())).await
 }
 
-async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
+pub(super) async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
     let change = MembershipChange::Remove(id);
     // Check first, so that a rejected change does not mark the member's id as used.
     node.inner.consensus.check(&change).await?;

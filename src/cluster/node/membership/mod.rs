@@ -6,6 +6,7 @@
 //! | `own` | this node's stored membership, the known starts of the other members, and the time of the last leader change |
 //! | `change` | has the leader carry out a membership change that any node accepted |
 //! | `audited` | records in the audit log which client requested a change |
+//! | `automatic` | lets nodes join, and replaces lost voters, if the operator has turned that on |
 //! | `addresses` | verifies the addresses of members |
 //! | `identity` | the stored record of this node's cluster and of its starts |
 //! | `participation` | asks the other members whether this node is still a member and still has everything that it acknowledged |
@@ -16,6 +17,7 @@
 
 pub(crate) mod addresses;
 pub(crate) mod audited;
+pub(crate) mod automatic;
 pub(crate) mod change;
 pub(crate) mod claim;
 pub(crate) mod identity;
@@ -50,6 +52,7 @@ pub(super) struct ClusterState {
     /// For each node, the last rejected process that ran on a copy of its data directory, with the
     /// number of such rejections since this node started.
     pub(super) copies: Mutex<BTreeMap<NodeId, RejectedClient>>,
+    automatic: automatic::AutomaticState,
     programs: level::MemberVersions,
     /// The latest verdict of the `isolation` task.
     is_isolated: ordered_watch::Sender<bool>,
@@ -73,6 +76,7 @@ impl ClusterState {
             membership,
             participation,
             copies: Default::default(),
+            automatic: Default::default(),
             programs: Default::default(),
             is_isolated: ordered_watch::channel(false).0,
             restoring: Default::default(),

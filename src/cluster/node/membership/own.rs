@@ -63,8 +63,9 @@ type Invitation = (ClusterId, NodeId);
 /// This node's identity record, and how long it has known the current leader.
 pub(crate) struct Membership {
     identity: Mutex<Identity>,
-    /// Serializes updates of the identity record.
-    store_lock: tokio::sync::Mutex<()>,
+    /// Serializes updates of the identity record. `true` once the record has a new node id, after
+    /// which this process must not overwrite it.
+    store_lock: tokio::sync::Mutex<bool>,
     peer_identity: peer::NodeIdentity,
     wal: WalHandle,
     clock: Clock,
@@ -187,22 +188,43 @@ impl Membership {
         &self,
         change: impl FnOnce(&mut Identity) -> Result<bool, String>,
     ) -> Result<(), String> {
-        let _guard = self.store_lock.lock().await;
+        let has_new_id = self.store_lock.lock().await;
+        ensure!(!*has_new_id, "this node is restarting with a new id");
         let mut identity = self.identity.lock().clone();
         if !change(&mut identity)? {
             return Ok(());
         }
 
+        self.store(&identity).await?;
+        *self.identity.lock() = identity;
+        Ok(())
+    }
+
+    /// Durably stores the id and the cluster that this node has from its next start on. Fails if it
+    /// already belongs to a cluster.
+    pub(super) async fn assign_id(
+        &self,
+        node: NodeId,
+        cluster: Option<ClusterId>,
+    ) -> Result<(), String> {
+        let mut has_new_id = self.store_lock.lock().await;
+        ensure!(!*has_new_id, "this node is restarting with a new id");
+        ensure!(self.cluster_id().is_none(), "this node already belongs to a cluster");
+
+        let current = self.identity.lock().clone();
+        self.store(&Identity { node, cluster_id: cluster.unwrap_or(0), ..current }).await?;
+        *has_new_id = true;
+        Ok(())
+    }
+
+    async fn store(&self, identity: &Identity) -> Result<(), String> {
         let write = Write::Put(LogRecord::Identity, identity.encode().into());
         let stored = raft::write_durably(&self.wal, write).await;
         stored.map_err(|err| match err.kind() {
             // The log has been closed.
             io::ErrorKind::BrokenPipe => "this node is stopping".to_owned(),
             _ => format!("cannot write to the data directory: {err}"),
-        })?;
-
-        *self.identity.lock() = identity;
-        Ok(())
+        })
     }
 
     pub(super) fn starts(&self) -> Starts {

@@ -274,7 +274,7 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         ClaimStep::Acts => agreed.all >= voters / 2,
         _ => {
             agreed.at_address >= voters / 2
-                || participation.may_have_moved(node.now_ms()) && agreed.allows_move(voters, others)
+                || participation.may_have_moved(node.now_ms()) && agreed.allows_move(others)
         }
     };
     let mut legacy_objection = None;
@@ -307,6 +307,7 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
             claim::accept_responder(node, member.node, their_claim).await;
         }
         term = term.max(verdict.term);
+        agreed.is_membership_outdated |= claim.has_older_membership_than(&verdict.known);
         if *voter {
             agreed.add(verdict.found);
         }
@@ -349,6 +350,8 @@ struct Consents {
     at_address: usize,
     /// The voters that found either this process or a closed port.
     certain: usize,
+    /// Whether the membership has changed since, so that the wrong voters may have been counted.
+    is_membership_outdated: bool,
 }
 
 impl Consents {
@@ -360,8 +363,11 @@ impl Consents {
     }
 
     /// Returns whether the consents suffice for a process that is not at its node's address.
-    fn allows_move(self, voters: usize, others: usize) -> bool {
-        self.certain >= voters / 2 || self.all >= voters.div_ceil(2).min(others)
+    /// `others` is the number of voters other than this node.
+    fn allows_move(self, others: usize) -> bool {
+        let voters = others + 1;
+        let is_enough = self.certain >= voters / 2 || self.all >= voters.div_ceil(2).min(others);
+        is_enough && !self.is_membership_outdated
     }
 }
 
@@ -466,6 +472,14 @@ impl NodeCluster<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_move_needs_a_member_of_every_quorum_that_could_include_the_node() {
+        let consents = |all| Consents { all, ..Consents::default() };
+        assert!(!consents(2).allows_move(4), "the other two form a quorum with the original");
+        assert!(consents(3).allows_move(4));
+        assert!(!Consents { is_membership_outdated: true, ..consents(4) }.allows_move(4));
+    }
 
     #[test]
     fn acknowledged_indexes_only_grow_and_survive_a_restart() {

@@ -23,7 +23,7 @@ const SERVICE: &str = "/ns/b/services/hidden-service";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 
 /// Operations that concern the cluster and its nodes, rather than paths in the tree.
-const CLUSTER_OPERATIONS: [&str; 23] = [
+const CLUSTER_OPERATIONS: [&str; 25] = [
     "post /commands/{name}",
     "delete /v1/access/grants/{name}",
     "delete /v1/access/tokens/{id}",
@@ -36,6 +36,8 @@ const CLUSTER_OPERATIONS: [&str; 23] = [
     "put /v1/access/logins",
     "put /v1/access/users/{name}",
     "post /v1/cluster/addresses",
+    "get /v1/cluster/discovery",
+    "post /v1/cluster/ids",
     "post /v1/cluster/init",
     "post /v1/cluster/learners",
     "post /v1/cluster/promote",

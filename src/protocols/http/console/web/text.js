@@ -85,6 +85,7 @@ const MEMBER_CHANGES = {
   init_from_backup: () => 'created the cluster from a backup',
   add_member: (node) => `added node ${node} as a learner`,
   promote_member: (node) => `made node ${node} a voter`,
+  demote_member: (node) => `made node ${node} a learner`,
   set_addresses: (node) => `changed the addresses of node ${node}`,
   remove_member: (node) => `removed node ${node} from the cluster`,
   transfer_leadership: (node) => `made node ${node} the leader`,

@@ -1,0 +1,121 @@
+//! Finds the nodes behind the join addresses, whichever cluster they belong to.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde::{Deserialize, Serialize};
+
+use roost_core::api::{DiscoveredNode, DiscoveredNodes};
+use roost_core::types::{ClusterId, Member, NodeId};
+
+use super::DiscoveryCall;
+use crate::node::{Node, NodeCluster};
+use crate::peer::Peer;
+
+/// The minimum time that a node has to describe itself, including the handshake.
+const DESCRIBE_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// What a node says about itself.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct NodeDescription {
+    /// The node's id and addresses, or `None` if its membership is manual.
+    pub(super) advertised: Option<Member>,
+    pub(super) zone: String,
+    /// Identifies the data directory of a new node.
+    pub(super) disk: String,
+    /// The mark of the process.
+    pub(super) start: u64,
+    pub(super) cluster: Option<ClusterId>,
+    /// The last log index on the node's disk, or `None` if it has no data.
+    pub(super) last_log: Option<u64>,
+    pub(super) is_participating: bool,
+    /// The leader's peer address, if the node has caught up with a leader.
+    pub(super) leader_addr: Option<String>,
+    /// The members of which the node has stored a start.
+    pub(super) known_starts: BTreeSet<NodeId>,
+}
+
+impl NodeDescription {
+    pub(super) fn peer_addr(&self) -> &str {
+        self.advertised.as_ref().map_or("an unknown address", |member| member.peer_addr.as_str())
+    }
+}
+
+/// Describes this node.
+pub(super) fn describe(node: &Node) -> NodeDescription {
+    let state = &node.inner.cluster;
+    let settings = state.automatic.settings.get();
+    let status = node.cluster().local_status();
+    let starts = state.membership.starts();
+
+    let leader = status.leader.filter(|_| node.check_ready().is_ok());
+    let leader = leader.and_then(|leader| node.consensus().member(leader));
+    let ids = status.members.iter().map(|status| status.member.node);
+
+    NodeDescription {
+        advertised: settings.map(|settings| settings.advertised.clone()),
+        zone: settings.map(|settings| settings.zone.clone()).unwrap_or_default(),
+        disk: starts.disk_token(),
+        start: starts.current().mark,
+        cluster: node.cluster_id(),
+        last_log: status.last_log.max(status.snapshot),
+        is_participating: state.participation.check().is_ok() && node.fatal().is_none(),
+        leader_addr: leader.map(|leader| leader.peer_addr),
+        known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),
+    }
+}
+
+/// Asks the node behind `peer` to describe itself.
+pub(super) async fn fetch_description(node: &Node, peer: &Peer) -> Result<NodeDescription, String> {
+    let timeout = DESCRIBE_TIMEOUT_MIN.max(node.consensus().lease() * 3);
+    DiscoveryCall::Describe.send(peer, timeout).await
+}
+
+/// What was found at the join addresses.
+pub(super) struct JoinSurvey {
+    /// The nodes that responded and this node, sorted by address.
+    pub(super) nodes: Vec<NodeDescription>,
+    /// Each address that did not respond, with the reason.
+    pub(super) silent: Vec<String>,
+}
+
+/// Contacts every join address.
+pub(super) async fn survey(node: &Node) -> JoinSurvey {
+    let settings = node.cluster().automatic().settings.get();
+    let join = settings.map(|settings| settings.join.clone()).unwrap_or_default();
+
+    let peers = join_all(join.iter().map(|addr| node.inner.peers.dial_each_address(addr))).await;
+    let peers: Vec<(String, Peer)> = peers.into_iter().flatten().collect();
+    let responses = join_all(peers.iter().map(|(_, peer)| fetch_description(node, peer))).await;
+
+    let mut found = JoinSurvey { nodes: vec![describe(node)], silent: Vec::new() };
+    for ((label, _), response) in peers.iter().zip(responses) {
+        match response {
+            // A node can have several addresses.
+            Ok(other) if found.nodes.iter().any(|known| known.start == other.start) => {}
+            Ok(other) => found.nodes.push(other),
+            Err(reason) => found.silent.push(format!("{label}: {reason}")),
+        }
+    }
+
+    found.nodes.sort_by(|first, second| first.peer_addr().cmp(second.peer_addr()));
+    found
+}
+
+impl NodeCluster<'_> {
+    /// Lists the nodes with automatic membership that respond at the join addresses.
+    pub async fn discover(self) -> DiscoveredNodes {
+        let JoinSurvey { nodes, silent } = survey(self.node).await;
+        let nodes = nodes.into_iter().filter_map(|found| {
+            Some(DiscoveredNode {
+                member: found.advertised?,
+                disk: found.disk,
+                cluster_id: found.cluster.map(|id| format!("{id:032x}")),
+                last_log: found.last_log,
+            })
+        });
+        DiscoveredNodes { nodes: nodes.collect(), silent, zxid: self.node.local().zxid().0 }
+    }
+}

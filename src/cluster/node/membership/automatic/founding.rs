@@ -1,0 +1,95 @@
+//! The steps towards a new cluster, which only an operator can ask for.
+
+use roost_core::limits::AUTOMATIC_MEMBERS_MAX;
+use roost_core::tree::Tree;
+use roost_core::types::{ClusterId, Error, NodeId, ensure};
+
+use super::discovery::{describe, survey};
+use super::{DiscoveryCall, RestartCause};
+use crate::node::membership::members::{PEER_REQUEST_TIMEOUT, id_suffix_after};
+use crate::node::{Node, NodeCluster};
+
+impl NodeCluster<'_> {
+    /// Gives the ids 1, 2, 3 and so on to the empty nodes with `disks`. Once they have restarted,
+    /// they can be initialized like nodes with fixed ids. Repeating the call is harmless.
+    pub async fn assign_first_ids(self, disks: &[String]) -> Result<(), Error> {
+        if disks.len() > AUTOMATIC_MEMBERS_MAX {
+            let reason = format!("a cluster can have at most {AUTOMATIC_MEMBERS_MAX} members");
+            return Err(Error::Refused(reason));
+        }
+
+        let found = survey(self.node).await.nodes;
+        let has_data = found.iter().any(|other| other.last_log.is_some());
+        let mut assignments = Vec::new();
+        for (id, disk) in (1..).zip(disks) {
+            if has_data {
+                return Err(Error::Refused("a cluster exists already".to_owned()));
+            }
+            let Some(founder) = found.iter().find(|other| other.disk == *disk) else {
+                return Err(Error::Refused(format!("no node with the disk {disk:?} responds")));
+            };
+            assignments.push((founder, DiscoveryCall::Assign { disk: disk.clone(), id }));
+        }
+
+        // This node comes last, because it restarts as soon as it has its id.
+        let own_disk = describe(self.node).disk;
+        assignments.sort_by_key(|(founder, _)| founder.disk == own_disk);
+        for (founder, call) in assignments {
+            let addr = founder.peer_addr();
+            let peer = self.node.inner.peers.dial_as_stranger(addr);
+            let assigned = call.send::<()>(&peer, PEER_REQUEST_TIMEOUT).await;
+            assigned.map_err(|reason| Error::Refused(format!("the node at {addr}: {reason}")))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that no node at the join addresses has a leader.
+    pub async fn check_quorum_is_lost(self) -> Result<(), String> {
+        let found = survey(self.node).await.nodes;
+        match found.into_iter().find_map(|other| other.leader_addr) {
+            Some(addr) => Err(format!("there is a leader at {addr}, so no recovery is needed")),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that this node has data, and that no other node of its cluster has more.
+    pub async fn check_is_best_survivor(self) -> Result<(), String> {
+        let own = describe(self.node);
+        ensure!(own.last_log.is_some(), "this node has no data: run the command on one that does");
+
+        let found = survey(self.node).await.nodes;
+        let fellows = found.iter().filter(|other| other.cluster == own.cluster);
+        match fellows.max_by_key(|other| other.last_log) {
+            Some(best) if best.last_log > own.last_log => Err(format!(
+                "the node at {} has a longer log: run the command there",
+                best.peer_addr()
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes this empty node the only voter of a new cluster, whose state is `tree` from the
+    /// cluster `before`. The new cluster has another id, so it never mixes with the old nodes.
+    pub async fn recover(self, tree: Tree, before: Option<ClusterId>) -> Result<ClusterId, Error> {
+        let Some(own) = describe(self.node).advertised else {
+            return Err(Error::Refused("membership.join is not set".to_owned()));
+        };
+
+        let cluster_id = self.random_cluster_id(id_suffix_after(before));
+        self.node.inner.cluster.membership.adopt(cluster_id).await.map_err(Error::Refused)?;
+        self.install_restored_state(tree, vec![own]).await?;
+        Ok(cluster_id)
+    }
+}
+
+/// Stores `id` as the id of this node, which must have `disk` and belong to no cluster.
+pub(super) async fn accept_id(node: &Node, disk: &str, id: NodeId) -> Result<(), String> {
+    ensure!(node.cluster().is_automatic(), "membership.join is not set");
+    ensure!(describe(node).disk == disk, "another node responds there: check membership.advertise");
+
+    if node.id() != id {
+        node.inner.cluster.membership.assign_id(id, None).await?;
+        node.cluster().request_restart(RestartCause::IdAssigned);
+    }
+    Ok(())
+}

@@ -1,0 +1,185 @@
+//! Looks for the leader through the join addresses.
+//!
+//! An empty node asks the leader for an id. A member without a leader asks whether it has been
+//! removed, because all the members that it remembers may have been replaced.
+
+use std::time::Duration;
+
+use roost_core::types::{ClusterId, Member, NodeId};
+
+use super::discovery::{JoinSurvey, NodeDescription, survey};
+use super::{DiscoveryCall, RestartCause};
+use crate::node::Node;
+
+/// The interval between the attempts of an empty node.
+const JOIN_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval between a member's checks.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long the leader may take to verify this node's addresses and commit a change.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Runs until the node stops. `own` has this node's id and its advertised addresses.
+pub(super) async fn run(node: Node, own: Member) {
+    loop {
+        let is_member = node.cluster_id().is_some();
+        tokio::time::sleep(if is_member { CHECK_INTERVAL } else { JOIN_INTERVAL }).await;
+        if node.cluster().pending_restart().is_some() {
+            continue;
+        }
+
+        let outcome = match node.cluster_id() {
+            None => join(&node, &own).await,
+            Some(cluster) => check_membership(&node, cluster, &own).await,
+        };
+        report_obstacle(&node, outcome.err());
+    }
+}
+
+/// Stores `obstacle` for `roost status`, and logs it if it is new.
+fn report_obstacle(node: &Node, obstacle: Option<String>) {
+    let mut last = node.cluster().automatic().obstacle.lock();
+    if let Some(reason) = obstacle.as_ref().filter(|_| *last != obstacle) {
+        tracing::warn!("{reason}");
+    }
+    *last = obstacle;
+}
+
+async fn join(node: &Node, own: &Member) -> Result<(), String> {
+    let found = survey(node).await;
+    let leader_addr = leader_to_join(&found)?;
+
+    let leader = node.inner.peers.dial_as_stranger(leader_addr);
+    let admitted = DiscoveryCall::Admit(own.clone()).send(&leader, LEADER_TIMEOUT).await;
+    let (cluster, id): (ClusterId, NodeId) = admitted.map_err(|reason| {
+        format!("the leader at {leader_addr} has not admitted this node: {reason}")
+    })?;
+
+    node.inner.cluster.membership.assign_id(id, Some(cluster)).await?;
+    tracing::info!(node = id, cluster = %format!("{cluster:032x}"), "this node has joined the cluster");
+    node.cluster().request_restart(RestartCause::IdAssigned);
+    Ok(())
+}
+
+/// Returns the address of the leader that an empty node should ask, or why it has to wait.
+fn leader_to_join(found: &JoinSurvey) -> Result<&str, String> {
+    let with_data: Vec<&NodeDescription> =
+        found.nodes.iter().filter(|other| other.last_log.is_some()).collect();
+    let Some(first) = with_data.first() else {
+        return Err(format!(
+            "this node is empty and has found no cluster to join{}. To create one, run `roost \
+             init --wait`, or `roost restore --wait` with a backup",
+            describe_silent(found)
+        ));
+    };
+
+    if let Some(other) = with_data.iter().find(|other| other.cluster != first.cluster) {
+        return Err(format!(
+            "membership.join leads to two clusters, so this node joins neither: {} belongs to \
+             {:032x}, and {} to {:032x}. Stop the nodes of the wrong one, or empty their data \
+             directories",
+            first.peer_addr(),
+            first.cluster.unwrap_or_default(),
+            other.peer_addr(),
+            other.cluster.unwrap_or_default()
+        ));
+    }
+
+    with_data.iter().copied().find_map(|other| other.leader_addr.as_deref()).ok_or_else(|| {
+        format!(
+            "this node is empty and cannot join, because the cluster has no leader. The node at \
+             {} still has data. If a majority of the voters' disks are lost for good, run `roost \
+             recover` there (docs/MEMBERSHIP.md)",
+            first.peer_addr()
+        )
+    })
+}
+
+fn describe_silent(found: &JoinSurvey) -> String {
+    found.silent.first().map(|silent| format!(" (no response from {silent})")).unwrap_or_default()
+}
+
+/// Finds out whether this node has been removed, and reports its addresses if they have changed.
+async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Result<(), String> {
+    let has_moved = node.consensus().member(own.node).is_some_and(|stored| stored != *own);
+    if node.check_ready().is_ok() && !has_moved {
+        return Ok(());
+    }
+
+    let found = survey(node).await;
+    let mut fellows = found.nodes.iter().filter(|other| other.cluster == Some(cluster));
+    let Some(leader_addr) = fellows.find_map(|other| other.leader_addr.clone()) else {
+        return Err(explain_missing_leader(&found));
+    };
+
+    let leader = node.inner.peers.dial_as_stranger(&leader_addr);
+    let answer = DiscoveryCall::IsMember(cluster, own.node).send(&leader, LEADER_TIMEOUT).await;
+    let is_member: bool =
+        answer.map_err(|reason| format!("cannot query the leader at {leader_addr}: {reason}"))?;
+    if !is_member {
+        node.cluster().request_restart(RestartCause::Removed);
+        return Ok(());
+    }
+
+    // Until its claim succeeds, this process could be running on a copy of the data directory.
+    if has_moved && node.inner.cluster.participation.check().is_ok() {
+        let moved = DiscoveryCall::Move(cluster, own.clone()).send(&leader, LEADER_TIMEOUT).await;
+        return moved.map_err(|reason| format!("cannot update this node's addresses: {reason}"));
+    }
+    Ok(())
+}
+
+fn explain_missing_leader(found: &JoinSurvey) -> String {
+    if let Some(other) = found.nodes.iter().find(|other| other.leader_addr.is_some()) {
+        return format!(
+            "the node at {} belongs to another cluster, which has a leader. If that cluster has \
+             replaced this one, stop this node and empty its data directory",
+            other.peer_addr()
+        );
+    }
+
+    let empty = found.nodes.iter().filter(|other| other.cluster.is_none());
+    let empty: Vec<&str> = empty.map(NodeDescription::peer_addr).collect();
+    if empty.is_empty() {
+        return format!("no node at membership.join knows a leader{}", describe_silent(found));
+    }
+    format!(
+        "these empty nodes cannot join without a leader: {}. If a majority of the voters' disks \
+         are lost for good, run `roost recover` on this node (docs/MEMBERSHIP.md)",
+        empty.join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member_of(cluster: ClusterId, leader_addr: Option<&str>) -> NodeDescription {
+        NodeDescription {
+            cluster: Some(cluster),
+            last_log: Some(9),
+            leader_addr: leader_addr.map(str::to_owned),
+            ..NodeDescription::default()
+        }
+    }
+
+    #[test]
+    fn an_empty_node_joins_only_a_single_cluster_that_has_a_leader() {
+        let choose = |nodes| {
+            let found = JoinSurvey { nodes, silent: Vec::new() };
+            leader_to_join(&found).map(str::to_owned)
+        };
+        let empty = NodeDescription::default;
+
+        let healthy = vec![empty(), member_of(7, None), member_of(7, Some("a:1"))];
+        assert_eq!(choose(healthy).unwrap(), "a:1");
+
+        for (nodes, expected) in [
+            (vec![empty(), empty(), empty()], "roost init --wait"),
+            (vec![empty(), member_of(7, None)], "roost recover"),
+            (vec![member_of(7, Some("a:1")), member_of(8, None)], "two clusters"),
+        ] {
+            let reason = choose(nodes).unwrap_err();
+            assert!(reason.contains(expected), "{reason}");
+        }
+    }
+}

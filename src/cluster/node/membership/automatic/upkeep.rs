@@ -1,0 +1,135 @@
+//! The leader's task that watches the members, and makes the changes that `plan` decides on.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::join_all;
+
+use roost_core::types::{Feature, MemberStatus, NodeId};
+
+use super::discovery::{NodeDescription, describe, fetch_description};
+use super::plan::{
+    MemberCondition, ObservedMember, PlannedRoleChange, RoleChange, VoterPolicy, next_change,
+};
+use crate::node::Node;
+use crate::node::journal::member_lines::MemberAction;
+use crate::node::membership::members;
+use crate::node::writing::propose::confirmed_term;
+use crate::raft::MembershipChange;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Each member's condition, and when the leader first saw it, in milliseconds.
+type ConditionHistory = BTreeMap<NodeId, (MemberCondition, u64)>;
+
+/// Runs until the node stops.
+pub(super) async fn run(node: Node, policy: VoterPolicy) {
+    let mut history = ConditionHistory::new();
+    let mut last_term = None;
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+
+        // Silence counts only while this node has a quorum. Otherwise the fault may be its own.
+        let term = confirmed_term(&node);
+        if std::mem::replace(&mut last_term, term) != term {
+            history.clear();
+        }
+        if term.is_none() || !node.local().has(Feature::AutomaticMembership) {
+            continue;
+        }
+
+        let members = observe(&node, &mut history).await;
+        if confirmed_term(&node) == term
+            && let Some(change) = next_change(&policy, node.id(), &members)
+        {
+            execute(&node, change).await;
+        }
+    }
+}
+
+/// Polls all members, and updates `history`.
+async fn observe(node: &Node, history: &mut ConditionHistory) -> Vec<ObservedMember> {
+    let members = node.cluster().local_status().members;
+    let responses = join_all(members.iter().map(|status| poll(node, status.member.node))).await;
+    let polled = || members.iter().zip(&responses);
+    let responding: Vec<&MemberStatus> =
+        polled().filter(|(_, response)| response.is_some()).map(|(status, _)| status).collect();
+
+    let now_ms = node.now_ms();
+    let previous = std::mem::take(history);
+    let observed = polled().map(|(status, response)| {
+        let id = status.member.node;
+        let condition = condition_of(status, response.as_ref(), &responding);
+        let unchanged = previous.get(&id).filter(|(before, _)| *before == condition);
+        let since_ms = unchanged.map_or(now_ms, |(_, since_ms)| *since_ms);
+        history.insert(id, (condition, since_ms));
+
+        ObservedMember {
+            id,
+            is_voter: status.voter,
+            zone: response.as_ref().map(|response| response.zone.clone()).unwrap_or_default(),
+            condition,
+            unchanged_ms: now_ms.saturating_sub(since_ms),
+        }
+    });
+    observed.collect()
+}
+
+/// Returns the description of the member `id`, unless it cannot take part in consensus.
+async fn poll(node: &Node, id: NodeId) -> Option<NodeDescription> {
+    if id == node.id() {
+        return Some(describe(node));
+    }
+
+    let peer = node.inner.peers.peer(id).ok()?;
+    let found = fetch_description(node, &peer).await.ok()?;
+    node.inner.cluster.membership.check_start(id, Some(found.start)).ok()?;
+    (found.is_participating && found.cluster == node.cluster_id()).then_some(found)
+}
+
+fn condition_of(
+    status: &MemberStatus,
+    response: Option<&NodeDescription>,
+    responding: &[&MemberStatus],
+) -> MemberCondition {
+    let member = &status.member;
+    let Some(response) = response else {
+        let has_successor = responding.iter().any(|other| {
+            other.member.node > member.node && other.member.peer_addr == member.peer_addr
+        });
+        return if has_successor { MemberCondition::Superseded } else { MemberCondition::Silent };
+    };
+
+    // A voter that knew no start of another voter would accept a copy of it. See `claim`.
+    let knows_voters = responding.iter().filter(|other| other.voter).all(|voter| {
+        voter.member.node == member.node || response.known_starts.contains(&voter.member.node)
+    });
+    // A learner with manual membership is one because an operator wants it to be.
+    let may_vote = status.voter || (knows_voters && response.advertised.is_some());
+
+    if may_vote && response.leader_addr.is_some() {
+        MemberCondition::Ready
+    } else {
+        MemberCondition::Responding
+    }
+}
+
+async fn execute(node: &Node, (change, id, reason): PlannedRoleChange) {
+    let consensus = node.consensus();
+    let Some(member) = consensus.member(id) else { return };
+
+    let (action, outcome) = match change {
+        RoleChange::Promote => {
+            (MemberAction::Promote, consensus.change(&MembershipChange::Promote(id)).await)
+        }
+        RoleChange::Demote => {
+            (MemberAction::Demote, consensus.change(&MembershipChange::Demote(id)).await)
+        }
+        RoleChange::Remove => (MemberAction::Remove, members::remove(node, id).await),
+    };
+
+    match outcome {
+        Ok(()) => node.cluster().record_automatic_change(action, &member, reason),
+        Err(error) => tracing::warn!(node = id, ?change, %error, "cannot change the membership"),
+    }
+}
