@@ -28,7 +28,8 @@ use publish::{COMPARISON_FILE, publish, render, write_comparison};
 /// The targets that run when `--target` is not given.
 const TARGETS: [&str; 6] = ["roost", "ap-described", "ap-careful", "rnacos", "zookeeper", "etcd"];
 /// Every valid target name, for error messages.
-const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consul, roost-strict, \
+const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consul, \
+                           roost-automatic, roost-automatic-strict, roost-strict, \
                            roost-zk-strict, roost-etcd-strict, roost-consul-strict, ap-described, \
                            ap-careful, rnacos, zookeeper, etcd";
 
@@ -117,9 +118,9 @@ enum Verb {
 #[derive(Args)]
 struct RunArgs {
     /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, roost-consul,
-    /// roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict, ap-described,
-    /// ap-careful, rnacos, zookeeper, etcd. Defaults to every installed target that supports the
-    /// workload, except the `roost-` variants.
+    /// roost-automatic, roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict,
+    /// roost-automatic-strict, ap-described, ap-careful, rnacos, zookeeper, etcd. Defaults to every
+    /// installed target that supports the workload, except the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Comma-separated workloads, which run in sequence.
@@ -338,7 +339,9 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
     let roost = |access| {
         let program = find_roost(args.roost.as_deref())?;
         let is_strict = name.ends_with("-strict");
-        let system = Roost { program, access, is_strict, workload: Workload::Registry };
+        let is_automatic = name.starts_with("roost-automatic");
+        let system =
+            Roost { program, access, is_strict, is_automatic, workload: Workload::Registry };
         Ok(Arc::new(system) as Arc<dyn System>)
     };
 
@@ -349,6 +352,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
         "roost-zk" | "roost-zk-strict" => roost(AccessMode::Zk),
         "roost-etcd" | "roost-etcd-strict" => roost(AccessMode::Etcd),
         "roost-consul" | "roost-consul-strict" => roost(AccessMode::Consul),
+        "roost-automatic" | "roost-automatic-strict" => roost(AccessMode::Http),
         "roost-tuned" => roost(AccessMode::Tuned),
         "rnacos" => {
             Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?.with_session_timeout(args.timeout)))

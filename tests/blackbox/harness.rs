@@ -310,8 +310,10 @@ impl Node {
     pub(crate) fn config(&self) -> String {
         let Node { id, http, peer, secret, http_keys, peer_keys, more, .. } = self;
         let data_dir = self.data_dir();
+        // A node with automatic membership has no id in its configuration.
+        let id = if *id == 0 { String::new() } else { format!("id = {id}\n") };
         format!(
-            "[node]\nid = {id}\ndata_dir = {data_dir:?}\n[http]\nlisten = \"127.0.0.1:{http}\"\n{http_keys}\
+            "[node]\n{id}data_dir = {data_dir:?}\n[http]\nlisten = \"127.0.0.1:{http}\"\n{http_keys}\
              [peer]\nlisten = \"127.0.0.1:{peer}\"\n{peer_keys}[cluster]\nsecret = {secret:?}\n{more}"
         )
     }

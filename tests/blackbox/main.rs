@@ -6,6 +6,7 @@
 
 mod agent;
 mod alive;
+mod automatic;
 mod backup;
 mod bounds;
 mod by_service;

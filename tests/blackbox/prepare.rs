@@ -9,7 +9,7 @@ use roost::config::Config;
 use roost::server::local_endpoint;
 use roost::tls::names_in;
 
-use crate::harness::{Ports, Process, ROOST, eventually};
+use crate::harness::{Ports, Process, ROOST, Shell, eventually};
 
 /// Runs `roost` with the environment that `roost prepare` has written, after the shell commands in
 /// `changes`.
@@ -20,6 +20,44 @@ fn run(dir: &Path, changes: &str, line: &str) -> Output {
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
+}
+
+#[tokio::test]
+async fn an_added_node_gets_the_next_id_and_the_secrets_of_its_cluster() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("cluster");
+    let prepare = format!("prepare --dir {}", dir.display());
+    let shell = Shell { endpoints: String::new() };
+    shell.ok(&format!("{prepare} a b c")).await;
+
+    let steps = shell.ok(&format!("{prepare} --add d,10.0.0.4")).await;
+    assert!(
+        steps.contains("roost join --node 4 --peer d:7081 --http d:8081 --zk d:2181"),
+        "{steps}"
+    );
+    let [old, new] =
+        ["a", "d"].map(|name| Config::load(&dir.join(name).join("node.toml")).unwrap());
+    assert_eq!((new.node.id, new.cluster.secret), (4, old.cluster.secret));
+    assert!(names_in(&dir.join("d/node.crt")).unwrap().contains(&"10.0.0.4".to_owned()));
+
+    shell.fails(1, &format!("{prepare} --add d"), &["already exists", "--id 5"]).await;
+    shell.fails(1, &format!("{prepare} --add --id 2 e"), &["node 2 exists"]).await;
+    shell.fails(1, &format!("{prepare} --add --id 255 e f"), &["256"]).await;
+    assert!(!dir.join("e").exists());
+}
+
+#[tokio::test]
+async fn nodes_with_automatic_membership_share_one_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("cluster");
+    let prepare = format!("prepare --dir {}", dir.display());
+    let shell = Shell { endpoints: String::new() };
+    shell.fails(2, &format!("{prepare} --join roost.test"), &["own names"]).await;
+    shell.ok(&format!("{prepare} --join roost.test,*.nodes.test")).await;
+
+    let config = Config::load(&dir.join("roost.test/node.toml")).unwrap();
+    assert_eq!(config.membership.join, ["roost.test:7081"]);
+    shell.fails(1, &format!("{prepare} --add d"), &["the same files"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

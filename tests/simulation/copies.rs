@@ -6,7 +6,7 @@ use crate::clients::{create_op, submit_ok};
 use crate::world::{Setup, World};
 
 /// How long a process at a new address waits before it replaces an unreachable node, in ms.
-const TAKEOVER_DELAY_MS: u64 = 60_000;
+pub(crate) const TAKEOVER_DELAY_MS: u64 = 60_000;
 
 /// Starts a cluster and lets it settle. Returns the world, the leader and the two followers.
 fn start_settled(seed: u64) -> (World, NodeId, NodeId, NodeId) {

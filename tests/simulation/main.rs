@@ -7,7 +7,7 @@
 //! with or without losing their unsynced writes, pause, are partitioned or copied, and their wall
 //! clocks jump. `check` contains the properties that every run must satisfy. In the `mixed`
 //! workload, sessions hold locks and instances while an operator intervenes. `strict` checks that
-//! strict mode changes nothing on its own.
+//! strict mode changes nothing on its own. `automatic` covers nodes that join and are replaced.
 //!
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
 //! `ROOST_SIM_FROM=5000` sets the first one. `ROOST_SIM_SEED=17` runs only that seed and prints
@@ -16,6 +16,7 @@
 //! The simulation cannot find bugs that involve sled, the kernel, real TCP or multiple threads. The
 //! tests that start real processes cover those.
 
+mod automatic;
 mod check;
 mod clients;
 mod copies;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -19,7 +20,7 @@ use roost::blocking;
 use roost::clock::Clock;
 use roost::limits::CONTAINER_EMPTY_MS;
 use roost::node::testing::{CommitTime, MemoryStorage};
-use roost::node::{Node, NodeOptions};
+use roost::node::{AutomaticMembership, Node, NodeOptions, UNASSIGNED_ID, VoterPolicy};
 use roost::peer::Secret;
 use roost::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 use roost::raft;
@@ -41,6 +42,9 @@ const WALL_MS: u64 = 1_700_000_000_000;
 /// The offset added to a node's id to get the network address of its clone.
 const COPY_ADDRESS_OFFSET: NodeId = 100;
 
+/// The network addresses at which nodes with automatic membership look for each other.
+pub(crate) const JOIN_ADDRESSES: RangeInclusive<NodeId> = 1..=6;
+
 /// A cell that receives the output of a task on a node.
 pub(crate) type Slot<T> = Arc<Mutex<Option<T>>>;
 
@@ -52,6 +56,8 @@ type Disks = (MemoryDisk, MemoryDisks);
 pub(crate) struct Setup {
     pub(crate) nodes: NodeId,
     pub(crate) mode: ClusterMode,
+    /// Turns on automatic membership. The world's ids are then only network addresses.
+    pub(crate) automatic: Option<VoterPolicy>,
     pub(crate) raft: raft::Options,
     pub(crate) snapshot_log_bytes: u64,
     /// The range of a commit's duration, in µs. Occasionally, a commit takes ten times as long.
@@ -67,6 +73,7 @@ impl Default for Setup {
         Setup {
             nodes: 3,
             mode: ClusterMode::Protective,
+            automatic: None,
             raft: raft::Options {
                 heartbeat_ms: 50,
                 election_ms_min: 200,
@@ -160,8 +167,8 @@ impl Default for Scheduling {
 }
 
 impl World {
-    /// Starts the nodes as one cluster, and steps the world until it has a leader.
-    pub(crate) fn start(seed: u64, setup: Setup) -> World {
+    /// Starts the nodes, which belong to no cluster yet.
+    pub(crate) fn without_cluster(seed: u64, setup: Setup) -> World {
         let mut random = StdRng::seed_from_u64(seed ^ 0x776f_726b);
         let work_us = setup.work_us;
         let turns = Arc::new(Scheduling::default());
@@ -195,8 +202,13 @@ impl World {
         world.until("every node has started", |world| {
             ids.clone().all(|id| world.node(id).is_some())
         });
+        world
+    }
 
-        let members: Vec<Member> = ids.clone().map(World::member).collect();
+    /// Starts the nodes as one cluster, and steps the world until it has a leader.
+    pub(crate) fn start(seed: u64, setup: Setup) -> World {
+        let mut world = World::without_cluster(seed, setup);
+        let members: Vec<Member> = world.ids().into_iter().map(World::member).collect();
         let mode = world.setup.mode;
         let result = world
             .run_on(1, |node| async move { node.cluster().init_with_mode(members, mode).await });
@@ -247,6 +259,11 @@ impl World {
         let mut copy = NodeSlot { disk, snapshots, starts: self.copies_started, running: None };
         copy.running = Some(self.spawn_process(id, id + COPY_ADDRESS_OFFSET, &copy));
         self.copies.insert(id, copy);
+    }
+
+    /// Keeps the copy of a node from reaching the node itself.
+    pub(crate) fn cut_copy_from_original(&self, id: NodeId) {
+        self.links.set_cut(id + COPY_ADDRESS_OFFSET, id, true);
     }
 
     /// Kills the copy of a node, if there is one.
@@ -328,9 +345,14 @@ impl World {
         self.slots[&id].starts
     }
 
+    /// Returns the startup result of a node, or `None` if it is down or still starting.
+    pub(crate) fn start_result(&self, id: NodeId) -> Option<Result<Node, String>> {
+        self.slots[&id].started()
+    }
+
     /// Returns a node if it is running and has finished starting.
     pub(crate) fn node(&self, id: NodeId) -> Option<Node> {
-        let started = self.slots[&id].started()?;
+        let started = self.start_result(id)?;
         Some(started.unwrap_or_else(|reason| panic!("node {id} failed to start: {reason}")))
     }
 
@@ -511,7 +533,7 @@ async fn start(params: StartParams) -> Result<Node, String> {
     });
 
     let options = NodeOptions {
-        node: params.id,
+        node: if params.setup.automatic.is_some() { UNASSIGNED_ID } else { params.id },
         secret: Secret::new(b"the secret of these tests"),
         net,
         acceptor,
@@ -539,5 +561,15 @@ async fn start(params: StartParams) -> Result<Node, String> {
         ignores_health: false,
         window_ms: None,
     };
-    Node::start(options).await.map_err(|error| error.why)
+    let node = Node::start(options).await.map_err(|error| error.why)?;
+
+    if let Some(policy) = params.setup.automatic {
+        node.cluster().enable_automatic_membership(AutomaticMembership {
+            join: JOIN_ADDRESSES.map(|address| World::member(address).peer_addr).collect(),
+            advertised: World::member(params.address),
+            zone: String::new(),
+            policy,
+        });
+    }
+    Ok(node)
 }

@@ -74,7 +74,8 @@ impl Nemesis<'_> {
     /// Returns what a membership command about `node` needs: clients for the other nodes, and its
     /// member id.
     fn membership_context(&self, node: u8) -> Result<(Vec<roost::client::Client>, u64), String> {
-        Ok((member::other_clients(self.cluster.places(), node)?, self.cluster.place(node)?.id))
+        let id = self.cluster.system().member_id(self.cluster.place(node)?);
+        Ok((member::other_clients(self.cluster.places(), node)?, id))
     }
 
     /// If `fault` is a power cut, cuts the power of its nodes. All of them are frozen before the

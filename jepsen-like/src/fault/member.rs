@@ -57,6 +57,19 @@ pub(super) async fn replace(clients: Vec<Client>, old: u64, new: Member) {
     }
 }
 
+/// Waits until the node behind `client` is a voter, and the only member at `peer_addr`. Sends no
+/// command, because the cluster must do this on its own.
+pub(super) async fn wait_for_replacement(client: Client, peer_addr: String) {
+    let client = client.with_timeout(COMMAND_TIMEOUT);
+    let is_replaced = |cluster: Cluster| {
+        let at_address = cluster.members.iter().filter(|it| it.member.peer_addr == peer_addr);
+        at_address.count() == 1 && role(&cluster, cluster.node) == Some("voter")
+    };
+    while !(client.cluster().await.is_ok_and(is_replaced) && has_quorum(&client).await) {
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
 /// Transfers leadership to the member `id`, and returns once it is the leader.
 pub(super) async fn transfer(clients: Vec<Client>, id: u64) {
     for client in clients.iter().cycle() {

@@ -244,9 +244,13 @@ impl Nemesis<'_> {
         self.cluster.reset_identity(node)?;
         self.cluster.start_node(node)?;
 
-        let new = self.cluster.place(node)?.member();
-        let others = member::other_clients(self.cluster.places(), node)?;
-        let task = tokio::spawn(member::replace(others, old, new));
+        let place = self.cluster.place(node)?;
+        let task = if self.cluster.system().replaces_members() {
+            tokio::spawn(member::wait_for_replacement(place.observer()?, place.peer_addr.clone()))
+        } else {
+            let others = member::other_clients(self.cluster.places(), node)?;
+            tokio::spawn(member::replace(others, old, place.member()))
+        };
         self.recovering.insert(node, RecoveryState::Rejoining(task));
         Ok(())
     }

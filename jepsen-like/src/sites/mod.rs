@@ -162,7 +162,8 @@ async fn start_site(options: &SitesOptions, seed: u64, dir: &Path) -> Result<Tes
     let workload = options.workload;
     let program = options.program.clone();
     let is_strict = options.is_strict;
-    let system = Roost { program, access: AccessMode::Http, is_strict, workload };
+    let system =
+        Roost { program, access: AccessMode::Http, is_strict, is_automatic: false, workload };
     Testbed::start(Arc::new(system), &schedule, workload, Net::Proxies).await
 }
 

@@ -160,6 +160,16 @@ pub trait System: Send + Sync {
     fn has_members(&self) -> bool {
         false
     }
+
+    /// Returns whether a node with an empty disk replaces its former self without any command.
+    fn replaces_members(&self) -> bool {
+        false
+    }
+
+    /// Returns the member id that the node has now.
+    fn member_id(&self, place: &Placement) -> u64 {
+        place.id
+    }
 }
 
 /// A running cluster.

@@ -40,6 +40,8 @@ pub struct Roost {
     pub access: AccessMode,
     /// Whether the cluster runs in strict mode instead of protective mode.
     pub is_strict: bool,
+    /// Whether the nodes join and are replaced automatically.
+    pub is_automatic: bool,
     /// The workload that the nodes are configured for.
     pub workload: Workload,
 }
@@ -49,6 +51,17 @@ const GRACE_MS: u32 = 500;
 const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Roost {
+    /// Runs `roost init --wait`, and returns whether it succeeded.
+    async fn init_automatically(&self, places: &[Placement]) -> bool {
+        let mut command = Command::new(&self.program);
+        command.args(["init", "--wait", "--timeout=30s", "--endpoint"]).arg(places[0].addr());
+        command.arg(format!("--nodes={}", places.len())).args(self.is_strict.then_some("--strict"));
+        command.arg("--record").arg(places[0].dir.join("record"));
+
+        let output = tokio::task::spawn_blocking(move || command.output()).await;
+        matches!(output, Ok(Ok(output)) if output.status.success())
+    }
+
     /// Sends one request to form a cluster of `members`, and returns whether it succeeded.
     async fn init(&self, node: &Client, members: &[Member]) -> bool {
         if !self.is_strict {
@@ -71,6 +84,7 @@ async fn read_mode(node: &Client) -> Result<Value, Error> {
 impl System for Roost {
     fn name(&self) -> String {
         let name = match self.access {
+            AccessMode::Http if self.is_automatic => "roost-automatic",
             AccessMode::Http => "roost",
             AccessMode::Zk => "roost-zk",
             AccessMode::Tuned => "roost-tuned",
@@ -151,11 +165,22 @@ impl System for Roost {
 
     fn command(&self, place: &Placement) -> Result<Command, String> {
         let Placement { id, dir, host, client, http, peer, .. } = place;
+        let id = if self.is_automatic { String::new() } else { format!("id = {id}\n") };
         let mut config = format!(
-            "[node]\nid = {id}\ndata_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
+            "[node]\n{id}data_dir = {:?}\n[http]\nlisten = \"{host}:{http}\"\n\
              [peer]\nlisten = \"{host}:{peer}\"\n[cluster]\nsecret = \"a secret of the suite\"\n",
             self.data_dir(place)
         );
+
+        if self.is_automatic {
+            // With times this short, ordinary faults cause demotions and removals too.
+            let join: Vec<&String> = place.others.values().chain([&place.peer_addr]).collect();
+            config += &format!(
+                "[membership]\njoin = {join:?}\nadvertise = {:?}\ndemote_after_ms = 2000\n\
+                 promote_after_ms = 500\nremove_after_ms = 6000\n",
+                place.peer_addr
+            );
+        }
 
         let listeners = match (place.zk_and_etcd, self.access) {
             (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
@@ -211,6 +236,9 @@ impl System for Roost {
                 let first = first.clone();
                 let members = members.clone();
                 async move {
+                    if self.is_automatic {
+ return self.init_automatically(places).await;
+}
                     self.init(&first, &members).await
                         || first.cluster().await.is_ok_and(|cluster| !cluster.members.is_empty())
                 }
@@ -245,7 +273,7 @@ impl System for Roost {
     fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
             let cluster = place.observer().ok()?.cluster().await.ok()?;
-            (cluster.leader == Some(place.id)).then_some(cluster.term)
+            (cluster.leader == Some(cluster.node)).then_some(cluster.term)
         }
         .boxed()
     }
@@ -277,5 +305,19 @@ impl System for Roost {
 
     fn has_members(&self) -> bool {
         true
+    }
+
+    fn replaces_members(&self) -> bool {
+        self.is_automatic
+    }
+
+    fn member_id(&self, place: &Placement) -> u64 {
+        if !self.is_automatic {
+            return place.id;
+        }
+
+        // A node writes this file once it is a member. Until then, its id is 0.
+        let text = std::fs::read(self.data_dir(place).join("member")).unwrap_or_default();
+        serde_json::from_slice::<Member>(&text).map_or(0, |member| member.node)
     }
 }

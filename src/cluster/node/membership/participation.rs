@@ -137,6 +137,11 @@ impl NodeCluster<'_> {
         all.into_iter().find(|(node, _)| *node == member).map(|(_, index)| index)
     }
 
+    /// Returns whether the other members have confirmed this process, and not excluded it since.
+    pub fn is_participating(self) -> bool {
+        self.node.inner.cluster.participation.check().is_ok()
+    }
+
     /// Waits until the other members have confirmed this node.
     pub(crate) async fn wait_until_participating(self) {
         let mut participation = self.node.inner.cluster.participation.current.subscribe();

@@ -61,7 +61,7 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         start: starts.current().mark,
         cluster: node.cluster_id(),
         last_log: status.last_log.max(status.snapshot),
-        is_participating: state.participation.check().is_ok() && node.fatal().is_none(),
+        is_participating: node.cluster().is_participating() && node.fatal().is_none(),
         leader_addr: leader.map(|leader| leader.peer_addr),
         known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),
     }

@@ -121,7 +121,7 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     }
 
     // Until its claim succeeds, this process could be running on a copy of the data directory.
-    if has_moved && node.inner.cluster.participation.check().is_ok() {
+    if has_moved && node.cluster().is_participating() {
         let moved = DiscoveryCall::Move(cluster, own.clone()).send(&leader, LEADER_TIMEOUT).await;
         return moved.map_err(|reason| format!("cannot update this node's addresses: {reason}"));
     }

@@ -1,0 +1,209 @@
+//! Tests of automatic membership: one for each kind of failure, and random combinations of them.
+
+mod group;
+
+use std::ops::Range;
+
+use rand::Rng;
+use roost::node::{UNASSIGNED_ID, VoterPolicy};
+use roost::types::NodeId;
+
+use crate::choose_seeds;
+use crate::copies::TAKEOVER_DELAY_MS;
+use group::{Machine, MachineGroup, POLICY};
+
+/// Long enough for the leader to do anything that the policy allows.
+const LONG_MS: u64 = POLICY.remove_after_ms + 4_000;
+const FAULTS_PER_RUN: usize = 12;
+
+fn voters(group: &MachineGroup) -> Vec<NodeId> {
+    group.roles().map(|(voters, _)| voters.into_iter().collect()).unwrap_or_default()
+}
+
+fn is_changing(group: &MachineGroup) -> bool {
+    group.leader().is_some() && group.roles().is_none()
+}
+
+fn is_empty(group: &MachineGroup, machine: Machine) -> bool {
+    group.node(machine).is_some_and(|node| node.id() == UNASSIGNED_ID && node.read_stale().is_err())
+}
+
+#[test]
+fn every_disk_can_be_replaced_in_turn() {
+    let mut group = MachineGroup::form(1, 3, POLICY);
+    for machine in 1..=3 {
+        group.wipe(machine);
+        group.settle(3);
+    }
+    assert_eq!(voters(&group), [4, 5, 6]);
+}
+
+#[test]
+fn the_next_leader_finishes_a_replacement_that_was_interrupted_at_any_step() {
+    // The steps are the admission, the promotion, the demotion and the removal.
+    for steps in 1..=4 {
+        let mut group = MachineGroup::form(steps, 3, POLICY);
+        let (leader, _) = group.leader().unwrap();
+        group.wipe(leader % 3 + 1);
+        for _ in 0..steps {
+            group.until("the previous step is complete", |group| !is_changing(group));
+            let before = group.roles();
+            group.until("the next step begins", |group| group.roles() != before);
+        }
+
+        group.stop(leader..=leader);
+        group.pass(1_000);
+        group.start(leader..=leader);
+        group.settle(3);
+    }
+}
+
+#[test]
+fn voters_follow_the_number_of_machines() {
+    let mut group = MachineGroup::form(2, 3, POLICY);
+    group.start(4..=5);
+    group.settle(5);
+
+    // After a short absence, the nodes keep their ids.
+    group.stop(4..=5);
+    group.until("two voters are demoted", |group| voters(group) == [1, 2, 3]);
+    group.start(4..=5);
+    group.settle(5);
+    assert_eq!(voters(&group), [1, 2, 3, 4, 5]);
+
+    group.stop(4..=5);
+    group.settle(3);
+    group.start(4..=5);
+    group.settle(5);
+    assert_eq!(voters(&group), [1, 2, 3, 6, 7]);
+
+    // Without a quorum, nothing changes.
+    group.stop(2..=5);
+    group.pass(LONG_MS);
+    group.start(2..=5);
+    group.settle(5);
+    assert_eq!(voters(&group), [1, 2, 3, 6, 7]);
+}
+
+#[test]
+fn a_node_that_was_cut_off_rejoins_although_all_members_have_been_replaced() {
+    let mut group = MachineGroup::form(3, 3, POLICY);
+    group.partition(&[3]);
+    group.start(4..=4);
+    group.until("the node is replaced", |group| voters(group) == [1, 2, 4]);
+    group.wipe(1);
+    group.until("the first disk is replaced", |group| voters(group) == [2, 4, 5]);
+    group.wipe(2);
+    group.pass(LONG_MS);
+    assert_eq!(group.id_of(3), Some(3), "silence alone must not make a node give up its data");
+
+    group.partition(&[]);
+    group.settle(3);
+    assert_eq!(group.id_of(3), Some(7));
+}
+
+#[test]
+fn empty_nodes_that_cannot_reach_the_cluster_do_not_create_another() {
+    let mut group = MachineGroup::form(4, 3, POLICY);
+    group.partition(&[4, 5, 6]);
+    group.start(4..=6);
+    group.pass(LONG_MS);
+    assert!((4..=6).all(|machine| is_empty(&group, machine)));
+
+    group.partition(&[]);
+    group.settle(5);
+}
+
+#[test]
+fn nobody_is_admitted_after_a_majority_of_the_disks_are_lost() {
+    let mut group = MachineGroup::form(5, 3, POLICY);
+    let (survivor, node) = group.leader().unwrap();
+    let lost = [survivor % 3 + 1, (survivor + 1) % 3 + 1];
+    for machine in lost {
+        group.wipe(machine);
+    }
+
+    group.pass(LONG_MS);
+    assert!(lost.iter().all(|machine| is_empty(&group, *machine)));
+    assert!(node.read_stale().is_ok() && node.check_ready().is_err());
+}
+
+#[test]
+fn a_copy_cannot_take_over_from_a_node_that_was_demoted_after_the_copy_was_made() {
+    let policy = VoterPolicy { remove_after_ms: u64::MAX, ..POLICY };
+    let mut group = MachineGroup::form(6, 5, policy);
+    group.partition(&[5]);
+    group.until("the node is demoted", |group| voters(group) == [1, 2, 3, 4]);
+
+    // The copy lacks nothing that the node has acknowledged, and reaches everybody but the node.
+    group.world.cut_copy_from_original(5);
+    group.world.boot_copy(5);
+    group.world.pass(TAKEOVER_DELAY_MS + 5_000);
+    let copy = group.world.copies().remove(&5).unwrap().unwrap();
+    assert!(copy.fatal().is_none() && !copy.cluster().is_participating());
+
+    group.partition(&[]);
+    group.settle(5);
+    group.until("the copy is rejected", |_| copy.fatal().is_some());
+    assert_eq!(copy.cluster().pending_restart(), None, "a copy must not join as a new node");
+}
+
+#[test]
+fn the_cluster_heals_after_random_faults_without_losing_a_write() {
+    // These runs take longer, so use only the first third of the seeds.
+    let Range { start, end } = choose_seeds();
+    for seed in start..start + (end - start).div_ceil(3) {
+        let voters_max = if seed % 2 == 0 { 3 } else { 5 };
+        let mut group = MachineGroup::form(seed, 3, VoterPolicy { voters_max, ..POLICY });
+        group.start(4..=5);
+
+        let mut lost_id = UNASSIGNED_ID;
+        for _ in 0..FAULTS_PER_RUN {
+            inject_fault(&mut group, &mut lost_id);
+
+            // Half of the faults strike in the middle of a membership change, if there is one.
+            let pause_ms = group.world.random.random_range(200..6_000);
+            let interrupts = group.world.random.random_bool(0.5);
+            group.pass_until(pause_ms, |group| interrupts && is_changing(group));
+
+            assert!(group.roles().is_none_or(|(voters, _)| voters.len() >= 3), "seed {seed}");
+            let mut copies = group.world.copies().into_values().flatten();
+            assert!(!copies.any(|copy| copy.cluster().is_participating()), "seed {seed}");
+        }
+
+        heal(&mut group);
+        let writes = group.settle(voters_max);
+        println!("seed {seed}: {writes} acknowledged writes, voters {:?}", voters(&group));
+    }
+}
+
+/// Injects a random fault. `lost_id` is the node whose disk was lost last.
+fn inject_fault(group: &mut MachineGroup, lost_id: &mut NodeId) {
+    let [any, other]: [Machine; 2] = [(); 2].map(|()| group.world.random.random_range(1..=5));
+    let leader = group.leader().map_or(any, |(machine, _)| machine);
+    let machine = if group.world.random.random_bool(0.3) { leader } else { any };
+    let node = group.node(machine);
+
+    // Losing a second voter's disk could cost the quorum for good.
+    let is_replaced = group.roles().is_some_and(|(_, members)| !members.contains(&*lost_id));
+    match (group.world.random.random_range(0..10), node) {
+        (0..=2, Some(node)) if is_replaced => {
+            *lost_id = node.id();
+            group.wipe(machine);
+        }
+        (3 | 4, Some(_)) => group.stop(machine..=machine),
+        (5 | 6, _) => group.partition(&[machine, other]),
+        (7, Some(node)) if node.check_ready().is_ok() => group.world.boot_copy(machine),
+        _ => heal(group),
+    }
+}
+
+fn heal(group: &mut MachineGroup) {
+    group.partition(&[]);
+    for machine in group.world.ids() {
+        group.world.end_copy(machine);
+        if !group.world.is_up(machine) {
+            group.world.boot(machine);
+        }
+    }
+}
