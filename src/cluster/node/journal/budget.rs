@@ -118,7 +118,7 @@ pub(super) fn top_level_folder(path: &ZnodePath) -> &str {
 
 /// Returns the part of `path` below `folder`, with its leading slash.
 fn strip_folder<'a>(path: &'a str, folder: &str) -> Option<&'a str> {
-    path.strip_prefix(folder).filter(|rest| rest.starts_with('/'))
+    path.strip_prefix(folder).filter(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Returns what follows the first name in `path`: `/b/c` for `/a/b/c`.
