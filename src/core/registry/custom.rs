@@ -293,7 +293,9 @@ impl Layouts {
     /// several times, and this spares it the parsing if it has nothing to do with services.
     fn rules_out(&self, path: &str) -> bool {
         let Some(relative) = path.strip_prefix('/') else { return false };
-        let starts_with = |root: &&str| path.starts_with(*root);
+        let initial = relative.as_bytes().first();
+        let starts_with =
+            |root: &&str| root.as_bytes().get(1) == initial && path.starts_with(*root);
 
         !ROOTS.iter().any(starts_with)
             && ![KEYS, TEXTBOOK_ROOT].iter().any(starts_with)
