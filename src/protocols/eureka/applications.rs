@@ -18,7 +18,7 @@ use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 use super::instance::{EurekaMetadata, InstanceFacts, app_name};
 use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS};
 use super::page::{Action, EurekaInstance, ListedApplications};
-use super::recent_changes::{InstanceKey, RecentChange, RecentChanges};
+use super::recent_changes::{DeltaChange, DeltaChanges, DeltaKey};
 use super::request::Query;
 use crate::services::{Projection, Registered};
 
@@ -191,7 +191,7 @@ pub(super) struct Applications {
 
     /// The number of queries served, which tells whether any client has seen a change.
     reads: u64,
-    changes: RecentChanges,
+    changes: DeltaChanges,
     /// Set after the delta overflowed. Until this time, clients must fetch the full list.
     incomplete_until: Option<Instant>,
     /// When to prune old changes. This is later than necessary, so that they are pruned in batches.
@@ -322,7 +322,7 @@ impl Applications {
             return;
         }
 
-        let key: InstanceKey = (app.clone(), id.into());
+        let key: DeltaKey = (app.clone(), id.into());
         let now = Instant::now();
         let at = now.checked_sub(Duration::from_millis(age_ms)).unwrap_or(now);
 
@@ -338,7 +338,7 @@ impl Applications {
         }
 
         let reads = self.reads;
-        self.changes.insert(key, RecentChange { at, action, instance, is_new, reads });
+        self.changes.insert(key, DeltaChange { at, action, instance, is_new, reads });
     }
 
     /// Drops expired changes from the delta. New instances expire sooner if there are many.
@@ -355,7 +355,7 @@ impl Applications {
         // The delta has overflowed. Clients must fetch the full list until the dropped changes
         // would have expired anyway.
         if self.changes.by_instance().len() > EUREKA_CHANGES_MAX {
-            self.changes = RecentChanges::default();
+            self.changes = DeltaChanges::default();
             self.incomplete_until = Some(now + Duration::from_millis(EUREKA_DELTA_MS));
             due = None;
         }

@@ -11,12 +11,12 @@ use super::limits::{EUREKA_DELTA_MS, EUREKA_NEW_MAX, EUREKA_NEW_MS};
 use super::page::{Action, EurekaInstance};
 
 /// The name of an application, and an instance ID.
-pub(super) type InstanceKey = (Arc<str>, Arc<str>);
+pub(super) type DeltaKey = (Arc<str>, Arc<str>);
 /// Changes by their time, oldest first.
-type AgeIndex = BTreeSet<(Instant, InstanceKey)>;
+type AgeIndex = BTreeSet<(Instant, DeltaKey)>;
 
 /// An entry of the delta.
-pub(super) struct RecentChange {
+pub(super) struct DeltaChange {
     pub(super) at: Instant,
     pub(super) action: Action,
     pub(super) instance: Arc<EurekaInstance>,
@@ -30,20 +30,20 @@ pub(super) struct RecentChange {
 
 /// The latest change to each instance.
 #[derive(Default)]
-pub(super) struct RecentChanges {
-    by_instance: BTreeMap<InstanceKey, RecentChange>,
+pub(super) struct DeltaChanges {
+    by_instance: BTreeMap<DeltaKey, DeltaChange>,
     /// The changes to new instances, which can have a shorter lifetime than the others.
     new_by_age: AgeIndex,
     others_by_age: AgeIndex,
 }
 
-impl RecentChanges {
-    pub(super) fn by_instance(&self) -> &BTreeMap<InstanceKey, RecentChange> {
+impl DeltaChanges {
+    pub(super) fn by_instance(&self) -> &BTreeMap<DeltaKey, DeltaChange> {
         &self.by_instance
     }
 
     /// Adds a change, which replaces any earlier change to the same instance.
-    pub(super) fn insert(&mut self, key: InstanceKey, change: RecentChange) {
+    pub(super) fn insert(&mut self, key: DeltaKey, change: DeltaChange) {
         if let Some(earlier) = self.by_instance.remove(&key) {
             self.index_for(&earlier).remove(&(earlier.at, key.clone()));
         }
@@ -52,7 +52,7 @@ impl RecentChanges {
         self.by_instance.insert(key, change);
     }
 
-    fn index_for(&mut self, change: &RecentChange) -> &mut AgeIndex {
+    fn index_for(&mut self, change: &DeltaChange) -> &mut AgeIndex {
         if change.is_new { &mut self.new_by_age } else { &mut self.others_by_age }
     }
 

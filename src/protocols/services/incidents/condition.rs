@@ -128,7 +128,7 @@ pub(super) struct InstanceProblem {
 }
 
 /// The namespace, name and lists of a service.
-type IndexedService<'a> = (&'a str, &'a str, Lists<'a>);
+type NamedLists<'a> = (&'a str, &'a str, Lists<'a>);
 
 /// The condition of all services that a client may see, at one zxid.
 pub(crate) struct Fleet<'a> {
@@ -155,8 +155,7 @@ impl<'a> Fleet<'a> {
             .into_iter()
             .filter_map(|path| tree.services().service_for(&tree.layouts().list_at(path)?));
 
-        let mut services: Vec<IndexedService<'a>> =
-            tree.services().occupied().chain(vacated).collect();
+        let mut services: Vec<NamedLists<'a>> = tree.services().occupied().chain(vacated).collect();
         services.sort_by_key(|(namespace, name, _)| (*namespace, *name));
         services.dedup_by_key(|(namespace, name, _)| (*namespace, *name));
         Fleet::evaluate(&departures, tree, authority, overviews, services, true)
@@ -187,7 +186,7 @@ impl<'a> Fleet<'a> {
         tree: &'a Tree,
         authority: &'a [AclId],
         overviews: &OverviewCache,
-        services: Vec<IndexedService<'a>>,
+        services: Vec<NamedLists<'a>>,
         has_all: bool,
     ) -> Fleet<'a> {
         let mut fleet = Fleet { tree, authority, services: Vec::new(), problems: Vec::new() };
