@@ -19,6 +19,9 @@ const WAITING_MAX: usize = 16_384;
 /// How long a backlog must have lasted before the queue is searched for abandoned connections, in
 /// ms. Clients do not give up sooner, and each check costs a system call.
 const ABANDONED_AFTER_MS: u64 = 1_000;
+/// How many connections of a backlog are returned before other tasks get to run. With one at a
+/// time, each would cost a poll of the I/O driver, and wait for the heartbeats of other clients.
+const BATCH_MAX: usize = 16;
 
 /// Accepts connections from one listener and returns them in LIFO order.
 ///
@@ -32,6 +35,8 @@ pub struct NewestFirst<P = ()> {
     waiting: VecDeque<(TcpStream, SocketAddr, P)>,
     /// When the current backlog started.
     since_ms: Option<u64>,
+    /// How many more connections may be returned without yielding.
+    batch_left: usize,
 }
 
 impl NewestFirst {
@@ -45,13 +50,20 @@ impl NewestFirst {
     ) -> NewestFirst {
         let acceptor = Acceptor::new(clock.clone(), listener, Vec::new(), queue_max);
         let (waiting, since_ms) = Default::default();
-        NewestFirst { clock, acceptor, gate, waiting, since_ms }
+        NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: 0 }
     }
 
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
         let NewestFirst { clock, acceptor, gate, .. } = self;
-        NewestFirst { clock, acceptor, gate, waiting: VecDeque::new(), since_ms: None }
+        NewestFirst {
+            clock,
+            acceptor,
+            gate,
+            waiting: VecDeque::new(),
+            since_ms: None,
+            batch_left: 0,
+        }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -75,11 +87,18 @@ impl<P> NewestFirst<P> {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
                 self.enqueue(first, &admit);
+                self.batch_left = 0;
             }
 
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
-            // which they are served, so each one finds a short queue.
-            yield_now().await;
+            // which they are served, so each one finds a short queue. A gate only learns of a
+            // client when its task runs, so a batch could exceed the gate's capacity.
+            if self.batch_left == 0 || self.gate.is_some() {
+                yield_now().await;
+                self.batch_left = BATCH_MAX;
+            }
+            self.batch_left -= 1;
+
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
                 self.enqueue(accepted, &admit);
             }

@@ -13,9 +13,9 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use axum::routing::post;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::future::{BoxFuture, ready};
 use futures::stream::{self, BoxStream};
+use futures::{Stream, StreamExt};
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -166,8 +166,6 @@ fn parse_credentials(headers: &HeaderMap) -> Option<Credentials> {
     Some(Credentials::Token(token.to_owned()))
 }
 
-/// A stream of encoded messages, in either direction.
-type EncodedStream = BoxStream<'static, Result<Bytes, Status>>;
 /// The decoded requests of a streaming call.
 pub(super) type RequestStream<Q> = BoxStream<'static, Result<Q, Status>>;
 
@@ -179,12 +177,12 @@ fn decode<Q: EtcdMessage>(message: Bytes) -> Result<Q, Status> {
     Q::decode(message).map_err(|err| Status::new(Code::InvalidArgument, err.to_string()))
 }
 
-/// Splits the body of a gRPC request into its messages.
-fn grpc_messages(request: Request) -> EncodedStream {
+/// Decodes the messages in the body of a gRPC request.
+fn grpc_requests<Q: EtcdMessage>(request: Request) -> RequestStream<Q> {
     let messages = stream::unfold(Messages::from_request(request), async |mut messages| {
         Some((messages.next().await.transpose()?, messages))
     });
-    messages.fuse().boxed()
+    messages.map(|message| decode(message?)).fuse().boxed()
 }
 
 /// Reads the JSON messages in a request body, and converts them to protobuf using the schema
@@ -318,9 +316,9 @@ impl MethodRouter {
                             .await?;
                     let requests = if is_json {
                         let requests = read_json(&server, request, T::Request::fields).await?;
-                        stream::iter(requests).map(Ok).boxed()
+                        stream::iter(requests).map(decode::<T::Request>).boxed()
                     } else {
-                        grpc_messages(request)
+                        grpc_requests(request)
                     };
                     Ok::<_, Status>(response_stream::<T>(client, requests))
                 };
@@ -378,8 +376,10 @@ pub(super) trait StreamingCall: Send + 'static {
 
 /// Runs a streaming call and returns its encoded responses. The stream also closes when this node
 /// stops serving, or when the client's credentials become invalid.
-fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream) -> EncodedStream {
-    let requests = requests.map(|request| decode(request?)).boxed();
+fn response_stream<T: StreamingCall>(
+    client: EtcdClient,
+    requests: RequestStream<T::Request>,
+) -> impl Stream<Item = Result<Bytes, Status>> + Send + 'static {
     let login = Login::new(client.node(), &client.authority, client.credentials.as_ref());
     let stream_guard = client.node().access().track_stream(&client.authority);
     let server = client.server.clone();
@@ -387,7 +387,7 @@ fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream
 
     // The state becomes `None` after an error, which closes the stream.
     let initial = Some(Box::new((T::new(client, requests), server, login, stopping, stream_guard)));
-    let responses = stream::unfold(initial, move |state| async move {
+    stream::unfold(initial, move |state| async move {
         let mut state = state?;
         let (call, server, login, stopping, _) = &mut *state;
         let result = tokio::select! {
@@ -404,8 +404,7 @@ fn response_stream<T: StreamingCall>(client: EtcdClient, requests: EncodedStream
         let is_open = result.is_ok();
         let encoded = result.map(|response| Bytes::from(response.encode_to_vec()));
         Some((encoded, is_open.then_some(state)))
-    });
-    responses.boxed()
+    })
 }
 
 /// Fails unless this node has a leader. A call that arrives during an election waits for the

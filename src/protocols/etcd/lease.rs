@@ -1,10 +1,11 @@
 //! The Lease service. A lease is a session that is not tied to a connection, so any node can renew
 //! it.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use futures::StreamExt;
-use futures::stream::BoxStream;
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
@@ -12,6 +13,7 @@ use roost_core::types::{Code, Error, Op, Reply, SessionId, ZnodePath, Zxid};
 
 use super::calls::{AuthPolicy, EtcdClient, MethodRouter, RequestStream, StreamingCall};
 use super::error::{EtcdError, node_error_status, service_error_status};
+use super::in_order::InOrder;
 use super::kv::into_bytes;
 use super::limits::ETCD_RENEWALS_MAX;
 use super::messages::{
@@ -166,7 +168,31 @@ fn to_seconds(timeout_ms: u32) -> i64 {
 pub(super) struct KeepAlive {
     client: Arc<EtcdClient>,
     opened_us: u64,
-    responses: BoxStream<'static, Result<LeaseResponse, Status>>,
+    /// `None` once the client has finished sending.
+    requests: Option<RequestStream<LeaseRequest>>,
+    renewals: InOrder<Result<LeaseResponse, Status>>,
+}
+
+impl KeepAlive {
+    fn poll_response(&mut self, context: &mut Context<'_>) -> Poll<Result<LeaseResponse, Status>> {
+        while self.renewals.len() < ETCD_RENEWALS_MAX
+            && let Some(requests) = &mut self.requests
+            && let Poll::Ready(request) = requests.poll_next_unpin(context)
+        {
+            match request {
+                Some(request) => {
+                    self.renewals.push(Box::pin(keep_alive(self.client.clone(), request)))
+                }
+                None => self.requests = None,
+            }
+        }
+
+        match ready!(self.renewals.poll_next(context)) {
+            Some(response) => Poll::Ready(response),
+            None if self.requests.is_some() => Poll::Pending,
+            None => Poll::Ready(Err(Status::new(GrpcCode::Ok, ""))),
+        }
+    }
 }
 
 impl StreamingCall for KeepAlive {
@@ -176,14 +202,11 @@ impl StreamingCall for KeepAlive {
     fn new(client: EtcdClient, requests: RequestStream<LeaseRequest>) -> KeepAlive {
         let opened_us = client.node().now_micros();
         let client = Arc::new(client);
-
-        let renewing_client = client.clone();
-        let renewals = requests.map(move |request| keep_alive(renewing_client.clone(), request));
-        KeepAlive { client, opened_us, responses: renewals.buffered(ETCD_RENEWALS_MAX).boxed() }
+        KeepAlive { client, opened_us, requests: Some(requests), renewals: InOrder::Empty }
     }
 
     async fn next(&mut self) -> Result<LeaseResponse, Status> {
-        self.responses.next().await.unwrap_or_else(|| Err(Status::new(GrpcCode::Ok, "")))
+        poll_fn(|context| self.poll_response(context)).await
     }
 }
 

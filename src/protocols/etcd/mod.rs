@@ -11,7 +11,7 @@
 //! | `calls` | method dispatch for gRPC and JSON |
 //! | `kv` `size` | the KV service: ranges, writes and transactions |
 //! | `conditional` | transactions whose comparisons select a branch without writes |
-//! | `lease` | the Lease service |
+//! | `lease` `in_order` | the Lease service |
 //! | `watch` `events` `catch_up` | the Watch service |
 //! | `services` `service_watch` | the services of all protocols, exposed as keys |
 //! | `candidates` | the Lock and Election services |
@@ -39,6 +39,7 @@ mod error;
 mod events;
 mod gateway;
 mod health;
+mod in_order;
 mod interface;
 mod kv;
 mod lease;

@@ -7,11 +7,28 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use roost_cluster::fair_limit::Permit;
+
 /// Message parts up to this size are copied when they are framed. Longer ones are passed on as they
 /// are.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The size of the prefix before each message.
 const PREFIX_BYTES: usize = 5;
+
+/// A call's buffer is not charged to its client up to this size, which is a fraction of what any
+/// call takes. Heartbeats and acknowledgements therefore never lock the shared budget.
+const UNCHARGED_BYTES_MAX: usize = 256;
+
+/// Adjusts `memory` for a buffer of `bytes`. Returns `false` if the budget does not allow that.
+pub(super) fn charge_buffer(memory: &mut Permit, bytes: usize) -> bool {
+    let charged = if bytes > UNCHARGED_BYTES_MAX { bytes } else { 0 };
+    if charged > memory.units() {
+        return memory.grow(charged - memory.units());
+    }
+
+    memory.set(charged);
+    true
+}
 
 /// An error in the framing of a client's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,18 +62,22 @@ pub(crate) fn take_message(
     }
 
     buffer.advance(PREFIX_BYTES);
+    if buffer.len() == length {
+        return Ok(Some(WireMessage { bytes: std::mem::take(buffer).freeze(), is_compressed }));
+    }
     let bytes = buffer.split_to(length).freeze();
 
     // The remainder shares the message's allocation, and would keep it alive for as long as the
     // call lasts. Copy the remainder out, but only if it is no longer than the message, which keeps
     // the cost of a burst linear.
-    if buffer.is_empty() || length > COPIED_BYTES_MAX && buffer.len() <= length {
+    if length > COPIED_BYTES_MAX && buffer.len() <= length {
         *buffer = BytesMut::from(&buffer[..]);
     }
     Ok(Some(WireMessage { bytes, is_compressed }))
 }
 
 /// An outgoing message, made of parts that can be shared with other messages.
+#[derive(Clone, Debug)]
 pub(crate) struct Parts(pub(crate) Vec<Bytes>);
 
 impl From<String> for Parts {
@@ -77,7 +98,8 @@ impl Parts {
     pub(crate) fn into_chunks(self) -> Vec<Bytes> {
         let length: usize = self.0.iter().map(Bytes::len).sum();
         let mut chunks = Vec::new();
-        let mut buffer = BytesMut::new();
+        let copied = self.0.iter().map(Bytes::len).filter(|length| *length <= COPIED_BYTES_MAX);
+        let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + copied.sum::<usize>());
         buffer.put_u8(0);
         buffer.put_u32(u32::try_from(length).expect("messages of this program are short"));
 

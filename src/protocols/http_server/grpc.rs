@@ -27,7 +27,7 @@ use roost_core::identity::Peer;
 use roost_core::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
 use roost_core::types::truncate_message;
 
-use super::frame::{FrameError, take_message};
+use super::frame::{FrameError, charge_buffer, take_message};
 use super::http2::Connection;
 use super::read_ahead::ReadAheadError;
 
@@ -187,7 +187,11 @@ impl Messages {
             match chunk {
                 Some(Ok(chunk)) => {
                     self.reserve_memory(chunk.len())?;
-                    self.unread.extend_from_slice(&chunk);
+                    if self.unread.is_empty() {
+                        self.unread = chunk.into();
+                    } else {
+                        self.unread.extend_from_slice(&chunk);
+                    }
                 }
                 Some(Err(error)) => return Err(read_failure(error)),
                 None if self.unread.is_empty() => return Ok(None),
@@ -220,9 +224,10 @@ impl Messages {
         Ok(message.into())
     }
 
+    /// Reserves memory for `bytes` in addition to the unread ones.
     fn reserve_memory(&mut self, bytes: usize) -> Result<(), Status> {
         if let Some(memory) = &mut self.memory
-            && !memory.grow(bytes)
+            && !charge_buffer(memory, self.unread.len() + bytes)
         {
             return Err(Status::out_of_memory());
         }
@@ -232,7 +237,8 @@ impl Messages {
     /// Releases the memory of the messages that have been returned.
     fn release_memory(&mut self) {
         if let Some(memory) = &mut self.memory {
-            memory.set(self.unread.len());
+            // This cannot fail, because the buffer has not grown.
+            charge_buffer(memory, self.unread.len());
         }
     }
 }

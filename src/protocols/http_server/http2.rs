@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use axum::body::Body;
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -30,6 +30,7 @@ use roost_core::limits::{
     HTTP2_SILENCE_MS_MAX, HTTP2_UNREAD_BYTES_MAX,
 };
 
+use super::greeting::GreetingSocket;
 use super::pacing::{FrameBatch, PacedSocket};
 use super::read_ahead::BodyReaders;
 use super::unread::{ReadTracker, wait_until_held};
@@ -50,6 +51,10 @@ pub(crate) struct Http2 {
 /// clients.
 const ROUNDS_MAX: usize = 4;
 
+/// The size of the first read from a connection. Most clients send less before they wait for a
+/// response, so detecting the protocol costs no additional system call.
+const FIRST_READ_BYTES: usize = 1_024;
+
 /// The client connection preface of HTTP/2 (RFC 9113, section 3.4).
 pub(super) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
@@ -61,13 +66,13 @@ pub(super) async fn detect_http2<S: AsyncRead + AsyncWrite + Send + Unpin>(
 ) -> io::Result<(RewindSocket<S>, bool)> {
     let mut prefix = Vec::new();
     while offers_http2 && prefix.len() < PREFACE.len() && PREFACE.starts_with(&prefix) {
-        let missing = PREFACE.len() - prefix.len();
-        if socket.read_buf(&mut (&mut prefix).limit(missing)).await? == 0 {
+        prefix.reserve(FIRST_READ_BYTES);
+        if socket.read_buf(&mut prefix).await? == 0 {
             break;
         }
     }
 
-    let is_http2 = prefix == PREFACE;
+    let is_http2 = prefix.starts_with(PREFACE);
     Ok((RewindSocket { prefix: prefix.into(), socket, advertises_vectored: !is_http2 }, is_http2))
 }
 
@@ -158,24 +163,25 @@ pub(crate) struct Connection {
 /// | requests cancelled before they are accepted | the limit exceeds a batch |
 /// | 1,024 stream errors, such as `DATA` on a closed stream | `bodies` reads past the end of a call |
 /// | 100 empty `DATA` frames that do not end a stream | even an empty message has five bytes |
-pub(super) async fn serve<S>(
+pub(super) fn serve<S>(
     socket: impl AsyncRead + AsyncWrite + Unpin,
     service: S,
     idle_timeout: Duration,
     requests_max: u32,
-    reader: &ReadTracker,
+    reader: Arc<ReadTracker>,
     bodies: Arc<BodyReaders>,
     shutdown: impl Future<Output = ()>,
-) -> Option<hyper::Result<()>>
+) -> impl Future<Output = Option<hyper::Result<()>>>
 where
     S: HttpService<Incoming, ResBody = Body, Future: Send + 'static>,
     S::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
 {
     let requests = Arc::new(Requests { bodies, ..Requests::default() });
-    let socket = PacedSocket::new(socket, requests.batch.clone());
+    let socket = PacedSocket::new(GreetingSocket::new(socket), requests.batch.clone());
 
     let mut http = http2::Builder::new(RequestExecutor(Arc::downgrade(&requests)));
     http.timer(TokioTimer::new())
+        .auto_date_header(false)
         .max_concurrent_streams(requests_max)
         // h2 may still hold one batch, undecoded, when the next one is allowed.
         .max_pending_accept_reset_streams(2 * HTTP2_FRAMES_PER_BATCH_MAX + 1)
@@ -186,31 +192,32 @@ where
         .keep_alive_interval(Duration::from_millis(HTTP2_PING_MS))
         .keep_alive_timeout(Duration::from_millis(HTTP2_SILENCE_MS_MAX));
 
-    let connection = http.serve_connection(TokioIo::new(socket), service);
-    tokio::pin!(connection);
-
-    let closing = pin!(async {
-        tokio::select! {
-            () = reader.wait_stalled() => Close::Immediately,
-            () = requests.wait_idle(idle_timeout) => Close::Gracefully,
-            () = shutdown => Close::Gracefully,
+    // An `async fn` would keep the space for its arguments and the builder until it returns.
+    let mut connection = Box::pin(http.serve_connection(TokioIo::new(socket), service));
+    async move {
+        let closing = pin!(async {
+            tokio::select! {
+                () = reader.wait_stalled() => Close::Immediately,
+                () = requests.wait_idle(idle_timeout) => Close::Gracefully,
+                () = shutdown => Close::Gracefully,
+            }
+        });
+        let close = tokio::select! {
+            result = requests.serve(connection.as_mut()) => return Some(result),
+            close = PollOnWake::new(closing) => close,
+        };
+        if close == Close::Immediately {
+            return None;
         }
-    });
-    let close = tokio::select! {
-        result = requests.serve(connection.as_mut()) => return Some(result),
-        close = PollOnWake::new(closing) => close,
-    };
-    if close == Close::Immediately {
-        return None;
-    }
 
-    // Let the requests in progress finish, for as long as the client keeps reading.
-    connection.as_mut().graceful_shutdown();
-    tokio::select! {
-        _ = requests.serve(connection) => {}
-        () = reader.wait_stalled() => {}
+        // Let the requests in progress finish, for as long as the client keeps reading.
+        connection.as_mut().graceful_shutdown();
+        tokio::select! {
+            _ = requests.serve(connection.as_mut()) => {}
+            () = reader.wait_stalled() => {}
+        }
+        None
     }
-    None
 }
 
 /// How the node closes a connection.
@@ -404,7 +411,7 @@ mod tests {
             let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), site, true);
             let (socket, _) = detect_http2(socket, true).await.unwrap();
             let idle_timeout = Duration::from_secs(60);
-            serve(socket, service, idle_timeout, 100, &reader, Arc::default(), pending()).await
+            serve(socket, service, idle_timeout, 100, reader, Arc::default(), pending()).await
         });
 
         let opening = handshake(TokioExecutor::new(), TokioIo::new(client));
@@ -463,6 +470,37 @@ mod tests {
                 let ((), received) = tokio::join!(sending, receiving);
                 assert_eq!(received, (sent.to_vec(), expected));
             }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_settings_and_the_acknowledgement_are_sent_with_one_system_call() {
+        const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
+        const ACKNOWLEDGEMENT: [u8; 9] = [0, 0, 0, 4, 1, 0, 0, 0, 0];
+
+        // A client that holds back its own settings must still get those of the server.
+        for settings in [&SETTINGS[..], &[]] {
+            let (mut client, server) = tokio::io::duplex(1_000);
+            client.write_all(&[PREFACE, settings].concat()).await.unwrap();
+            let (reader, writer) = tokio::io::split(server);
+            let writes = Arc::<AtomicUsize>::default();
+            let socket = tokio::io::join(reader, CountedWriter { writer, writes: writes.clone() });
+
+            let service =
+                service_fn(|_: hyper::Request<Incoming>| pending::<Result<Response, Infallible>>());
+            let site = ClientNetwork::parse_lossy("10.0.0.1");
+            let reader = ReadTracker::new(&UnreadResponses::new(FairLimit::new(0)), site, true);
+            let idle_timeout = Duration::from_secs(60);
+            let serving =
+                serve(socket, service, idle_timeout, 100, reader, Arc::default(), pending());
+            assert!(serving.now_or_never().is_none());
+
+            let mut received = Vec::new();
+            client.read_to_end(&mut received).await.unwrap();
+            assert_eq!(received[3..9], SETTINGS[3..]);
+            let is_acknowledged = received.windows(9).any(|frame| frame == ACKNOWLEDGEMENT);
+            assert_eq!(is_acknowledged, !settings.is_empty());
+            assert_eq!(writes.load(Ordering::Relaxed), 1);
         }
     }
 }

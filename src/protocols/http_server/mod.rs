@@ -28,6 +28,7 @@ mod body;
 mod browser;
 mod compression;
 mod frame;
+mod greeting;
 pub(crate) mod grpc;
 mod handler;
 mod http2;

@@ -27,6 +27,8 @@ use tokio::time::timeout;
 use roost_cluster::fair_limit::Permit;
 use roost_core::limits::{GRPC_DISCARD_MS_MAX, GRPC_READ_AHEAD_BYTES_MAX};
 
+use super::frame::charge_buffer;
+
 /// The reason why a call's body could not be read to the end.
 #[derive(Debug)]
 pub(super) enum ReadAheadError {
@@ -127,7 +129,7 @@ impl BodyBuffer {
     }
 
     fn append(&mut self, chunk: &[u8]) {
-        if self.memory.grow(chunk.len()) {
+        if charge_buffer(&mut self.memory, self.bytes.len() + chunk.len()) {
             self.bytes.extend_from_slice(chunk);
         } else {
             self.take();

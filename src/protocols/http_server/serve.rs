@@ -1,14 +1,18 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::header::{CONNECTION, RETRY_AFTER};
-use axum::http::{Extensions, HeaderValue, Method, StatusCode};
+use axum::http::header::{CONNECTION, DATE, RETRY_AFTER};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
+use chrono::DateTime;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -40,6 +44,7 @@ use super::presence::Presence;
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
+use super::wake::PollOnWake;
 use crate::services::ServiceError;
 
 /// How long a request may take to arrive on a connection that is reserved for operators.
@@ -164,27 +169,30 @@ pub(crate) async fn serve(
             continue;
         };
 
-        // Box the future. Otherwise each future that wraps it would reserve space for two copies.
-        let span = tracing::debug_span!("connection", protocol = name, %peer);
-        let serving =
-            Box::pin(serve_connection(stream, peer, holder, id, shared.clone()).instrument(span));
+        // Box the future, so that its memory is freed as soon as the connection is open.
+        let opening = Box::pin(open_connection(stream, peer, holder, id, shared.clone()));
         let node = node.clone();
-        let connection = for_one_client(async move {
-            if let Some(presence) = serving.await {
-                presence.report_disconnect(&node, peer.ip());
-            }
-        });
-
         let force_close = force_close.clone();
-        connections.spawn(async move {
-            tokio::select! {
-                () = connection => {}
-                () = force_close.cancelled() => {}
+        let connection = async move {
+            let serving = async move { opening.await?.await };
+
+            // All connections share the token, and each poll would take its lock.
+            let closing = pin!(force_close.cancelled());
+            let presence = tokio::select! {
+                biased;
+                presence = serving => presence,
+                () = PollOnWake::new(closing) => None,
+            };
+            if let Some(presence) = presence {
+                presence.report_disconnect(&node, peer.ip());
             }
 
             // Move both permits into the task, so that they are held until the connection ends.
             drop((permit, descriptor));
-        });
+        };
+
+        let span = tracing::debug_span!("connection", protocol = name, %peer);
+        connections.spawn(for_one_client(connection.instrument(span)));
     }
 
     // Stop accepting, and give the open connections time to finish.
@@ -220,15 +228,15 @@ impl PortState {
     }
 }
 
-/// Serves one connection until either side closes it. If the client closed it, returns the sessions
-/// that were using it.
-async fn serve_connection(
+/// Performs a connection's handshakes, and returns a future that serves it until either side closes
+/// it. If the client closed it, that future returns the sessions that were using it.
+async fn open_connection(
     stream: TcpStream,
     peer: SocketAddr,
     holder: ConnectionClass,
     id: u64,
     shared: Arc<PortState>,
-) -> Option<Presence> {
+) -> Option<BoxFuture<'static, Option<Presence>>> {
     let PortState { port, spec: served, shutdown, .. } = &*shared;
 
     // Responses are written in one go, so waiting to fill a packet would only add latency.
@@ -277,17 +285,8 @@ async fn serve_connection(
     // Canonicalize the address, so that IPv4 rules also apply to IPv4 clients of an IPv6 socket.
     let address = Arc::from(peer.ip().to_canonical().to_string());
     let identity = Peer { address, subjects };
-    // These extensions are copied into every request.
-    let mut extensions = Extensions::new();
-    extensions.insert(identity.clone());
-    extensions.insert(presence.clone());
-    extensions.insert(wire.clone());
-    if let Some(connection) = &http2 {
-        extensions.insert(connection.clone());
-    }
-    if holder == ConnectionClass::Operator {
-        extensions.insert(holder);
-    }
+    let request_presence = presence.clone();
+    let go_away = http2.as_ref().map(|connection| connection.go_away.clone());
 
     let router = match (greeting, &served.without_tls) {
         (Greeting::Refused, Some(router)) => router,
@@ -307,7 +306,17 @@ async fn serve_connection(
             node.monitoring()
                 .record_request(&identity.address, || format!("GET {}", request.uri().path()));
         }
-        request.extensions_mut().extend(extensions.clone());
+
+        let extensions = request.extensions_mut();
+        extensions.insert(identity.clone());
+        extensions.insert(request_presence.clone());
+        extensions.insert(wire.clone());
+        if let Some(connection) = &http2 {
+            extensions.insert(connection.clone());
+        }
+        if holder == ConnectionClass::Operator {
+            extensions.insert(holder);
+        }
 
         // Reject plaintext requests on a TLS port, and possible DNS rebinding.
         let is_known = |name: &str| hosts.iter().any(|host| host == name) || is_member(node, name);
@@ -366,7 +375,19 @@ async fn serve_connection(
             };
 
             wire.prepare_response(&response);
-            browser::add_security_headers(&mut response);
+
+            // gRPC clients need none of these headers. Each distinct value would stay in the
+            // connection's header table, which the dates alone would grow by several kilobytes.
+            if !(is_http2 && is_grpc) {
+                browser::add_security_headers(&mut response);
+            }
+            if is_http2 && !is_grpc {
+                response
+                    .headers_mut()
+                    .entry(DATE)
+                    .or_insert_with(|| http_date(state.node.wall_ms()));
+            }
+
             if !is_http2 && state.node.cluster().is_isolated() {
                 // Behind a load balancer or a name with several addresses, the client's next
                 // connection may reach another node.
@@ -379,14 +400,16 @@ async fn serve_connection(
         .instrument(span)
     });
 
-    if let Some(Connection { go_away: leaving, .. }) = http2
+    let shutdown = shutdown.clone();
+    if let Some(go_away) = go_away
         && let Some(Http2 { requests_max, .. }) = served.http2
         && let Some(bodies) = bodies
     {
-        let should_close = async {
+        let node = shared.node.clone();
+        let should_close = async move {
             tokio::select! {
-                () = leaving.cancelled() => {}
-                () = shared.node.cluster().wait_for_failover() => {}
+                () = go_away.cancelled() => {}
+                () = node.cluster().wait_for_failover() => {}
                 () = shutdown.cancelled() => {}
             }
         };
@@ -395,12 +418,13 @@ async fn serve_connection(
             service,
             idle_timeout,
             requests_max,
-            &reader,
+            reader,
             bodies,
-            should_close,
+            should_close.boxed(),
         );
-        let result = Box::pin(serving).await?;
-        return was_closed_by_client(&result, peer).then_some(presence);
+        let serving =
+            serving.map(move |result| was_closed_by_client(&result?, peer).then_some(presence));
+        return Some(serving.boxed());
     }
 
     let mut http = http1::Builder::new();
@@ -412,17 +436,27 @@ async fn serve_connection(
     // client is not reading.
     http.max_buf_size(HTTP_UNSENT_BYTES_MAX);
 
-    let connection = http.serve_connection(TokioIo::new(socket), service);
-    tokio::pin!(connection);
-    let result = tokio::select! {
-        result = connection.as_mut() => result,
-        () = shutdown.cancelled() => {
-            connection.as_mut().graceful_shutdown();
-            drop(connection.await);
-            return None;
-        }
+    let mut connection = Box::pin(http.serve_connection(TokioIo::new(socket), service));
+    let serving = async move {
+        let stopping = pin!(shutdown.cancelled());
+        let result = tokio::select! {
+            result = connection.as_mut() => result,
+            () = PollOnWake::new(stopping) => {
+                connection.as_mut().graceful_shutdown();
+                drop(connection.await);
+                return None;
+            }
+        };
+        was_closed_by_client(&result, peer).then_some(presence)
     };
-    was_closed_by_client(&result, peer).then_some(presence)
+    Some(serving.boxed())
+}
+
+/// Formats a time, in milliseconds since the Unix epoch, for the `Date` header.
+fn http_date(wall_ms: u64) -> HeaderValue {
+    let time = DateTime::from_timestamp_millis(wall_ms as i64).unwrap_or_default();
+    let date = time.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
+    HeaderValue::try_from(date).expect("a date consists of printable ASCII characters")
 }
 
 /// Returns the first two segments of a request path, such as `/v1/sessions`. The rest must not be
@@ -528,8 +562,11 @@ mod tests {
             shutdown: CancellationToken::new(),
         };
 
-        let future = serve_connection(stream, peer, ConnectionClass::Client, 0, Arc::new(shared));
+        let future = open_connection(stream, peer, ConnectionClass::Client, 0, Arc::new(shared));
         assert!(size_of_val(&future) < 4_096, "{} bytes", size_of_val(&future));
+
+        let serving = future.await.unwrap();
+        assert!(size_of_val(&*serving) < 512, "{} bytes", size_of_val(&*serving));
     }
 
     #[tokio::test]
@@ -570,7 +607,10 @@ mod tests {
         };
 
         let watch = get("/v1/watch?watch=subtree:/").await.unwrap();
-        assert_eq!(get("/healthz").await.unwrap().status(), StatusCode::OK);
+        let (health, _) = get("/healthz").await.unwrap().into_parts();
+        assert_eq!(health.status, StatusCode::OK);
+        assert!(health.headers.contains_key(DATE));
+        assert_eq!(health.headers["x-content-type-options"], "nosniff");
 
         drop((watch, requests));
         stop.cancel();
@@ -674,5 +714,10 @@ mod tests {
             let error = axum::Error::new(io::Error::from(kind));
             assert_eq!(is_unreachable(&error), expected, "{kind}");
         }
+    }
+
+    #[test]
+    fn dates_have_the_format_of_rfc_9110() {
+        assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
     }
 }
