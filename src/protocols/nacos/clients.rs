@@ -12,7 +12,7 @@ use std::sync::{Arc, Weak};
 
 use axum::body::Bytes;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use roost_cluster::fair_limit::{ClientNetwork, Permit};
 use roost_cluster::node::OwningConnection;
@@ -20,10 +20,10 @@ use roost_core::identity::Peer;
 use roost_core::limits::{HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX};
 use roost_core::types::{AclId, Error, ZnodePath};
 
-use super::frame::encode_message;
 use super::limits::{NACOS_ENTRIES_HEARD_MAX, NACOS_SERVICES_FOLLOWED_MAX};
 use super::list::{CACHE_MS, ListFilter, ServiceList};
 use super::name::ServiceName;
+use super::push::{list_push, push_message};
 use super::{LIVENESS_INTERVAL, NacosServer, PUSH_INTERVAL, config};
 use crate::http_server::grpc::Parts;
 use crate::services::registration::is_drained;
@@ -98,7 +98,8 @@ pub(super) struct NacosClient {
 struct ClientState {
     /// The identities from the client's latest request.
     authority: Arc<[AclId]>,
-    registered: BTreeMap<ServiceName, BTreeSet<ZnodePath>>,
+    /// The names are boxed, because the map reserves space for eleven, and most clients have one.
+    registered: BTreeMap<Box<ServiceName>, BTreeSet<ZnodePath>>,
     subscriptions: HashMap<Arc<Topic>, SubscriptionState>,
     /// Subscribed topics that the client may not read. They are retried periodically.
     denied: BTreeSet<Arc<Topic>>,
@@ -203,7 +204,7 @@ impl NacosClient {
         let owners = self.server.node().instances().owners();
         owners.update(&self.owner, paths.difference(&before), replaced.iter());
         if !paths.is_empty() {
-            state.registered.insert(name.clone(), paths);
+            state.registered.insert(Box::new(name.clone()), paths);
         }
         replaced
     }
@@ -353,18 +354,7 @@ impl NacosClient {
         }
 
         list.time_ms = subscription.next_ref_time(list.time_ms);
-        subscription.latest = Some(list.clone());
-
-        let filter = ListFilter { clusters: clusters.clone(), only_healthy: false };
-        let info = list.list.service_info(&name.service, name, &filter, (list.time_ms, CACHE_MS));
-        let [service, group] =
-            [&name.service, &name.group].map(|field| Value::from(field.as_str()));
-        let head = format!(
-            r#""module":"naming","serviceName":{service},"groupName":{group},"serviceInfo":"#
-        );
-        let [prefix, rest] = info;
-        let fields = vec![head.into(), prefix, rest, Bytes::from_static(b"}")];
-        Some(push_message("NotifySubscriberRequest", fields))
+        Some(list_push(name, clusters, subscription.latest.insert(list)))
     }
 }
 
@@ -388,13 +378,6 @@ impl Drop for NacosClient {
 fn instance_timeout_ms(version: &str) -> u32 {
     let is_slow = SLOW_CLIENTS.iter().any(|slow| version.starts_with(slow));
     if is_slow { SLOW_TIMEOUT_MS } else { TIMEOUT_MS }
-}
-
-/// Builds a push from `fields`, which must end with the closing brace. Some clients reject a
-/// message without `headers` and `requestId`.
-fn push_message(kind: &str, mut fields: Vec<Bytes>) -> Parts {
-    fields.insert(0, Bytes::from_static(br#"{"headers":{},"requestId":"0","#));
-    encode_message(kind, Parts(fields))
 }
 
 #[cfg(test)]

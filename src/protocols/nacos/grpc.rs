@@ -14,8 +14,8 @@ use axum::body::Bytes;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::post;
-use futures::future::OptionFuture;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::{BoxFuture, OptionFuture};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +35,7 @@ use super::name::{DEFAULT_GROUP, ServiceName};
 use super::writes::{Liveness, instance_path, register};
 use super::{NacosServer, REQUEST_TIMEOUT, increment};
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
-use crate::http_server::{Connection, with_limits};
+use crate::http_server::{Connection, PollOnWake, with_limits};
 use crate::services::discovery::freshness::confirm_if_strict;
 use crate::services::error::ErrorCause::Rejected;
 use crate::services::{self, Caller, ServiceError};
@@ -224,7 +224,8 @@ impl NacosServer {
             return Err(no_handler(&request.kind));
         }
 
-        let future = self.dispatch(&client, origin, request);
+        // Box the future, because every heartbeat would have to carry it.
+        let future = Box::pin(self.dispatch(&client, origin, request));
         with_limits(&self.0.requests, origin.site(), REQUEST_TIMEOUT, future)
             .await
             .map_err(to_nacos_error)
@@ -367,6 +368,16 @@ fn no_handler(kind: &str) -> NacosError {
     (code::NO_HANDLER, ServiceError::not_ready(format!("{message} ({kind})")))
 }
 
+/// A wait that continues across the messages of a stream. Starting it again for each of them would
+/// take locks that all streams share.
+type LastingWait<T> = PollOnWake<BoxFuture<'static, T>>;
+
+/// Waits for the topics of `client` that may have changed. Yields `None` if the stream must close.
+fn wait_for_changes(client: &NacosClient) -> LastingWait<Option<BTreeSet<Arc<Topic>>>> {
+    let subscriber = client.topics.clone();
+    PollOnWake::new(async move { Some(subscriber.next(IDLE_WAIT).await?.ok()?.topics) }.boxed())
+}
+
 /// The bidirectional stream on which the node pushes to a client.
 struct PushStream {
     server: NacosServer,
@@ -376,6 +387,9 @@ struct PushStream {
     client: Option<Arc<NacosClient>>,
     /// The topics that may have changed, and are waiting to be pushed.
     changed: BTreeSet<Arc<Topic>>,
+    /// `None` until the `ConnectionSetupRequest` has arrived.
+    changes: Option<LastingWait<Option<BTreeSet<Arc<Topic>>>>>,
+    closing: LastingWait<()>,
     /// Whether this node, rather than the client, closed the stream.
     closed_by_server: bool,
 }
@@ -390,10 +404,16 @@ async fn handle_stream(State(server): State<NacosServer>, request: Request) -> R
     };
 
     origin.connection.handshake.get_or_init(CancellationToken::new);
-    let messages = Messages::from_request(request);
-    let (client, changed, is_ended) = Default::default();
-    let push_stream =
-        PushStream { server, origin, messages, client, changed, closed_by_server: is_ended };
+    let push_stream = Box::new(PushStream {
+        server: server.clone(),
+        origin,
+        messages: Messages::from_request(request),
+        client: None,
+        changed: BTreeSet::new(),
+        changes: None,
+        closing: PollOnWake::new(async move { server.closing().await }.boxed()),
+        closed_by_server: false,
+    });
 
     grpc::stream(stream::unfold(Some(push_stream), async |push_stream| {
         let mut push_stream = push_stream?;
@@ -408,27 +428,25 @@ impl PushStream {
     /// Returns the next push. An error is the status that closes the stream.
     async fn next(&mut self) -> Result<Parts, Status> {
         loop {
-            let PushStream { server, messages, client, changed, .. } = self;
-            let update = client.as_ref().map(|client| client.topics.next(IDLE_WAIT));
-            let update = OptionFuture::from(update);
+            let PushStream { messages, client, changed, changes, closing, .. } = self;
 
             let reason = tokio::select! {
                 biased;
-                () = server.closing() => "this node is shutting down or has no leader: use another node",
+                () = closing => "this node is shutting down or has no leader: use another node",
                 message = messages.next() => match message? {
                     Some(message) => {
-                        let decoded = ClientMessage::decode(message, self.origin.site(), &server.0.messages)?;
-                        self.handle_message(&decoded);
+                        self.handle_message(message)?;
                         continue;
                     }
                     None => return Err(Status::new(Code::Ok, "")),
                 },
-                Some(update) = update => match update {
-                    Some(Ok(update)) => {
-                        changed.extend(update.topics);
+                Some(topics) = OptionFuture::from(changes.as_mut()) => match topics {
+                    Some(topics) => {
+                        changed.extend(topics);
+                        *changes = client.as_deref().map(wait_for_changes);
                         continue;
                     }
-                    Some(Err(_)) | None => "this node is shutting down or has too many subscriptions",
+                    None => "this node is shutting down or has too many subscriptions",
                 },
                 () = std::future::ready(()), if !changed.is_empty() => {
                     // Topics are ordered by urgency, so this takes the most urgent one.
@@ -448,19 +466,24 @@ impl PushStream {
     }
 
     /// Handles a message that the client sent on the stream.
-    fn handle_message(&mut self, message: &ClientMessage) {
-        let PushStream { server, origin: GrpcClient { connection, peer }, client, .. } = self;
-        match client {
-            // After the setup, the client only acknowledges pushes.
-            Some(client) => client.record_activity(),
-            None if message.kind == "ConnectionSetupRequest" => {
-                let version = string_param(&message.fields, "clientVersion");
-                *client =
-                    Some(NacosClient::new(server, peer.as_ref(), Some(connection.id), &version));
-                connection.handshake.get_or_init(CancellationToken::new).cancel();
-            }
-            None => {}
+    fn handle_message(&mut self, message: Bytes) -> Result<(), Status> {
+        // After the setup, the client only acknowledges pushes, so the content does not matter.
+        if let Some(client) = &self.client {
+            client.record_activity();
+            return Ok(());
         }
+
+        let message = ClientMessage::decode(message, self.origin.site(), &self.server.0.messages)?;
+        if message.kind == "ConnectionSetupRequest" {
+            let GrpcClient { connection, peer } = &self.origin;
+            let version = string_param(&message.fields, "clientVersion");
+            let client =
+                NacosClient::new(&self.server, peer.as_ref(), Some(connection.id), &version);
+            self.changes = Some(wait_for_changes(&client));
+            self.client = Some(client);
+            connection.handshake.get_or_init(CancellationToken::new).cancel();
+        }
+        Ok(())
     }
 }
 
@@ -481,8 +504,6 @@ impl Drop for PushStream {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use roost_cluster::node::Node;
 
     use super::*;

@@ -13,6 +13,7 @@ use roost_core::types::{ZnodePath, Zxid, map_of};
 
 use super::instance::NacosInstance;
 use super::name::ServiceName;
+use super::push::SharedPushes;
 use crate::services::admin::is_dubbo_provider;
 use crate::services::{Projection, Registered};
 
@@ -95,6 +96,7 @@ pub(super) struct InstanceList {
     /// Whether the probes of all ready instances fail. The registry then probably cannot reach
     /// them, so they are reported as healthy.
     is_protected: bool,
+    pub(super) pushes: SharedPushes,
 }
 
 /// A service's list at one state of this node.
@@ -143,7 +145,12 @@ impl InstanceList {
         let is_protected = ready.contains(&Health::Unhealthy)
             && ready.iter().all(|health| *health >= Health::Unhealthy);
 
-        let mut list = InstanceList { unfiltered: Bytes::new(), instances, is_protected };
+        let mut list = InstanceList {
+            unfiltered: Bytes::new(),
+            instances,
+            is_protected,
+            pushes: SharedPushes::default(),
+        };
         list.unfiltered = list.encode_tail(&ListFilter::default()).into();
         list
     }

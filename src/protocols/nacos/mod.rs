@@ -10,7 +10,7 @@
 //! | `list` | instance lists as JSON |
 //! | `writes` | registrations, heartbeats and deregistrations |
 //! | `time` | the timestamp of a list |
-//! | `clients` | each client's subscriptions, and the pushes for them |
+//! | `clients`, `push` | each client's subscriptions, and the pushes for them |
 //! | `fields` | request parameters |
 //! | `http` | the HTTP API and authentication |
 //! | `frame`, `grpc` | the gRPC API |
@@ -40,6 +40,7 @@ pub mod limits;
 mod list;
 mod name;
 mod namespaces;
+mod push;
 #[cfg(test)]
 mod testing;
 #[cfg(test)]

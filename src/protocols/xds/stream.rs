@@ -9,7 +9,8 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use bytes::Bytes;
-use futures::stream;
+use futures::future::BoxFuture;
+use futures::{FutureExt, stream};
 use prost::{DecodeError, Message};
 use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::consume_budget;
@@ -29,8 +30,8 @@ use super::limits::{
 use super::messages::{ClientNode, DeltaDiscoveryRequest, DiscoveryRequest, RpcStatus};
 use super::resources::{ResourceKind, Variant, encode_resource, field, resource_prefix};
 use super::subscribed::ResourceSubscription;
-use crate::http_server::Connection;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
+use crate::http_server::{Connection, PollOnWake};
 use crate::services::{Caller, ChangeSubscriber, ServiceError, ServiceIndex};
 
 /// The minimum interval between updates to a client. Changes in quick succession are batched.
@@ -113,6 +114,8 @@ struct ResourceStream {
     /// Whether the client is Envoy, as opposed to a gRPC application.
     is_envoy: bool,
     messages: Messages,
+    /// Completes when the client should move to another node.
+    closing: PollOnWake<BoxFuture<'static, ()>>,
     /// The subscriptions to changes: by service name, or `None` for all services if the client
     /// wants many.
     subscriber: ChangeSubscriber<Option<Arc<str>>>,
@@ -164,7 +167,8 @@ impl ResourceStream {
             denied: BTreeSet::new(),
             retry_at: Instant::now(),
             memory: server.0.names.empty_permit(site),
-            server,
+            server: server.clone(),
+            closing: PollOnWake::new(async move { server.closing().await }.boxed()),
             variant,
             connection: request.extensions().get().cloned(),
             authority,
@@ -202,10 +206,10 @@ impl ResourceStream {
             }
 
             // Nothing is due, so wait for a request, a change or a timer.
-            let ResourceStream { server, messages, subscriber, .. } = self;
+            let ResourceStream { closing, messages, subscriber, .. } = self;
             tokio::select! {
                 biased;
-                () = server.closing() => {
+                () = closing => {
                     return Err(Status::new(Code::Unavailable, "this node is shutting down or has no leader: use another node"));
                 }
                 request = messages.next() => match request? {

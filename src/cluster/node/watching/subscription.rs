@@ -290,13 +290,27 @@ impl Subscription {
         self.list.clone()
     }
 
+    /// Waits up to `wait` until there may be a delivery, but does not take it. Also returns if the
+    /// node is stopping. This method is cancel safe.
+    pub async fn wait_until_ready(&mut self, wait: Duration) {
+        if self.drained && self.unverified_zxid.is_none() {
+            tokio::select! {
+                biased;
+                () = self.waker.notified() => self.drained = false,
+                () = self.node.inner.stop.cancelled() => {}
+                () = tokio::time::sleep(wait) => {}
+            }
+        }
+    }
+
     /// Waits up to `wait` for the next delivery. Returns `None` if the node is stopping. This
     /// method is cancel safe.
     pub async fn next(&mut self, wait: Duration) -> Option<Delivery> {
         // A position ahead of this node is verified first, with a linearizable read.
         if let Some(since) = self.unverified_zxid {
             if !self.has_caught_up {
-                let read = self.node.read(Consistency::Linearizable, Zxid(0));
+                // Box this rare step, because every waiting subscriber would have to carry it.
+                let read = Box::pin(self.node.read(Consistency::Linearizable, Zxid(0)));
                 match tokio::time::timeout(wait.max(VERIFY_TIMEOUT_MIN), read).await {
                     Ok(Ok(_)) => {}
                     // The read has not completed yet. The next call tries again.

@@ -21,6 +21,7 @@ use roost_core::types::AclId;
 use super::index::{IndexedService, ServiceIndex, is_listed};
 use super::names::Names;
 use super::projection::Projection;
+use super::recent::{Lookup, RecentLookups};
 use crate::services::ServiceError;
 
 /// How long a client group's index is kept after its last request. This is longer than any request
@@ -36,6 +37,7 @@ pub(crate) struct Catalogue<B: Projection>(Arc<Inner<B>>);
 struct Inner<B: Projection> {
     node: Node,
     groups: Mutex<Vec<ClientGroup<B>>>,
+    recent: RecentLookups<IndexedService<B>>,
     /// The case-insensitive name index. It is built on the first case-insensitive lookup.
     names: Mutex<Option<Names>>,
     /// The background task that keeps the catalogue in sync with the tree. It starts with the first
@@ -63,6 +65,7 @@ impl<B: Projection> Catalogue<B> {
         Catalogue(Arc::new(Inner {
             node,
             groups: Mutex::default(),
+            recent: RecentLookups::new(),
             names: Mutex::default(),
             refresh_task: OnceLock::new(),
         }))
@@ -80,11 +83,30 @@ impl<B: Projection> Catalogue<B> {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Arc<IndexedService<B>>>, ServiceError> {
+        let tree = self.0.node.local();
+        let zxid = tree.zxid();
+        let visibility = tree.visibility(authority, namespace);
+        let lookup = Lookup { namespace, name, visibility: &visibility };
+        if let Some(service) = self.0.recent.get(&lookup, zxid) {
+            return Ok(Some(service));
+        }
+
         // Do not create a client group for a namespace without services.
-        if self.0.node.local().services().named(namespace, "", "").next().is_none() {
+        if tree.services().named(namespace, "", "").next().is_none() {
             return Ok(None);
         }
-        self.lock_index(authority, namespace).await.service(name)
+
+        // Box the future, because every stream would have to carry it.
+        let mut index = Box::pin(self.lock_index(authority, namespace)).await;
+        let service = index.service(name)?;
+        // The client's permissions may have changed while it was waiting for the lock.
+        let has_same_visibility = index.visibility == visibility;
+        drop(index);
+
+        if has_same_visibility && let Some(service) = &service {
+            self.0.recent.insert(&lookup, zxid, service);
+        }
+        Ok(service)
     }
 
     /// Returns all services of `namespace` in this node's latest state. The first call parses every

@@ -2,7 +2,7 @@
 //!
 //! | file | task |
 //! |---|---|
-//! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, and `names` looks up names ignoring case |
+//! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, `recent` shares a lookup among clients, and `names` looks up names ignoring case |
 //! | `subscriber` | lets clients subscribe to changes |
 //! | `freshness` | decides whether this node's state is recent enough for a client |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
@@ -19,6 +19,7 @@ mod instances;
 pub(crate) mod list;
 mod names;
 mod projection;
+mod recent;
 mod selection;
 mod subscriber;
 pub(crate) mod view;

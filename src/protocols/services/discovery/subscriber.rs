@@ -20,8 +20,9 @@ use tokio::time::{Instant, sleep_until};
 use roost_cluster::node::{Delivery, Node, Subscription, WatchList};
 use roost_core::access::Right;
 use roost_core::policy::{Kind, kind_path};
+use roost_core::registry::mapping_path;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, ZnodePath, Zxid};
+use roost_core::types::{AclId, Code, Data, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind, Watched};
 
 use super::selection::Selection;
@@ -80,10 +81,23 @@ struct ChangeWaiter {
 
 /// What is being watched for one topic.
 struct TopicWatches {
-    /// The namespace and name, if the topic is a single service. They are needed to recompute
-    /// `watched`, which can change over time.
-    service: Option<[String; 2]>,
+    /// Set if the topic is a single service that Dubbo applications can provide. Its watches then
+    /// change over time.
+    service: Option<Box<MappedService>>,
     watched: Vec<Watched>,
+}
+
+/// A service, and the znode in which Dubbo lists the applications that provide it.
+struct MappedService {
+    namespace: String,
+    name: String,
+    mapping: ZnodePath,
+    /// The data of `mapping` that the watches were computed from.
+    applications: Option<Data>,
+}
+
+fn mapping_data<'a>(tree: &'a Tree, mapping: &ZnodePath) -> Option<&'a Data> {
+    tree.get(mapping.as_str())?.data()
 }
 
 struct State<T> {
@@ -140,8 +154,15 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
             return self.add_topic(topic, None, vec![Watched::Services(Arc::from(namespace))]);
         };
 
-        let watched = Selection::new(namespace, name).resolve(&self.0.node.local()).watches();
-        self.add_topic(topic, Some([namespace, name].map(str::to_owned)), watched)
+        let tree = self.0.node.local();
+        let selection = Selection::new(namespace, name).resolve(&tree);
+        let watched = selection.watches();
+        let service = mapping_path(namespace, name).ok().map(|mapping| {
+            let applications = mapping_data(&tree, &mapping).cloned();
+            let Selection { namespace, service: name, .. } = selection;
+            Box::new(MappedService { namespace, name, mapping, applications })
+        });
+        self.add_topic(topic, service, watched)
     }
 
     /// Like `subscribe`, but for the data of the znode at `path`.
@@ -159,7 +180,7 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
     fn add_topic(
         &self,
         topic: T,
-        service: Option<[String; 2]>,
+        service: Option<Box<MappedService>>,
         watched: Vec<Watched>,
     ) -> Result<(), ServiceError> {
         let mut state = self.0.state.lock();
@@ -224,10 +245,15 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
     fn refresh_watches(&self, topics: &BTreeSet<T>, tree: &Tree) -> Result<(), ServiceError> {
         let mut state = self.0.state.lock();
         for topic in topics {
-            let Some(entry) = state.topics.get(topic) else { continue };
-            let Some([namespace, name]) = &entry.service else { continue };
+            let Some(entry) = state.topics.get_mut(topic) else { continue };
+            let Some(service) = &mut entry.service else { continue };
+            let applications = mapping_data(tree, &service.mapping);
+            if applications == service.applications.as_ref() {
+                continue;
+            }
 
-            let watched = Selection::new(namespace, name).resolve(tree).watches();
+            service.applications = applications.cloned();
+            let watched = Selection::new(&service.namespace, &service.name).resolve(tree).watches();
             if watched != entry.watched {
                 self.set_watches(&mut state, topic, watched)?;
             }
@@ -260,9 +286,16 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                     };
 
                     // Let changes accumulate, so that they are reported at most once per
-                    // `min_interval`.
-                    sleep_until(not_before.min(deadline)).await;
-                    subscription.next(deadline.saturating_duration_since(Instant::now())).await
+                    // `min_interval`. Wait for the first one before sleeping, or the timer would
+                    // wake every client a second time after each update.
+                    let remaining = || deadline.saturating_duration_since(Instant::now());
+                    if Instant::now() < not_before {
+                        subscription.wait_until_ready(remaining()).await;
+                    }
+                    if Instant::now() < not_before {
+                        sleep_until(not_before.min(deadline)).await;
+                    }
+                    subscription.next(remaining()).await
                 };
 
                 topics = tokio::select! {
@@ -323,6 +356,13 @@ impl<T: Ord + Hash + Clone> State<T> {
 
     /// Returns the topics that `messages` may affect.
     fn affected_topics(&self, messages: &[Message]) -> BTreeSet<T> {
+        // Every event affects at least one topic.
+        if self.topics.len() == 1
+            && messages.iter().any(|message| message.events().next().is_some())
+        {
+            return self.topics.keys().cloned().collect();
+        }
+
         let mut affected = BTreeSet::new();
         for message in messages {
             for (index, event) in message.events() {
@@ -449,12 +489,13 @@ impl ServiceSubscriber {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use rand::rngs::StdRng;
     use rand::seq::IndexedRandom;
     use rand::{Rng, SeedableRng};
 
     use roost_cluster::node::testing::path;
-    use roost_core::types::{Data, Op, SessionId};
+    use roost_core::types::{Op, SessionId};
 
     use super::*;
     use crate::services::discovery::index::tests::PLACES;
@@ -506,6 +547,33 @@ mod tests {
         }
         let list = path("/services/web/providers");
         assert!(node.watching().child_subscribers(&list).await.all.is_empty());
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn changes_in_quick_succession_wait_for_the_interval_and_arrive_together() {
+        let interval = Duration::from_secs(3_600);
+        let node = Node::in_memory().await;
+        let subscriber = ChangeSubscriber::new(&node, Caller::new(Vec::new()), interval);
+        let put = async |name: &str| {
+            let op = Op::Multi(node.local().put_ops(&path(name), Data::new(b"")));
+            node.submit_ok(SessionId::NONE, op).await;
+        };
+        for name in ["/a", "/b", "/c"] {
+            subscriber.subscribe_data(name, &path(name)).unwrap();
+        }
+
+        put("/a").await;
+        let first = subscriber.next(interval).await.unwrap().unwrap();
+        assert_eq!(first.topics, BTreeSet::from(["/a"]));
+
+        // A wait that is cancelled after it has noticed a change must not lose that change.
+        for name in ["/b", "/c"] {
+            put(name).await;
+            assert!(subscriber.next(interval).now_or_never().is_none());
+        }
+        let second = subscriber.next(Duration::ZERO).await.unwrap().unwrap();
+        assert_eq!(second.topics, BTreeSet::from(["/b", "/c"]));
         node.stop().await;
     }
 }
