@@ -30,6 +30,7 @@ fn main() -> ExitCode {
 
     match runtime {
         Ok(runtime) => {
+            runtime.spawn(roost_net::allocator::release_unused_memory());
             let code = runtime.block_on(cli::execute(args));
             // Do not let a thread that is still blocked on stdin keep the process alive.
             runtime.shutdown_background();

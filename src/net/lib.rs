@@ -4,6 +4,8 @@
 //! A node enables the `server` feature. Applications that only use the SDK do not need it.
 
 #[cfg(feature = "server")]
+pub mod allocator;
+#[cfg(feature = "server")]
 pub mod clock;
 #[cfg(feature = "server")]
 pub mod log_throttle;
