@@ -12,8 +12,10 @@ import argparse
 import asyncio
 import collections
 import json
+import os
 import pathlib
 import re
+import select
 import statistics
 import sys
 import tempfile
@@ -32,6 +34,10 @@ CHANGES = 20
 TALK = 3
 ALIVE_S = 5
 IDLE_S = 10
+# The pause after a change, in which the servers process the acknowledgements.
+SETTLE_S = 0.5
+# The interval at which the sockets are read during a change, so that the servers need not wake this process for each push.
+POLL_S = 0.002
 
 
 def payload(kind, fields):
@@ -100,28 +106,52 @@ class Client(grpc.Client):
 class Load(grpc.Load):
     def __init__(self, addresses, clients):
         super().__init__(addresses, Client, clients)
-        self.refused, self.awaited, self.told, self.fewest = collections.Counter(), b"none", set(), INSTANCES
-        self.all_told = asyncio.Event()
+        self.refused, self.fewest = collections.Counter(), INSTANCES
 
     def note_list(self, client, data):
-        """Notes which clients have got the awaited change, and the shortest list."""
+        """Notes the shortest list."""
         if client.got_s:
             self.fewest = min(self.fewest, data.count(b'"ip":'))
-        if self.awaited in data:
-            self.told.add(client.number)
-            if len(self.told) == len(self.clients):
-                self.all_told.set()
+
+    def time_push(self, provider: Client, awaited: bytes) -> float:
+        """Registers the provider's instance, and returns the seconds until every client has received `awaited`.
+
+        Parsing and acknowledging a push takes this one thread longer than a server needs to send it. The bytes are therefore
+        only collected while the clock runs, and the clients process them afterwards."""
+        clients = {client.transport.get_extra_info("socket").fileno(): client for client in self.clients}
+        received = dict.fromkeys(clients, b"")
+        waiting = set(clients)
+
+        with select.epoll() as sockets:
+            for descriptor in clients:
+                sockets.register(descriptor, select.EPOLLIN)
+
+            since = time.monotonic()
+            provider.register()
+            while waiting:
+                if time.monotonic() > since + grpc.LIMIT_S:
+                    raise SystemExit(f"bench: after {grpc.LIMIT_S} s, {len(waiting)} clients have not received the change")
+                time.sleep(POLL_S)
+                for descriptor, _ in sockets.poll(0, len(clients)):
+                    data = os.read(descriptor, 1 << 16)
+                    if not data:
+                        raise SystemExit("bench: a server closed a connection during a change")
+                    received[descriptor] += data
+                    if awaited in received[descriptor]:
+                        waiting.discard(descriptor)
+            took_s = time.monotonic() - since
+
+        for descriptor, data in received.items():
+            clients[descriptor].data_received(data)
+        return took_s
 
     async def change(self):
         """Changes an instance, and waits until all clients know it. Returns how long that took, ms."""
         provider = self.clients[1]
         provider.weight += 1
-        self.awaited, self.told = f'"weight":{provider.weight}'.encode(), set()
-        self.all_told.clear()
-        since = time.monotonic()
-        provider.register()
-        await asyncio.wait_for(self.all_told.wait(), grpc.LIMIT_S)
-        return (time.monotonic() - since) * 1e3
+        took_s = self.time_push(provider, f'"weight":{provider.weight}'.encode())
+        await asyncio.sleep(SETTLE_S)
+        return took_s * 1e3
 
 
 class Rnacos(ensemble.Ensemble):
@@ -180,11 +210,13 @@ async def measure(servers, ports, clients):
     note("memory for a client, kB", f"{(sum(map(grpc.resident_kb, pids)) - before_kb) / clients:.0f}")
     before_s = cpu_s(pids)
     await asyncio.sleep(IDLE_S)
-    note("processor time while nothing changes, % of a core", f"{(cpu_s(pids) - before_s) / IDLE_S * 100:.0f}")
-    before_s = cpu_s(pids)
+    idle_share = (cpu_s(pids) - before_s) / IDLE_S
+    note("processor time while nothing changes, % of a core", f"{idle_share * 100:.0f}")
+    before_s, since = cpu_s(pids), time.monotonic()
     delays = [await load.change() for _ in range(CHANGES)]
     note("a change reaches all: median, max ms", f"{statistics.median(delays):.0f}, {max(delays):.0f}")
-    note("processor time for a change, s", f"{(cpu_s(pids) - before_s) / CHANGES:.2f}")
+    heartbeats_s = idle_share * (time.monotonic() - since)
+    note("processor time for a change, s", f"{(cpu_s(pids) - before_s - heartbeats_s) / CHANGES:.2f}")
     load.fewest, since = INSTANCES, time.monotonic()
     await asyncio.to_thread(servers.kill, 1)
     await all_here("after the death of a server, all are back", lambda client: client.got_s and client.server != 0)
