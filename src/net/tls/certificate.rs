@@ -5,10 +5,14 @@ use std::path::Path;
 
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
+use x509_cert::der::asn1::ObjectIdentifier;
 use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{AuthorityKeyIdentifier, SubjectAltName};
+use x509_cert::ext::pkix::{AuthorityKeyIdentifier, ExtendedKeyUsage, SubjectAltName};
 
 use super::{TlsError, files};
+
+/// The `clientAuth` key purpose (RFC 5280, section 4.2.1.12).
+const CLIENT_AUTH: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
 
 /// Parses a DER certificate. Like rustls, it accepts serial numbers that are longer than the
 /// standard allows.
@@ -33,6 +37,17 @@ pub fn names_in(path: &Path) -> Result<Vec<String>, TlsError> {
     let alt_names = chain.first().and_then(|leaf| subject_alt_names(leaf));
     let names = alt_names.map_or_else(Vec::new, |alt_names| alt_names.0);
     Ok(names.into_iter().filter_map(format_host).collect())
+}
+
+/// Returns whether the first certificate of the PEM file at `path` rules out `clientAuth`. A client
+/// port rejects such a certificate, even if it admits clients that present none.
+pub fn is_server_only(path: &Path) -> bool {
+    extended_key_usage(path).is_some_and(|usage| !usage.0.contains(&CLIENT_AUTH))
+}
+
+fn extended_key_usage(path: &Path) -> Option<ExtendedKeyUsage> {
+    let chain = files::parse_certificates(path, &files::read(path).ok()?).ok()?;
+    Some(parse(chain.first()?)?.tbs_certificate().get_extension().ok()??.1)
 }
 
 fn subject_alt_names(certificate: &[u8]) -> Option<SubjectAltName> {

@@ -13,6 +13,7 @@ use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 
+use super::peer_verifier::PeerVerifier;
 use super::problems::{self, ChainWithRoots};
 use super::reason::CA_AS_LEAF;
 use super::tickets::{RecordingVerifier, Tickets, TrustFingerprint, trust_fingerprint};
@@ -93,6 +94,8 @@ pub(super) struct NodeCredentials {
     /// Set when an operator has confirmed that all clients trust the CA of the certificate that is
     /// now in the files.
     pub(super) is_confirmed: AtomicBool,
+    /// Whether the CA may change together with the certificate.
+    pub(super) follows_ca_changes: AtomicBool,
     pub(super) clock: Clock,
     /// The session resumption state. `None` if every connection has to present a client
     /// certificate.
@@ -114,6 +117,7 @@ impl NodeCredentials {
             reload_error: refusal,
             hosts,
             is_confirmed,
+            follows_ca_changes: AtomicBool::new(false),
             clock,
             tickets,
         })
@@ -167,12 +171,21 @@ impl NodeCredentials {
 
         let current = self.loaded.load();
         let is_confirmed = self.is_confirmed.swap(false, Relaxed);
+
+        // If all nodes receive the same files, the CAs that they trusted before do not matter.
+        let follows_new_ca = self.follows_ca_changes.load(Relaxed)
+            && new.roots.as_ref().is_some_and(|roots| problems::is_trusted(&new.chain, roots));
+        let mut previous = current.offer();
+        if follows_new_ca {
+            previous.roots = None;
+        }
+
         let objection = problems::replacement_problem(
-            current.offer(),
+            previous,
             new.offer(),
             &hosts,
             now_s,
-            is_confirmed,
+            is_confirmed || follows_new_ca,
         );
         if let Some(reason) = objection {
             return Err(reason);
@@ -363,7 +376,11 @@ impl Files {
         };
 
         let server = server_config(verifier(self.client_certificate_required)?)?;
-        let peer_server = server_config(verifier(true)?)?;
+        let peer_server = server_config(Arc::new(PeerVerifier {
+            clients: verifier(true)?,
+            roots: roots.clone(),
+            algorithms: provider.signature_verification_algorithms,
+        }))?;
         let peer_client = ClientConfig::builder_with_provider(provider.clone())
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots.clone())

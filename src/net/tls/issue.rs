@@ -161,7 +161,7 @@ fn authority_name(key: &KeyPair) -> String {
     format!("roost authority {id}")
 }
 
-fn ca_params(key: &KeyPair) -> CertificateParams {
+pub(super) fn ca_params(key: &KeyPair) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = common_name(&authority_name(key));
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));

@@ -27,6 +27,8 @@ mod files;
 #[cfg(feature = "server")]
 mod issue;
 #[cfg(feature = "server")]
+mod peer_verifier;
+#[cfg(feature = "server")]
 mod port;
 #[cfg(feature = "server")]
 mod problems;
@@ -47,7 +49,7 @@ mod unverified;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 #[cfg(feature = "server")]
-pub use certificate::{names_in, validity};
+pub use certificate::{is_server_only, names_in, validity};
 #[cfg(feature = "server")]
 pub use connect::Connector;
 #[cfg(feature = "server")]

@@ -132,6 +132,11 @@ impl Tls {
         self.credentials.is_confirmed.store(true, Relaxed);
     }
 
+    /// From now on, loads a certificate from a different CA if the new CA file contains that CA.
+    pub fn follow_ca_changes(&self) {
+        self.credentials.follows_ca_changes.store(true, Relaxed);
+    }
+
     /// Installs a callback that is invoked for every rejected client, but not for clients that
     /// merely disconnect.
     pub fn report_refusals(&self, report: impl Fn(IpAddr, &'static str) + Send + Sync + 'static) {

@@ -58,6 +58,25 @@ impl Fixture {
         fs::write(self.path("node.key"), node.key).unwrap();
     }
 
+    /// Like `renew`, but the certificate only allows `serverAuth`.
+    fn renew_for_servers_only(&self) -> Issued {
+        let ca_key = rcgen::KeyPair::from_pem(&self.root.key).unwrap();
+        let issuer = rcgen::Issuer::new(super::issue::ca_params(&ca_key), ca_key);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap();
+        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+
+        let certificate = params.signed_by(&key, &issuer).unwrap().pem();
+        fs::write(self.path("node.crt"), &certificate).unwrap();
+        fs::write(self.path("node.key"), key.serialize_pem()).unwrap();
+        Issued { certificate, key: key.serialize_pem(), expires_s: u64::MAX }
+    }
+
+    /// Loads the files as a node that uses TLS with other nodes would.
+    fn peer(&self) -> Arc<Tls> {
+        Tls::from_files(Files { ca: Some(self.path("ca.crt")), ..self.files() }).unwrap()
+    }
+
     fn files(&self) -> Files {
         Files { certificate: self.path("node.crt"), key: self.path("node.key"), ..Files::default() }
     }
@@ -111,6 +130,18 @@ async fn connect(
         port.open(socket, peer, TIMEOUT).await
     };
     tokio::join!(connecting, accepting)
+}
+
+/// Returns whether `caller` can connect to the peer port of `node`.
+async fn admits_peer(node: &Arc<Tls>, caller: &Tls) -> bool {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let outbound = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+    let (inbound, peer) = listener.accept().await.unwrap();
+
+    let port = Port::for_nodes(node.clone(), true);
+    let connecting = caller.connect_to_peer("localhost:7081", outbound);
+    let (connected, _) = tokio::join!(connecting, port.open(inbound, peer, TIMEOUT));
+    connected.is_ok()
 }
 
 #[tokio::test]
@@ -209,6 +240,49 @@ async fn certificate_from_another_ca_is_loaded_once_an_operator_confirms_it() {
     let loaded =
         async { while connect(&port, &other.client(None), "localhost").await.0.is_err() {} };
     tokio::time::timeout(TIMEOUT, loaded).await.expect("the new certificate is in use");
+}
+
+#[tokio::test]
+async fn a_node_that_follows_ca_changes_loads_a_certificate_together_with_its_ca() {
+    let fixture = Fixture::new();
+    let other = Fixture::new();
+    let tls = fixture.peer();
+    tls.follow_ca_changes();
+    let port = Port::new(Some(tls.clone()), "test", TlsMode::Optional);
+
+    for name in ["node.crt", "node.key"] {
+        fs::copy(other.path(name), fixture.path(name)).unwrap();
+    }
+    let rejected = async {
+        while !tls.examine(true).2.is_some_and(|err| err.contains("not in tls.ca")) {
+            connect(&port, &fixture.client(None), "localhost").await.0.unwrap();
+        }
+    };
+    tokio::time::timeout(TIMEOUT, rejected).await.expect("the certificate alone is rejected");
+
+    fs::copy(other.path("ca.crt"), fixture.path("ca.crt")).unwrap();
+    let restarted = fixture.peer();
+    let admitted = async { while !admits_peer(&tls, &restarted).await {} };
+    tokio::time::timeout(TIMEOUT, admitted).await.expect("a restarted node is admitted");
+}
+
+#[tokio::test]
+async fn a_server_only_certificate_identifies_a_peer_but_not_a_client() {
+    let fixture = Fixture::new();
+    assert!(!super::is_server_only(&fixture.path("node.crt")));
+    let issued = fixture.renew_for_servers_only();
+    assert!(super::is_server_only(&fixture.path("node.crt")));
+
+    let tls = fixture.peer();
+    assert!(admits_peer(&tls, &fixture.peer()).await);
+
+    let port = Port::new(Some(tls.clone()), "test", TlsMode::Required);
+    assert!(connect(&port, &fixture.client(Some(&issued)), "localhost").await.1.is_none());
+
+    let foreign = Fixture::new();
+    foreign.renew_for_servers_only();
+    fs::copy(fixture.path("ca.crt"), foreign.path("ca.crt")).unwrap();
+    assert!(!admits_peer(&tls, &foreign.peer()).await);
 }
 
 #[tokio::test]

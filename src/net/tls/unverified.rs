@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use tokio::net::TcpStream;
 
-use super::{Connector, Duplex, TlsFiles};
+use super::{Connector, Duplex, TlsFiles, is_server_only};
 
 /// Opens a TLS connection to `addr` without verifying the certificate. Only use this to identify
 /// the node behind an address.
@@ -17,6 +17,10 @@ pub(crate) async fn connect_unverified(
     addr: &str,
     identity: &TlsFiles,
 ) -> io::Result<Box<dyn Duplex>> {
+    let anonymous = TlsFiles::default();
+    let is_unusable = identity.certificate.as_deref().is_some_and(is_server_only);
+    let identity = if is_unusable { &anonymous } else { identity };
+
     let socket = TcpStream::connect(addr).await?;
     let connector = Connector::unverified(identity).map_err(io::Error::other)?;
     connector.handshake(socket, addr).await.map_err(io::Error::other)

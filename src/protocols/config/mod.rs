@@ -188,6 +188,8 @@ pub struct TlsConfig {
     pub ca: PathBuf,
     /// Whether TLS clients must present a certificate.
     pub client_certificate_required: bool,
+    /// Whether a running node loads a certificate from a different CA if `ca` changes with it.
+    pub follow_ca_changes: bool,
 }
 
 /// `[cluster]`
@@ -463,7 +465,7 @@ impl Config {
 
     fn validate_tls(&self) -> Result<(), String> {
         let is_set = |path: &PathBuf| !path.as_os_str().is_empty();
-        let TlsConfig { certificate, key, ca, client_certificate_required } = &self.tls;
+        let TlsConfig { certificate, key, ca, client_certificate_required, .. } = &self.tls;
 
         ensure!(
             is_set(certificate) == is_set(key),
