@@ -40,7 +40,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ("pulldown_cmark", &["src/protocols/manual/"]),
     ("clap", &["src/cli/"]),
     ("rustyline", &["src/cli/"]),
-    ("toml", &["src/protocols/config/", "src/cli/dev/"]),
+    ("toml", &["src/protocols/config/", "src/cli/dev/", "src/cli/prepare_secret.rs"]),
     (
         "imbl",
         &[

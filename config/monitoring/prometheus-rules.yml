@@ -93,7 +93,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has restarted {{ $value }} times in the last 30 minutes"
-          description: "Check the node's log: `journalctl -u roost`."
+          description: "Check the node's log for the reason why it stopped."
           console: *console
       - alert: RoostNodeCopied
         expr: max by (job, cluster_id) (increase(roost_copies_refused[1h]) * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0

@@ -31,6 +31,7 @@ use super::output::CliError;
 use super::parse;
 use super::policy::{AuditArgs, PolicyCommand};
 use super::prepare::PrepareArgs;
+use super::prepare_secret::PrepareSecretArgs;
 use super::protection::ProtectionCommand;
 use super::prune::PruneArgs;
 use super::reason;
@@ -251,6 +252,9 @@ pub enum Command {
     /// authentication from the start. Run this on a trusted machine. Existing files are never
     /// overwritten.
     Prepare(PrepareArgs),
+    /// Generate a cluster's secrets into a Kubernetes Secret. The Helm chart runs this in a Job.
+    #[command(hide = true)]
+    PrepareSecret(PrepareSecretArgs),
     /// Create TLS certificates.
     #[command(subcommand)]
     Cert(CertCommand),
@@ -808,6 +812,7 @@ mod tests {
         "recover --force",
         "restore file --path /services/web --overwrite",
         "prepare roost-1 roost-2 roost-3",
+        "prepare-secret roost --name roost.default.svc",
         "prune --dry-run",
         "undo",
         "undo /services/web",

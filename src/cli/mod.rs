@@ -44,6 +44,7 @@ mod parse;
 mod path_style;
 mod policy;
 mod prepare;
+mod prepare_secret;
 mod protection;
 mod prune;
 mod reason;
@@ -282,6 +283,7 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Serve(args) => serve::execute(&args, &global).await,
         Command::Recover(args) => recover::execute(args, &global).await.map(|()| 0),
         Command::Prepare(args) => prepare::execute(&args, &global).map(|()| 0),
+        Command::PrepareSecret(args) => prepare_secret::execute(&args, &global).await.map(|()| 0),
         Command::Cert(command) => cert::execute(command, &global).map(|()| 0),
         Command::Xds(command) => xds::execute(&command, &global).map(|()| 0),
         Command::Dump(args) => dump::execute(&args, &global).map(|()| 0),

@@ -36,7 +36,7 @@ use roost_core::types::{Member, parse_address};
 use roost_net::panics;
 use roost_net::process;
 use roost_net::threads::{PoolSizes, Threads};
-use roost_net::tls::{Listener, Port, Tls, TlsFiles, TlsMode, names_in};
+use roost_net::tls::{Listener, Port, Tls, TlsFiles, TlsMode, is_server_only, names_in};
 use roost_protocols::config::Config;
 use roost_protocols::http::{self, HttpExtras, SiteTls};
 use roost_protocols::manual::Manual;
@@ -132,6 +132,11 @@ pub async fn run_once(
 
     // Bind all client ports before starting the node.
     let tls = tls_files(&config).map(Tls::from_files).transpose().map_err(|err| err.to_string())?;
+    if let Some(tls) = &tls
+        && config.tls.follow_ca_changes
+    {
+        tls.follow_ca_changes();
+    }
     let http_listener = listen("http", config.http.listen)?;
     let hosts: Arc<[String]> =
         config.http.origins.iter().map(|origin| origin.host().to_owned()).collect();
@@ -318,7 +323,11 @@ pub fn local_endpoint(config: Config) -> Option<(String, TlsFiles)> {
     let host = names.into_iter().find(|name| !name.contains('*'))?;
     let host = if host.contains(':') { format!("[{host}]") } else { host };
 
-    let files = TlsFiles { ca, certificate: Some(tls.certificate), key: Some(tls.key) };
+    let files = if is_server_only(&tls.certificate) {
+        TlsFiles { ca, ..TlsFiles::default() }
+    } else {
+        TlsFiles { ca, certificate: Some(tls.certificate), key: Some(tls.key) }
+    };
     Some((format!("https://{host}:{port}"), files))
 }
 
@@ -355,8 +364,10 @@ fn warn_if_insecure(options: &NodeOptions) {
         );
     }
 
+    // A pod does not own the root of its volume, and shares the volume with no other user.
     if let Some(dir) = options.storage.directory()
         && let Err(err) = restrict_data(dir, options.audit.as_ref())
+        && options.surroundings.kubernetes_namespace.is_none()
     {
         tracing::warn!(dir = %dir.display(), %err, "other users can read the data: run `chmod -R go= DIR` as the owner of this directory");
     }

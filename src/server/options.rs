@@ -19,6 +19,8 @@ use super::settings;
 
 /// By default, the audit files take at most one over this number of their disk.
 const AUDIT_DISK_DIVISOR: u64 = 10;
+/// The environment variable in which the Helm chart passes the pod's namespace.
+const KUBERNETES_NAMESPACE: &str = "ROOST_KUBERNETES_NAMESPACE";
 
 /// Returns the node's TLS settings, or `None` if no certificate is configured.
 pub(super) fn tls_files(config: &Config) -> Option<Files> {
@@ -115,6 +117,7 @@ pub(super) fn node_options(
         surroundings: ProcessInfo {
             settings: settings::shared(config),
             state_bytes_max: Some(config.znodes.state_bytes_max).filter(|bytes| *bytes > 0),
+            kubernetes_namespace: std::env::var(KUBERNETES_NAMESPACE).ok(),
             ..ProcessInfo::default()
         },
         window_ms: None,

@@ -387,7 +387,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, instance: a}
             exp_annotations:
               summary: a has restarted 4 times in the last 30 minutes
-              description: "Check the node's log: `journalctl -u roost`."
+              description: "Check the node's log for the reason why it stopped."
               console: ""
   - name: a restored cluster replaces the old one on the same targets
     interval: 15s

@@ -30,6 +30,7 @@ mod credentials;
 mod endpoint;
 mod error;
 mod keys;
+mod kubernetes;
 mod operations;
 mod records;
 mod request;
@@ -55,6 +56,8 @@ pub use call::encode_path;
 pub use credentials::Credentials;
 pub use error::{Error, Refusal};
 pub use keys::{DeleteKey, KeyFilter, Purge, PutKey};
+#[doc(hidden)]
+pub use kubernetes::KubernetesObject;
 pub use request::{Client, jittered};
 pub use roost_core::api as model;
 pub use roost_core::watch::WatchKind;

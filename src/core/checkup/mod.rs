@@ -6,6 +6,7 @@
 mod alerts;
 mod certificates;
 mod clients;
+mod kubernetes;
 mod members;
 mod network;
 mod resources;
@@ -23,6 +24,7 @@ use crate::types::{AclId, NodeId, ZnodePath};
 
 pub use crate::api::{Checkup, Finding, Urgency};
 pub use alerts::COUNTED;
+pub use kubernetes::adapt_to_kubernetes;
 pub use network::round_trip_ms_max;
 pub use state::{about_services, service_at};
 

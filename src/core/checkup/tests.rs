@@ -408,3 +408,20 @@ fn large_znodes_are_found() {
         "a user who may not list /closed learns nothing: {message}"
     );
 }
+
+#[test]
+fn remedies_on_kubernetes_need_no_shell_on_a_machine() {
+    let mut members = three_members();
+    members[0] = member(1, facts(&[("process_open_fds", 99.0), ("roost_client_fds_max", 100.0)]));
+    members[1].answer = FactsResponse::Nothing("connection refused".to_owned());
+    let mut findings = run_checkup(&Tree::new(), members);
+
+    let before = format!("{findings:?}");
+    adapt_to_kubernetes(&mut findings, "shop");
+    let after = format!("{findings:?}");
+
+    for word in ["sudo", "journalctl", "systemd"] {
+        assert!(before.contains(word) && !after.contains(word), "{word}: {after}");
+    }
+    assert!(single_finding(&findings, "node_down").remedy.contains("kubectl -n shop logs"));
+}

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures::future::join_all;
 
 use roost_core::checkup::{
-    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency, examine,
-    round_trip_ms_max,
+    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
+    adapt_to_kubernetes, examine, round_trip_ms_max,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
@@ -44,6 +44,8 @@ pub struct ProcessInfo {
     /// The limit on the size of the state, in bytes. With `None`, it follows from the memory and
     /// the disk.
     pub state_bytes_max: Option<u64>,
+    /// The namespace of the node's pod, if the Helm chart has deployed it.
+    pub kubernetes_namespace: Option<String>,
 }
 
 impl NodeMonitoring<'_> {
@@ -65,7 +67,10 @@ impl NodeMonitoring<'_> {
             let authority = &authority[..];
             examine(&Cluster { tree, authority, now_ms, obstacle, members })
         });
-        let findings = examining.await.map_err(|_| Error::Stopping)?;
+        let mut findings = examining.await.map_err(|_| Error::Stopping)?;
+        if let Some(namespace) = &self.node.inner.monitoring.surroundings.kubernetes_namespace {
+            adapt_to_kubernetes(&mut findings, namespace);
+        }
 
         let mode = self.node.cluster().known_mode();
         Ok(Checkup { node: self.node.id(), answered, findings, mode, zxid })

@@ -37,6 +37,7 @@ use roost_core::types::{AclId, Error, SessionId, Zxid};
 use crate::blocking;
 use crate::fair_limit::ClientNetwork;
 use crate::node::{Consistency, NodeAccess};
+use crate::peer::Secret;
 use memory::{LoginCache, LoginFact};
 use queue::Queue;
 
@@ -160,6 +161,18 @@ pub enum Purpose {
 impl Purpose {
     /// Every purpose.
     pub const ALL: [Purpose; 3] = [Purpose::Read, Purpose::Backup, Purpose::Metrics];
+
+    /// Returns this purpose's credential in a cluster with the given secret, or `None` if the
+    /// secret is guessable.
+    pub fn derive_credential(self, cluster_secret: &str) -> Option<String> {
+        self.credential_from(&Secret::new(cluster_secret.as_bytes()))
+    }
+
+    fn credential_from(self, secret: &Secret) -> Option<String> {
+        let (label, prefix) = self.label_and_prefix();
+        let code = secret.derive_token(label)?;
+        Some(format!("{TOKEN_PREFIX}{prefix}{code}"))
+    }
 
     /// Returns the string from which the credential's code is derived, and the prefix of that code.
     /// The prefix takes the place of a token id, but is never a valid one.
@@ -385,9 +398,7 @@ impl<'a> NodeAccess<'a> {
     /// cluster accepts it. Returns `None` if the cluster secret is guessable, because the
     /// credential would be too.
     pub fn credential_for(self, purpose: Purpose) -> Option<String> {
-        let (label, prefix) = purpose.label_and_prefix();
-        let code = self.node.inner.cluster.membership.secret().derive_token(label)?;
-        Some(format!("{TOKEN_PREFIX}{prefix}{code}"))
+        purpose.credential_from(self.node.inner.cluster.membership.secret())
     }
 
     /// Returns the purpose of `credential`, if it comes from a node's data directory.

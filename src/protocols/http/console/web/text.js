@@ -623,7 +623,7 @@ export const text = {
     steps: 'How to do a rolling restart',
     stepList: [
       'Choose a node that is safe to restart. Restart the leader last.',
-      'On that node’s machine, run:',
+      'On Kubernetes, delete its pod. Otherwise, run this on its machine:',
       'Wait until this page shows that the next node is safe to restart, then repeat.',
     ],
     command: 'systemctl restart roost',
