@@ -50,7 +50,8 @@ pub struct InitArgs {
     #[command(flatten)]
     pub waiting: WaitArgs,
     /// With --wait, the file that records that the cluster has been created. Keep it apart from the
-    /// nodes' disks: it prevents an empty registry from being created after they are lost.
+    /// nodes' disks: it prevents an empty registry from being created after they are lost. In a
+    /// Kubernetes pod, `configmap:NAME` selects a ConfigMap instead.
     #[arg(long, value_name = "PLACE", requires = "wait", required_if_eq("wait", "true"))]
     pub record: Option<RecordPlace>,
 }

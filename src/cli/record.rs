@@ -9,7 +9,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
+use serde_json::json;
 use tempfile::NamedTempFile;
+
+use roost_client::client::KubernetesObject;
 
 use super::output::{CliError, local};
 
@@ -17,6 +20,8 @@ use super::output::{CliError, local};
 #[derive(Clone, Debug)]
 pub enum RecordPlace {
     File(PathBuf),
+    /// A ConfigMap in the namespace of the pod that runs the command.
+    ConfigMap(String),
 }
 
 impl FromStr for RecordPlace {
@@ -24,7 +29,10 @@ impl FromStr for RecordPlace {
 
     fn from_str(text: &str) -> Result<RecordPlace, String> {
         if text.is_empty() {
-            return Err("expected the name of a file".to_owned());
+            return Err("expected the name of a file, or configmap:NAME".to_owned());
+        }
+        if let Some(name) = text.strip_prefix("configmap:") {
+            return Ok(RecordPlace::ConfigMap(name.to_owned()));
         }
         Ok(RecordPlace::File(text.into()))
     }
@@ -34,6 +42,7 @@ impl fmt::Display for RecordPlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RecordPlace::File(path) => write!(f, "{}", path.display()),
+            RecordPlace::ConfigMap(name) => write!(f, "configmap:{name}"),
         }
     }
 }
@@ -44,6 +53,7 @@ impl RecordPlace {
         match self {
             RecordPlace::File(path) => read_file(path)
                 .map_err(|err| local(format!("cannot read the record {self}: {err}"))),
+            RecordPlace::ConfigMap(name) => read_config_map(name).await,
         }
     }
 
@@ -52,8 +62,19 @@ impl RecordPlace {
         match self {
             RecordPlace::File(path) => create_file(path, text)
                 .map_err(|err| local(format!("cannot write the record {self}: {err}"))),
+            RecordPlace::ConfigMap(name) => {
+                let object = json!({ "immutable": true, "data": { "record": text } });
+                Ok(KubernetesObject::new("configmaps", name)?.save(object).await?)
+            }
         }
     }
+}
+
+async fn read_config_map(name: &str) -> Result<Option<String>, CliError> {
+    let object = KubernetesObject::new("configmaps", name)?.get().await?;
+
+    // A ConfigMap without this key is an invalid record, not a missing one.
+    Ok(object.map(|object| object["data"]["record"].as_str().unwrap_or_default().to_owned()))
 }
 
 fn directory_of(path: &Path) -> &Path {

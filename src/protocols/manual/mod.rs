@@ -77,7 +77,7 @@ macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
             "": "index" = "README.md" "CONCEPTS" "COMPARED";
-            "Operate": "INSTALL" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
+            "Operate": "INSTALL" "KUBERNETES" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
             "Develop": "INTEGRATION" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
             "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";

@@ -1,0 +1,1 @@
+../../../config/monitoring/prometheus-rules.yml

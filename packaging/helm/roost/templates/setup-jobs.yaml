@@ -1,0 +1,94 @@
+{{- /*
+These are ordinary Jobs, because `helm install --wait` would run a post-install hook only after the
+pods are ready. A Job is immutable, so its name changes with everything that can affect it.
+*/ -}}
+{{- $name := include "roost.name" . -}}
+{{- $suffix := list .Chart.Version .Release.Revision .Values | toJson | sha256sum | trunc 8 -}}
+# Generates the secrets and the certificate, unless they exist. The other pods wait for them.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-secret-{{ $suffix }}
+  labels: {{- include "roost.labels" . | nindent 4 }}
+spec:
+  template:
+    metadata:
+      {{- include "roost.podMetadata" . | nindent 6 }}
+        app.kubernetes.io/component: secret
+    spec:
+      {{- include "roost.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}-setup
+      restartPolicy: Never
+      containers:
+        - name: secret
+          {{- include "roost.container" . | nindent 10 }}
+          {{- include "roost.jobResources" . | nindent 10 }}
+          args:
+            - prepare-secret
+            - {{ $name }}
+            {{- if not .Values.tls.certManager.enabled }}
+            {{- range include "roost.certificateNames" (dict "root" . "namespace" "$(ROOST_KUBERNETES_NAMESPACE)") | fromJsonArray }}
+            - {{ print "--name=" . | quote }}
+            {{- end }}
+            {{- end }}
+---
+# Creates the cluster, unless it exists or the record shows that it once existed.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-init-{{ $suffix }}
+  labels: {{- include "roost.labels" . | nindent 4 }}
+spec:
+  template:
+    metadata:
+      {{- include "roost.podMetadata" . | nindent 6 }}
+        app.kubernetes.io/component: init
+    spec:
+      {{- include "roost.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}-setup
+      restartPolicy: Never
+      containers:
+        - name: init
+          {{- include "roost.container" . | nindent 10 }}
+            - {name: ROOST_ENDPOINTS, value: "https://{{ include "roost.nodesHost" . }}:8081"}
+            - {name: ROOST_CA, value: /etc/roost/ca.crt}
+            - {name: ROOST_AUTH_FILE, value: /etc/roost/login}
+          {{- if .Values.restore.file }}
+            - {name: DIRECTORY, value: /backups/{{ $name }}}
+            - {name: FILE, value: {{ quote .Values.restore.file }}}
+            {{- if .Values.restore.identitySecret }}
+            - {name: ROOST_BACKUP_IDENTITY, value: /etc/roost/identity}
+            {{- end }}
+          {{- include "roost.script" (.Files.Get "restore.sh") | nindent 10 }}
+          args: [--wait, --nodes={{ .Values.replicas }}]
+          {{- else }}
+          args:
+            - init
+            - --wait
+            - --nodes={{ .Values.replicas }}
+            - --record=configmap:{{ $name }}-record
+            {{- if eq .Values.mode "strict" }}
+            - --strict
+            {{- end }}
+          {{- end }}
+          {{- include "roost.jobResources" . | nindent 10 }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/roost, readOnly: true}
+            {{- if .Values.restore.file }}
+            - {name: backups, mountPath: /backups, readOnly: true}
+            {{- end }}
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - secret: {name: {{ $name }}, items: [{key: login, path: login}]}
+              - secret: {name: {{ include "roost.tlsSecret" . }}, items: [{key: ca.crt, path: ca.crt}]}
+        {{- if .Values.restore.file }}
+              {{- with .Values.restore.identitySecret }}
+              - secret: {name: {{ quote . }}, items: [{key: identity, path: identity}]}
+              {{- end }}
+        - name: backups
+          persistentVolumeClaim:
+            claimName: {{ required "restore.file needs backup.claimName, the volume that holds the file" .Values.backup.claimName | quote }}
+        {{- end }}

@@ -1,0 +1,26 @@
+#!/usr/bin/env bash
+# Tests the Helm chart against a real API server and controller manager, with a stand-in for the
+# kubelet. Needs root. It tests the binary that `cargo build` has made, or the one that ROOST names.
+#
+#     scripts/chart-test.sh                 the scenarios that CI runs
+#     scripts/chart-test.sh long            all scenarios; ROOST_RELEASED can name the binary of version 0.6.0
+#     scripts/chart-test.sh WORD...         the scenarios whose names contain one of the words
+#     scripts/chart-test.sh run COMMAND...  a command such as `bash`, with helm and kubectl set up
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+if [ "$(id -u)" != 0 ]; then
+    echo "chart-test: not root: the test of the Helm chart is skipped"
+    exit 0
+fi
+for tool in unshare nsenter ip nft openssl python3 micromamba; do
+    command -v "$tool" >/dev/null || { echo "chart-test: $tool is not installed" >&2; exit 1; }
+done
+
+ROOST=$(realpath -e "${ROOST:-${CARGO_TARGET_DIR:-target}/debug/roost}")
+KUBERNETES_TOOLS=$(scripts/install-kubernetes.sh)
+if [ "${1:-}" = long ]; then ROOST_RELEASED=${ROOST_RELEASED:-$(scripts/released.sh 6962eff)}; fi
+export ROOST ROOST_RELEASED KUBERNETES_TOOLS
+
+# The test has its own network, and all its processes, mounts and files disappear when it exits.
+exec unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B -u tests/kubernetes/main.py "$@"
