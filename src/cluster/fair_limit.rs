@@ -30,6 +30,11 @@ impl Inner {
         network: ClientNetwork,
         units: usize,
     ) {
+        // An empty permit would never remove its entry.
+        if units == 0 {
+            return;
+        }
+
         self.taken.fetch_add(units, Relaxed);
         *by_network.entry(network).or_default() += units;
     }
@@ -149,6 +154,11 @@ impl Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
+        // Every gRPC call drops two permits, which are usually empty.
+        if self.units == 0 {
+            return;
+        }
+
         let mut by_network = self.limit.0.by_network.lock();
         self.limit.0.taken.fetch_sub(self.units, Relaxed);
 
