@@ -242,9 +242,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn yields_to_other_tasks_before_each_client() {
+    async fn yields_to_other_tasks_before_each_batch_of_clients() {
         let (mut acceptor, address) = acceptor(None).await;
-        let _clients = [0; 3].map(|_| Client::connect(address).unwrap());
+        let _clients = [0; 3 * BATCH_MAX].map(|_| Client::connect(address).unwrap());
 
         let turns = Arc::new(AtomicUsize::default());
         let counted = turns.clone();
@@ -255,10 +255,10 @@ mod tests {
             }
         });
 
-        for _ in 0..3 {
+        for number in 0..3 * BATCH_MAX {
             let before = turns.load(Relaxed);
             acceptor.next("test").await;
-            assert!(turns.load(Relaxed) > before);
+            assert_eq!(turns.load(Relaxed) > before, number % BATCH_MAX == 0, "client {number}");
         }
         other.abort();
     }

@@ -354,6 +354,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn only_tiny_messages_are_received_when_the_budget_is_exhausted() {
+        for (length, expected) in [(100, Ok(100)), (1_000, Err(Code::Unavailable))] {
+            // Splitting a message into tiny chunks does not avoid the charge.
+            let body = framed(&vec![7; length]);
+            let chunks: Vec<_> =
+                body.chunks(10).map(|chunk| Ok::<_, Infallible>(chunk.to_vec())).collect();
+            let connection = Connection { messages: FairLimit::new(0), ..Connection::detached(1) };
+            let request =
+                Request::post("/").header(CONTENT_TYPE, GRPC_CONTENT_TYPE).extension(connection);
+            let request = request.body(Body::from_stream(stream::iter(chunks))).unwrap();
+
+            let result = Messages::from_request(request).single().await;
+            assert_eq!(result.map(|message| message.len()).map_err(|status| status.code), expected);
+        }
+    }
+
+    #[tokio::test]
     async fn gzip_messages_are_decompressed_up_to_the_size_limit() {
         async fn receive(compressed: &[u8]) -> Result<Bytes, Code> {
             let mut body = framed(compressed);

@@ -22,6 +22,7 @@
 //! A protocol that enables HTTP/2 ([`Http2`]) can serve [`grpc`] methods, whose requests also have
 //! the [`Connection`] extension. `pacing` and `read_ahead` keep bursts of small messages within
 //! h2's limits. [`PollOnWake`] keeps a stream from polling its timers and signals for each message.
+//! `greeting` joins the first writes of a connection.
 
 mod authorization;
 mod body;

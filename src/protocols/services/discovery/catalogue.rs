@@ -21,7 +21,7 @@ use roost_core::types::AclId;
 use super::index::{IndexedService, ServiceIndex, is_listed};
 use super::names::Names;
 use super::projection::Projection;
-use super::recent::{Lookup, RecentLookups};
+use super::recent::{RecentLookups, ServiceLookup};
 use crate::services::ServiceError;
 
 /// How long a client group's index is kept after its last request. This is longer than any request
@@ -86,7 +86,7 @@ impl<B: Projection> Catalogue<B> {
         let tree = self.0.node.local();
         let zxid = tree.zxid();
         let visibility = tree.visibility(authority, namespace);
-        let lookup = Lookup { namespace, name, visibility: &visibility };
+        let lookup = ServiceLookup { namespace, name, visibility: &visibility };
         if let Some(service) = self.0.recent.get(&lookup, zxid) {
             return Ok(Some(service));
         }

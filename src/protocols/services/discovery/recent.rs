@@ -19,7 +19,7 @@ const REUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Everything that the result of a lookup depends on, except for the state.
 #[derive(Hash)]
-pub(super) struct Lookup<'a> {
+pub(super) struct ServiceLookup<'a> {
     pub(super) namespace: &'a str,
     pub(super) name: &'a str,
     pub(super) visibility: &'a Visibility,
@@ -43,7 +43,7 @@ impl<T> RecentLookups<T> {
     }
 
     /// Returns the result of the same lookup at the same `zxid`, if it is remembered.
-    pub(super) fn get(&self, lookup: &Lookup<'_>, zxid: Zxid) -> Option<Arc<T>> {
+    pub(super) fn get(&self, lookup: &ServiceLookup<'_>, zxid: Zxid) -> Option<Arc<T>> {
         let slot = self.0[hash(lookup) as usize % SLOTS].read();
         let recent = slot.as_ref()?;
         let is_valid = recent.zxid == zxid
@@ -55,7 +55,7 @@ impl<T> RecentLookups<T> {
     }
 
     /// Remembers `service`, which must be at least as new as `zxid`.
-    pub(super) fn insert(&self, lookup: &Lookup<'_>, zxid: Zxid, service: &Arc<T>) {
+    pub(super) fn insert(&self, lookup: &ServiceLookup<'_>, zxid: Zxid, service: &Arc<T>) {
         let recent = Box::new(RecentResult {
             namespace: lookup.namespace.to_owned(),
             name: lookup.name.to_owned(),
@@ -88,15 +88,18 @@ mod tests {
         let recent = RecentLookups::new();
         for number in 0..16 * SLOTS {
             let name = number.to_string();
-            let lookup = Lookup { namespace: "", name: &name, visibility: &everything };
+            let lookup = ServiceLookup { namespace: "", name: &name, visibility: &everything };
             let service = Arc::new(number);
             recent.insert(&lookup, Zxid(1), &service);
 
             assert_eq!(recent.get(&lookup, Zxid(1)), Some(service.clone()));
             assert_eq!(recent.get(&lookup, Zxid(2)), None);
-            assert_eq!(recent.get(&Lookup { name: "other", ..lookup }, Zxid(1)), None);
-            assert_eq!(recent.get(&Lookup { namespace: "other", ..lookup }, Zxid(1)), None);
-            assert_eq!(recent.get(&Lookup { visibility: &nothing, ..lookup }, Zxid(1)), None);
+            assert_eq!(recent.get(&ServiceLookup { name: "other", ..lookup }, Zxid(1)), None);
+            assert_eq!(recent.get(&ServiceLookup { namespace: "other", ..lookup }, Zxid(1)), None);
+            assert_eq!(
+                recent.get(&ServiceLookup { visibility: &nothing, ..lookup }, Zxid(1)),
+                None
+            );
 
             tokio::time::advance(REUSE_MAX).await;
             assert_eq!(recent.get(&lookup, Zxid(1)), None);
