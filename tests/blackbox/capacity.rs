@@ -150,12 +150,12 @@ async fn the_voter_with_the_least_memory_limits_the_clients_of_all_nodes() {
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
     eventually("node 1 knows the limit of node 2", async || {
         let metrics = http.get(cluster.nodes[0].url("/metrics")).send().await.ok()?;
-        metrics.text().await.ok()?.contains("roost_state_max_bytes 111848106").then_some(())
+        metrics.text().await.ok()?.contains("roost_state_max_bytes 50331648").then_some(())
     })
     .await;
 
     let error = fill(&cluster.nodes[0].client(), LARGE_VALUE_BYTES).await;
-    assert!(error.contains("106 MiB, which is set by the memory of node 2"), "{error}");
+    assert!(error.contains("48 MiB, which is set by the memory of node 2"), "{error}");
     cluster.wait_for_agreement().await;
 }
 

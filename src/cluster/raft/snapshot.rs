@@ -361,7 +361,8 @@ pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<
     sender.send(wire::encode(&(vote, Meta::from_openraft(&snapshot.meta)))).await?;
 
     let stored = snapshot.snapshot.stored.ok_or("there is no snapshot")?;
-    let mut reader = stored.read().map_err(|err| err.to_string())?;
+    let opened = stored.clone();
+    let mut reader = run_blocking_io(move || opened.read()).await.map_err(|err| err.to_string())?;
     loop {
         let reading = run_blocking_io(move || Ok((reader.next_chunk()?, reader)));
         let (chunk, returned) = reading.await.map_err(|err| err.to_string())?;

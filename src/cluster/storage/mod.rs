@@ -60,6 +60,7 @@ mod log;
 mod reader;
 mod recovery;
 mod reserve;
+mod sled_snapshot;
 mod sled_store;
 mod snapshot;
 #[cfg(any(test, feature = "testing"))]

@@ -14,9 +14,9 @@ use roost_core::limits::{LOG_ROOM_BYTES, STORE_VALUE_BYTES_MAX};
 use roost_net::process;
 
 use super::error;
+use super::sled_snapshot::SledSnapshot;
 use super::sled_store::{
-    SERIES, SledStore, guard, is_missing, list_numbered, remove_directory, split_trailer,
-    sync_parent,
+    SERIES, SledStore, guard, list_numbered, remove_directory, split_trailer, sync_parent,
 };
 
 /// An iterator over a snapshot's numbered values, in order.
@@ -69,7 +69,7 @@ impl SnapshotDisk for PathBuf {
     }
 
     fn open(&self, generation: u64) -> io::Result<Arc<dyn Values>> {
-        Ok(Arc::new(SledStore::open(&self.join(generation.to_string()))?))
+        Ok(Arc::new(SledSnapshot::open(&self.join(generation.to_string()))?))
     }
 
     fn remove(&self, generation: u64) -> io::Result<()> {
@@ -110,10 +110,6 @@ impl Values for SledStore {
                 number.zip(value).ok_or_else(|| error::damaged(&name, "a value", "cut short"))
             }))
         })))
-    }
-
-    fn missing(&self) -> Option<String> {
-        is_missing(&self.path, Some(&self.file)).then(|| self.path.display().to_string())
     }
 }
 
@@ -296,7 +292,7 @@ impl StoredSnapshot {
         self.values.missing()
     }
 
-    /// Returns a reader for the snapshot's chunks.
+    /// Returns a reader for the snapshot's chunks. Blocks while it opens the store.
     pub fn read(&self) -> io::Result<SnapshotReader> {
         let values = self.values.read()?;
         let crc = crc32fast::Hasher::new();

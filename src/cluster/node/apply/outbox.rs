@@ -14,13 +14,20 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use roost_core::batch;
-use roost_core::limits::{OUTBOX_BYTES_MAX, OUTBOX_TXNS_MAX};
+use roost_core::limits::{OUTBOX_BYTES_MAX, OUTBOX_TXNS_MAX, TXN_BYTES_MAX};
 use roost_core::types::{Error, Op, SessionId, Txn};
 use roost_core::watch::WatcherId;
+use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
 use crate::node::capacity::admission::SpaceClaim;
+
+/// A pending write takes this multiple of its size, for its copies in the request, the op, the
+/// queue and the log entry.
+const COPIES_PER_WRITE: usize = 4;
+/// A node with little memory queues fewer of the transactions that are larger than this, in bytes.
+const SMALL_TXN_BYTES_MAX: usize = 1 << 10;
 
 struct Slot {
     encoded: Bytes,
@@ -65,18 +72,22 @@ pub(crate) struct Outbox {
 
     /// The total size of the encoded transactions.
     bytes: usize,
+    /// The total size up to which large transactions are accepted.
+    large_bytes_max: usize,
     /// The total growth of the slots.
     growth: u64,
 }
 
 impl Outbox {
     pub(crate) fn new() -> Outbox {
+        let budget = memory_budget(OUTBOX_BYTES_MAX * COPIES_PER_WRITE) / COPIES_PER_WRITE;
         Outbox {
             slots: VecDeque::new(),
             front_seq: 1,
             cursor: 1,
             sent_before_rewind: 0,
             bytes: 0,
+            large_bytes_max: budget.max(TXN_BYTES_MAX),
             growth: 0,
         }
     }
@@ -90,10 +101,12 @@ impl Outbox {
         waiter: Waiter,
         claim: SpaceClaim,
     ) -> Result<(), Error> {
+        let is_small = encoded.len() <= SMALL_TXN_BYTES_MAX;
+        let bytes_max = if is_small { OUTBOX_BYTES_MAX } else { self.large_bytes_max };
         let lacks_space = claim.growth > 0 && self.growth > claim.pending_growth_max;
         if lacks_space
             || self.slots.len() >= OUTBOX_TXNS_MAX
-            || self.bytes + encoded.len() > OUTBOX_BYTES_MAX
+            || self.bytes + encoded.len() > bytes_max
         {
             return Err(Error::Busy { what: "the node's write queue", retry_after_ms: 100 });
         }

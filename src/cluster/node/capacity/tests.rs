@@ -36,7 +36,7 @@ fn the_smallest_voter_sets_the_limit_until_it_is_removed() {
         reports.update(&[(1, large), (2, small_disk), (3, third)], &mut limit);
         assert_eq!(
             (limit.bytes_max / MIB, limit.source, limit.node),
-            (277, LimitSource::Memory, 3)
+            (176, LimitSource::Memory, 3)
         );
     }
 

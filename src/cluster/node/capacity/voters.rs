@@ -26,9 +26,10 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for everything that does not depend on the size of the state: queues, buffers, and
 /// the recent changes for watches, undo and the audit log.
-const FIXED_MEMORY_BYTES: u64 = 192 << 20;
-/// A node holds two states while it writes or receives a snapshot, each including the reserves.
-const MEMORY_PER_STATE_BYTE: u64 = 3;
+const FIXED_MEMORY_BYTES: u64 = 320 << 20;
+/// A node holds two states while it writes or receives a snapshot, and sled caches a third copy.
+/// Each of them includes the reserves.
+const MEMORY_PER_STATE_BYTE: u64 = 4;
 /// A node with very little memory still gives the state one over this number of it.
 const SMALL_MEMORY_DIVISOR: u64 = 16;
 
