@@ -15,13 +15,14 @@ use tokio_util::task::TaskTracker;
 
 use roost_core::codec;
 use roost_core::identity::SuperDigest;
-use roost_core::limits::LANE_CHUNKS_MAX;
+use roost_core::limits::{LANE_CHUNKS_MAX, LOG_ROOM_BYTES};
 use roost_core::session::ExpiryQueue;
 use roost_core::tree::Tree;
 use roost_core::types::{NodeId, Requirement};
 use roost_core::watch::{Bounds, Pacer};
 use roost_net::clock::Clock;
 use roost_net::probe::{NodeFinder, Prober};
+use roost_net::process;
 
 use super::access::AccessState;
 use super::access::founder::Founder;
@@ -326,7 +327,7 @@ async fn open_storage(
     clock: Clock,
 ) -> Result<OpenedStorage, StartError> {
     let opening = blocking::run(move || {
-        let (mut log, recovered) = Log::open(storage.open_log()?)?;
+        let (mut log, mut recovered) = Log::open(storage.open_log()?)?;
         if let Some(needed) = recovered.records.get(&LogRecord::Requirement) {
             // Decoding fails if the data needs a newer release, and the error names that release.
             codec::decode::<Requirement>(needed, RECORD_BYTES_MAX)
@@ -341,6 +342,12 @@ async fn open_storage(
         let snapshot = recovered.snapshot()?;
         let store = storage.open_snapshots(snapshot.as_ref().map(|pointer| pointer.generation))?;
         log.write_now(vec![Write::Put(LogRecord::Identity, identity.encode().into())])?;
+
+        // sled needs a few megabytes even to open a snapshot.
+        let disk = storage.directory().and_then(process::disk_bytes);
+        if disk.is_some_and(|(free_bytes, _)| free_bytes < LOG_ROOM_BYTES) {
+            raft::purge_covered_entries(&mut log, &mut recovered)?;
+        }
 
         let file = storage.directory().map(|dir| dir.join(ACKNOWLEDGED_FILE));
         let acknowledged = Acknowledged::open(file);

@@ -14,10 +14,11 @@ use tokio::sync::oneshot;
 use roost_core::codec;
 use roost_core::limits::APPEND_BYTES_MAX;
 
+use super::snapshot::Meta;
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::wire::{self, LogIdFormat, Wire, encode};
 use crate::blocking;
-use crate::storage::{self, LogEntry, LogRecord, Recovered, WalHandle, Write};
+use crate::storage::{self, Log, LogEntry, LogRecord, Recovered, WalHandle, Write};
 
 /// The variant index of a batch in an encoded entry.
 const BATCH: u32 = 1;
@@ -65,6 +66,24 @@ impl LogStore {
 pub(super) fn committed(recovered: &Recovered) -> Result<Option<LogId>, String> {
     let committed = recovered.records.get(&LogRecord::Committed);
     committed.map(|bytes| decode("commit index", bytes)).transpose()
+}
+
+/// Removes the entries that the current snapshot covers from a log that Raft does not use yet, and
+/// updates `recovered`. Blocks.
+pub(crate) fn purge_covered_entries(log: &mut Log, recovered: &mut Recovered) -> io::Result<()> {
+    let Some(pointer) = recovered.snapshot()? else { return Ok(()) };
+    let Some(last) = Meta::decode(&pointer)?.last_log_id else { return Ok(()) };
+
+    // If the snapshot came from the leader and the log differs from it, Raft has to resolve that.
+    let stored = log.reader().read(last.index..last.index + 1, usize::MAX)?;
+    if let Some(entry) = stored.first()
+        && decode_entry(&entry.bytes)?.log_id == last
+    {
+        log.purge_now(last.index, encode(&last))?;
+        recovered.purged = Some((last.index, encode(&last)));
+        recovered.bounds = log.reader().bounds();
+    }
+    Ok(())
 }
 
 /// Runs disk I/O off the async runtime.

@@ -51,7 +51,7 @@ pub use state_machine::{
 };
 pub use typ::{EncodedBatch, TypeConfig};
 
-pub(crate) use log_store::write_durably;
+pub(crate) use log_store::{purge_covered_entries, write_durably};
 pub(crate) use snapshot::receive as receive_snapshot;
 
 // Deprecated names from version 0.5 and earlier.

@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nix::fcntl::{Flock, PosixFadviseAdvice, posix_fadvise, posix_fallocate};
+use nix::fcntl::{
+    FallocateFlags, Flock, PosixFadviseAdvice, fallocate, posix_fadvise, posix_fallocate,
+};
 use parking_lot::Mutex;
 
 use roost_core::limits::LOG_FILE_BYTES;
@@ -166,10 +168,25 @@ impl LogFiles {
         Ok(())
     }
 
+    /// Frees the preallocated space at the end of `file`, which still reads as zeros afterwards.
+    fn free_unused_end(&self, file: u64) -> io::Result<()> {
+        let content = self.read(file, 0..u64::MAX)?;
+        let zeros = content.iter().rev().take_while(|byte| **byte == 0).count();
+
+        let file = File::options().write(true).open(self.path(file))?;
+        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
+        fallocate(&file, mode, (content.len() - zeros) as i64, zeros as i64)?;
+        file.sync_all()
+    }
+
     /// Continues `file` without copying it, after checking that `content` is really on the device.
     fn resume_in_place(&self, file: u64, content: &[u8]) -> io::Result<()> {
         // Give back what the failed copy has taken, if it got that far.
         let _ = File::create(self.dir.join(UNFINISHED)).and_then(|copy| copy.sync_all());
+        for older in list_numbered(&self.dir)?.into_iter().filter(|older| *older < file) {
+            // Not every file system supports this.
+            let _ = self.free_unused_end(older);
+        }
 
         // Cut off a torn commit, which also frees the preallocated space.
         let existing = File::options().write(true).open(self.path(file))?;

@@ -296,6 +296,12 @@ impl Log {
         self.tend_failed = result.is_err();
     }
 
+    /// Durably removes the entries up to `upto`, and deletes their files right away.
+    pub(crate) fn purge_now(&mut self, upto: u64, marker: Bytes) -> io::Result<()> {
+        self.write_now(vec![Write::Purge { upto, marker }])?;
+        (0..self.file_count()).try_for_each(|_| self.trim())
+    }
+
     /// Returns the number of files that the log consists of.
     pub(super) fn file_count(&self) -> usize {
         self.extent.files.len()
