@@ -13,6 +13,9 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
     let parent = if parent.is_empty() { "/" } else { parent };
     let (path, parent) = (&display_path(path), display_path(parent));
 
+    // A full cluster responds with the same code as a quota.
+    let is_full = matches!(&error, Error::Refused(refusal) if refusal.message.starts_with("the cluster is full"));
+
     explain(error, path, &|code| {
         Some(match code {
             // `roost ls` would print the escaped names of the znodes.
@@ -36,7 +39,7 @@ pub(super) fn znode(error: Error, path: &str) -> CliError {
                     "{parent} is ephemeral and cannot have children: choose another parent for {path}"
                 )
             }
-            "quota_exceeded" => {
+            "quota_exceeded" if !is_full => {
                 format!("{path} exceeds a quota: see /zookeeper/quota, or delete other znodes")
             }
             _ => return None,

@@ -29,6 +29,8 @@ pub enum WritePriority {
     Lock,
     /// Instances and consumers, with their folders and metadata.
     Registration,
+    /// Changes to an existing instance, such as a drain or a heartbeat with a new check result.
+    InstanceUpdate,
     /// A new session, without which a ZooKeeper client can neither read nor delete.
     Session,
     /// roost's own records, which include the policies and quotas that can stop a runaway client.
@@ -189,6 +191,8 @@ impl Tree {
             WritePriority::Data
         } else if is_within(entry.path, "/roost") || is_within(entry.path, "/zookeeper") {
             WritePriority::System
+        } else if self.get(entry.path).is_some() && self.role(entry) == EntryRole::Instance {
+            WritePriority::InstanceUpdate
         } else if is_registry_path(entry.path) || self.role(entry) != EntryRole::Other {
             WritePriority::Registration
         } else if bytes <= RESERVED_LOCK_BYTES_MAX
@@ -262,7 +266,7 @@ fn is_registry_path(path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::{apply, create, path, via_snapshot};
+    use crate::tree::testing::{apply, create, path, put, via_snapshot};
     use crate::types::{AclId, Data, Perms};
 
     const NONE: SessionId = SessionId::NONE;
@@ -321,6 +325,8 @@ mod tests {
     fn only_small_locks_registrations_and_system_records_have_priority() {
         let mut tree = Tree::new().with_all_features();
         apply(&mut tree, NONE, create("/term", "9", CreateMode::Persistent));
+        let instance = r#"{"host":"10.0.0.7","port":80}"#;
+        put(&mut tree, NONE, "/services/web/providers/a", instance);
         let lease = SessionId(7);
         let large = "x".repeat(RESERVED_REGISTRATION_BYTES_MAX as usize);
         let folder = |at: &str| create(at, "", CreateMode::Persistent);
@@ -338,6 +344,7 @@ mod tests {
             (etcd_put("web/10.0.0.7:80", endpoint, lease), WritePriority::Registration),
             (folder("/ns/shop"), WritePriority::Registration),
             (folder("/ns/shop/dubbo/Cart/providers"), WritePriority::Registration),
+            (set("/services/web/providers/a", instance), WritePriority::InstanceUpdate),
             (folder("/zookeeper/quota/team"), WritePriority::System),
         ] {
             assert_eq!(tree.write_priority(lease, &op), expected, "{:.200}", format!("{op:?}"));

@@ -30,6 +30,7 @@ use super::replay::Replay;
 use super::spread;
 use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
 use crate::node::TxnResult;
+use crate::node::capacity::admission::StateLimit;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
 use crate::ordered_watch;
@@ -117,6 +118,7 @@ pub(crate) struct Applier {
     pub(crate) expiry: Mutex<ExpiryQueue>,
     progress: ordered_watch::Sender<Progress>,
     pub(crate) counters: Counters,
+    pub(crate) state_limit: Mutex<StateLimit>,
 }
 
 impl Applier {
@@ -155,6 +157,7 @@ impl Applier {
             expiry: Mutex::new(expiry),
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
+            state_limit: Mutex::new(StateLimit::NONE),
         })
     }
 
@@ -378,6 +381,7 @@ impl ApplySink for Applier {
         });
         self.counters.log_changes.fetch_add(change_counts.sum(), Ordering::Relaxed);
         self.counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.state_limit.lock().record_applied(&self.root.load(), tree, &txns);
 
         let now_ms = self.clock.now_ms();
         // An entry without transactions carries no timestamp.

@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use roost_core::identity::client_address;
-use roost_core::tree::WritePriority;
-use roost_core::types::{Error, NodeId, Txn};
+use roost_core::tree::{Tree, WritePriority};
+use roost_core::types::{Error, NodeId, Outcome, Txn};
 
 use super::voters::LimitSource;
 use crate::node::Node;
@@ -14,7 +14,7 @@ const RESERVE_BASIS_BYTES_MIN: u64 = 8 << 20;
 
 /// The limit on the size of the state, as this node knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct StateLimit {
+pub(crate) struct StateLimit {
     pub(super) bytes_max: u64,
     /// The voter that determines the limit.
     pub(super) node: NodeId,
@@ -38,7 +38,7 @@ pub(crate) struct SpaceClaim {
 }
 
 impl StateLimit {
-    pub(super) const NONE: StateLimit = StateLimit {
+    pub(crate) const NONE: StateLimit = StateLimit {
         bytes_max: u64::MAX,
         node: 0,
         source: LimitSource::Configuration,
@@ -48,9 +48,28 @@ impl StateLimit {
     };
 
     /// Returns the baseline for a state of `used` bytes. It follows a shrinking state down to the
-    /// limit, and never follows a growing one.
+    /// limit, and does not follow a growing one.
     pub(super) fn baseline_at(&self, used: u64) -> u64 {
         self.baseline_bytes.min(used).max(self.bytes_max)
+    }
+
+    /// Raises the baseline by the data in `txns` that went over the limit, so that it does not use
+    /// up the reserves. Several nodes can each accept a write for the same remaining space.
+    pub(crate) fn record_applied(&mut self, before: &Tree, after: &Tree, txns: &[(Txn, Outcome)]) {
+        let baseline = self.baseline_at(before.state_bytes());
+        if after.state_bytes() <= baseline.max(before.state_bytes()) {
+            return;
+        }
+
+        let data_growth = txns.iter().filter_map(|(Txn { session, op, .. }, outcome)| {
+            let has_succeeded =
+                matches!(outcome, Outcome::Applied(applied) if applied.result.is_ok());
+            let growth =
+                before.growth(*session, op).filter(|growth| has_succeeded && *growth > 0)?;
+            (before.write_priority(*session, op) == WritePriority::Data).then_some(growth)
+        });
+        let raised = (baseline + data_growth.sum::<u64>()).min(after.state_bytes());
+        self.baseline_bytes = self.baseline_bytes.max(raised);
     }
 
     /// Returns the size of the state at which writes with `priority` are rejected.
@@ -59,7 +78,8 @@ impl StateLimit {
             WritePriority::Data => return self.bytes_max,
             WritePriority::Lock => 5,
             WritePriority::Registration => 15,
-            WritePriority::Session => 18,
+            WritePriority::InstanceUpdate => 17,
+            WritePriority::Session => 19,
             WritePriority::System => 20,
         };
         let reserve = self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100 * reserve_percent;
@@ -111,8 +131,7 @@ impl Node {
         let tree = self.local();
         let Some(growth) = tree.growth(*session, op) else { return Ok(SpaceClaim::default()) };
 
-        let capacity = &self.inner.capacity;
-        let limit = *capacity.limit.lock();
+        let limit = *self.inner.applier.state_limit.lock();
         let claim = limit.claim(tree.state_bytes(), growth, || tree.write_priority(*session, op));
         let Err(err) = claim else { return claim };
 
@@ -125,7 +144,7 @@ impl Node {
         // ZooKeeper's and etcd's errors cannot carry the reason, so `roost doctor` shows it.
         let client = client_address(&request.authority);
         self.inner.access.refusals.record(client, &err.to_string(), self.wall_ms());
-        capacity.rejections.fetch_add(1, Relaxed);
+        self.inner.capacity.rejections.fetch_add(1, Relaxed);
         Err(err)
     }
 }

@@ -24,7 +24,6 @@ use parking_lot::Mutex;
 use roost_core::limits::DATA_BYTES_MAX;
 
 use super::{Gauge, Node};
-use admission::StateLimit;
 use disk::DiskMonitor;
 
 pub(super) struct CapacityState {
@@ -34,7 +33,6 @@ pub(super) struct CapacityState {
     configured_bytes_max: Option<u64>,
     /// What this node last found out about its own resources.
     report: Mutex<Option<voters::CapacityReport>>,
-    limit: Mutex<StateLimit>,
     pub(super) disk: DiskMonitor,
     /// The number of writes that were rejected for lack of space.
     rejections: AtomicU64,
@@ -46,7 +44,6 @@ impl CapacityState {
             data_dir: data_dir.map(Path::to_path_buf),
             configured_bytes_max,
             report: Mutex::default(),
-            limit: Mutex::new(StateLimit::NONE),
             disk: DiskMonitor::default(),
             rejections: AtomicU64::new(0),
         }
@@ -65,13 +62,13 @@ pub(super) async fn start(node: &Node) {
 impl Node {
     /// Returns the size of the state at which the cluster rejects new data, if there is a limit.
     pub fn state_bytes_max(&self) -> Option<u64> {
-        Some(self.inner.capacity.limit.lock().bytes_max).filter(|bytes| *bytes < u64::MAX)
+        Some(self.inner.applier.state_limit.lock().bytes_max).filter(|bytes| *bytes < u64::MAX)
     }
 
     /// Returns whether the cluster is out of space. The write that would cross the limit is
     /// rejected, so this includes a state that is just below it.
     pub fn is_full(&self) -> bool {
-        let limit = *self.inner.capacity.limit.lock();
+        let limit = *self.inner.applier.state_limit.lock();
         let margin = (DATA_BYTES_MAX as u64).min(limit.bytes_max / 10);
         limit.full_disk.is_some() || self.local().state_bytes() >= limit.bytes_max - margin
     }
@@ -79,8 +76,10 @@ impl Node {
     /// Limits the state of a node in memory.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_state_bytes_max(&self, bytes_max: u64) {
+        use admission::StateLimit;
+
         let baseline_bytes = self.local().state_bytes().max(bytes_max);
-        *self.inner.capacity.limit.lock() =
+        *self.inner.applier.state_limit.lock() =
             StateLimit { bytes_max, baseline_bytes, node: self.id(), ..StateLimit::NONE };
     }
 

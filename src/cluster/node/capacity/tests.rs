@@ -74,7 +74,7 @@ fn each_priority_has_a_reserve_even_if_the_state_started_over_the_limit() {
             (0, Some(Lock)),
             (5, Some(Registration)),
             (15, Some(Session)),
-            (18, Some(System)),
+            (19, Some(System)),
             (20, None),
         ] {
             let used = baseline_bytes + excess_mib * MIB;
@@ -136,6 +136,20 @@ async fn concurrent_writes_cannot_overshoot_the_limit() {
     let writes = (0..50).map(|number| node.submit(request(create(&format!("/{number}"), &data))));
     let accepted = join_all(writes).await.iter().filter(|outcome| outcome.is_ok()).count();
     assert_eq!(accepted, 10);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn data_that_other_nodes_have_accepted_leaves_the_reserves_intact() {
+    let node = Node::in_memory().await;
+    node.set_state_bytes_max(MIB);
+    for name in ["/a", "/b", "/c", "/d"] {
+        node.submit_before_next_write(SessionId::NONE, create(name, &"x".repeat(1_000_000)));
+    }
+    node.submit_ok(SessionId::NONE, Op::NOOP).await;
+
+    assert!(node.submit(request(create("/e", ""))).await.is_err());
+    node.submit_ok(SessionId::NONE, create("/services", "")).await;
     node.stop().await;
 }
 

@@ -156,19 +156,23 @@ fn refresh_own_report(node: &Node) -> CapacityReport {
 /// Keeps this node's limit up to date.
 pub(super) async fn run(node: Node) {
     let mut reports = VoterReports::default();
-    let mut limit = StateLimit::NONE;
     let mut has_caught_up = false;
     let mut was_full = false;
 
     // Until the others have responded, this node's own resources decide.
     let mut responses = vec![(node.id(), Some(refresh_own_report(&node)))];
     loop {
-        reports.update(&responses, &mut limit);
         has_caught_up |= node.check_ready().is_ok();
-        if has_caught_up {
-            limit.baseline_bytes = limit.baseline_at(node.local().state_bytes());
-        }
-        *node.inner.capacity.limit.lock() = limit;
+        let members = node.consensus().status().members;
+        let limit = {
+            let mut limit = node.inner.applier.state_limit.lock();
+            reports.update(&responses, &mut limit);
+            limit.members = members.len().max(1) as u64;
+            if has_caught_up {
+                limit.baseline_bytes = limit.baseline_at(node.local().state_bytes());
+            }
+            *limit
+        };
 
         if was_full != node.is_full() {
             was_full = !was_full;
@@ -178,8 +182,6 @@ pub(super) async fn run(node: Node) {
         tokio::time::sleep(REPORT_INTERVAL).await;
         let own = refresh_own_report(&node);
         let members = node.consensus().status().members;
-        limit.members = members.len().max(1) as u64;
-
         responses = vec![(node.id(), Some(own))];
         if node.local().has(Feature::CapacityReports) {
             let query =
