@@ -46,6 +46,14 @@ pub(super) async fn start(
             prepare_to_rejoin(dir).map_err(dir_error)?;
             return Ok(None);
         }
+        // The other members word their objections for a node with a fixed id.
+        Err(err) if err.is_final => {
+            return Err(StartError::permanent(format!(
+                "{}. With automatic membership, a node with an empty data directory joins without \
+                 any command",
+                err.why
+            )));
+        }
         started => started?,
     };
     tracing::info!(advertised = %settings.advertised.peer_addr, "membership is automatic");

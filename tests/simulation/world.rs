@@ -350,6 +350,13 @@ impl World {
         self.slots[&id].started()
     }
 
+    /// Returns whether a node is ready to serve clients.
+    pub(crate) fn is_ready(&self, id: NodeId) -> bool {
+        // Outside its runtime, the node would read the real clock.
+        let _inside = self.slots[&id].running.as_ref().map(|running| running.runtime.enter());
+        matches!(self.start_result(id), Some(Ok(node)) if node.check_ready().is_ok())
+    }
+
     /// Returns a node if it is running and has finished starting.
     pub(crate) fn node(&self, id: NodeId) -> Option<Node> {
         let started = self.start_result(id)?;

@@ -159,10 +159,10 @@ impl MachineGroup {
             let status = node.cluster().local_status();
             let members: Vec<_> = status.members.iter().map(|it| (it.member.node, it.voter)).collect();
             format!(
-                "machine {machine}: node {}, participating: {}, {:?}, log {:?}, members {members:?}",
+                "machine {machine}: node {}, participating: {}, ready: {}, log {:?}, members {members:?}",
                 node.id(),
                 node.cluster().is_participating(),
-                node.check_ready(),
+                self.world.is_ready(machine),
                 status.last_log
             )
         });
@@ -174,9 +174,7 @@ impl MachineGroup {
     pub(super) fn settle(&mut self, voters: usize) -> usize {
         self.until("the membership matches the machines", |group| {
             let running = group.world.ids().into_iter().filter(|it| group.world.is_up(*it));
-            let ready_id = |machine| {
-                group.node(machine).filter(|node| node.check_ready().is_ok()).map(|node| node.id())
-            };
+            let ready_id = |machine| group.id_of(machine).filter(|_| group.world.is_ready(machine));
             let ids: Option<BTreeSet<NodeId>> = running.map(ready_id).collect();
             group.roles().is_some_and(|(voting, all)| voting.len() == voters && Some(all) == ids)
         });

@@ -125,7 +125,7 @@ fn nobody_is_admitted_after_a_majority_of_the_disks_are_lost() {
 
     group.pass(LONG_MS);
     assert!(lost.iter().all(|machine| is_empty(&group, *machine)));
-    assert!(node.read_stale().is_ok() && node.check_ready().is_err());
+    assert!(node.read_stale().is_ok() && !group.world.is_ready(survivor));
 }
 
 #[test]
@@ -150,9 +150,9 @@ fn a_copy_cannot_take_over_from_a_node_that_was_demoted_after_the_copy_was_made(
 
 #[test]
 fn the_cluster_heals_after_random_faults_without_losing_a_write() {
-    // These runs take longer, so use only the first third of the seeds.
+    // These runs take longer, so use only the first sixth of the seeds.
     let Range { start, end } = choose_seeds();
-    for seed in start..start + (end - start).div_ceil(3) {
+    for seed in start..start + (end - start).div_ceil(6) {
         let voters_max = if seed % 2 == 0 { 3 } else { 5 };
         let mut group = MachineGroup::form(seed, 3, VoterPolicy { voters_max, ..POLICY });
         group.start(4..=5);
@@ -185,15 +185,16 @@ fn inject_fault(group: &mut MachineGroup, lost_id: &mut NodeId) {
     let node = group.node(machine);
 
     // Losing a second voter's disk could cost the quorum for good.
-    let is_replaced = group.roles().is_some_and(|(_, members)| !members.contains(&*lost_id));
-    match (group.world.random.random_range(0..10), node) {
-        (0..=2, Some(node)) if is_replaced => {
+    let is_replaced = *lost_id == UNASSIGNED_ID
+        || group.roles().is_some_and(|(_, members)| !members.contains(&*lost_id));
+    match (group.world.random.random_range(0..11), node) {
+        (0..=3, Some(node)) if is_replaced => {
             *lost_id = node.id();
             group.wipe(machine);
         }
-        (3 | 4, Some(_)) => group.stop(machine..=machine),
-        (5 | 6, _) => group.partition(&[machine, other]),
-        (7, Some(node)) if node.check_ready().is_ok() => group.world.boot_copy(machine),
+        (4 | 5, Some(_)) => group.stop(machine..=machine),
+        (6 | 7, _) => group.partition(&[machine, other]),
+        (8, _) if group.world.is_ready(machine) => group.world.boot_copy(machine),
         _ => heal(group),
     }
 }

@@ -31,7 +31,10 @@ pub(super) async fn run(node: Node, own: Member) {
             None => join(&node, &own).await,
             Some(cluster) => check_membership(&node, cluster, &own).await,
         };
-        report_obstacle(&node, outcome.err());
+        // The calls of a node that is restarting fail for that reason alone.
+        if node.cluster().pending_restart().is_none() {
+            report_obstacle(&node, outcome.err());
+        }
     }
 }
 
@@ -108,7 +111,7 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     let found = survey(node).await;
     let mut fellows = found.nodes.iter().filter(|other| other.cluster == Some(cluster));
     let Some(leader_addr) = fellows.find_map(|other| other.leader_addr.clone()) else {
-        return Err(explain_missing_leader(&found));
+        return Err(explain_missing_leader(&found, own));
     };
 
     let leader = node.inner.peers.dial_as_stranger(&leader_addr);
@@ -128,7 +131,7 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     Ok(())
 }
 
-fn explain_missing_leader(found: &JoinSurvey) -> String {
+fn explain_missing_leader(found: &JoinSurvey, own: &Member) -> String {
     if let Some(other) = found.nodes.iter().find(|other| other.leader_addr.is_some()) {
         return format!(
             "the node at {} belongs to another cluster, which has a leader. If that cluster has \
@@ -144,8 +147,9 @@ fn explain_missing_leader(found: &JoinSurvey) -> String {
     }
     format!(
         "these empty nodes cannot join without a leader: {}. If a majority of the voters' disks \
-         are lost for good, run `roost recover` on this node (docs/MEMBERSHIP.md)",
-        empty.join(", ")
+         are lost for good, run `roost recover` on the node at {} (docs/MEMBERSHIP.md)",
+        empty.join(", "),
+        own.peer_addr
     )
 }
 
