@@ -93,6 +93,7 @@ impl ParticipationState {
         if !self.has_logged_wait.swap(true, Relaxed) {
             tracing::warn!(
                 "the other members cannot reach this process at the address of node {node}. \
+                     If its DNS record has just changed, as for a new pod, this resolves itself. \
                      If the node has moved, run `roost address`. Otherwise this process will \
                      start participating after {} s, provided that enough other members respond \
                      and the node does not respond at that address",
