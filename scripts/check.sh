@@ -4,7 +4,7 @@
 #     scripts/check.sh                      the quick check for daily work: format compile test documents
 #     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
 #     scripts/check.sh long                 every part at full length, with new seeds; takes hours
-#     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos
+#     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos chart
 #
 # A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
@@ -19,13 +19,13 @@ default_parts=(format compile test documents)
 if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
     [ "$1" = all ] || long=yes
     parts=("${@:2}")
-    default_parts=(format compile test external documents clients chaos)
+    default_parts=(format compile test external documents clients chaos chart)
 fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
-    format | build | compile | test | external | documents | chaos | clients) ;;
-    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos" >&2; exit 2 ;;
+    format | build | compile | test | external | documents | chaos | clients | chart) ;;
+    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos chart" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
@@ -269,6 +269,21 @@ clients() {
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
     step scripts/clients.sh console:configuration console
+}
+
+manifest_is_current() {
+    scripts/manifest.sh | diff packaging/kubernetes/roost.yaml -
+}
+
+# The Helm chart on a real control plane. It runs alone, because its scenarios allow no write to fail.
+chart() {
+    if ! command -v micromamba >/dev/null; then
+        echo "check: no micromamba: the test of the Helm chart is skipped"
+        return
+    fi
+    await_all
+    step manifest_is_current
+    step scripts/chart-test.sh ${long:+long}
 }
 
 compiled=

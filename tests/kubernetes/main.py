@@ -60,7 +60,7 @@ def passes(scenario: Scenario, release: Release) -> bool:
     began = time.monotonic()
     try:
         scenario(release)
-    except Exception as error:
+    except (AssertionError, OSError, subprocess.TimeoutExpired) as error:
         for pod in release.history():
             print_tail(f"{pod.name} at {pod.address}, exit codes {pod.exit_codes}", pod.log())
         traceback.print_exc()

@@ -6,6 +6,7 @@ import socket
 import struct
 import time
 from collections import deque
+from pathlib import Path
 
 from control_plane import ControlPlane
 from support import GATEWAY, WORK, run, spawn
@@ -38,6 +39,9 @@ class Network:
         self.api = api
         self.numbers = itertools.count(2)
         self.records: dict[str, list[str]] = {}
+        # How long the name server caches a response, including a negative one.
+        self.cache_s = 0
+        self.cache: dict[str, tuple[float, list[str]]] = {}
         spawn(self.follow_endpoints)
         spawn(self.serve_dns)
 
@@ -60,6 +64,11 @@ class Network:
     def resolve(self, name: str) -> list[str]:
         addresses = self.records.get(name.lower(), [])
         return random.sample(addresses, len(addresses))
+
+    def resolve_with_cache(self, name: str) -> list[str]:
+        if name not in self.cache or time.monotonic() >= self.cache[name][0] + self.cache_s:
+            self.cache[name] = (time.monotonic(), self.resolve(name))
+        return self.cache[name][1]
 
     def follow_endpoints(self) -> None:
         history: deque[tuple[float, dict[str, list[str]]]] = deque()
@@ -96,7 +105,7 @@ class Network:
             offset += 1 + length
         question = query[12 : offset + 5]
 
-        addresses = self.resolve(".".join(labels))
+        addresses = self.resolve_with_cache(".".join(labels))
         answers = addresses if question[-4:-2] == TYPE_A else []
         header = query[:2] + struct.pack("!5H", 0x8580 | (0 if addresses else NXDOMAIN), 1, len(answers), 0, 0)
 
@@ -108,4 +117,10 @@ class Network:
 def use_cluster_dns() -> None:
     """Lets the processes outside of pods resolve the names of Services too."""
     (WORK / "resolv.conf").write_text(resolver_configuration("default"))
-    run("mount", "--bind", WORK / "resolv.conf", "/etc/resolv.conf")
+
+    # With systemd-resolved, the file is a link into /run, which the test has replaced.
+    target = Path("/etc/resolv.conf").resolve()
+    if target.is_relative_to("/run"):
+        target.parent.mkdir(parents=True, exist_ok=True)
+        target.touch()
+    run("mount", "--bind", WORK / "resolv.conf", target)

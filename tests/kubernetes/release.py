@@ -44,13 +44,14 @@ class Release:
         flags = [f"--set={value}" for value in values]
         if wait:
             flags += ["--wait", "--wait-for-jobs", f"--timeout={TIMEOUT_S}s"]
-        self.helm("upgrade", "--install", "--reuse-values", "roost", CHART, *flags)
+        self.helm("upgrade", "--install", "--reset-then-reuse-values", "roost", CHART, *flags)
 
     def uninstall(self) -> None:
         self.helm("uninstall", "roost")
         wait_until("the pods are gone", lambda: not any(pod.metadata() for pod in self.history()))
 
     def discard(self) -> None:
+        self.kubelet.network.cache_s = 0
         self.kubectl("delete", "statefulsets,cronjobs,jobs,pods", "--all", "--force", "--wait=false")
 
     def history(self) -> list[Pod]:

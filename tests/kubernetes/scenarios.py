@@ -4,6 +4,7 @@ import json
 import re
 import socket
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from release import CHART, Release
@@ -118,7 +119,7 @@ def check_that_init_refuses(release: Release) -> None:
     wait_until("the init Job refuses", has_refused)
     for ordinal in range(3):
         address = release.pod(ordinal).address
-        assert "status 503" in rejection_of(lambda: release.request("GET", "/readyz", address=address))
+        assert "status 503" in rejection_of(partial(release.request, "GET", "/readyz", address=address))
 
 
 def scaling_fails_no_write(release: Release) -> None:
@@ -130,6 +131,25 @@ def scaling_fails_no_write(release: Release) -> None:
         # With five voters left in the membership, this restart would stop all writes.
         release.restart(1)
         install(release, replicas=5)
+
+
+def cached_dns_responses_fail_no_write(release: Release) -> None:
+    # CoreDNS is often configured like this.
+    release.kubelet.network.cache_s = 30
+    install(release)
+    with release.writing():
+        release.deploy("image.tag=next")
+        wait_for_rollout(release)
+        release.lose_volumes(0, flags=())
+        release.wait_for_voters(3)
+
+
+def an_invalid_setting_stops_only_one_pod(release: Release) -> None:
+    install(release)
+    with release.writing():
+        release.deploy("config.raft.typo=1", wait=False)
+        wait_until("the log names the key", lambda: "raft.typo" in release.pod(2).log())
+        install(release, "config.raft.typo=null")
 
 
 def shrinking_during_an_upgrade_fails_no_write(release: Release) -> None:
@@ -189,7 +209,8 @@ def cert_manager_can_change_the_ca_of_a_server_only_certificate(release: Release
         directory = WORK / "issued"
         issue_certificate(directory, [f"DNS:{name}" for name in certificate["dnsNames"]])
         files = [f"--from-file={directory / name}" for name in ["tls.crt", "tls.key", "ca.crt"]]
-        secret = release.kubectl("create", "secret", "generic", release.tls_secret, *files, "--dry-run=client", "-ojson")
+        flags = ["--dry-run=client", "--output=json"]
+        secret = release.kubectl("create", "secret", "generic", release.tls_secret, *files, *flags)
         release.kubectl("apply", "-f", "-", stdin=secret)
 
     issue()
@@ -247,9 +268,9 @@ def three_lost_volumes_are_restored_from_a_scheduled_backup(release: Release) ->
 def a_client_cannot_fill_the_volumes(release: Release) -> None:
     install(release, "storage.size=256Mi")
     for number in range(512):
-        if rejection := rejection_of(lambda: release.request("POST", f"/v1/znodes/large-{number}", b"x" * 500_000)):
+        if rejection := rejection_of(partial(release.request, "POST", f"/v1/znodes/large-{number}", b"x" * 500_000)):
             break
-    assert "status 507" in rejection, rejection
+    assert "quota_exceeded" in rejection, rejection
 
     release.restart(1)
     release.wait_for_voters(3)
@@ -299,7 +320,8 @@ def the_released_manifest_upgrades_in_place(release: Release) -> None:
     names = f"{host},*.roost-nodes.default.svc,roost,roost.default.svc,localhost"
     run(WORK / "images/released/roost", "prepare", "--dir", files, names)
     release.kubectl("create", "secret", "generic", "roost", f"--from-file={files / host}")
-    release.kubectl("apply", "-f", "-", stdin=RELEASED_MANIFEST.read_text().replace("&image roost", "&image roost:0.6.0"))
+    manifest = RELEASED_MANIFEST.read_text().replace("&image roost", "&image roost:0.6.0")
+    release.kubectl("apply", "-f", "-", stdin=manifest)
     wait_until("the pods run", lambda: len(release.endpoints("roost-nodes")) == 3)
     initialize = "export ROOST_AUTH=$(cat); until roost init; do sleep 1; done"
     release.kubectl("exec", "-i", "roost-0", "--", "sh", "-c", initialize, stdin=(files / "login").read_text())
@@ -339,6 +361,8 @@ LONG: list[Scenario] = [
     the_plain_manifest_forms_a_cluster,
     every_switch_works,
     scaling_fails_no_write,
+    cached_dns_responses_fail_no_write,
+    an_invalid_setting_stops_only_one_pod,
     shrinking_during_an_upgrade_fails_no_write,
     a_removed_node_rejoins_after_a_scale_up,
     pods_that_are_deleted_together_keep_the_quorum,

@@ -1,6 +1,7 @@
 """The paths and helpers that all parts of the chart's test share."""
 
 import os
+import shlex
 import subprocess
 import threading
 import time
@@ -21,14 +22,14 @@ TIMEOUT_S = 180
 
 def run(*command: str | Path, stdin: str = "") -> str:
     """Runs a command that must succeed, and returns its output."""
-    result = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=2 * TIMEOUT_S)
+    result = subprocess.run(command, check=False, input=stdin, capture_output=True, text=True, timeout=2 * TIMEOUT_S)
     assert result.returncode == 0, f"{' '.join(map(str, command))}:\n{result.stdout}{result.stderr}"
     return result.stdout
 
 
 def failure_of(*command: str | Path) -> str:
     """Runs a command that must fail, and returns its output."""
-    result = subprocess.run(command, input="", capture_output=True, text=True, timeout=TIMEOUT_S)
+    result = subprocess.run(command, check=False, input="", capture_output=True, text=True, timeout=TIMEOUT_S)
     assert result.returncode != 0, f"{command} succeeded: {result.stdout}"
     return result.stdout + result.stderr
 
@@ -56,7 +57,7 @@ def spawn(target: Callable[..., object], *args: object) -> threading.Thread:
 def issue_certificate(directory: Path, names: list[str]) -> None:
     """Creates a new CA and a certificate that only allows serverAuth, with cert-manager's file names."""
     directory.mkdir(exist_ok=True)
-    request = "openssl req -x509 -days 90 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256".split()
+    request = shlex.split("openssl req -x509 -days 90 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256")
     run(*request, "-subj", "/CN=ca", "-keyout", directory / "ca.key", "-out", directory / "ca.crt",
         "-addext", "keyUsage=keyCertSign")
     run(*request, "-subj", "/CN=server", "-keyout", directory / "tls.key", "-out", directory / "tls.crt",
