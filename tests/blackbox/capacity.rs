@@ -31,9 +31,13 @@ fn random_value(bytes: usize) -> Vec<u8> {
 
 /// Creates znodes of `bytes` under `/junk` until the cluster is full, and returns the error.
 async fn fill(client: &Client, bytes: usize) -> String {
+    fill_folder(client, "/junk", bytes).await
+}
+
+async fn fill_folder(client: &Client, folder: &str, bytes: usize) -> String {
     let value = random_value(bytes);
     for number in 0..VALUES_MAX {
-        let path = format!("/junk/{bytes}-{number}");
+        let path = format!("{folder}/{bytes}-{number}");
         let create = Create { path, data: value.clone(), ..Create::default() };
         if let Err(error) = client.create(&create).await {
             assert!(error.is("quota_exceeded"), "{error}");
@@ -119,6 +123,22 @@ async fn a_full_cluster_rejects_data_in_each_protocol_and_accepts_registrations(
     assert!(zookeeper.delete("/junk/100000-0").await && zookeeper.delete("/junk/100000-1").await);
     node.shell.ok(&create).await;
     assert!(node.etcd.call("maintenance/alarm", json!({})).await["alarms"].is_null());
+}
+
+#[tokio::test]
+async fn a_check_can_fail_after_registrations_have_used_up_their_reserve() {
+    let node = TestNode::start_with("[znodes]\nstate_bytes_max = \"1MiB\"\n").await;
+    let port = node.cluster.nodes[0].http;
+    let check = json!({ "TTL": "600s", "Status": "passing" });
+    let service = json!({ "Name": "web", "Address": "127.0.0.1", "Port": port, "Check": check });
+    assert_eq!(node.consul("PUT /v1/agent/service/register", &service.to_string()).await.0, 200);
+    for bytes in [60_000, 5_000, 0] {
+        fill_folder(&node.cluster.client_from(0), "/services", bytes).await;
+    }
+
+    let fail = format!("PUT /v1/agent/check/fail/service:web?note={}", "x".repeat(2_000));
+    assert_eq!(node.consul(&fail, "").await.0, 200);
+    assert_eq!(node.consul("GET /v1/health/service/web?passing", "").await.1.trim(), "[]");
 }
 
 #[tokio::test]

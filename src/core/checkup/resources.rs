@@ -21,6 +21,8 @@ const BUSY_PERCENT: f64 = 10.0;
 /// plus the log written while it is taken, needs as much space again as the data. With less
 /// headroom than this, the node may have to stop.
 const DISK_HEADROOM_FACTOR: f64 = 2.0;
+/// A node compacts its log early on a small disk, so this share of the disk is enough for it.
+const SMALL_DISK_LOG_SHARE: f64 = 0.1;
 
 /// The configuration key for the log size that triggers a snapshot.
 const SNAPSHOT_LOG_BYTES_KEY: &str = "raft.snapshot_log_bytes";
@@ -42,8 +44,8 @@ const RESOURCES: [Resource; 9] = [
         name: "space for znodes, keys and sessions",
         used: |facts| facts.gauge("roost_state_bytes"),
         max: "roost_state_max_bytes",
-        remedy: "at 100 %, the cluster rejects new data: delete unused data, or raise the limit \
-             (docs/CAPACITY.md)",
+        remedy: "at 100 %, the cluster rejects new data: delete unused data, or raise the limit. \
+             If a disk is full, free up space there first (docs/CAPACITY.md)",
     },
     Resource {
         code: "disk",
@@ -162,6 +164,8 @@ fn check_disk_headroom(cluster: &Cluster<'_>) -> Option<Finding> {
 /// if the node did not report the numbers.
 fn describe_disk_shortage(node: NodeId, facts: &Facts) -> Option<String> {
     let log_bytes: f64 = facts.settings.get(SNAPSHOT_LOG_BYTES_KEY)?.parse().ok()?;
+    let disk_bytes = facts.gauge("roost_disk_size_bytes").unwrap_or(f64::INFINITY);
+    let log_bytes = log_bytes.min(disk_bytes * SMALL_DISK_LOG_SHARE);
     let needed = DISK_HEADROOM_FACTOR * (facts.gauge("roost_data_bytes")? + log_bytes);
     let free = facts.gauge("roost_disk_free_bytes")?;
 

@@ -19,6 +19,8 @@ const ACL_ENTRY_OVERHEAD_BYTES: usize = 192;
 /// An update that adds at most this many bytes may be the renewal of a lock, whose timestamp or
 /// counter has become longer.
 const RENEWAL_GROWTH_BYTES_MAX: u64 = 64;
+/// A new status adds at most this many bytes to an instance.
+const STATUS_GROWTH_BYTES_MAX: u64 = 256;
 
 /// What a write is for. As the cluster fills up, writes are rejected in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -29,12 +31,12 @@ pub enum WritePriority {
     Lock,
     /// Instances and consumers, with their folders and metadata.
     Registration,
-    /// Changes to an existing instance, such as a drain or a heartbeat with a new check result.
-    InstanceUpdate,
     /// A new session, without which a ZooKeeper client can neither read nor delete.
     Session,
     /// roost's own records, which include the policies and quotas that can stop a runaway client.
     System,
+    /// A small change to an existing instance, without which a failing one would keep its traffic.
+    InstanceUpdate,
 }
 
 /// One record that a request creates or replaces.
@@ -79,7 +81,7 @@ impl Tree {
 
     /// Returns the lowest priority of the records that `op` stores.
     pub fn write_priority(&self, session: SessionId, op: &Op) -> WritePriority {
-        let mut lowest = WritePriority::System;
+        let mut lowest = WritePriority::InstanceUpdate;
         self.visit_writes(session, op, &mut |write| lowest = lowest.min((write.priority)()));
         lowest
     }
@@ -191,7 +193,7 @@ impl Tree {
             WritePriority::Data
         } else if is_within(entry.path, "/roost") || is_within(entry.path, "/zookeeper") {
             WritePriority::System
-        } else if self.get(entry.path).is_some() && self.role(entry) == EntryRole::Instance {
+        } else if growth <= STATUS_GROWTH_BYTES_MAX && self.role(entry) == EntryRole::Instance {
             WritePriority::InstanceUpdate
         } else if is_registry_path(entry.path) || self.role(entry) != EntryRole::Other {
             WritePriority::Registration
@@ -258,6 +260,11 @@ fn is_registry_path(path: &str) -> bool {
         Some((rest, Some(slash))) => &rest[slash..],
         _ => path,
     };
+
+    // Dubbo's configuration center holds ordinary data, next to the rules that drains write.
+    if path.strip_prefix("/dubbo/config/").is_some_and(|entry| entry.contains('/')) {
+        return path.ends_with(".configurators");
+    }
     path == "/consul"
         || is_within(path, CONSUL_NODES)
         || ROOTS.iter().any(|root| is_within(path, root))
@@ -334,6 +341,7 @@ mod tests {
 
         for (op, expected) in [
             (folder("/servicesque"), WritePriority::Data),
+            (folder("/dubbo/config/dubbo/dubbo.properties"), WritePriority::Data),
             (folder("/ns/shop/cart"), WritePriority::Data),
             (create("/services/web/a", &large, CreateMode::Ephemeral), WritePriority::Data),
             (Op::Multi(vec![folder("/services"), folder("/other")]), WritePriority::Data),

@@ -14,7 +14,7 @@ use serde_json::Value;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
-use roost_core::types::escape_name;
+use roost_core::types::{Code, escape_name};
 use roost_net::text::{strip_bom, syntax_error};
 
 use super::ConsulServer;
@@ -256,6 +256,12 @@ async fn update_ttl(
     }
 
     let result = (status, HealthCheck::truncate_output(output));
-    services::report(node, &request.caller, &registration.path, id, result).await?;
+    let mut outcome = services::report(node, &request.caller, &registration.path, id, result).await;
+    if outcome.as_ref().is_err_and(|err| err.has_code(Code::QuotaExceeded)) {
+        // The status decides who gets traffic, so record it even if its output does not fit.
+        let caller = request.caller.for_next_request();
+        outcome = services::report(node, &caller, &registration.path, id, (status, "")).await;
+    }
+    outcome?;
     Ok(StatusCode::OK)
 }

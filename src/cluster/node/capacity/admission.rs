@@ -11,6 +11,8 @@ use crate::node::Node;
 
 /// The reserves are percentages of the limit, or of this many bytes if that is more.
 const RESERVE_BASIS_BYTES_MIN: u64 = 8 << 20;
+/// The baseline of a node that has yet to compare the current state with the limit.
+pub(super) const UNKNOWN_BASELINE: u64 = u64::MAX;
 
 /// The limit on the size of the state, as this node knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +44,7 @@ impl StateLimit {
         bytes_max: u64::MAX,
         node: 0,
         source: LimitSource::Configuration,
-        baseline_bytes: u64::MAX,
+        baseline_bytes: UNKNOWN_BASELINE,
         full_disk: None,
         members: 1,
     };
@@ -50,6 +52,15 @@ impl StateLimit {
     /// Returns the baseline for a state of `used` bytes. It follows a shrinking state down to the
     /// limit, and does not follow a growing one.
     pub(super) fn baseline_at(&self, used: u64) -> u64 {
+        // A state that is found within the reserves has probably used them before a restart, and
+        // must not get them again.
+        let excess = used.saturating_sub(self.bytes_max);
+        if self.baseline_bytes == UNKNOWN_BASELINE
+            && excess <= self.reserve(WritePriority::InstanceUpdate)
+        {
+            return self.bytes_max
+                + excess.saturating_sub(self.reserve(WritePriority::Registration));
+        }
         self.baseline_bytes.min(used).max(self.bytes_max)
     }
 
@@ -74,16 +85,23 @@ impl StateLimit {
 
     /// Returns the size of the state at which writes with `priority` are rejected.
     fn ceiling(&self, priority: WritePriority, used: u64) -> u64 {
-        let reserve_percent = match priority {
-            WritePriority::Data => return self.bytes_max,
+        match priority {
+            WritePriority::Data => self.bytes_max,
+            _ => self.baseline_at(used).saturating_add(self.reserve(priority)),
+        }
+    }
+
+    /// Returns how far writes with `priority` may take the state beyond the baseline.
+    fn reserve(&self, priority: WritePriority) -> u64 {
+        let percent = match priority {
+            WritePriority::Data => 0,
             WritePriority::Lock => 5,
             WritePriority::Registration => 15,
-            WritePriority::InstanceUpdate => 17,
-            WritePriority::Session => 19,
-            WritePriority::System => 20,
+            WritePriority::Session => 17,
+            WritePriority::System => 18,
+            WritePriority::InstanceUpdate => 20,
         };
-        let reserve = self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100 * reserve_percent;
-        self.baseline_at(used).saturating_add(reserve)
+        self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100 * percent
     }
 
     /// Checks a write that adds `growth` bytes to a state of `used` bytes. `priority` is only

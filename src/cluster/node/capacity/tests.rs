@@ -74,7 +74,7 @@ fn each_priority_has_a_reserve_even_if_the_state_started_over_the_limit() {
             (0, Some(Lock)),
             (5, Some(Registration)),
             (15, Some(Session)),
-            (19, Some(System)),
+            (17, Some(System)),
             (20, None),
         ] {
             let used = baseline_bytes + excess_mib * MIB;
@@ -82,6 +82,16 @@ fn each_priority_has_a_reserve_even_if_the_state_started_over_the_limit() {
             let lowest = priorities.find(|priority| limit.claim(used, 1, || *priority).is_ok());
             assert_eq!(lowest, expected, "{baseline_mib} + {excess_mib} MiB");
         }
+    }
+}
+
+#[test]
+fn a_restart_does_not_renew_the_reserve_for_registrations() {
+    let restarted = StateLimit { bytes_max: 100 * MIB, ..StateLimit::NONE };
+    for (used_mib, has_space) in [(110, true), (115, false), (118, false), (300, true)] {
+        let claim = |priority| restarted.claim(used_mib * MIB, 512, || priority).is_ok();
+        assert_eq!(claim(WritePriority::Registration), has_space, "{used_mib} MiB");
+        assert!(claim(WritePriority::Session), "{used_mib} MiB");
     }
 }
 

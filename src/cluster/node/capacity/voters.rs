@@ -16,7 +16,7 @@ use roost_core::limits::{
 use roost_core::types::{Feature, NodeId};
 use roost_net::process;
 
-use super::admission::StateLimit;
+use super::admission::{StateLimit, UNKNOWN_BASELINE};
 use crate::node::Node;
 use crate::peer::CallKind;
 use crate::storage::DiskUsage;
@@ -129,6 +129,11 @@ impl VoterReports {
         let (bytes_max, source, node) = by_size.fold(by_free_space, Ord::min);
 
         let bytes_max = bytes_max.max(STATE_LIMIT_BYTES_MIN);
+        if bytes_max < limit.bytes_max - limit.bytes_max / 10 {
+            // The reserves shrink with the limit, and may now be smaller than what is in them.
+            limit.baseline_bytes = UNKNOWN_BASELINE;
+        }
+
         let full_disk = report.is_disk_full.then_some(weakest);
         *limit = StateLimit { bytes_max, source, node, full_disk, ..*limit };
     }
@@ -162,7 +167,6 @@ pub(super) async fn run(node: Node) {
     // Until the others have responded, this node's own resources decide.
     let mut responses = vec![(node.id(), Some(refresh_own_report(&node)))];
     loop {
-        has_caught_up |= node.check_ready().is_ok();
         let members = node.consensus().status().members;
         let limit = {
             let mut limit = node.inner.applier.state_limit.lock();
@@ -180,6 +184,7 @@ pub(super) async fn run(node: Node) {
         }
 
         tokio::time::sleep(REPORT_INTERVAL).await;
+        has_caught_up |= node.check_ready().is_ok();
         let own = refresh_own_report(&node);
         let members = node.consensus().status().members;
         responses = vec![(node.id(), Some(own))];
