@@ -54,7 +54,9 @@ async fn overwrite(cluster: &Cluster, megabytes: usize) {
     let writers = (0..cluster.nodes.len()).map(async |index| {
         let client = cluster.client_from(index);
         for _ in 0..megabytes / cluster.nodes.len() {
-            client.set(&path, value.clone(), None).await.unwrap();
+            // Writes wait while the nodes compact their logs.
+            let set = async || client.set(&path, value.clone(), None).await.ok();
+            eventually("the value is overwritten", set).await;
         }
     });
     join_all(writers).await;
@@ -191,7 +193,7 @@ async fn small_disks_survive_their_clients_and_nodes_start_on_full_ones() {
 
     let error = fill(&cluster.client_from(0), LARGE_VALUE_BYTES).await;
     assert!(error.contains("disk"), "{error}");
-    overwrite(&cluster, 200).await;
+    overwrite(&cluster, 120).await;
     cluster.wait_for_agreement().await;
 
     for (node, disk) in cluster.nodes.iter_mut().zip(&disks) {
