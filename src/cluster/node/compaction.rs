@@ -19,6 +19,8 @@ use super::{Inner, Node};
 /// The delay before a failed snapshot is retried, in milliseconds. Retrying is cheap while the disk
 /// is full.
 const RETRY_MS: u64 = 10_000;
+/// Like [`RETRY_MS`], while writes are waiting for the snapshot.
+const URGENT_RETRY_MS: u64 = 1_000;
 /// The number of changes that triggers a snapshot of a small state. Replaying them takes a fraction
 /// of a second.
 const CHANGES_MIN: u64 = 10_000;
@@ -113,7 +115,8 @@ pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
         };
         let state = LogAmount::of_state(&applier.root());
         let now_ms = applier.clock.now_ms();
-        let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= RETRY_MS;
+        let retry_ms = if capacity.disk.is_pausing() { URGENT_RETRY_MS } else { RETRY_MS };
+        let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= retry_ms;
 
         // To free up disk space, first drop the entries that the last snapshot already covers.
         let mut is_urgent = false;

@@ -141,6 +141,10 @@ impl Snapshots {
         current.and_then(|current| current.missing())
     }
 
+    pub(crate) fn current_generation(&self) -> Option<u64> {
+        self.current.lock().as_ref().map(|current| current.pointer.generation)
+    }
+
     /// Starts a new generation with an expected size of `bytes`.
     fn begin(&self, bytes: u64) -> io::Result<GenerationWriter> {
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);

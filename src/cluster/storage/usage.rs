@@ -1,5 +1,6 @@
 //! Measures how much of the disk the log and the snapshots take.
 
+use std::cmp::Ordering;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -18,27 +19,37 @@ pub(crate) struct DiskUsage {
     pub(crate) size_bytes: u64,
     pub(crate) free_bytes: u64,
     pub(crate) log_files: u64,
-    /// The size of the oldest snapshot, including sled's overhead.
+    /// The size of the current snapshot, including sled's overhead.
     pub(crate) snapshot_bytes: u64,
     /// The size of the snapshots that are about to replace it.
     pub(crate) next_snapshot_bytes: u64,
+    /// The size of the snapshots that it has replaced, which stay while they are being sent.
+    pub(crate) old_snapshot_bytes: u64,
 }
 
 impl DiskUsage {
-    /// Measures the given stores. Returns `None` if the file system does not report its size.
-    /// Blocks.
-    pub(crate) fn measure(log_store: &Path, snapshot_store: &Path) -> Option<DiskUsage> {
+    /// Measures the given stores. `current` is the generation of the current snapshot. Returns
+    /// `None` if the file system does not report its size. Blocks.
+    pub(crate) fn measure(
+        log_store: &Path,
+        snapshot_store: &Path,
+        current: Option<u64>,
+    ) -> Option<DiskUsage> {
         let log_files = list_numbered(&log_store.join(LOG)).ok()?.len() as u64;
+        let mut usage = DiskUsage { log_files, ..DiskUsage::default() };
 
-        let generations = list_numbered(snapshot_store).ok()?.into_iter();
-        let mut sizes =
-            generations.map(|number| allocated_bytes(&snapshot_store.join(number.to_string())));
-        let snapshot_bytes = sizes.next().unwrap_or(0);
-        let next_snapshot_bytes = sizes.sum();
+        for generation in list_numbered(snapshot_store).ok()? {
+            let bytes = allocated_bytes(&snapshot_store.join(generation.to_string()));
+            match Some(generation).cmp(&current) {
+                Ordering::Less => usage.old_snapshot_bytes += bytes,
+                Ordering::Equal => usage.snapshot_bytes += bytes,
+                Ordering::Greater => usage.next_snapshot_bytes += bytes,
+            }
+        }
 
         let (free_bytes, size_bytes) =
             process::disk_bytes(log_store).filter(|(_, size_bytes)| *size_bytes > 0)?;
-        Some(DiskUsage { size_bytes, free_bytes, log_files, snapshot_bytes, next_snapshot_bytes })
+        Some(DiskUsage { size_bytes, free_bytes, ..usage })
     }
 }
 

@@ -32,6 +32,8 @@ const SMALL_APPEND_BYTES_MAX: usize = 256;
 /// After this long without space, one append is let through. Only committed entries can be
 /// compacted, and committing them may take further ones.
 const PAUSE_MS_MAX: u64 = 2_000;
+/// Like [`PAUSE_MS_MAX`], while a snapshot is being written or sent, which will free up space.
+const SNAPSHOT_PAUSE_MS_MAX: u64 = 10_000;
 
 /// One measurement of the disk, and what follows from it.
 #[derive(Clone, Copy, Debug)]
@@ -59,17 +61,27 @@ impl DiskCondition {
         self.has_old_log_files() && self.usage.log_files * LOG_FILE_BYTES > self.room_bytes()
     }
 
+    /// Returns the size of the snapshots that are being written or sent, besides the current one.
+    fn transient_bytes(&self) -> u64 {
+        self.usage.next_snapshot_bytes + self.usage.old_snapshot_bytes
+    }
+
+    /// Returns whether a snapshot has failed, and will not fit after those are gone either.
+    fn is_stuck(&self) -> bool {
+        let attainable = self.usage.free_bytes + self.transient_bytes();
+        self.has_snapshot_failed && attainable < self.snapshot_bytes / 8 * 9 + LOG_ROOM_BYTES
+    }
+
     /// Returns whether the disk is so full that waiting for a compaction does not help.
     pub(super) fn is_full(&self) -> bool {
-        (self.room_bytes() == 0 && self.has_snapshot_failed)
-            || self.usage.free_bytes < LOG_FILE_BYTES
+        self.is_stuck() || self.usage.free_bytes < LOG_FILE_BYTES
     }
 
     /// Returns how many bytes may be appended until the next measurement.
     pub(super) fn allowance_bytes(&self) -> u64 {
         // Each byte in the log can also add a byte to the snapshot.
         let allowance = self.room_bytes() / 2;
-        if self.has_old_log_files() && !self.has_snapshot_failed {
+        if self.has_old_log_files() && !self.is_stuck() {
             allowance
         } else {
             // There is no compaction to wait for, and deletions must get through.
@@ -98,7 +110,9 @@ impl DiskMonitor {
     pub(super) fn record(&self, condition: Option<DiskCondition>, now_ms: u64) {
         let mut budget = self.0.lock();
         let last_granted_ms = budget.as_ref().map_or(now_ms, |budget| budget.granted_ms);
-        let is_overdue = now_ms - last_granted_ms >= PAUSE_MS_MAX;
+        let is_underway = condition.is_some_and(|condition| condition.transient_bytes() > 0);
+        let pause_ms_max = if is_underway { SNAPSHOT_PAUSE_MS_MAX } else { PAUSE_MS_MAX };
+        let is_overdue = now_ms - last_granted_ms >= pause_ms_max;
 
         // An allowance of one byte lets a single append through. It stays until that has happened,
         // because a leader does not retry right away.
@@ -114,6 +128,11 @@ impl DiskMonitor {
     /// Returns whether the log should be compacted as far as possible.
     pub(crate) fn needs_compaction(&self) -> bool {
         self.condition().is_some_and(|condition| condition.needs_compaction())
+    }
+
+    /// Returns whether appends are waiting for a compaction.
+    pub(crate) fn is_pausing(&self) -> bool {
+        self.condition().is_some_and(|condition| condition.allowance_bytes() == 0)
     }
 
     /// Returns whether `bytes` may be appended to the log now, and if so, accounts for them.
@@ -141,7 +160,9 @@ impl DiskMonitor {
 pub(super) async fn measure(node: &Node, data_dir: &Path) {
     let log_store = data_dir.join(LOG_STORE);
     let snapshot_store = data_dir.join(SNAPSHOT_STORE);
-    let usage = blocking::run(move || DiskUsage::measure(&log_store, &snapshot_store)).await;
+    let current = node.inner.snapshots.current_generation();
+    let usage =
+        blocking::run(move || DiskUsage::measure(&log_store, &snapshot_store, current)).await;
 
     let condition = usage.ok().flatten().map(|usage| DiskCondition {
         usage,

@@ -114,6 +114,15 @@ fn the_log_is_compacted_early_and_then_waits_for_space() {
     assert_eq!(record(30, true, 2_200), (true, 1, true), "deletions must get through");
 }
 
+#[test]
+fn the_log_waits_while_a_snapshot_for_a_follower_takes_the_space_of_the_next_one() {
+    let usage = DiskUsage { old_snapshot_bytes: 40 * MIB, ..disk(256, 40) };
+    for has_snapshot_failed in [false, true] {
+        let condition = DiskCondition { usage, snapshot_bytes: 40 * MIB, has_snapshot_failed };
+        assert_eq!((condition.allowance_bytes(), condition.is_full()), (0, false));
+    }
+}
+
 #[tokio::test]
 async fn a_full_node_rejects_growth_before_it_reaches_the_log() {
     let node = Node::in_memory().await;

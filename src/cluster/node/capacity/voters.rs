@@ -93,8 +93,10 @@ impl CapacityReport {
         };
 
         let available_bytes = disk.map_or(u64::MAX, |disk| {
-            let own =
-                disk.log_files * LOG_FILE_BYTES + disk.snapshot_bytes + disk.next_snapshot_bytes;
+            let own = disk.log_files * LOG_FILE_BYTES
+                + disk.snapshot_bytes
+                + disk.next_snapshot_bytes
+                + disk.old_snapshot_bytes;
             disk.free_bytes.saturating_add(own).saturating_sub(FIXED_DISK_BYTES)
                 / STORE_PER_STATE_BYTE
         });
