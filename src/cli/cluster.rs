@@ -250,7 +250,12 @@ async fn fetch_node_status(
     within: Duration,
 ) -> Result<NodeStatus, Error> {
     let client = context.client.with_endpoints(vec![member.http_addr.clone()])?;
-    client.with_timeout(within.min(MEMBER_TIMEOUT)).impatient().node_status().await
+    let status = client.with_timeout(within.min(MEMBER_TIMEOUT)).impatient().node_status().await?;
+    if status.state.node != member.node {
+        let other = status.state.node;
+        return Err(Error::Unreachable(format!("node {other} responds at {}", member.http_addr)));
+    }
+    Ok(status)
 }
 
 /// Prints the cluster's problems, most urgent first. Fails if one of them is critical.

@@ -105,9 +105,7 @@ pub(super) async fn init(
     let timeout = context.timeout.unwrap_or(WAIT_TIMEOUT);
     let client = context.client.with_timeout(REQUEST_TIMEOUT.min(timeout)).impatient();
     let Some(members) = retry(timeout, || try_init(&client, nodes, place, mode)).await? else {
-        if place.read().await?.is_none() {
-            place.create(&json!(FoundingRecord::default()).to_string()).await?;
-        }
+        ensure_record(place).await?;
         let text = "the cluster exists already\n".to_owned();
         return context.output.result(&json!({ "created": false }), || text);
     };
@@ -115,6 +113,14 @@ pub(super) async fn init(
     let ids: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
     let text = format!("initialized, voters: {}\n", ids.join(", "));
     context.output.result(&json!({ "created": true, "members": members }), || text)
+}
+
+/// Records that a cluster exists, unless there is a record already.
+pub(super) async fn ensure_record(place: &RecordPlace) -> Result<(), CliError> {
+    if place.read().await?.is_none() {
+        place.create(&json!(FoundingRecord::default()).to_string()).await?;
+    }
+    Ok(())
 }
 
 /// Returns the voters of the new cluster, or `None` if a cluster exists already.
@@ -134,7 +140,9 @@ async fn try_init(
     }
 
     let disks = all_disks(&found, nodes)?;
-    let recorded = read_or_create(place, FoundingRecord { disks: disks.clone() }).await?.disks;
+    let record = read_record(place).await?;
+    let is_recorded = record.is_some();
+    let recorded = record.map_or_else(|| disks.clone(), |record| record.disks);
     if recorded.is_empty() || !recorded.iter().all(|disk| disks.contains(disk)) {
         return Err(AttemptError::Final(local(format!(
             "all nodes are empty, but the record {place} says that this cluster was created \
@@ -144,24 +152,27 @@ async fn try_init(
     }
 
     let members = number_nodes(client, &found, &recorded).await?;
-    first_node(client, &members)?.init_cluster_with_mode(&members, mode).await?;
+    let first = first_node(client, &members)?;
+
+    // Write the record as late as possible, so that a wrong address or certificate leaves none.
+    if !is_recorded {
+        first.discover_nodes().await?;
+        let record = FoundingRecord { disks: recorded };
+        if !place.create(&json!(record).to_string()).await? {
+            return Err(AttemptError::NotYet("another command has written the record".to_owned()));
+        }
+    }
+
+    first.init_cluster_with_mode(&members, mode).await?;
     Ok(Some(members))
 }
 
-/// Returns the record at `place`, which becomes `new` if there is none.
-async fn read_or_create(
-    place: &RecordPlace,
-    new: FoundingRecord,
-) -> Result<FoundingRecord, AttemptError> {
-    if let Some(text) = place.read().await? {
-        let invalid = |err| local(format!("{place} is not a record from `roost init`: {err}"));
-        return Ok(serde_json::from_str(&text).map_err(invalid)?);
-    }
-
-    if !place.create(&json!(new).to_string()).await? {
-        return Err(AttemptError::NotYet("another command has just written the record".to_owned()));
-    }
-    Ok(new)
+async fn read_record(place: &RecordPlace) -> Result<Option<FoundingRecord>, CliError> {
+    let Some(text) = place.read().await? else { return Ok(None) };
+    let record = serde_json::from_str::<FoundingRecord>(&text);
+    record
+        .map(Some)
+        .map_err(|err| local(format!("{place} is not a record from `roost init`: {err}")))
 }
 
 /// Waits for at least `nodes` empty nodes, and returns them once they have their ids.

@@ -67,7 +67,9 @@ pub(super) async fn execute(args: RecoverArgs, global: &GlobalArgs) -> Result<()
     };
 
     Output { json: global.json }.result(&json!({ "recovered": is_running }), || {
-        format!("{text}\nEmpty nodes join it once no other node with the old data is running.\n")
+        format!(
+            "{text}\nEmpty nodes will join it. Restart any other survivor with an empty disk.\n"
+        )
     })
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use serde_json::json;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
 
@@ -20,6 +21,7 @@ use super::founding::{self, WaitArgs};
 use super::output::{CliError, Output, local};
 use super::parse;
 use super::path_style::PathStyle;
+use super::record::RecordPlace;
 use super::restore_path;
 use super::signal::interrupted;
 
@@ -44,6 +46,10 @@ pub struct RestoreArgs {
     pub member: Vec<Member>,
     #[command(flatten)]
     pub waiting: WaitArgs,
+    /// With --wait, write the record of `roost init --wait` here if it is missing. The command can
+    /// then run at every deployment: if the cluster is ready, it succeeds and restores nothing.
+    #[arg(long, value_name = "PLACE", requires = "wait")]
+    pub record: Option<RecordPlace>,
     /// Restore only this znode and its descendants, into the running cluster. Shows the differences
     /// and asks for confirmation first. For keys, write consul:app/port or consul:app/.
     #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with_all = ["member", "wait"])]
@@ -76,9 +82,16 @@ pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<()
 }
 
 async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError> {
-    let RestoreArgs { file, identity, mut member, waiting, .. } = args;
+    let RestoreArgs { file, identity, mut member, waiting, record, .. } = args;
     let mut client = global.client()?;
     client.prefer_ready_endpoint().await;
+    if let Some(place) = &record
+        && client.impatient().ready().await.is_ok()
+    {
+        founding::ensure_record(place).await?;
+        let text = "the cluster exists already: nothing was restored\n".to_owned();
+        return Output { json: global.json }.result(&json!({ "restored": false }), || text);
+    }
     if !waiting.wait {
         check_node_is_empty(&client).await?;
     }
@@ -96,6 +109,9 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
     if waiting.wait {
         member = founding::wait_for_empty_nodes(&client, waiting.nodes, global.timeout).await?;
         client = founding::first_node(&client, &member)?;
+    }
+    if let Some(place) = &record {
+        founding::ensure_record(place).await?;
     }
     if member.is_empty() && head.voters.is_empty() {
         return Err(CliError::Usage(

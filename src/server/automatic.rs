@@ -4,6 +4,7 @@ use std::future::pending;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 
 use roost_cluster::blocking;
 use roost_cluster::file_access;
@@ -17,6 +18,9 @@ use roost_protocols::config::Config;
 
 use super::data_dir::{DataDir, RecoveryProgress};
 use super::{HEALTH_INTERVAL, MEMBER_FILE, is_running};
+
+/// The time between the two checks that precede a recovery.
+const RECOVERY_PAUSE: Duration = Duration::from_secs(3);
 
 /// Replays the whole log in a stopped node's data directory. Returns the state and its cluster.
 pub type ReplayLog = fn(&Path) -> Result<(Tree, Option<ClusterId>), String>;
@@ -98,14 +102,23 @@ pub(super) async fn wait_for_restart(node: &Node, dir: DataDir<'_>) -> io::Resul
         }
 
         if dir.recovery_progress() == RecoveryProgress::Requested {
-            let (is_lost, is_best) =
-                futures::join!(cluster.check_quorum_is_lost(), cluster.check_is_best_survivor());
-            match is_lost.and(is_best) {
+            match confirm_recovery(node).await {
                 Ok(()) => return Ok(()),
                 Err(reason) => dir.end_recovery(Some(&reason))?,
             }
         }
     }
+}
+
+/// Checks twice that this node should recover the cluster. If several survivors are asked at once,
+/// the pause lets the others see this node before it restarts, and refuse.
+async fn confirm_recovery(node: &Node) -> Result<(), String> {
+    for pause in [Duration::ZERO, RECOVERY_PAUSE] {
+        tokio::time::sleep(pause).await;
+        node.cluster().check_quorum_is_lost().await?;
+        node.cluster().check_is_best_survivor().await?;
+    }
+    Ok(())
 }
 
 async fn settings(config: &Config, net: &dyn Net) -> Result<AutomaticMembership, String> {

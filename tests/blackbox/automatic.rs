@@ -144,9 +144,13 @@ async fn after_the_loss_of_all_disks_only_a_restore_creates_a_cluster() {
     let refused = init(&cluster, "").await;
     assert!(refused.code == 1 && refused.err.contains("roost restore --wait"), "{refused:?}");
 
-    let restored = shell.run(&format!("restore --wait {file}")).await;
+    let record = cluster.dir.path().join("another-record");
+    let restore = format!("restore --wait --record {} {file}", record.display());
+    let restored = shell.run(&restore).await;
     assert_eq!(restored.code, 0, "{restored:?}");
     assert_eq!(wait_until_healed(&cluster).await, [1, 2, 3]);
+    assert!(record.exists());
+    assert!(shell.ok(&restore).await.contains("nothing was restored"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -250,6 +250,11 @@ fn reject<T>(reason: impl Into<String>) -> Result<T, PeerError> {
     Err(PeerError::Refused(reason.into()))
 }
 
+/// Returns whether a handshake failed because the caller wanted another node.
+pub(super) fn is_misdirected(error: &PeerError) -> bool {
+    matches!(error, PeerError::Refused(reason) if reason.starts_with("this is node "))
+}
+
 fn malformed<E>(_: E) -> PeerError {
     PeerError::Unreachable("the remote side does not speak the roost peer protocol".to_owned())
 }

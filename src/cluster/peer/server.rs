@@ -8,10 +8,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio::io::AsyncRead;
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use roost_core::limits::{PEER_CONNECTIONS_MAX, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
+use roost_net::log_throttle::LogThrottle;
 use roost_net::panics::for_one_client;
 use roost_net::threads::boxed;
 use roost_net::tls::Duplex;
@@ -19,7 +21,7 @@ use roost_net::tls::Duplex;
 use crate::fair_limit::{ClientNetwork, FairLimit};
 
 use super::frame::FrameReader;
-use super::handshake::{Established, Hello, NodeIdentity, accept_handshake};
+use super::handshake::{Established, Hello, NodeIdentity, accept_handshake, is_misdirected};
 use super::message::{CallKind, Message, PeerError};
 use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
@@ -70,6 +72,9 @@ struct Server {
     handler: Arc<dyn Handler>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
+    started: Instant,
+    /// Members keep calling a lost node at the address of its replacement.
+    misdirected: LogThrottle,
 }
 
 /// Serves peers until `shutdown` is cancelled, then waits for all connections and handlers to
@@ -81,7 +86,14 @@ pub async fn serve(
     shutdown: CancellationToken,
 ) {
     let tasks = TaskTracker::new();
-    let server = Arc::new(Server { identity, handler, tasks: tasks.clone(), shutdown });
+    let server = Arc::new(Server {
+        identity,
+        handler,
+        tasks: tasks.clone(),
+        shutdown,
+        started: Instant::now(),
+        misdirected: LogThrottle::default(),
+    });
     let connection_limit = FairLimit::new(PEER_CONNECTIONS_MAX);
 
     while let Some(accepted) = server.shutdown.run_until_cancelled(acceptor.accept()).await {
@@ -133,7 +145,11 @@ impl Server {
         let (hello, opened) = match for_one_client(handshake).await {
             Ok((hello, opened)) => (Hello { remote: remote.to_owned(), ..hello }, opened),
             Err(error) => {
-                return tracing::warn!(remote, %error, "rejected a connection to the peer port");
+                let now_ms = self.started.elapsed().as_millis() as u64;
+                if !is_misdirected(&error) || self.misdirected.record(now_ms).is_some() {
+                    tracing::warn!(remote, %error, "rejected a connection to the peer port");
+                }
+                return;
             }
         };
 

@@ -223,6 +223,12 @@ impl Consensus {
         self.raft.server_metrics().borrow_watched().vote.leader_id.term
     }
 
+    /// Returns the term of the last entry in this node's log.
+    pub(crate) fn last_log_term(&self) -> Option<u64> {
+        let last = self.raft.data_metrics().borrow_watched().last_log;
+        last.map(|id| id.committed_leader_id().term)
+    }
+
     /// Prevents this node from voting in any term up to and including `term`, because an earlier
     /// incarnation may already have voted in them. The node still follows the leaders of those
     /// terms. Returns once this is durable.

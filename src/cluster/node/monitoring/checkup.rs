@@ -68,6 +68,7 @@ impl NodeMonitoring<'_> {
             examine(&Cluster { tree, authority, now_ms, obstacle, members })
         });
         let mut findings = examining.await.map_err(|_| Error::Stopping)?;
+        self.node.cluster().adapt_findings(&mut findings).await;
         if let Some(namespace) = &self.node.inner.monitoring.surroundings.kubernetes_namespace {
             adapt_to_kubernetes(&mut findings, namespace);
         }

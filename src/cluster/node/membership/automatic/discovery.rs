@@ -1,5 +1,6 @@
 //! Finds the nodes behind the join addresses, whichever cluster they belong to.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -30,6 +31,9 @@ pub(super) struct NodeDescription {
     pub(super) cluster: Option<ClusterId>,
     /// The last log index on the node's disk, or `None` if it has no data.
     pub(super) last_log: Option<u64>,
+    pub(super) last_log_term: Option<u64>,
+    /// How long the node has been without a leader, in milliseconds.
+    pub(super) leaderless_ms: u64,
     pub(super) is_participating: bool,
     /// The leader's peer address, if the node has caught up with a leader.
     pub(super) leader_addr: Option<String>,
@@ -38,6 +42,13 @@ pub(super) struct NodeDescription {
 }
 
 impl NodeDescription {
+    /// Orders the survivors of a cluster as an election would, by the term of their last entry
+    /// before its index. The lowest id breaks a tie, so that only one of them ranks highest.
+    pub(super) fn survivor_rank(&self) -> (Option<u64>, Option<u64>, Reverse<NodeId>) {
+        let id = self.advertised.as_ref().map_or(NodeId::MAX, |member| member.node);
+        (self.last_log_term, self.last_log, Reverse(id))
+    }
+
     pub(super) fn peer_addr(&self) -> &str {
         self.advertised.as_ref().map_or("an unknown address", |member| member.peer_addr.as_str())
     }
@@ -61,6 +72,8 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         start: starts.current().mark,
         cluster: node.cluster_id(),
         last_log: status.last_log.max(status.snapshot),
+        last_log_term: node.consensus().last_log_term().max(node.consensus().applied_term()),
+        leaderless_ms: node.cluster().leaderless_ms(),
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
         leader_addr: leader.map(|leader| leader.peer_addr),
         known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),
@@ -117,5 +130,27 @@ impl NodeCluster<'_> {
             })
         });
         DiscoveredNodes { nodes: nodes.collect(), silent, zxid: self.node.local().zxid().0 }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_term_outranks_a_longer_log_and_no_survivors_tie() {
+        let rank = |node, term, index| {
+            let survivor = NodeDescription {
+                advertised: Some(Member { node, ..Member::default() }),
+                last_log_term: Some(term),
+                last_log: Some(index),
+                ..NodeDescription::default()
+            };
+            survivor.survivor_rank()
+        };
+
+        assert!(rank(2, 2, 10) > rank(1, 1, 50));
+        assert!(rank(2, 2, 11) > rank(1, 2, 10));
+        assert!(rank(1, 2, 10) > rank(2, 2, 10));
     }
 }

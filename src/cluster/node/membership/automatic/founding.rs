@@ -52,16 +52,16 @@ impl NodeCluster<'_> {
         }
     }
 
-    /// Checks that this node has data, and that no other node of its cluster has more.
+    /// Checks that this node has data, and that no other node of its cluster should recover instead.
     pub async fn check_is_best_survivor(self) -> Result<(), String> {
         let own = describe(self.node);
         ensure!(own.last_log.is_some(), "this node has no data: run the command on one that does");
 
         let found = survey(self.node).await.nodes;
         let fellows = found.iter().filter(|other| other.cluster == own.cluster);
-        match fellows.max_by_key(|other| other.last_log) {
-            Some(best) if best.last_log > own.last_log => Err(format!(
-                "the node at {} has a longer log: run the command there",
+        match fellows.max_by_key(|other| other.survivor_rank()) {
+            Some(best) if best.survivor_rank() > own.survivor_rank() => Err(format!(
+                "the node at {} has data that is at least as recent: run the command there",
                 best.peer_addr()
             )),
             _ => Ok(()),

@@ -17,6 +17,9 @@ const JOIN_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the leader may take to verify this node's addresses and commit a change.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a node must have had no leader before it stops keeping empty nodes out of another
+/// cluster, in milliseconds. This is longer than an election takes.
+const ABANDONED_AFTER_MS: u64 = 10_000;
 
 /// Runs until the node stops. `own` has this node's id and its advertised addresses.
 pub(super) async fn run(node: Node, own: Member) {
@@ -65,8 +68,16 @@ async fn join(node: &Node, own: &Member) -> Result<(), String> {
 
 /// Returns the address of the leader that an empty node should ask, or why it has to wait.
 fn leader_to_join(found: &JoinSurvey) -> Result<&str, String> {
-    let with_data: Vec<&NodeDescription> =
+    let mut with_data: Vec<&NodeDescription> =
         found.nodes.iter().filter(|other| other.last_log.is_some()).collect();
+
+    // A disk from before a restore or a recovery must not keep the new cluster from healing.
+    if with_data.iter().any(|other| other.leader_addr.is_some()) {
+        with_data.retain(|other| {
+            other.leader_addr.is_some() || other.leaderless_ms < ABANDONED_AFTER_MS
+        });
+    }
+
     let Some(first) = with_data.first() else {
         return Err(format!(
             "this node is empty and has found no cluster to join{}. To create one, run `roost \
@@ -111,7 +122,7 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     let found = survey(node).await;
     let mut fellows = found.nodes.iter().filter(|other| other.cluster == Some(cluster));
     let Some(leader_addr) = fellows.find_map(|other| other.leader_addr.clone()) else {
-        return Err(explain_missing_leader(&found, own));
+        return Err(explain_missing_leader(node, &found, own));
     };
 
     let leader = node.inner.peers.dial_as_stranger(&leader_addr);
@@ -131,12 +142,31 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     Ok(())
 }
 
-fn explain_missing_leader(found: &JoinSurvey, own: &Member) -> String {
+fn explain_missing_leader(node: &Node, found: &JoinSurvey, own: &Member) -> String {
     if let Some(other) = found.nodes.iter().find(|other| other.leader_addr.is_some()) {
         return format!(
             "the node at {} belongs to another cluster, which has a leader. If that cluster has \
-             replaced this one, stop this node and empty its data directory",
+             replaced this one, restart this node with an empty data directory or a new volume",
             other.peer_addr()
+        );
+    }
+
+    let fellows = || found.nodes.iter().filter(|other| other.cluster == node.cluster_id());
+    let best = fellows().max_by_key(|other| other.survivor_rank());
+    let best = best.map_or(own.peer_addr.as_str(), NodeDescription::peer_addr);
+
+    let moves = fellows().filter_map(|other| {
+        let Member { node: id, peer_addr: new, .. } = other.advertised.as_ref()?;
+        let old = node.consensus().member(*id)?.peer_addr;
+        (old != *new).then(|| format!("node {id} from {old} to {new}"))
+    });
+    let moves: Vec<String> = moves.collect();
+    if !moves.is_empty() {
+        return format!(
+            "members have moved ({}), and only a leader can change addresses. Give them their old \
+             addresses back, or start all voters and run `roost recover` on the node at {best} \
+             (docs/MEMBERSHIP.md#change-addresses)",
+            moves.join(", ")
         );
     }
 
@@ -147,9 +177,8 @@ fn explain_missing_leader(found: &JoinSurvey, own: &Member) -> String {
     }
     format!(
         "these empty nodes cannot join without a leader: {}. If a majority of the voters' disks \
-         are lost for good, run `roost recover` on the node at {} (docs/MEMBERSHIP.md)",
-        empty.join(", "),
-        own.peer_addr
+         are lost for good, run `roost recover` on the node at {best} (docs/MEMBERSHIP.md)",
+        empty.join(", ")
     )
 }
 
@@ -176,6 +205,9 @@ mod tests {
 
         let healthy = vec![empty(), member_of(7, None), member_of(7, Some("a:1"))];
         assert_eq!(choose(healthy).unwrap(), "a:1");
+
+        let abandoned = NodeDescription { leaderless_ms: ABANDONED_AFTER_MS, ..member_of(8, None) };
+        assert_eq!(choose(vec![abandoned, member_of(7, Some("a:1"))]).unwrap(), "a:1");
 
         for (nodes, expected) in [
             (vec![empty(), empty(), empty()], "roost init --wait"),

@@ -8,6 +8,7 @@
 //! | `plan` | decides on the next change of the voters, as a pure function |
 //! | `upkeep` | watches the members from the leader, and carries out the plan |
 //! | `founding` | numbers the first nodes, and recovers a cluster, on an operator's command |
+//! | `advice` | adapts the findings of `roost doctor` |
 //!
 //! An empty node runs with the id [`UNASSIGNED_ID`]. A running node cannot change its id, so it
 //! stores the one that it is given, and asks its host for a [restart](RestartCause).
@@ -16,6 +17,7 @@
 //! look the same as a partition.
 
 mod admission;
+mod advice;
 mod discovery;
 mod founding;
 mod joining;
