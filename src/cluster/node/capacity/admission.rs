@@ -24,6 +24,10 @@ pub(crate) struct StateLimit {
     /// The size at which the reserves begin. This is the limit, unless the state was already larger
     /// when the limit took effect. Such a cluster must still accept sessions and registrations.
     pub(super) baseline_bytes: u64,
+    /// How much the leader's own writes and other nodes' registrations have added beyond the
+    /// reserve for registrations. The higher reserves move up by as much, so that clients can still
+    /// connect.
+    pub(super) overflow_bytes: u64,
     /// A node that is needed for writes but cannot compact its log.
     pub(super) full_disk: Option<NodeId>,
     /// The number of nodes that accept writes, and so share the remaining space.
@@ -45,6 +49,7 @@ impl StateLimit {
         node: 0,
         source: LimitSource::Configuration,
         baseline_bytes: UNKNOWN_BASELINE,
+        overflow_bytes: 0,
         full_disk: None,
         members: 1,
     };
@@ -64,30 +69,35 @@ impl StateLimit {
         self.baseline_bytes.min(used).max(self.bytes_max)
     }
 
-    /// Raises the baseline by the data in `txns` that went over the limit, so that it does not use
-    /// up the reserves. Several nodes can each accept a write for the same remaining space.
+    /// Moves the reserves up by what `txns` have taken from them without being entitled to it.
+    /// Several nodes can each accept a write for the same remaining space.
     pub(crate) fn record_applied(&mut self, before: &Tree, after: &Tree, txns: &[(Txn, Outcome)]) {
         let baseline = self.baseline_at(before.state_bytes());
-        if after.state_bytes() <= baseline.max(before.state_bytes()) {
-            return;
+        let used = after.state_bytes();
+
+        if used > baseline.max(before.state_bytes()) {
+            let data = applied_growth(before, txns, |priority| priority == WritePriority::Data);
+            self.baseline_bytes = self.baseline_bytes.max((baseline + data).min(used));
+
+            let entitled =
+                applied_growth(before, txns, |priority| priority >= WritePriority::Session);
+            self.overflow_bytes += (used - before.state_bytes()).saturating_sub(entitled);
         }
 
-        let data_growth = txns.iter().filter_map(|(Txn { session, op, .. }, outcome)| {
-            let has_succeeded =
-                matches!(outcome, Outcome::Applied(applied) if applied.result.is_ok());
-            let growth =
-                before.growth(*session, op).filter(|growth| has_succeeded && *growth > 0)?;
-            (before.write_priority(*session, op) == WritePriority::Data).then_some(growth)
-        });
-        let raised = (baseline + data_growth.sum::<u64>()).min(after.state_bytes());
-        self.baseline_bytes = self.baseline_bytes.max(raised);
+        let excess = used.saturating_sub(self.ceiling(WritePriority::Registration, used));
+        self.overflow_bytes = self.overflow_bytes.min(excess);
     }
 
     /// Returns the size of the state at which writes with `priority` are rejected.
     fn ceiling(&self, priority: WritePriority, used: u64) -> u64 {
         match priority {
             WritePriority::Data => self.bytes_max,
-            _ => self.baseline_at(used).saturating_add(self.reserve(priority)),
+            WritePriority::Lock | WritePriority::Registration => {
+                self.baseline_at(used).saturating_add(self.reserve(priority))
+            }
+            _ => {
+                self.baseline_at(used).saturating_add(self.reserve(priority) + self.overflow_bytes)
+            }
         }
     }
 
@@ -140,6 +150,20 @@ impl StateLimit {
             ))),
         }
     }
+}
+
+/// Returns about how much the successful `txns` with a selected priority have added to `before`.
+fn applied_growth(
+    before: &Tree,
+    txns: &[(Txn, Outcome)],
+    is_selected: fn(WritePriority) -> bool,
+) -> u64 {
+    let growths = txns.iter().filter_map(|(Txn { session, op, .. }, outcome)| {
+        let has_succeeded = matches!(outcome, Outcome::Applied(applied) if applied.result.is_ok());
+        let growth = before.growth(*session, op).filter(|growth| has_succeeded && *growth > 0)?;
+        is_selected(before.write_priority(*session, op)).then_some(growth)
+    });
+    growths.sum()
 }
 
 impl Node {

@@ -173,6 +173,23 @@ async fn data_that_other_nodes_have_accepted_leaves_the_reserves_intact() {
 }
 
 #[tokio::test]
+async fn registrations_that_other_nodes_have_accepted_leave_space_for_sessions() {
+    let node = Node::in_memory().await;
+    node.set_state_bytes_max(MIB);
+    node.submit_ok(SessionId::NONE, create("/services", "")).await;
+    for number in 0..60 {
+        let op = create(&format!("/services/{number}"), &"x".repeat(60_000));
+        node.submit_before_next_write(SessionId::NONE, op);
+    }
+    node.submit_ok(SessionId::NONE, Op::NOOP).await;
+
+    assert!(node.submit(request(create("/services/more", ""))).await.is_err());
+    let open = Op::OpenSession { timeout_ms: 60_000, password: [1; 16], owner: None };
+    node.submit_ok(SessionId::NONE, open).await;
+    node.stop().await;
+}
+
+#[tokio::test]
 async fn a_full_node_answers_the_retry_of_an_applied_write() {
     let node = Node::in_memory().await;
     let op = node.local().create_op(&path("/job-"), None, CreateMode::PersistentSequential);
