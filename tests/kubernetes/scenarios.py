@@ -259,10 +259,18 @@ def three_lost_volumes_are_restored_from_a_scheduled_backup(release: Release) ->
 
         release.lose_volumes(0, 1, 2)
         check_that_init_refuses(release)
-        install(release, "restore.file=latest", "restore.identitySecret=backup-key")
+
+        # Restore as in a new namespace, where there is no record.
+        release.uninstall()
+        release.kubectl("delete", "configmap", "roost-record")
+        install(release, "backup.claimName=backups", "restore.file=latest", "restore.identitySecret=backup-key")
 
     assert saved and not saved & release.missing_writes()
-    release.deploy("restore.file=")
+    assert release.api.get("configmaps", release.namespace, "roost-record")
+
+    # An upgrade that still asks for the restore leaves the running cluster alone.
+    release.deploy()
+    assert release.acknowledged[-1] not in release.missing_writes()
 
 
 def a_client_cannot_fill_the_volumes(release: Release) -> None:

@@ -60,7 +60,7 @@ spec:
             - {name: ROOST_BACKUP_IDENTITY, value: /etc/roost/identity}
             {{- end }}
           {{- include "roost.script" (.Files.Get "restore.sh") | nindent 10 }}
-          args: [--wait, --nodes={{ .Values.replicas }}]
+          args: [--wait, --nodes={{ .Values.replicas }}, "--record=configmap:{{ $name }}-record"]
           {{- else }}
           args:
             - init
