@@ -25,6 +25,8 @@ const SETTINGS: &str = "secrets.toml";
 const OLD_SETTINGS: &str = "node.toml";
 /// The entry that lists the names for which this command has issued the certificate.
 const NAMES: &str = "node.names";
+/// The entry with the value of `login` from which `access.administrator` was last computed.
+const APPLIED_LOGIN: &str = "login.applied";
 /// How long the CA and the certificate are valid. Nothing renews them.
 const VALIDITY_DAYS: u32 = 3_650;
 /// The keys of an old configuration that the chart's pods must set for themselves.
@@ -101,12 +103,19 @@ fn complete(entries: &mut SecretEntries, names: &[String]) -> Result<(), CliErro
         entries.insert(key.to_owned(), credential);
     }
 
-    if !settings.contains_key("access.administrator") {
-        let login =
-            entries.entry("login".to_owned()).or_insert_with(|| format!("admin:{}", new_secret()));
-        settings.insert("access.administrator".to_owned(), hash_login(login)?.into());
-    } else if !entries.contains_key("login") {
+    let has_administrator = settings.contains_key("access.administrator");
+    if has_administrator && !entries.contains_key("login") {
         return Err(local("add the administrator's NAME:PASSWORD under the key `login`"));
+    }
+
+    // Empty nodes only accept a restore from `access.administrator`, so it has to follow `login`.
+    let login = entries
+        .entry("login".to_owned())
+        .or_insert_with(|| format!("admin:{}", new_secret()))
+        .clone();
+    if !has_administrator || entries.get(APPLIED_LOGIN) != Some(&login) {
+        settings.insert("access.administrator".to_owned(), hash_login(&login)?.into());
+        entries.insert(APPLIED_LOGIN.to_owned(), login);
     }
 
     // JSON values are also valid in TOML, and always fit on one line.
@@ -209,11 +218,16 @@ mod tests {
         old.insert("login".to_owned(), "admin:password".to_owned());
         let new = completed(old, "roost");
         assert_eq!(new["node.crt"], "theirs");
-        assert_eq!(
-            new[SETTINGS],
-            "access.administrator = \"admin:hash\"\ncluster.secret = \"0123456789abcdef\"\n\
-             zk.tls = \"optional\"\n"
-        );
+        let (administrator, others) = new[SETTINGS].split_once('\n').unwrap();
+        assert!(administrator.contains("admin:$argon2id$"), "{administrator}");
+        assert_eq!(others, "cluster.secret = \"0123456789abcdef\"\nzk.tls = \"optional\"\n");
+    }
+
+    #[test]
+    fn the_administrator_follows_a_changed_login() {
+        let mut entries = completed(SecretEntries::new(), "roost");
+        entries.insert("login".to_owned(), "ann:password".to_owned());
+        assert!(completed(entries, "roost")[SETTINGS].contains("ann:$argon2id$"));
     }
 
     #[test]

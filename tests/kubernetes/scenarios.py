@@ -250,6 +250,11 @@ def three_lost_volumes_are_restored_from_a_scheduled_backup(release: Release) ->
     install(release, "backup.enabled=true", "backup.claimName=backups", "backup.keep=1",
             f"backup.encryptTo={{{recipient}}}")
 
+    # The restore has to work with the current password, not only with the first one.
+    login = release.roost("access", "user", "admin", "--new-password", "--keep-old", "1h").strip()
+    release.kubectl("patch", "secret", "roost", "-p", json.dumps({"stringData": {"login": login}}))
+    release.deploy()
+
     with release.writing(may_fail=True, may_be_lost=True):
         for job in ["first", "second"]:
             saved = set(release.acknowledged)
