@@ -5,7 +5,7 @@ use roost_core::types::{ClusterId, Error, Feature, Member, NodeId};
 
 use crate::node::Node;
 use crate::node::journal::member_lines::MemberAction;
-use crate::node::membership::addresses::{self, Addresses};
+use crate::node::membership::addresses;
 use crate::node::membership::level;
 use crate::node::writing::propose::leading_term;
 use crate::peer::Hello;
@@ -99,14 +99,8 @@ pub(super) async fn update_addresses(
     let membership = &node.inner.cluster.membership;
     membership.check_start(member.node, caller.start).map_err(Error::Refused)?;
     check_is_caller(node, caller, &member).await?;
-
-    let update = Addresses {
-        node: member.node,
-        peer_addr: Some(member.peer_addr.clone()),
-        http_addr: Some(member.http_addr.clone()),
-        zk_addr: Some(member.zk_addr.clone().unwrap_or_default()),
-    };
-    addresses::change(node, &update).await?;
+    addresses::check_new(node, &member).await.map_err(Error::Refused)?;
+    node.consensus().set_addresses(member.clone()).await?;
 
     let reason = "it advertises new addresses";
     node.cluster().record_automatic_change(MemberAction::SetAddresses, &member, reason);
