@@ -234,7 +234,7 @@ chaos() {
         in_turn 180 $family roost --workload $workload --seed "$seed" --faults $family --duration 14s
     done
     in_turn 180 five roost --workload set --schedule scripts/schedules/five.txt
-    in_mode strict 180 replace roost-automatic --workload set --schedule scripts/schedules/replace.txt
+    in_mode strict 180 replace roost-automatic --workload register --schedule scripts/schedules/replace.txt
     for schedule in namespaces switch; do
         if [ "$(id -u)" != 0 ] || ! command -v nft >/dev/null || ! command -v ip >/dev/null; then
             echo "check: no root, nft or ip: the schedule $schedule is skipped"
