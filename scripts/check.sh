@@ -272,7 +272,7 @@ clients() {
 }
 
 manifest_is_current() {
-    scripts/manifest.sh | diff packaging/kubernetes/roost.yaml -
+    scripts/manifest.sh | diff packaging/kubernetes/roost-automatic.yaml -
 }
 
 # The Helm chart on a real control plane. It runs alone, because its scenarios allow no write to fail.

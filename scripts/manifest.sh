@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Prints the plain Kubernetes manifest. After a change to the Helm chart, run:
 #
-#     scripts/manifest.sh >packaging/kubernetes/roost.yaml
+#     scripts/manifest.sh >packaging/kubernetes/roost-automatic.yaml
 set -euo pipefail
 cd "$(dirname "$0")/.."
 tools=$(scripts/install-kubernetes.sh)

@@ -63,15 +63,16 @@ install scripts/package-test/systemctl "$base/usr/local/sbin/systemctl"
 cp "$dir"/packages/*.deb "$base/opt"
 printf '127.0.0.1 localhost\n10.77.0.1 roost-1\n10.77.0.2 roost-2\n10.77.0.3 roost-3\n10.77.0.4 roost-4\n' >"$base/etc/hosts"
 
-# The blocks of shell in two parts of the manual: install, prepare, copy, start, initialise; configure and initialise an open cluster.
+# The blocks of shell in three parts of the manual: install, prepare, copy, start, initialise; configure and initialise an open cluster;
+# Kubernetes.
 awk -v into="$machines/block" '
-    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster") }
+    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster" || $0 == "## Kubernetes") }
     inside && /^```sh$/ { count++; block = into count; next }
     /^```/ { block = ""; next }
     block { print >block }
 ' docs/INSTALL.md
 is() { [ "$2" = "$3" ] || failed "$1: '$2' instead of '$3'"; }
-is "blocks of shell in docs/INSTALL.md" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 7
+is "blocks of shell in docs/INSTALL.md" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 8
 # block N MACHINE: runs one as a reader would who has chosen a number and a secret.
 secret=0123456789abcdef0123456789abcdef
 block() {
@@ -132,7 +133,6 @@ block 5 9 >"$machines/status" || failed "the secured cluster is not created: $(c
 grep -q '^accepts writes' "$machines/status" || failed "no secured cluster: $(cat "$machines/status")"
 ! ROOST_ENDPOINTS=https://roost-2:8081 ROOST_CA=/opt/cluster/ca.crt roost 9 create /open 2>"$machines/refused" ||
     failed "the cluster requires no login"
-ip netns exec roost-1 bash packaging/container/healthy || failed "the container's health check rejects a secured node"
 for n in 1 2 3; do
     control "$n" stop roost
     rm -rf "$machines/$n/system/var/lib/roost"/* "$machines/$n/system/etc/roost"/*.{crt,key}
@@ -176,6 +176,70 @@ for left in /usr/bin/roost /etc/roost/node.toml /usr/share/doc/roost /usr/lib/sy
     [ ! -e "$machines/1/system$left" ] || failed "the removal leaves $left"
 done
 [ -d "$machines/1/system/var/lib/roost/raft" ] || failed "the removal deletes the data"
+
+# The pods of the StatefulSet, with the commands of the manual. In each, the node is the first process.
+manifest=$PWD/packaging/kubernetes/roost.yaml
+install --mode=755 packaging/container/healthy "$machines/healthy"
+members=$(sed -n 's/^ *\([1-3]=roost-\)/\1/p' "$manifest" | paste -sd ' ')
+# pod N COMMAND...: runs a command in a pod, as its user and with its variables. `alone` may contain a command before it.
+alone=()
+pod() {
+    ip netns exec "roost-1$1" "${alone[@]}" chroot "$machines/1$1/system" setpriv --reuid=10001 --regid=10001 --clear-groups \
+        env HOSTNAME="roost-$1" ROOST_CA=/etc/roost/ca.crt ROOST_ENDPOINTS=https://localhost:8081 ROOST_MEMBERS="$members" "${@:2}"
+}
+kubectl() {
+    case "$1 $2" in
+    "create secret")
+        for n in 0 1 2; do
+            connect "1$n"
+            local system=$machines/1$n/system
+            rm -rf "$system"/etc/roost/*
+            chmod 755 "$system/etc/roost"
+            install --group=10001 --mode=440 "${5#--from-file=}"/* "$system/etc/roost"
+            install --directory --owner=10001 "$system/run/roost" "$system/var/lib/roost"
+            cp "$machines/healthy" "$system"
+            echo "10.77.0.1$n roost-$n.roost-nodes.default.svc" >>"$machines/pods"
+        done
+        ;;
+    "apply -f")
+        local prepare start
+        prepare=$(sed -n 's/^ *- \(umask .*\)/\1/p' "$manifest")
+        start=$(sed -n 's/^ *args: \[\(serve.*\)\]/roost \1/p' "$manifest" | tr -d ,)
+        for n in 0 1 2; do
+            cat "$machines/pods" >>"$machines/1$n/system/etc/hosts"
+            pod "$n" sh -euc "$prepare"
+            alone=(unshare --pid --fork --kill-child)
+            # shellcheck disable=SC2086
+            pod "$n" $start >"$machines/1$n/log" 2>&1 &
+            containers[n]=$!
+            alone=()
+        done
+        for n in 0 1 2; do
+            until pod "$n" /healthy 2>/dev/null; do
+                kill -0 "${containers[n]}" 2>/dev/null || failed "the node of pod $n has ended: $(cat "$machines/1$n/log")"
+                sleep 0.1
+            done
+        done
+        ;;
+    "exec -i") pod "${3#roost-}" "${@:5}" ;;
+    esac
+}
+(
+    cd "$machines/9/system/opt"
+    rm -rf cluster
+    roost() { ip netns exec roost-9 chroot "$machines/9/system" sh -c 'cd /opt; exec roost "$@"' - "$@"; }
+    . "$machines/block8" >"$machines/created"
+    pod 2 roost status >"$machines/status" || failed "the pods are no cluster: $(cat "$machines/status")"
+    grep -q '^accepts writes' "$machines/status" || failed "the pods accept no writes: $(cat "$machines/status")"
+    ! pod 1 roost create /open 2>/dev/null || failed "the cluster of the pods requires no login"
+    pid=${containers[0]}
+    # The shell, `unshare` and the node.
+    for _ in 1 2; do read -r pid <"/proc/$pid/task/$pid/children" || true; done
+    kill -TERM "$pid"
+    code=0
+    wait "${containers[0]}" || code=$?
+    is "the exit code of a container that is stopped" "$code" 0
+)
 
 # The archive, below any directory.
 mkdir "$machines/local"

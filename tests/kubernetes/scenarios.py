@@ -12,8 +12,8 @@ from support import TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, w
 
 Scenario = Callable[[Release], None]
 
-MANIFEST = Path("packaging/kubernetes/roost.yaml")
-RELEASED_MANIFEST = Path("tests/released/6962eff.kubernetes.yaml")
+MANIFEST = Path("packaging/kubernetes/roost-automatic.yaml")
+RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
 

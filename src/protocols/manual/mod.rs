@@ -111,6 +111,7 @@ const FILES: &[(&str, &[u8])] = files! {
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
     "config/monitoring/prometheus-rules.yml" "config/monitoring/grafana-dashboard.json" "packaging/kubernetes/roost.yaml"
+    "packaging/kubernetes/roost-automatic.yaml"
 };
 /// The generated script that contains the search index: the text of every section.
 const SECTIONS: &str = "sections.js";
