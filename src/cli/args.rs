@@ -671,7 +671,10 @@ mod tests {
         fn check(command: &clap::Command) -> usize {
             let own = command.get_arguments().filter(|arg| !arg.get_default_values().is_empty());
             let checked = own.map(|argument| {
-                let alone = clap::Command::new("alone").arg(argument.clone());
+                // The arguments that this one requires are not part of the command.
+                let independent =
+                    argument.clone().requires(clap::builder::Resettable::<clap::Id>::Reset);
+                let alone = clap::Command::new("alone").arg(independent);
                 if let Err(err) = alone.try_get_matches_from(["alone"]) {
                     panic!("{} {}: {err}", command.get_name(), argument.get_id());
                 }
