@@ -11,8 +11,9 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::AsRawFd;
 
-use nix::sys::socket::{Backlog, listen};
+use nix::sys::socket::{Backlog, Shutdown, listen, shutdown};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 
@@ -85,8 +86,10 @@ impl AdvertisedPort {
             return self.stop_responding().await;
         }
 
-        if !is_open {
-            self.listener = None;
+        if !is_open && let Some(listener) = self.listener.take() {
+            // Closing is not enough: a child process that is being started shares the socket until
+            // it executes its program, and the port would keep accepting connections.
+            shutdown(listener.as_raw_fd(), Shutdown::Read)?;
         }
         if self.filler.take().is_some()
             && let Some(listener) = &self.listener
@@ -122,6 +125,7 @@ fn is_cut_off(network: &Network, site: u8, nodes: u8) -> bool {
 #[cfg(test)]
 mod tests {
     use std::io::ErrorKind;
+    use std::os::fd::AsFd;
     use std::time::Duration;
 
     use super::{AdvertisedPort, Network, is_cut_off};
@@ -142,6 +146,8 @@ mod tests {
     async fn a_probe_gets_no_response_across_a_partition() {
         let mut port = AdvertisedPort::bind().await.unwrap();
         let addr = port.addr;
+        // This stands for the copy in a child process.
+        let _inherited = port.listener.as_ref().unwrap().as_fd().try_clone_to_owned().unwrap();
         let probe = |ms| {
             let connected = std::net::TcpStream::connect_timeout(&addr, Duration::from_millis(ms));
             connected.map(drop).map_err(|err| err.kind())
