@@ -52,7 +52,8 @@ impl NodeCluster<'_> {
         }
     }
 
-    /// Checks that this node has data, and that no other node of its cluster should recover instead.
+    /// Checks that this node has data, and that no other node of its cluster should recover
+    /// instead.
     pub async fn check_is_best_survivor(self) -> Result<(), String> {
         let own = describe(self.node);
         ensure!(own.last_log.is_some(), "this node has no data: run the command on one that does");
