@@ -7,28 +7,11 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use roost_cluster::fair_limit::Permit;
-
 /// Message parts up to this size are copied when they are framed. Longer ones are passed on as they
 /// are.
 const COPIED_BYTES_MAX: usize = 4 << 10;
 /// The size of the prefix before each message.
 const PREFIX_BYTES: usize = 5;
-
-/// A call's buffer is not charged to its client up to this size, which is a fraction of what any
-/// call takes. Heartbeats and acknowledgements therefore never lock the shared budget.
-const UNCHARGED_BYTES_MAX: usize = 256;
-
-/// Adjusts `memory` for a buffer of `bytes`. Returns `false` if the budget does not allow that.
-pub(super) fn charge_buffer(memory: &mut Permit, bytes: usize) -> bool {
-    let charged = if bytes > UNCHARGED_BYTES_MAX { bytes } else { 0 };
-    if charged > memory.units() {
-        return memory.grow(charged - memory.units());
-    }
-
-    memory.set(charged);
-    true
-}
 
 /// An error in the framing of a client's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -27,9 +27,9 @@ use roost_core::identity::Peer;
 use roost_core::limits::{GRPC_MESSAGE_BYTES_MAX, HTTP_BODY_MS_MAX};
 use roost_core::types::truncate_message;
 
-use super::frame::{FrameError, charge_buffer, take_message};
+use super::frame::{FrameError, take_message};
 use super::http2::Connection;
-use super::read_ahead::ReadAheadError;
+use super::read_ahead::{ReadAheadError, charge_buffer};
 
 pub(crate) use super::frame::Parts;
 

@@ -27,7 +27,20 @@ use tokio::time::timeout;
 use roost_cluster::fair_limit::Permit;
 use roost_core::limits::{GRPC_DISCARD_MS_MAX, GRPC_READ_AHEAD_BYTES_MAX};
 
-use super::frame::charge_buffer;
+/// A call's buffer is not charged to its client up to this size, which is a fraction of what any
+/// call takes. Heartbeats and acknowledgements therefore never lock the shared budget.
+const UNCHARGED_BYTES_MAX: usize = 256;
+
+/// Adjusts `memory` for a buffer of `bytes`. Returns `false` if the budget does not allow that.
+pub(super) fn charge_buffer(memory: &mut Permit, bytes: usize) -> bool {
+    let charged = if bytes > UNCHARGED_BYTES_MAX { bytes } else { 0 };
+    if charged > memory.units() {
+        return memory.grow(charged - memory.units());
+    }
+
+    memory.set(charged);
+    true
+}
 
 /// The reason why a call's body could not be read to the end.
 #[derive(Debug)]
