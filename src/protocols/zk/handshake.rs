@@ -148,7 +148,7 @@ fn has_password(request: &ConnectRequest, session: &Session) -> bool {
 }
 
 /// Returns whether this node already knows that it can resume the client's session. A client that
-/// is rejected again and again must not keep its session alive by trying.
+/// is repeatedly rejected must not keep its session alive by trying.
 fn is_resuming_live_session(node: &Node, request: &ConnectRequest) -> bool {
     let root = node.local();
     let is_resumable =
