@@ -7,7 +7,7 @@ mod data_dir;
 mod filter;
 mod listeners;
 mod options;
-mod parts;
+mod patch_check;
 mod settings;
 mod signals;
 mod sites;
@@ -172,7 +172,7 @@ pub async fn run_once(
     }
 
     warn_if_insecure(&options);
-    parts::warn_if_unpatched();
+    patch_check::warn_if_unpatched();
     let started = if config.membership.is_automatic() {
         run_on(&threads, automatic::start(config.clone(), options, replay).boxed()).await?
     } else {

@@ -12,8 +12,8 @@ use roost_client::client::{Watch, WatchFilter, WatchKind};
 use roost_net::threads::boxed;
 
 use super::args::FanoutArgs;
-use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
+use super::workspace::Workspace;
 use crate::cli::output::{CliError, local};
 
 /// The timeout for one change to reach all subscribers.

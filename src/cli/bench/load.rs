@@ -12,8 +12,8 @@ use tokio::time::{Instant, interval, sleep, sleep_until};
 use roost_client::client::{Client, ReadOptions, jittered};
 
 use super::args::{LoadArgs, PausesArgs};
-use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
+use super::workspace::Workspace;
 use crate::cli::output::{CliError, items};
 
 /// The delay between requests of a client that only measures latency.

@@ -17,12 +17,12 @@
 pub(super) mod args;
 mod connection;
 mod fanout;
-mod field;
 mod grpc;
 mod load;
 mod reconnect;
 mod report;
 mod storm;
+mod workspace;
 
 use hyper::header::HeaderValue;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
@@ -33,8 +33,8 @@ use roost_net::tls::Connector;
 
 use self::args::{BenchArgs, BenchLoad};
 use self::connection::BenchHost;
-use self::field::Workspace;
 use self::report::Report;
+use self::workspace::Workspace;
 use super::args::GlobalArgs;
 use super::output::{CliError, Output};
 use super::signal::interrupted;

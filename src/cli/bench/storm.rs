@@ -13,8 +13,8 @@ use roost_client::client::{Client, Error, jittered};
 use roost_net::threads::boxed;
 
 use super::args::StormArgs;
-use super::field::Workspace;
 use super::report::{Report, Tally, cpu_time};
+use super::workspace::Workspace;
 use crate::cli::output::CliError;
 
 /// The default timeout of a request. This benchmark measures how long the cluster needs to work off
@@ -186,7 +186,7 @@ mod tests {
 
     use super::run;
     use crate::cli::bench::args::StormArgs;
-    use crate::cli::bench::field::Workspace;
+    use crate::cli::bench::workspace::Workspace;
 
     /// The number of requests received, and the requests that were executed.
     type Calls = Arc<Mutex<(u32, Vec<String>)>>;

@@ -10,7 +10,7 @@ use roost_core::jute::Reconfig;
 use roost_core::types::{AclId, Error, Zxid};
 
 use super::connection::NOT_SERVING;
-use super::conversation::ConnectionState;
+use super::connection_state::ConnectionState;
 use super::pending::ClaimedIdentity;
 use super::reconfig;
 

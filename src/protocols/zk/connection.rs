@@ -24,7 +24,7 @@ use roost_net::tls::{Port, Stream};
 
 use super::ZkServer;
 use super::background::BackgroundTask;
-use super::conversation::ConnectionState;
+use super::connection_state::ConnectionState;
 use super::handshake::{HandshakeOutcome, perform_handshake};
 use super::limits::{
     ZK_BYTES_FREE, ZK_HANDSHAKE_BYTES_MAX, ZK_HANDSHAKE_MS_MAX, ZK_INPUT_BYTES_AT_ONCE,

@@ -45,7 +45,7 @@
 mod admin;
 mod background;
 mod connection;
-mod conversation;
+mod connection_state;
 mod handshake;
 mod hangup;
 mod intake;

@@ -9,13 +9,13 @@ use super::*;
 use crate::http_server::testing::permissions::{STRANGER, User, start_node_with_users};
 use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
-/// Returns a conversation with the leader of a single-node cluster.
-async fn conversation() -> ConnectionState {
-    conversation_of(&Node::in_memory().await, Vec::new())
+/// Returns the state of a connection to the leader of a single-node cluster.
+async fn connect() -> ConnectionState {
+    connect_to(&Node::in_memory().await, Vec::new())
 }
 
-/// Returns a conversation for a client with the identities in `authority`.
-fn conversation_of(node: &Node, authority: Vec<AclId>) -> ConnectionState {
+/// Returns the connection state of a client with the identities in `authority`.
+fn connect_to(node: &Node, authority: Vec<AclId>) -> ConnectionState {
     let server = ZkServer::for_test(node.clone());
     let slot = server.metrics.try_register(server.address, ZK_CONNECTIONS_MAX, 0).unwrap();
     let channel = node.open_channel(authority).unwrap();
@@ -23,11 +23,11 @@ fn conversation_of(node: &Node, authority: Vec<AclId>) -> ConnectionState {
     ConnectionState::new(server, channel, slot.stats.clone(), zxid)
 }
 
-fn receive(conversation: &mut ConnectionState, request: &Request) {
+fn receive(connection: &mut ConnectionState, request: &Request) {
     let mut frame = Vec::new();
     let header = RequestHeader { xid: 1, opcode: request.opcode() };
     append_message(&mut frame, &header, |writer| request.encode(writer));
-    assert_eq!(conversation.handle_frame(&frame[4..], 0), Ok(()));
+    assert_eq!(connection.handle_frame(&frame[4..], 0), Ok(()));
 }
 
 fn get() -> Request {
@@ -44,15 +44,15 @@ fn set(bytes: usize) -> Request {
 }
 
 /// Sends `request` and returns the error code of its reply, which is 0 on success.
-async fn error_code_for(conversation: &mut ConnectionState, request: &Request) -> i32 {
-    receive(conversation, request);
-    assert_eq!(conversation.advance(0), Ok(()));
-    while conversation.output().is_empty() {
-        conversation.channel().notified().await;
-        assert_eq!(conversation.advance(0), Ok(()));
+async fn error_code_for(connection: &mut ConnectionState, request: &Request) -> i32 {
+    receive(connection, request);
+    assert_eq!(connection.advance(0), Ok(()));
+    while connection.output().is_empty() {
+        connection.channel().notified().await;
+        assert_eq!(connection.advance(0), Ok(()));
     }
 
-    let reply = std::mem::take(conversation.output());
+    let reply = std::mem::take(connection.output());
     i32::from_be_bytes(reply[16..20].try_into().unwrap())
 }
 
@@ -86,10 +86,10 @@ async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
     for User { name, right, .. } in users {
         let authority = right.map(|_| AclId::new(USER_SCHEME, name)).into_iter().collect();
         let right = right.filter(|_| name != STRANGER);
-        let mut conversation = conversation_of(&node, authority);
+        let mut connection = connect_to(&node, authority);
         for (required, request) in ["/roost", "/none"].into_iter().flat_map(requests) {
             let is_allowed = right.is_some_and(|right| right.includes(required));
-            let error = error_code_for(&mut conversation, &request).await;
+            let error = error_code_for(&mut connection, &request).await;
             let is_rejected = error == Code::NoAuth.number();
             assert!(is_allowed || is_rejected, "{name}: {request:?} is {error}");
         }
@@ -100,23 +100,23 @@ async fn each_request_needs_a_permission_whether_or_not_the_znode_exists() {
 async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
     const BYTES: usize = 300_000;
     const READS: usize = 40;
-    let mut conversation = conversation().await;
-    receive(&mut conversation, &set(BYTES));
-    assert_eq!(conversation.advance(0), Ok(()));
-    conversation.channel().notified().await;
-    assert_eq!(conversation.advance(0), Ok(()));
-    conversation.output().clear();
+    let mut connection = connect().await;
+    receive(&mut connection, &set(BYTES));
+    assert_eq!(connection.advance(0), Ok(()));
+    connection.channel().notified().await;
+    assert_eq!(connection.advance(0), Ok(()));
+    connection.output().clear();
 
     let multi_read = Request::MultiRead(Ops(vec![ReadOp::GetData(root_path()); 3]));
     for _ in 0..READS {
-        receive(&mut conversation, &get());
-        receive(&mut conversation, &multi_read);
+        receive(&mut connection, &get());
+        receive(&mut connection, &multi_read);
     }
 
     let mut total = 0;
     while total < READS * 4 * BYTES {
-        assert_eq!(conversation.advance(0), Ok(()));
-        let buffered = std::mem::take(conversation.output()).len();
+        assert_eq!(connection.advance(0), Ok(()));
+        let buffered = std::mem::take(connection.output()).len();
         assert!((1..ZK_OUTPUT_BYTES_MAX + 5 * BYTES).contains(&buffered), "{buffered}");
         total += buffered;
     }
@@ -125,7 +125,7 @@ async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
 #[tokio::test]
 async fn client_that_missed_notifications_gets_no_more_responses() {
     for reason in [CloseReason::Skipped, CloseReason::Overrun] {
-        let mut reading = conversation().await;
+        let mut reading = connect().await;
         receive(&mut reading, &get());
         assert_eq!(reading.advance(0), Ok(()));
         assert!(!std::mem::take(reading.output()).is_empty(), "before it has missed any events");
@@ -138,7 +138,7 @@ async fn client_that_missed_notifications_gets_no_more_responses() {
             "a read of a change it was not notified of: {reason:?}"
         );
 
-        let mut writing = conversation().await;
+        let mut writing = connect().await;
         receive(&mut writing, &set(1));
         assert_eq!(writing.advance(0), Ok(()));
         writing.channel().notified().await;
@@ -150,34 +150,34 @@ async fn client_that_missed_notifications_gets_no_more_responses() {
 
 #[tokio::test]
 async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
-    let mut conversation = conversation().await;
-    receive(&mut conversation, &Request::Sasl(None));
-    assert_eq!(conversation.advance(0), Ok(()));
-    assert!(!std::mem::take(conversation.output()).is_empty(), "the challenge is sent immediately");
+    let mut connection = connect().await;
+    receive(&mut connection, &Request::Sasl(None));
+    assert_eq!(connection.advance(0), Ok(()));
+    assert!(!std::mem::take(connection.output()).is_empty(), "the challenge is sent immediately");
 
-    receive(&mut conversation, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
-    assert_eq!(conversation.advance(0), Ok(()));
-    assert!(conversation.output().is_empty() && !conversation.accepts_requests());
-    assert!(conversation.background_task().is_some());
+    receive(&mut connection, &Request::Sasl(Some(Data::new(b"username=\"ann\""))));
+    assert_eq!(connection.advance(0), Ok(()));
+    assert!(connection.output().is_empty() && !connection.accepts_requests());
+    assert!(connection.background_task().is_some());
 
-    conversation.complete_auth(false);
-    assert!(conversation.advance(0).is_err());
+    connection.complete_auth(false);
+    assert!(connection.advance(0).is_err());
     // ZooKeeper's Java client always reads a token after the header, so the reply must contain a
     // null one.
     let mut expected = Vec::new();
     let header = ReplyHeader { xid: 1, zxid: -1, err: Code::AuthFailed.number() };
     append_message(&mut expected, &header, |writer| (-1i32).write(writer));
-    assert_eq!(*conversation.output(), expected);
+    assert_eq!(*connection.output(), expected);
 }
 
 #[tokio::test]
 async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
     for (auth, waits) in [("super:a guess", true), ("super:test", true), ("ann:a guess", false)] {
-        let mut conversation = conversation().await;
+        let mut connection = connect().await;
         let scheme = "digest".to_owned();
         let auth = Some(Data::new(auth.as_bytes()));
-        receive(&mut conversation, &Request::Auth(Auth { kind: 0, scheme, auth }));
-        assert_eq!(conversation.advance(0), Ok(()));
-        assert_eq!(conversation.background_task().is_some(), waits);
+        receive(&mut connection, &Request::Auth(Auth { kind: 0, scheme, auth }));
+        assert_eq!(connection.advance(0), Ok(()));
+        assert_eq!(connection.background_task().is_some(), waits);
     }
 }
