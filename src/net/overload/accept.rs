@@ -38,8 +38,8 @@ impl Acceptor {
     /// If every client has to pass through `gates`, the acceptor only accepts as many clients as
     /// the gates have capacity for.
     pub fn new(clock: Clock, listener: TcpListener, gates: Vec<Gate>, queue_max: u32) -> Acceptor {
-        let (rush, is_closed) = Default::default();
-        Acceptor { clock, listener, queue_max, gates, burst: rush, is_closed }
+        let (burst, is_closed) = Default::default();
+        Acceptor { clock, listener, queue_max, gates, burst, is_closed }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and

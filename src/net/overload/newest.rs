@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 
 use futures::FutureExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::runtime::Handle;
 use tokio::task::yield_now;
 
 use super::hangup::has_left;
@@ -22,6 +23,9 @@ const ABANDONED_AFTER_MS: u64 = 1_000;
 /// How many connections of a backlog are returned before other tasks get to run. With one at a
 /// time, each would cost a poll of the I/O driver, and wait for the heartbeats of other clients.
 const BATCH_MAX: usize = 16;
+/// About how many tasks a busy worker thread polls before it resumes one that has yielded. This is
+/// tokio's default `event_interval`.
+const POLLS_PER_YIELD: usize = 61;
 
 /// Accepts connections from one listener and returns them in LIFO order.
 ///
@@ -93,9 +97,11 @@ impl<P> NewestFirst<P> {
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
             // which they are served, so each one finds a short queue. A gate only learns of a
             // client when its task runs, so a batch could exceed the gate's capacity.
-            if self.batch_left == 0 || self.gate.is_some() {
-                yield_now().await;
+            if self.batch_left == 0 {
+                yield_to_queued_tasks().await;
                 self.batch_left = BATCH_MAX;
+            } else if self.gate.is_some() {
+                yield_now().await;
             }
             self.batch_left -= 1;
 
@@ -158,6 +164,25 @@ impl<P> NewestFirst<P> {
         let since_ms = self.since_ms;
         let waited_ms = since_ms.map_or(0, |since_ms| self.clock.now_ms().saturating_sub(since_ms));
         waited_ms.max(self.acceptor.behind_ms())
+    }
+}
+
+/// Yields for about as long as the runtime needs to poll the tasks that are ready now.
+///
+/// After a single yield, a task stays in its worker's short local queue, and overtakes the
+/// thousands in the global queue of an overloaded runtime. The acceptor would then admit clients
+/// faster than they are served, until all of them time out. The wait is limited, so that new
+/// clients still get in while established ones keep the runtime busy.
+async fn yield_to_queued_tasks() {
+    yield_now().await;
+
+    let runtime = Handle::current().metrics();
+    let yields = runtime.global_queue_depth() / (POLLS_PER_YIELD * runtime.num_workers());
+    for _ in 0..yields {
+        if runtime.global_queue_depth() == 0 {
+            break;
+        }
+        yield_now().await;
     }
 }
 
@@ -261,5 +286,26 @@ mod tests {
             assert_eq!(turns.load(Relaxed) > before, number % BATCH_MAX == 0, "client {number}");
         }
         other.abort();
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn new_clients_do_not_overtake_a_long_queue_of_tasks() {
+        const TASKS: usize = 10_000;
+        let (mut acceptor, address) = acceptor(None).await;
+        let _clients = [0; BATCH_MAX + 1].map(|_| Client::connect(address).unwrap());
+
+        // The acceptor has to share the worker thread with the other tasks.
+        let accepting = tokio::spawn(async move {
+            for _ in 0..BATCH_MAX {
+                acceptor.next("test").await;
+            }
+
+            let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
+            acceptor.next("test").await;
+            tasks.iter().filter(|task| task.is_finished()).count()
+        });
+
+        let finished = accepting.await.unwrap();
+        assert!(finished > TASKS / 2, "only {finished} tasks ran before the next batch");
     }
 }

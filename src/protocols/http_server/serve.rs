@@ -273,13 +273,8 @@ async fn open_connection(
         return None;
     }
     let http2 = is_http2.then(|| {
-        let (leaving, introduction) = Default::default();
-        Connection {
-            id,
-            messages: shared.messages.clone(),
-            go_away: leaving,
-            handshake: introduction,
-        }
+        let (go_away, handshake) = Default::default();
+        Connection { id, messages: shared.messages.clone(), go_away, handshake }
     });
 
     // Canonicalize the address, so that IPv4 rules also apply to IPv4 clients of an IPv6 socket.

@@ -54,7 +54,7 @@ impl NodeSessions<'_> {
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }
 
-        // Connections are accepted one at a time, which spaces out their requests. Each session
+        // Connections are accepted a few at a time, which spaces out their requests. Each session
         // would get a log entry of its own, at several times the cost of the session itself.
         if self.is_in_storm() {
             let wait_ms = STORM_BATCH_MS - self.node.now_ms() % STORM_BATCH_MS;
