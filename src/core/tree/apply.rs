@@ -1,10 +1,11 @@
 use std::sync::Arc;
 
-use super::imports::check_not_imported;
+use super::discovery::overriding::Incarnation;
 use super::mode::Settings;
-use super::overriding::Incarnation;
-use super::znode::next_version;
-use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, lists};
+use super::permissions::acl_table;
+use super::sites::imports::check_not_imported;
+use super::znodes::znode::next_version;
+use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode};
 use crate::identity::{normalize_acl, permits};
 use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
 use crate::registry::{CheckedService, HEALTH, StoredEntry, is_health_path};
@@ -379,8 +380,8 @@ impl Tree {
             return;
         };
 
-        let list = lists::intern(&mut self.acls, rules);
-        lists::release(&mut self.acls, &before);
+        let list = acl_table::intern(&mut self.acls, rules);
+        acl_table::release(&mut self.acls, &before);
         self.update(path.as_str(), |znode| {
             znode.acl = list;
             znode.aversion = next_version(znode.aversion);

@@ -1,8 +1,9 @@
 //! Low-level edits to znodes and sessions. Only this file changes the links between them and
 //! updates the derived state.
 
-use super::znode::DeletionTime;
-use super::{Lifetime, Tree, Znode, digest, lists};
+use super::permissions::acl_table;
+use super::znodes::znode::DeletionTime;
+use super::{Lifetime, Tree, Znode, digest};
 use crate::types::{
     Acl, Data, Event, EventKind, KeyState, KeyTransition, NodeId, SessionId, Stat, ZnodePath,
 };
@@ -32,7 +33,7 @@ impl Tree {
         let znode = Znode {
             key_state: key_state.map(Arc::new),
             data,
-            acl: lists::intern(&mut self.acls, rules),
+            acl: acl_table::intern(&mut self.acls, rules),
             czxid: self.zxid,
             mzxid: self.zxid,
             ctime_ms: self.time.wall_ms,
@@ -99,7 +100,7 @@ impl Tree {
             let removed = self.due.remove(&(due, path.clone()));
             debug_assert!(removed.is_some(), "the due index must contain {path}");
         }
-        lists::release(&mut self.acls, &znode.acl);
+        acl_table::release(&mut self.acls, &znode.acl);
 
         let zxid = self.zxid;
         let now_ms = self.time.cluster_ms;
@@ -331,7 +332,8 @@ impl Tree {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::{Tree, Znode, lists};
+    use super::super::permissions::acl_table;
+    use super::super::{Tree, Znode};
     use crate::types::{Acl, AclId, Perms, ZnodePath};
 
     #[test]
@@ -343,7 +345,7 @@ mod tests {
         let paths = ["/a", "/b"].map(|path| ZnodePath::parse(path).unwrap());
 
         for path in &paths {
-            let acl = lists::intern(&mut tree.acls, rules.clone());
+            let acl = acl_table::intern(&mut tree.acls, rules.clone());
             tree.link(path, Znode { acl, ..Znode::default() }, true);
         }
 

@@ -28,58 +28,24 @@
 
 mod apply;
 mod change;
-mod consul_index;
-mod consul_read;
-mod consul_sessions;
-mod consul_ties;
-mod consul_txn;
-mod counter;
-mod denial;
-mod deregister;
+mod compat;
+mod consul;
 mod digest;
-mod due;
-mod folders;
-mod former_locks;
-mod health;
-mod hiding;
+mod discovery;
+mod etcd;
 mod idempotency;
-mod import_access;
-mod imported_health;
-mod imports;
-mod instances;
-mod key_txn;
-mod keys;
-mod large;
-mod lists;
-mod load;
 mod mode;
-mod overriding;
-mod past;
-mod path_set;
-mod path_table;
+mod permissions;
 mod policies;
-mod protect;
-mod quota;
 mod read;
-mod record_counts;
-mod registered;
-mod restore;
-mod secrets;
-mod services;
 mod sessions;
-mod shown;
-mod size;
+mod sites;
 mod snapshot;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
-mod visibility;
-mod watch_history;
-mod watch_resume;
-mod withdrawals;
-mod writing;
-mod znode;
+mod znodes;
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -99,34 +65,36 @@ use crate::types::{
 pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
 pub use crate::registry::{Health, health_record_target, is_health_path};
-pub use folders::{EmptyFolder, FolderOwner};
+#[doc(hidden)]
+pub use compat::*;
+pub use discovery::client_view::{ClientEvent, ClientView};
+pub use discovery::folders::{EmptyFolder, FolderOwner};
+pub use discovery::services::{ListState, Lists, Services};
+pub use etcd::watch_resume::ServiceRemovals;
 pub use idempotency::FINGERPRINT_SEPARATOR;
-pub use load::{Loader, SnapshotError};
 pub use mode::ModeImpact;
-pub use past::{PastValue, Replay};
-pub use quota::{Quota, QuotaLimits};
+pub use permissions::past::{PastValue, Replay};
+pub use permissions::visibility::Visibility;
 #[cfg(any(test, feature = "testing"))]
 pub use read::looked_up;
-pub use services::{ListState, Lists, Services};
 pub use sessions::Session;
-pub use shown::{ClientEvent, ClientView};
-pub use size::WritePriority;
-pub use snapshot::SnapshotWriter;
-pub use visibility::Visibility;
-pub use watch_resume::ServiceRemovals;
-pub use znode::{Lifetime, Znode};
+pub use snapshot::load::{Loader, SnapshotError};
+pub use snapshot::write::SnapshotWriter;
+pub use znodes::quota::{Quota, QuotaLimits};
+pub use znodes::size::WritePriority;
+pub use znodes::znode::{Lifetime, Znode};
 
-use consul_index::ConsulIndex;
+use consul::index::ConsulIndex;
 use digest::RecordHash;
+use etcd::keys::KeyIndex;
+use etcd::watch_history::WatchHistory;
 use idempotency::Results;
-use keys::KeyIndex;
-use lists::AclTable;
 use mode::Settings;
-use path_table::PathTable;
-use quota::Quotas;
-use record_counts::RecordCounts;
-use watch_history::WatchHistory;
-use znode::DeletionTime;
+use permissions::acl_table::{self, AclTable};
+use znodes::path_table::PathTable;
+use znodes::quota::Quotas;
+use znodes::record_counts::RecordCounts;
+use znodes::znode::DeletionTime;
 
 /// The znodes that always exist and cannot be deleted, parents first.
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", CONFIG, "/zookeeper/quota"];
@@ -220,7 +188,7 @@ impl Tree {
                 CONFIG => vec![Acl::everyone(Perms::READ)],
                 _ => Vec::new(),
             };
-            let acl = lists::intern(&mut tree.acls, acl);
+            let acl = acl_table::intern(&mut tree.acls, acl);
             let data = Some(Data::new(&[]));
             tree.link(&path, Znode { data, acl, ..Znode::default() }, false);
         }
@@ -373,24 +341,5 @@ impl Tree {
             return Err(Code::BadArguments);
         }
         self.check_session(txn.session, txn.owner)
-    }
-}
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ExpiryDecision as Fate;
-#[doc(hidden)]
-pub use self::FINGERPRINT_SEPARATOR as PRINT_MARK;
-#[doc(hidden)]
-pub use self::health_record_target as noted_at;
-#[doc(hidden)]
-pub use self::is_health_path as is_health_note;
-impl Tree {
-    #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_session_limit`")]
-    pub fn with_room_for(sessions_max: usize) -> Tree {
-        Self::with_session_limit(sessions_max)
     }
 }

@@ -323,35 +323,3 @@ pub mod looked_up {
         (result, COUNT.get() - before)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Tree {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_discoverable`")]
-    pub fn is_found(&self, path: &ZnodePath, authority: &[AclId]) -> bool {
-        self.is_discoverable(path, authority)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `count_discoverable`")]
-    pub fn found_count(&self, path: &str, authority: &[AclId]) -> usize {
-        self.count_discoverable(path, authority)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `stored_result`")]
-    pub fn kept_result(
-        &self,
-        session: SessionId,
-        key: &str,
-    ) -> Option<(Zxid, &Result<Reply, Failure>)> {
-        self.stored_result(session, key)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_stored_result`")]
-    pub fn has_kept_result(&self, session: SessionId, prefix: &str) -> bool {
-        self.has_stored_result(session, prefix)
-    }
-}

@@ -1,8 +1,8 @@
 use core::net::IpAddr;
 
 use super::Tree;
-use super::path_set::PathSet;
-use super::restore::AWAITING;
+use super::snapshot::restore::AWAITING;
+use super::znodes::path_set::PathSet;
 use crate::identity::{ClientNetwork, client_address};
 use crate::limits::ADDRESS_SHARE;
 use crate::types::{

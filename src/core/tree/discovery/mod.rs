@@ -1,0 +1,13 @@
+//! Service discovery: which znodes are instances, what the cluster and its operators say about
+//! them, and which of them consumers get to see.
+
+pub(super) mod client_view;
+mod deregister;
+pub(super) mod folders;
+mod health;
+mod hiding;
+mod instances;
+pub(super) mod overriding;
+mod protect;
+mod registered;
+pub(super) mod services;

@@ -1,0 +1,128 @@
+//! Interns the access control lists of all znodes, so that each distinct list is stored once.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use imbl::OrdMap;
+
+use crate::identity::{guest, matches_authority, may_subscribe_to_all, permits, superuser};
+use crate::tree::Tree;
+use crate::tree::znodes::size::acl_bytes;
+use crate::types::{Acl, AclId, AclList, Perms};
+
+/// The access control lists in use, with reference counts.
+#[derive(Clone, Debug, Default)]
+pub(in crate::tree) struct AclTable {
+    /// The number of znodes that use each list.
+    pub(in crate::tree) lists: OrdMap<AclList, u64>,
+    /// The identities that have read access to a list that is not world-readable, with the number
+    /// of entries that grant it.
+    readers: OrdMap<AclId, u64>,
+    /// The approximate memory for the lists and their readers.
+    pub(in crate::tree) bytes: u64,
+}
+
+/// Returns the shared list for `rules` and increments its reference count. The empty list is not
+/// counted.
+pub(in crate::tree) fn intern(acls: &mut AclTable, rules: Vec<Acl>) -> AclList {
+    if rules.is_empty() {
+        return AclList::default();
+    }
+
+    let shared = match acls.lists.get_key_value(rules.as_slice()) {
+        Some((list, _)) => Arc::clone(list),
+        None => {
+            for id in readers(&rules) {
+                *acls.readers.entry(id.clone()).or_insert(0) += 1;
+            }
+            acls.bytes += acl_bytes(&rules);
+            Arc::from(rules)
+        }
+    };
+
+    *acls.lists.entry(Arc::clone(&shared)).or_insert(0) += 1;
+    shared
+}
+
+/// Decrements the reference count of `list`, and removes the list when the count reaches zero.
+pub(in crate::tree) fn release(acls: &mut AclTable, list: &AclList) {
+    let Some(ref_count) = acls.lists.get_mut(list) else { return };
+    *ref_count -= 1;
+    if *ref_count > 0 {
+        return;
+    }
+
+    acls.lists.remove(list);
+    acls.bytes -= acl_bytes(list);
+    for id in readers(list) {
+        if let Some(entries) = acls.readers.get_mut(id) {
+            *entries -= 1;
+            if *entries == 0 {
+                acls.readers.remove(id);
+            }
+        }
+    }
+}
+
+/// Iterates over the identities to which `list` grants read access. Yields nothing if the list is
+/// world-readable.
+fn readers(list: &[Acl]) -> impl Iterator<Item = &AclId> {
+    let is_restricted = !permits(list, &[], Perms::READ);
+    let grants = list.iter().filter(move |rule| is_restricted && rule.perms.allows(Perms::READ));
+    grants.map(|rule| &rule.id)
+}
+
+impl Tree {
+    /// Returns those of a client's identities and networks that affect what it may read. Two
+    /// clients with the same result can read the same znodes.
+    ///
+    /// Takes O(identities · log lists + networks in lists).
+    pub fn read_identities(&self, authority: &[AclId]) -> BTreeSet<AclId> {
+        let readers = &self.acls.readers;
+        if readers.is_empty() {
+            return BTreeSet::new();
+        }
+        if may_subscribe_to_all(authority) {
+            return BTreeSet::from([superuser()]);
+        }
+
+        let first = AclId::new("ip", "");
+        let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
+        let networks = networks.filter(|network| matches_authority(network, authority));
+        let identities = authority.iter().filter(|id| readers.contains_key(*id) || **id == guest());
+        identities.chain(networks).cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_identities_that_affect_reading_distinguish_clients() {
+        let id = AclId::new;
+        let rule = |perms, id| Acl { perms, id };
+        let mut tree = Tree::new();
+        let ann = [id("ip", "10.0.0.7"), id("digest", "ann:h"), id("sasl", "ann")];
+
+        let open =
+            vec![rule(Perms::READ, id("world", "anyone")), rule(Perms::ALL, id("digest", "ann:h"))];
+        drop(intern(&mut tree.acls, open));
+        assert!(tree.read_identities(&ann).is_empty());
+
+        let closed = vec![
+            rule(Perms::READ, id("ip", "10.0.0.0/8")),
+            rule(Perms::WRITE, id("digest", "ann:h")),
+            rule(Perms::ALL, id("sasl", "ann")),
+        ];
+        let lists = [(); 2].map(|()| intern(&mut tree.acls, closed.clone()));
+        let expected = BTreeSet::from([id("ip", "10.0.0.0/8"), id("sasl", "ann")]);
+        assert_eq!(tree.read_identities(&ann), expected);
+        assert!(tree.read_identities(&[id("ip", "11.0.0.7"), id("sasl", "bob")]).is_empty());
+
+        for list in &lists {
+            release(&mut tree.acls, list);
+        }
+        assert!(tree.read_identities(&ann).is_empty());
+    }
+}

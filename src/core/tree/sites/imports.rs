@@ -1,0 +1,202 @@
+//! Writes the znodes that come from other sites: copies and failover instances.
+//!
+//! An imported znode is persistent. Its access control list lets clients read it, and names its
+//! site as the only writer ([`imported_from`]). An import never changes or removes any other znode,
+//! apart from adding to a Dubbo mapping, so a plan that was made for an older state cannot harm a
+//! local registration.
+
+use serde_json::Value;
+
+use crate::identity::is_super;
+use crate::limits::DATA_BYTES_MAX;
+use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
+use crate::tree::apply::OpClient;
+use crate::tree::discovery::folders::FolderOwner;
+use crate::tree::discovery::overriding::Incarnation;
+use crate::tree::{Lifetime, Tree, Znode};
+use crate::types::{
+    AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
+    is_below_keys,
+};
+
+impl Znode {
+    /// Returns the site that this znode was imported from, or `None` for a local znode.
+    pub fn site(&self) -> Option<&str> {
+        imported_from(&self.acl)
+    }
+}
+
+impl Tree {
+    /// Applies [`Op::Import`](crate::types::Op::Import). Skips the changes that are not possible.
+    pub(in crate::tree) fn import(&mut self, site: &str, changes: &[ImportChange]) {
+        // A change that was in flight during an unlink must not leave anything behind.
+        let is_linked = self.get(&format!("{LINK_SECRETS}/{site}")).is_some();
+
+        for change in changes {
+            match change {
+                ImportChange::Put { path, data } if is_linked => {
+                    self.put_imported(site, path, data.clone(), &Readers::default());
+                }
+                ImportChange::Provide { path, data } if is_linked => {
+                    self.provide(site, path, data.clone(), &Readers::default());
+                }
+                ImportChange::PutProtected { path, data, readers } if is_linked => {
+                    self.put_protected(site, path, data.clone(), readers);
+                }
+                ImportChange::ProvideProtected { path, data, readers } if is_linked => {
+                    self.provide(site, path, data.clone(), readers);
+                }
+                ImportChange::AddToMapping { path, application, readers } if is_linked => {
+                    self.add_to_mapping(site, path, application, readers);
+                }
+                ImportChange::Put { .. }
+                | ImportChange::Provide { .. }
+                | ImportChange::PutProtected { .. }
+                | ImportChange::ProvideProtected { .. }
+                | ImportChange::AddToMapping { .. } => {}
+                ImportChange::Remove { path } => self.remove_imported(site, path),
+                ImportChange::Withdraw { list } => self.set_withdrawn(list, true),
+                ImportChange::Reinstate { list } => self.set_withdrawn(list, false),
+                ImportChange::SetHealth { path, health } => self.import_health(site, path, *health),
+                ImportChange::SetStale { path, is_stale } => self.set_stale(site, path, *is_stale),
+                ImportChange::SetExempt { path, is_exempt } => self.set_exempt(path, *is_exempt),
+            }
+        }
+    }
+
+    /// Returns whether the znode at `path` is imported from `site` and has `data`, apart from the
+    /// values that local overrides have changed.
+    pub fn has_imported(&self, site: &str, path: &ZnodePath, data: Option<&[u8]>) -> bool {
+        let Some(znode) = self.get(path.as_str()).filter(|znode| znode.site() == Some(site)) else {
+            return false;
+        };
+        if is_below_keys(path.as_str()) {
+            return znode.bytes() == data;
+        }
+
+        let record = self.effect_record(path);
+        if record.is_none() && znode.bytes() == data {
+            return true;
+        }
+
+        if self.has(Feature::VerbatimJson) {
+            let Some(record) = record else { return false };
+            let Some(json) = data.and_then(InstanceJson::verbatim) else { return false };
+            let overlay = record.patch().apply(json);
+            return overlay.matches_record(Some(&record))
+                && (znode.bytes() == data || znode.data() == Some(&overlay.json.to_data()));
+        }
+
+        // At older levels, an override reformats the JSON, so equal bytes are not required.
+        let wanted = data.and_then(|data| serde_json::from_slice::<Value>(data).ok());
+        wanted.is_some() && self.registered(path) == wanted
+    }
+
+    /// Returns whether `path` is in a namespace that holds the copies of another site.
+    pub fn is_copy(&self, path: &str) -> bool {
+        if copy_site(path).is_none() {
+            return false;
+        }
+
+        let (_, within) = split_namespace(path);
+        let namespace = &path[..path.len() - within.len()];
+        self.get(namespace).is_some_and(|znode| znode.site().is_some())
+    }
+
+    pub(in crate::tree) fn put_imported(
+        &mut self,
+        site: &str,
+        path: &ZnodePath,
+        data: Option<Data>,
+        readers: &Readers,
+    ) {
+        if !self.can_import(path, data.as_ref()) || self.has_imported(site, path, data.as_deref()) {
+            return;
+        }
+
+        if let Some(znode) = self.get(path.as_str()) {
+            if znode.site() == Some(site) {
+                let incarnation = Incarnation { path, czxid: znode.czxid, owner: None };
+                let data = self.override_written_data(incarnation, data, SessionId::NONE);
+                let result = self.replace_data(path, data, None);
+                debug_assert!(result.is_ok(), "the znode exists");
+            }
+        } else if self.create_import_parents(site, path, &readers.list) {
+            let acl = self.imported_acl(site, path, &readers.znode);
+            self.create_znode(path, data, acl, Lifetime::Persistent);
+            if self.may_have_overrides() {
+                self.apply_overrides(path);
+            }
+        }
+    }
+
+    pub(in crate::tree) fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
+        let root = path.as_str().split('/').nth(1).unwrap_or_default();
+        !["", "roost", "zookeeper"].contains(&root)
+            && self.is_path_length_allowed(path)
+            && data.is_none_or(|data| data.len() <= DATA_BYTES_MAX)
+    }
+
+    /// Creates the missing ancestors of `path`. Returns false if an existing one is unsuitable.
+    ///
+    /// The folders of a copy are imported too, which makes its whole namespace read-only. The
+    /// folders of a failover instance are ordinary ones, because local providers register in them.
+    pub(in crate::tree) fn create_import_parents(
+        &mut self,
+        site: &str,
+        path: &ZnodePath,
+        readers: &[AclId],
+    ) -> bool {
+        let mut ancestors: Vec<&str> = path.self_and_ancestors().skip(1).collect();
+        ancestors.reverse();
+
+        for ancestor in ancestors {
+            let owner = copy_site(ancestor).filter(|copied| *copied == site);
+            if let Some(existing) = self.get(ancestor) {
+                if existing.ephemeral_owner().is_some() || existing.site() != owner {
+                    return false;
+                }
+                continue;
+            }
+
+            let Ok(folder) = ZnodePath::parse(ancestor) else { return false };
+            let acl = self.import_folder_acl(site, &folder, path, readers);
+
+            // Ordinary folders are removed when they are no longer used, like a provider's.
+            let is_native = FolderOwner::from_path(&folder).is_some()
+                || split_namespace(ancestor).1.starts_with("/services");
+            let lifetime = if is_below_keys(ancestor) {
+                Lifetime::Container
+            } else if owner.is_none() && is_native && folder.parent_str() != Some("/") {
+                Lifetime::Folder { used_ms: self.time.cluster_ms }
+            } else {
+                Lifetime::Persistent
+            };
+            self.create_znode(&folder, None, acl, lifetime);
+        }
+
+        true
+    }
+
+    /// Removes an imported znode, and the imported folders that are empty without it.
+    fn remove_imported(&mut self, site: &str, path: &ZnodePath) {
+        let mut next = Some(path.clone());
+        while let Some(path) = next
+            && let Some(znode) = self.get(path.as_str())
+            && znode.site() == Some(site)
+            && znode.num_children() == 0
+        {
+            self.unlink(&path);
+            next = path.parent();
+        }
+    }
+}
+
+/// Rejects a client's attempt to remove an imported znode. Only its site decides when it goes.
+pub(in crate::tree) fn check_not_imported(znode: &Znode, client: OpClient<'_>) -> Result<(), Code> {
+    if znode.site().is_some() && !is_super(client.authority) {
+        return Err(Code::NoAuth);
+    }
+
+    Ok(())
+}

@@ -1,0 +1,13 @@
+//! Znodes, the collections that hold them, and the bookkeeping that applies to all of them:
+//! sequence counters, deletion times, quotas and sizes.
+
+mod counter;
+mod due;
+mod large;
+pub(super) mod path_set;
+pub(super) mod path_table;
+pub(super) mod quota;
+pub(super) mod record_counts;
+pub(super) mod size;
+mod writing;
+pub(super) mod znode;
