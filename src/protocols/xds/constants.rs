@@ -115,7 +115,7 @@ mod tests {
     use rand::rngs::StdRng;
     use rand::{Rng, SeedableRng};
 
-    use super::super::testing::DiscoveryResponse;
+    use super::super::messages::DiscoveryResponse;
     use super::*;
 
     #[test]

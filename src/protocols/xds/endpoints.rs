@@ -22,7 +22,7 @@ use super::messages::{
     Address, ClusterLoadAssignment, DropOverload, Endpoint, EndpointMetadata, LbEndpoint, Locality,
     LocalityLbEndpoints, Percentage, Policy, SocketAddress, Struct, Value,
 };
-use super::resources::{ResourceKind, encode_any};
+use super::resources::{ResourceKind, any};
 
 /// The metadata key for an instance's zone.
 const ZONE: &str = "zone";
@@ -57,7 +57,8 @@ pub(super) struct EncodedAssignment {
 
 impl EncodedAssignment {
     pub(super) fn new(assignment: &ClusterLoadAssignment) -> EncodedAssignment {
-        let resource = encode_any(ResourceKind::Endpoints.type_url(), assignment.encode_to_vec());
+        let type_url = ResourceKind::Endpoints.type_url();
+        let resource = any(type_url, assignment.encode_to_vec()).encode_to_vec();
         let version = xxh3_64(&resource).max(1);
         let is_refusal = assignment.policy.is_some();
         EncodedAssignment { resource: resource.into(), version, is_denied: is_refusal }

@@ -1,5 +1,5 @@
 //! The xDS protobuf messages, reduced to the fields that clients need; they accept the absence of
-//! the others. Listeners, clusters and the response envelopes are encoded by hand in `resources`.
+//! the others. A field that is marked `required` is encoded even if it is empty.
 //!
 //! REST clients receive the same assignments as JSON, so those types support both encodings.
 
@@ -49,6 +49,48 @@ pub(super) struct DeltaDiscoveryRequest {
     pub(super) error_detail: Option<RpcStatus>,
 }
 
+/// `envoy.service.discovery.v3.DiscoveryResponse`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DiscoveryResponse {
+    #[prost(string, tag = "1")]
+    pub(super) version_info: String,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) resources: Vec<Any>,
+    #[prost(string, tag = "4")]
+    pub(super) type_url: String,
+    #[prost(string, tag = "5")]
+    pub(super) nonce: String,
+}
+
+/// `envoy.service.discovery.v3.DeltaDiscoveryResponse`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct DeltaDiscoveryResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub(super) resources: Vec<Resource>,
+    #[prost(string, tag = "4")]
+    pub(super) type_url: String,
+    #[prost(string, tag = "5")]
+    pub(super) nonce: String,
+    #[prost(string, repeated, tag = "6")]
+    pub(super) removed_resources: Vec<String>,
+}
+
+/// `envoy.service.discovery.v3.Resource`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Resource {
+    #[prost(string, tag = "1")]
+    pub(super) version: String,
+    #[prost(message, optional, tag = "2")]
+    pub(super) resource: Option<Any>,
+    #[prost(string, tag = "3")]
+    pub(super) name: String,
+}
+
+/// The tag of `resources` in both [`DiscoveryResponse`] and [`DeltaDiscoveryResponse`].
+pub(super) const RESOURCES_TAG: usize = 2;
+/// The tag of `resource` in [`Resource`].
+pub(super) const RESOURCE_TAG: usize = 2;
+
 /// `envoy.config.core.v3.Node`
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ClientNode {
@@ -69,9 +111,117 @@ pub(super) struct RpcStatus {
 pub(super) struct Any {
     #[prost(string, tag = "1")]
     pub(super) type_url: String,
-    #[prost(bytes = "vec", tag = "2")]
+    #[prost(bytes = "vec", required, tag = "2")]
     pub(super) value: Vec<u8>,
 }
+
+/// `envoy.config.listener.v3.Listener`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct XdsListener {
+    #[prost(string, required, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, required, tag = "19")]
+    pub(super) api_listener: ApiListener,
+}
+
+/// `envoy.config.listener.v3.ApiListener`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ApiListener {
+    /// An [`HttpConnectionManager`].
+    #[prost(message, required, tag = "1")]
+    pub(super) api_listener: Any,
+}
+
+/// `envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct HttpConnectionManager {
+    #[prost(message, required, tag = "4")]
+    pub(super) route_config: RouteConfiguration,
+    #[prost(message, repeated, tag = "5")]
+    pub(super) http_filters: Vec<HttpFilter>,
+}
+
+/// `envoy.extensions.filters.network.http_connection_manager.v3.HttpFilter`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct HttpFilter {
+    #[prost(string, required, tag = "1")]
+    pub(super) name: String,
+    #[prost(message, required, tag = "4")]
+    pub(super) typed_config: Any,
+}
+
+/// `envoy.config.route.v3.RouteConfiguration`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RouteConfiguration {
+    #[prost(message, repeated, tag = "2")]
+    pub(super) virtual_hosts: Vec<VirtualHost>,
+}
+
+/// `envoy.config.route.v3.VirtualHost`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct VirtualHost {
+    #[prost(string, repeated, tag = "2")]
+    pub(super) domains: Vec<String>,
+    #[prost(message, repeated, tag = "3")]
+    pub(super) routes: Vec<Route>,
+}
+
+/// `envoy.config.route.v3.Route`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Route {
+    #[prost(message, required, tag = "1")]
+    pub(super) r#match: RouteMatch,
+    #[prost(message, required, tag = "2")]
+    pub(super) route: RouteAction,
+}
+
+/// `envoy.config.route.v3.RouteMatch`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RouteMatch {
+    /// Clients reject a route without this field. An empty prefix matches every call.
+    #[prost(string, required, tag = "1")]
+    pub(super) prefix: String,
+}
+
+/// `envoy.config.route.v3.RouteAction`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct RouteAction {
+    #[prost(string, required, tag = "1")]
+    pub(super) cluster: String,
+}
+
+/// `envoy.config.cluster.v3.Cluster`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct XdsCluster {
+    #[prost(string, required, tag = "1")]
+    pub(super) name: String,
+    /// `envoy.config.cluster.v3.Cluster.DiscoveryType`
+    #[prost(int32, tag = "2")]
+    pub(super) r#type: i32,
+    #[prost(message, required, tag = "3")]
+    pub(super) eds_cluster_config: EdsClusterConfig,
+}
+
+/// `envoy.config.cluster.v3.Cluster.EdsClusterConfig`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct EdsClusterConfig {
+    #[prost(message, required, tag = "1")]
+    pub(super) eds_config: ConfigSource,
+}
+
+/// `envoy.config.core.v3.ConfigSource`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct ConfigSource {
+    #[prost(message, required, tag = "3")]
+    pub(super) ads: AggregatedConfigSource,
+    /// `envoy.config.core.v3.ApiVersion`
+    #[prost(int32, tag = "6")]
+    pub(super) resource_api_version: i32,
+}
+
+/// `envoy.config.core.v3.AggregatedConfigSource`
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct AggregatedConfigSource {}
 
 /// `envoy.config.endpoint.v3.ClusterLoadAssignment`
 #[derive(Clone, PartialEq, Message, Serialize)]

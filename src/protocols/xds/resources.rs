@@ -1,8 +1,16 @@
-//! Resource types, and the hand-written protobuf encoding of listeners and clusters.
+//! Resource types, and the encoding of listeners and clusters.
 //!
 //! A gRPC application requests a listener, then the cluster in its route, and then that cluster's
 //! endpoints. Only the endpoints carry information: a listener and a cluster exist for every name,
 //! and never change.
+
+use prost::Message;
+
+use super::messages::{
+    AggregatedConfigSource, Any, ApiListener, ConfigSource, EdsClusterConfig,
+    HttpConnectionManager, HttpFilter, RESOURCE_TAG, RESOURCES_TAG, Resource, Route, RouteAction,
+    RouteConfiguration, RouteMatch, VirtualHost, XdsCluster, XdsListener,
+};
 
 /// A resource type that clients can subscribe to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -15,9 +23,11 @@ pub(super) enum ResourceKind {
 const HTTP_CONNECTION_MANAGER: &str = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
 const ROUTER: &str = "type.googleapis.com/envoy.extensions.filters.http.router.v3.Router";
 /// `EDS` in `envoy.config.cluster.v3.Cluster.DiscoveryType`
-const EDS: u8 = 3;
+const EDS: i32 = 3;
 /// `V3` in `envoy.config.core.v3.ApiVersion`
-const V3: u8 = 2;
+const V3: i32 = 2;
+/// The protobuf wire type of strings and messages.
+const LENGTH_DELIMITED: usize = 2;
 
 impl ResourceKind {
     const ALL: [ResourceKind; 3] =
@@ -55,71 +65,72 @@ pub(super) enum Variant {
 /// `google.protobuf.Any`.
 pub(super) fn encode_resource(kind: ResourceKind, service: &str) -> Vec<u8> {
     let value = match kind {
-        ResourceKind::Listener => listener(service),
-        _ => cluster(service),
+        ResourceKind::Listener => listener(service).encode_to_vec(),
+        _ => cluster(service).encode_to_vec(),
     };
-    encode_any(kind.type_url(), value)
+    any(kind.type_url(), value).encode_to_vec()
 }
 
 /// Encodes the prefix that makes a resource of `bytes` bytes an element of a response's
 /// `resources`. Such elements can be concatenated in any order.
+///
+/// Clients share the encoded resources. Encoding a whole response with prost would copy them for
+/// each client.
 pub(super) fn resource_prefix(
     variant: Variant,
     name: &str,
     version: &str,
     bytes: usize,
 ) -> Vec<u8> {
-    let resource = field_header(2, bytes);
     if variant == Variant::StateOfTheWorld {
-        return resource;
+        return field_header(RESOURCES_TAG, bytes);
     }
 
-    // A delta response wraps each resource in a `Resource` message with its version and name.
-    let wrapped = [field(1, version), field(3, name), resource].concat();
-    [field_header(2, wrapped.len() + bytes), wrapped].concat()
+    // A delta response wraps each resource in a message with its version and name.
+    let wrapper = Resource { version: version.to_owned(), name: name.to_owned(), resource: None };
+    let fields = wrapper.encode_to_vec();
+    let inner_header = field_header(RESOURCE_TAG, bytes);
+    let outer_header = field_header(RESOURCES_TAG, fields.len() + inner_header.len() + bytes);
+    [outer_header, fields, inner_header].concat()
 }
 
-/// Encodes the tag and length of a length-delimited field.
-fn field_header(number: usize, bytes: usize) -> Vec<u8> {
+/// Encodes the key and length of a length-delimited field.
+fn field_header(tag: usize, bytes: usize) -> Vec<u8> {
     let mut header = Vec::new();
-    // Wire type 2 is length-delimited.
-    for varint in [number << 3 | 2, bytes] {
+    for varint in [tag << 3 | LENGTH_DELIMITED, bytes] {
         prost::encode_length_delimiter(varint, &mut header).expect("a vector has room");
     }
     header
 }
 
-/// Encodes a string or message field. A message is just the concatenation of its fields.
-pub(super) fn field(number: usize, value: impl AsRef<[u8]>) -> Vec<u8> {
-    let value = value.as_ref();
-    [&field_header(number, value.len()), value].concat()
-}
-
-/// Encodes an enum field whose number and value each fit in one byte.
-fn enum_field(number: u8, value: u8) -> Vec<u8> {
-    vec![number << 3, value]
-}
-
 /// Wraps an encoded `message` in a `google.protobuf.Any`.
-pub(super) fn encode_any(type_url: &str, message: impl AsRef<[u8]>) -> Vec<u8> {
-    [field(1, type_url), field(2, message)].concat()
+pub(super) fn any(type_url: &str, message: Vec<u8>) -> Any {
+    Any { type_url: type_url.to_owned(), value: message }
 }
 
-/// Encodes an `envoy.config.listener.v3.Listener`.
-fn listener(service: &str) -> Vec<u8> {
-    // Clients reject a route without a prefix match.
-    let prefix = field(1, "");
-    let action = field(1, service);
-    let route = [field(1, prefix), field(2, action)].concat();
-    let virtual_host = [field(2, "*"), field(3, route)].concat();
-    let filter = [field(1, "router"), field(4, encode_any(ROUTER, ""))].concat();
-    let manager = [field(4, field(2, virtual_host)), field(5, filter)].concat();
-    [field(1, service), field(19, field(1, encode_any(HTTP_CONNECTION_MANAGER, manager)))].concat()
+/// Builds a listener that routes all calls to the cluster of `service`.
+fn listener(service: &str) -> XdsListener {
+    let route = Route {
+        r#match: RouteMatch { prefix: String::new() },
+        route: RouteAction { cluster: service.to_owned() },
+    };
+    let virtual_host = VirtualHost { domains: vec!["*".to_owned()], routes: vec![route] };
+    let router = HttpFilter { name: "router".to_owned(), typed_config: any(ROUTER, Vec::new()) };
+    let manager = HttpConnectionManager {
+        route_config: RouteConfiguration { virtual_hosts: vec![virtual_host] },
+        http_filters: vec![router],
+    };
+
+    let api_listener = any(HTTP_CONNECTION_MANAGER, manager.encode_to_vec());
+    XdsListener { name: service.to_owned(), api_listener: ApiListener { api_listener } }
 }
 
-/// Encodes an `envoy.config.cluster.v3.Cluster` whose endpoints are delivered over the same ADS
-/// stream.
-fn cluster(service: &str) -> Vec<u8> {
-    let source = [field(3, ""), enum_field(6, V3)].concat();
-    [field(1, service), enum_field(2, EDS), field(3, field(1, source))].concat()
+/// Builds a cluster whose endpoints are delivered over the same ADS stream.
+fn cluster(service: &str) -> XdsCluster {
+    let eds_config = ConfigSource { ads: AggregatedConfigSource {}, resource_api_version: V3 };
+    XdsCluster {
+        name: service.to_owned(),
+        r#type: EDS,
+        eds_cluster_config: EdsClusterConfig { eds_config },
+    }
 }

@@ -27,8 +27,11 @@ use super::constants::{ResourceSet, encode_chunk};
 use super::limits::{
     XDS_FOLLOWED_ALONE_MAX, XDS_MESSAGE_BYTES_MAX, XDS_NAMES_MAX, XDS_RESPONSE_BYTES_MAX,
 };
-use super::messages::{ClientNode, DeltaDiscoveryRequest, DiscoveryRequest, RpcStatus};
-use super::resources::{ResourceKind, Variant, encode_resource, field, resource_prefix};
+use super::messages::{
+    ClientNode, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
+    RpcStatus,
+};
+use super::resources::{ResourceKind, Variant, encode_resource, resource_prefix};
 use super::subscribed::ResourceSubscription;
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
 use crate::http_server::{Connection, PollOnWake};
@@ -573,14 +576,21 @@ impl ResourceStream {
         self.subscription_mut(kind).record_sent(nonce);
         self.server.0.sent_responses.fetch_add(1, Relaxed);
 
-        // The fields are `type_url` (4), `nonce` (5), `version_info` (1) and `removed_resources`
-        // (6).
-        let mut trailer = vec![field(4, kind.type_url()), field(5, nonce.to_string())];
-        match self.variant {
-            Variant::StateOfTheWorld => trailer.push(field(1, version_info)),
-            Variant::Incremental => trailer.extend(removed.iter().map(|name| field(6, &**name))),
-        }
-        parts.push(trailer.concat().into());
+        // Protobuf merges concatenated messages, so the other fields can follow the resources.
+        let type_url = kind.type_url().to_owned();
+        let nonce = nonce.to_string();
+        let trailer = match self.variant {
+            Variant::StateOfTheWorld => {
+                DiscoveryResponse { version_info, resources: Vec::new(), type_url, nonce }
+                    .encode_to_vec()
+            }
+            Variant::Incremental => {
+                let removed_resources = removed.iter().map(ToString::to_string).collect();
+                DeltaDiscoveryResponse { resources: Vec::new(), type_url, nonce, removed_resources }
+                    .encode_to_vec()
+            }
+        };
+        parts.push(trailer.into());
         Parts(parts)
     }
 }

@@ -5,46 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 
 use prost::Message;
 
-use super::messages::{Any, DeltaDiscoveryRequest, DiscoveryRequest};
+use super::messages::{
+    DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest, DiscoveryResponse,
+};
 use super::resources::{ResourceKind, Variant, encode_resource, resource_prefix};
 use super::subscribed::ResourceSubscription;
-
-/// `envoy.service.discovery.v3.DiscoveryResponse`
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct DiscoveryResponse {
-    #[prost(string, tag = "1")]
-    pub(super) version_info: String,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) resources: Vec<Any>,
-    #[prost(string, tag = "4")]
-    pub(super) type_url: String,
-    #[prost(string, tag = "5")]
-    pub(super) nonce: String,
-}
-
-/// `envoy.service.discovery.v3.DeltaDiscoveryResponse`
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct DeltaDiscoveryResponse {
-    #[prost(message, repeated, tag = "2")]
-    pub(super) resources: Vec<Resource>,
-    #[prost(string, tag = "4")]
-    pub(super) type_url: String,
-    #[prost(string, tag = "5")]
-    pub(super) nonce: String,
-    #[prost(string, repeated, tag = "6")]
-    pub(super) removed_resources: Vec<String>,
-}
-
-/// `envoy.service.discovery.v3.Resource`
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Resource {
-    #[prost(string, tag = "1")]
-    pub(super) version: String,
-    #[prost(message, optional, tag = "2")]
-    pub(super) resource: Option<Any>,
-    #[prost(string, tag = "3")]
-    pub(super) name: String,
-}
 
 /// Checks that the client has every resource it subscribed to after each request, in both the
 /// state-of-the-world and the incremental protocol. Each request in `requests` is prefixed with a

@@ -19,9 +19,12 @@ use roost_core::types::{Data, Op, SessionId};
 use roost_core::values::private_networks;
 use roost_net::testing::PollDeadline;
 
-use super::messages::{ClientNode, ClusterLoadAssignment, DeltaDiscoveryRequest, DiscoveryRequest};
+use super::messages::{
+    ClientNode, ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse,
+    DiscoveryRequest, DiscoveryResponse,
+};
 use super::resources::{ResourceKind, encode_resource};
-use super::testing::{self as properties, DeltaDiscoveryResponse, DiscoveryResponse};
+use super::testing as properties;
 use super::{XdsServer, restrict_to_networks, router};
 use crate::http_server::testing::{Call, TestResponse, send};
 
