@@ -33,7 +33,7 @@ use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceErr
 use crate::http_server::{Presence, SocketHandle};
 use crate::services::auth::Token;
 use crate::services::registration::{
-    NewRegistration, owner_of, register_in_session, unchanged_incarnation,
+    IncarnationAt, NewRegistration, owner_of, register_in_session, unchanged_incarnation,
 };
 
 /// The default session timeout, in ms.
@@ -209,7 +209,7 @@ impl LiveRegistration {
     /// Registers the instance, or resumes the registration of an earlier request, and emits
     /// `registered`.
     async fn register(&mut self) -> Result<(), ServiceError> {
-        let (incarnation, zxid) = loop {
+        let IncarnationAt { incarnation, zxid } = loop {
             self.adopt_session();
             let tree = self.server.node().local();
             if let Some(existing) = unchanged_incarnation(&tree, self.caller.session, &self.entry) {

@@ -18,7 +18,9 @@ use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
     ServiceError, answer,
 };
-use crate::services::registration::{NewRegistration, RegistrationResult, register_all};
+use crate::services::registration::{
+    EntryOutcome, NewRegistration, RegistrationResult, register_all,
+};
 use crate::services::{admin, registration, write};
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -73,9 +75,9 @@ async fn register_one(
     };
 
     let RegistrationResult { entries: outcomes, zxid, .. } = registered?;
-    let (created, incarnation) =
+    let EntryOutcome { is_created, incarnation } =
         outcomes.first().copied().ok_or_else(|| write::idempotency_key_mismatch(zxid))?;
-    let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+    let status = if is_created { StatusCode::CREATED } else { StatusCode::OK };
     let [NewRegistration { service: name, id, path, .. }] = entries;
     let body = Registered { name, id, path: path.to_string(), incarnation, zxid: zxid.0 };
     Ok(answer::json_at(status, zxid, &body))
@@ -159,14 +161,13 @@ pub(crate) async fn register(
 
     let RegistrationResult { entries: outcomes, zxid, .. } =
         register_all(server.node(), &caller, &entries, None).await?;
-    let providers =
-        entries.iter().zip(outcomes).map(|(entry, (created, incarnation))| OneRegistered {
-            service: &entry.service,
-            id: &entry.id,
-            path: entry.path.as_str(),
-            created,
-            incarnation,
-        });
+    let providers = entries.iter().zip(outcomes).map(|(entry, outcome)| OneRegistered {
+        service: &entry.service,
+        id: &entry.id,
+        path: entry.path.as_str(),
+        created: outcome.is_created,
+        incarnation: outcome.incarnation,
+    });
     answer::ok(zxid, &AllRegisteredBody { providers: providers.collect(), zxid: zxid.0 })
 }
 

@@ -15,7 +15,8 @@ use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, RUN_ID_FIELD, read_r
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath};
 
-use super::in_session::{NewRegistration, owner_of};
+use super::in_session::owner_of;
+use super::transaction::NewRegistration;
 use crate::services::{Caller, ServiceError, write};
 
 /// Stores the ID of the provider's run with its `registration`, so that a drain can follow it.

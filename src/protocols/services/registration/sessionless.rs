@@ -20,9 +20,10 @@ use roost_core::types::{Code, Feature, Op, SessionId, ZnodePath, Zxid};
 
 use super::drained::{drained_session, end_drain_on_restart};
 use super::in_session::{
-    NewRegistration, declared_registration, owner_of, provider_path, register_in_session,
-    set_timeout, unchanged_incarnation,
+    declared_registration, owner_of, provider_path, register_in_session, set_timeout,
+    unchanged_incarnation,
 };
+use super::transaction::NewRegistration;
 use crate::services::admin::{SessionFilter, close_other_sessions};
 use crate::services::{Caller, ServiceError, admin, write};
 
@@ -68,13 +69,6 @@ fn check_status_permission(
     }
 }
 
-/// Returns the dedicated session of the registration at `path`, if it was made through `protocol`.
-fn owner_if_same_protocol(tree: &Tree, path: &ZnodePath, protocol: Protocol) -> Option<SessionId> {
-    let owner = tree.own_session(path.as_str())?;
-    let existing = declared_registration(tree, path)?;
-    (Protocol::detect(path.name(), &existing.metadata) == protocol).then_some(owner)
-}
-
 /// Registers an instance that expires after `timeout_ms` without a heartbeat, or replaces its
 /// registration, and returns its path. An unchanged registration causes no write.
 pub(crate) async fn register(
@@ -83,7 +77,7 @@ pub(crate) async fn register(
     registration: Registration,
     timeout_ms: u32,
 ) -> Result<ZnodePath, ServiceError> {
-    Box::pin(register_with_retries(node, caller, registration, timeout_ms, false)).await
+    Box::pin(register_instance(node, caller, registration, timeout_ms, false)).await
 }
 
 /// Like [`register`], for a client that repeats its registrations whenever it reconnects. A drained
@@ -94,16 +88,74 @@ pub(crate) async fn register_connected(
     registration: Registration,
     timeout_ms: u32,
 ) -> Result<ZnodePath, ServiceError> {
-    Box::pin(register_with_retries(node, caller, registration, timeout_ms, true)).await
+    Box::pin(register_instance(node, caller, registration, timeout_ms, true)).await
 }
 
-async fn register_with_retries(
+/// The steps of a registration. The [parent module](super) says which of them can be repeated.
+async fn register_instance(
+    node: &Node,
+    caller: &Caller,
+    registration: Registration,
+    timeout_ms: u32,
+    is_connected: bool,
+) -> Result<ZnodePath, ServiceError> {
+    let request = validate(node, caller, registration, timeout_ms, is_connected).await?;
+
+    // Do this first, or the deadline could remove the new registration.
+    if request.may_be_restart && request.current_session(&node.local()).is_some() {
+        end_drain_on_restart(node, caller, &request.entry).await?;
+    }
+
+    let mut attempts = 1;
+    while let Err(err) = try_register(node, caller.for_next_request(), &request).await {
+        if attempts == ATTEMPTS_MAX || !request.has_lost_race(&node.local(), &err) {
+            return Err(err);
+        }
+        attempts += 1;
+    }
+
+    // Registering shows that the provider is alive, even if it was considered dead or unhealthy.
+    revive(node, &request.entry.path, false).await?;
+    Ok(request.entry.path)
+}
+
+/// A valid registration that the caller is permitted to make.
+struct ValidatedRequest {
+    entry: NewRegistration,
+    protocol: Protocol,
+    /// The negotiated session timeout.
+    timeout_ms: u32,
+    /// Whether the client repeats its registrations whenever it reconnects.
+    is_connected: bool,
+    /// Whether the request can mean that the provider has restarted, which ends a drain.
+    may_be_restart: bool,
+}
+
+impl ValidatedRequest {
+    /// Returns the instance's dedicated session, if it is registered through the same protocol.
+    fn current_session(&self, tree: &Tree) -> Option<SessionId> {
+        let path = &self.entry.path;
+        let owner = tree.own_session(path.as_str())?;
+        let existing = declared_registration(tree, path)?;
+        (Protocol::detect(path.name(), &existing.metadata) == self.protocol).then_some(owner)
+    }
+
+    /// Returns whether `err` means that another request has just removed or registered the same
+    /// instance, so that another attempt may succeed.
+    fn has_lost_race(&self, tree: &Tree, err: &ServiceError) -> bool {
+        err.has_code(Code::SessionExpired)
+            || err.has_code(Code::NodeExists) && self.current_session(tree).is_some()
+    }
+}
+
+/// Checks the registration's fields, the caller's permission and the feature level. Writes nothing.
+async fn validate(
     node: &Node,
     caller: &Caller,
     mut registration: Registration,
     timeout_ms: u32,
     is_connected: bool,
-) -> Result<ZnodePath, ServiceError> {
+) -> Result<ValidatedRequest, ServiceError> {
     let id = registration.id.as_deref().unwrap_or_default();
     let protocol = Protocol::detect(id, &registration.metadata);
 
@@ -129,50 +181,20 @@ async fn register_with_retries(
         check_feature_level(node, checked).await?;
     }
 
-    // Do this first, or the deadline could remove the new registration.
-    if may_be_restart && owner_if_same_protocol(&node.local(), &entry.path, protocol).is_some() {
-        end_drain_on_restart(node, caller, &entry).await?;
-    }
-
     let timeout_ms = node.sessions().negotiate_timeout_ms(timeout_ms);
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let mut caller = caller.for_next_request();
-        let result =
-            try_register(node, &mut caller, &entry, timeout_ms, protocol, is_connected).await;
-
-        // Retry if another request has registered or removed the same instance in the meantime.
-        let is_registered =
-            || owner_if_same_protocol(&node.local(), &entry.path, protocol).is_some();
-        if let Err(err) = &result
-            && attempts < ATTEMPTS_MAX
-            && (err.has_code(Code::SessionExpired)
-                || err.has_code(Code::NodeExists) && is_registered())
-        {
-            continue;
-        }
-        result?;
-
-        // Registering shows that the provider is alive, even if it was considered dead or
-        // unhealthy.
-        revive(node, &entry.path, false).await?;
-        return Ok(entry.path);
-    }
+    Ok(ValidatedRequest { entry, protocol, timeout_ms, is_connected, may_be_restart })
 }
 
-/// Makes one attempt to register `entry`, reusing the instance's session if it has one. Sets
-/// `caller.session` to the session that it uses.
+/// Makes one attempt to register, reusing the instance's session if it has one.
 async fn try_register(
     node: &Node,
-    caller: &mut Caller,
-    entry: &NewRegistration,
-    timeout_ms: u32,
-    protocol: Protocol,
-    is_connected: bool,
+    mut caller: Caller,
+    request: &ValidatedRequest,
 ) -> Result<(), ServiceError> {
+    let ValidatedRequest { ref entry, timeout_ms, is_connected, .. } = *request;
     let tree = node.local();
-    caller.session = owner_if_same_protocol(&tree, &entry.path, protocol)
+    caller.session = request
+        .current_session(&tree)
         .or_else(|| drained_session(&tree, &entry.path).filter(|_| is_connected))
         .unwrap_or(SessionId::NONE);
     let old_timeout_ms = tree.session(caller.session).map(|record| record.timeout_ms());
@@ -180,7 +202,7 @@ async fn try_register(
     // This is a new registration, so keep or discard the overrides that an earlier one left behind.
     if owner_of(&tree, &entry.path).is_none() {
         admin::instance_overrides(&tree, &entry.path, Some(&entry.data))
-            .before_register(node, caller)
+            .before_register(node, &caller)
             .await;
     }
 
@@ -194,9 +216,9 @@ async fn try_register(
     }
 
     if old_timeout_ms.is_some_and(|old_timeout_ms| old_timeout_ms != timeout_ms) {
-        set_timeout(node, caller, timeout_ms).await?;
+        set_timeout(node, &caller, timeout_ms).await?;
     }
-    register_in_session(node, caller, entry, None, timeout_ms).await?;
+    register_in_session(node, &mut caller, entry, None, timeout_ms).await?;
     node.sessions().touch(caller.session);
     Ok(())
 }
