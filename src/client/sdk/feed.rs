@@ -35,9 +35,14 @@ struct FeedStream {
     is_stale: bool,
 }
 
-/// A message from a reader task: the index of its stream, the update, and the stream's position
-/// after the update.
-type Message = (usize, Result<StreamUpdate<FollowedEvent>, Error>, Option<u64>);
+/// A message from a reader task.
+struct Message {
+    /// The index of the task's stream.
+    index: usize,
+    update: Result<StreamUpdate<FollowedEvent>, Error>,
+    /// The stream's position after the update.
+    since: Option<u64>,
+}
 
 impl Feed {
     /// Subscribes to `services`. Each resumes from its zxid in `positions`, or starts with a
@@ -97,7 +102,7 @@ impl Feed {
 
     /// Returns the next update. After an error, the feed must not be used again. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<StreamUpdate<FollowedEvent>, Error> {
-        let Some((index, update, since)) = self.received.recv().await else {
+        let Some(Message { index, update, since }) = self.received.recv().await else {
             // There are no streams, because there are no valid services.
             return std::future::pending().await;
         };
@@ -135,7 +140,8 @@ async fn forward_events(
     loop {
         let update = watch.next_update().await;
         let has_failed = update.is_err();
-        if sender.send((index, update, watch.since())).await.is_err() || has_failed {
+        if sender.send(Message { index, update, since: watch.since() }).await.is_err() || has_failed
+        {
             return;
         }
     }

@@ -72,14 +72,21 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
 }
 
+/// A time at which a quorum acknowledged the leader, with the commit index from that leader's
+/// message.
+#[derive(Clone, Copy)]
+struct AcknowledgedCommit {
+    at_ms: u64,
+    commit: u64,
+}
+
 /// Tracks how stale this node's state may be.
 #[derive(Default)]
 struct LeaderContact {
     /// When a quorum last acknowledged a leader that this node was following.
     leader_acked_at_ms: Option<u64>,
-    /// A time at which a quorum acknowledged the leader, with the commit index from that leader's
-    /// message. Cleared once this node has applied that index.
-    pending: Option<(u64, u64)>,
+    /// Cleared once this node has applied its commit index.
+    pending: Option<AcknowledgedCommit>,
     /// The latest `pending` time whose commit index this node has applied.
     fresh_at_ms: Option<u64>,
 }
@@ -221,14 +228,14 @@ impl Consensus {
         // Do not replace a pending commit index. On a lagging node, it would keep moving out of
         // reach.
         if let Some(commit) = commit.filter(|_| contact.pending.is_none()) {
-            contact.pending = Some((at_ms, commit));
+            contact.pending = Some(AcknowledgedCommit { at_ms, commit });
             self.update_freshness(&mut contact);
         }
     }
 
     /// Advances `fresh_at_ms` if the pending commit index has been applied.
     fn update_freshness(&self, contact: &mut LeaderContact) {
-        if let Some((at_ms, commit)) = contact.pending
+        if let Some(AcknowledgedCommit { at_ms, commit }) = contact.pending
             && self.last_applied().map(|id| id.index) >= Some(commit)
         {
             contact.fresh_at_ms = contact.fresh_at_ms.max(Some(at_ms));

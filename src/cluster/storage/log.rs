@@ -142,18 +142,26 @@ pub struct Log {
     tend_failed: bool,
 }
 
+/// The entries in one file of the log.
+#[derive(Clone, Copy)]
+struct FileExtent {
+    file: u64,
+    /// The index after the highest entry that the file holds.
+    end: u64,
+}
+
 /// The range of entries that is on disk. This can lag behind what readers see.
 #[derive(Default)]
 pub(super) struct Extent {
     /// The index after the last entry.
     pub(super) end: u64,
-    /// The files, oldest first, each with the index after the highest entry that it holds.
-    files: VecDeque<(u64, u64)>,
+    /// The files, oldest first.
+    files: VecDeque<FileExtent>,
 }
 
 impl Extent {
     pub(super) fn begin_file(&mut self, file: u64) {
-        self.files.push_back((file, 0));
+        self.files.push_back(FileExtent { file, end: 0 });
     }
 
     /// Accounts for a write that has reached the disk.
@@ -161,7 +169,7 @@ impl Extent {
         match write {
             Write::Append(entries) => {
                 self.end = entries.last().map_or(self.end, |last| last.index + 1);
-                if let Some((_, end)) = self.files.back_mut() {
+                if let Some(FileExtent { end, .. }) = self.files.back_mut() {
                     *end = self.end.max(*end);
                 }
             }
@@ -173,7 +181,7 @@ impl Extent {
     /// Returns the oldest file if all of its entries are at or below `purged`. Never returns the
     /// newest file.
     fn removable_file(&self, purged: u64) -> Option<u64> {
-        let (file, end) = *self.files.front()?;
+        let FileExtent { file, end } = *self.files.front()?;
         (self.files.len() > 1 && end <= purged + 1).then_some(file)
     }
 }

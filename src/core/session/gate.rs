@@ -31,6 +31,13 @@ pub enum Decision {
 /// leader may also have been partitioned.
 const WAKING_MS_MAX: u64 = 1_000;
 
+/// The term in which the deadlines were last restarted, and the time at which they were last used.
+#[derive(Clone, Copy, Debug)]
+struct ValidDeadlines {
+    term: u64,
+    last_used_ms: u64,
+}
+
 /// Decides at each tick whether the deadlines are valid. See rules 3 to 5 in the [module
 /// documentation](super).
 #[derive(Debug)]
@@ -38,9 +45,8 @@ pub struct ExpiryGate {
     gap_ms_max: u64,
     quorum_ack_age_ms_max: u64,
     last_tick_ms: Option<u64>,
-    /// While the deadlines are valid: the term in which they were last restarted, and the time at
-    /// which they were last used.
-    last_valid: Option<(u64, u64)>,
+    /// Set while the deadlines are valid.
+    last_valid: Option<ValidDeadlines>,
     /// When a pause of the process was detected. Cleared once a quorum has acknowledged the leader.
     woken_ms: Option<u64>,
 }
@@ -71,7 +77,7 @@ impl ExpiryGate {
             self.last_tick_ms.replace(now_ms).and_then(|last| now_ms.checked_sub(last));
         let mut valid = self
             .last_valid
-            .filter(|(term, _)| Some(*term) == observation.leading_term && elapsed_ms.is_some());
+            .filter(|valid| Some(valid.term) == observation.leading_term && elapsed_ms.is_some());
 
         // They survive a pause if a quorum acknowledges the leader soon afterwards. If that takes
         // too long, it may have been more than a pause.
@@ -94,10 +100,10 @@ impl ExpiryGate {
             return Decision::Wait;
         };
 
-        self.last_valid = Some((term, now_ms));
+        self.last_valid = Some(ValidDeadlines { term, last_used_ms: now_ms });
         match (valid, self.woken_ms.take()) {
             (None, _) => Decision::Restart,
-            (Some((_, last_used_ms)), Some(_)) => Decision::Resume(now_ms - last_used_ms),
+            (Some(valid), Some(_)) => Decision::Resume(now_ms - valid.last_used_ms),
             (Some(_), None) => Decision::Expire,
         }
     }

@@ -31,12 +31,20 @@ pub(super) type ServiceId = (String, String);
 /// step notifies all consumers, so there are only a few.
 const RETURN_STEPS: u64 = 5;
 
+/// The instances of one site that a service no longer needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct SiteSurplus {
+    /// When they became unnecessary, in ms on the cluster clock.
+    since_ms: u64,
+    /// How many addresses there were at that time.
+    total: usize,
+}
+
 /// What the planner remembers about a service between runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ServiceMemory {
-    /// For each site with instances that are no longer needed: since when, in ms on the cluster
-    /// clock, and how many addresses there were at that time.
-    surplus: BTreeMap<String, (u64, usize)>,
+    /// The instances that are no longer needed, by site.
+    surplus: BTreeMap<String, SiteSurplus>,
     /// When the plan may change although the tree has not, in ms on the cluster clock.
     pub(super) due_ms: Option<u64>,
     /// The evacuated sites that still receive the service's traffic, each with the reason.
@@ -159,9 +167,10 @@ fn remaining_surplus(
     let mut remaining = Vec::new();
     for (site, addresses) in by_site {
         // Remember the time even after it has run out, in case the removal has to be repeated.
-        let ongoing = earlier.surplus.get(site).filter(|(_, total)| addresses.len() <= *total);
-        let (since_ms, total) = ongoing.copied().unwrap_or((now_ms, addresses.len()));
-        memory.surplus.insert(site.clone(), (since_ms, total));
+        let ongoing = earlier.surplus.get(site).filter(|surplus| addresses.len() <= surplus.total);
+        let SiteSurplus { since_ms, total } =
+            ongoing.copied().unwrap_or(SiteSurplus { since_ms: now_ms, total: addresses.len() });
+        memory.surplus.insert(site.clone(), SiteSurplus { since_ms, total });
 
         let step_ms = |step: u64| since_ms + policy.back_after_ms * step / RETURN_STEPS;
         let Some(next_step) = (1..=RETURN_STEPS).find(|step| now_ms < step_ms(*step)) else {

@@ -37,6 +37,13 @@ impl ImporterReport {
     }
 }
 
+/// The properties of a site that determine which znodes it can import.
+#[derive(Clone, Debug, Default, PartialEq)]
+struct ImportAbilities {
+    can_protect: bool,
+    layouts: Layouts,
+}
+
 /// The position of an import from one site.
 ///
 /// Each request must be sent after the changes from the previous response were applied. A copy then
@@ -50,8 +57,8 @@ pub struct Importer {
     scan: Option<ExportScan>,
     /// Whether the responses so far have included the health of instances.
     has_health: bool,
-    /// Whether this site could protect imports, and its layouts, when the import began.
-    abilities: (bool, Layouts),
+    /// The abilities of this site when the import began.
+    abilities: ImportAbilities,
     /// The exporter's lists with entries that this site has rejected.
     unreadable: BTreeSet<String>,
 }
@@ -81,7 +88,10 @@ impl Importer {
 
     /// Starts over if `tree` can import other znodes than before. Call this before each request.
     pub fn adapt_to(&mut self, tree: &Tree) {
-        let abilities = (tree.has(Feature::ProtectedImports), tree.layouts().clone());
+        let abilities = ImportAbilities {
+            can_protect: tree.has(Feature::ProtectedImports),
+            layouts: tree.layouts().clone(),
+        };
         if abilities != self.abilities {
             *self = Importer { abilities, ..Importer::new(&self.site) };
         }
@@ -89,7 +99,7 @@ impl Importer {
 
     /// Returns what the next request reports to the exporter.
     pub fn report(&self) -> ImporterReport {
-        let (can_protect, _) = self.abilities;
+        let can_protect = self.abilities.can_protect;
         ImporterReport { is_outdated: !can_protect, unreadable: self.unreadable.clone() }
     }
 

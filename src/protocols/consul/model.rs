@@ -46,6 +46,13 @@ impl From<&HealthCheck> for Check {
     }
 }
 
+/// An instance's weights on Consul's scale, by the status of its checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(super) struct ConsulWeights {
+    pub(super) passing: u32,
+    pub(super) warning: u32,
+}
+
 /// An instance's registration data, without its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct ConsulInstance {
@@ -64,8 +71,7 @@ pub(super) struct ConsulInstance {
     pub(super) tagged_addresses: BTreeMap<String, (String, u16)>,
     /// The weight on roost's scale.
     pub(super) weight: u32,
-    /// Consul's `Passing` and `Warning` weights.
-    pub(super) weights: (u32, u32),
+    pub(super) weights: ConsulWeights,
     pub(super) enable_tag_override: bool,
 }
 
@@ -117,7 +123,10 @@ impl CatalogEntry {
             named_node: node_copy.map(|copy| Box::new(copy.node)),
             tagged_addresses: record.tagged_addresses,
             weight: instance.weight,
-            weights: (passing, record.warning_weight.unwrap_or(1).min(passing)),
+            weights: ConsulWeights {
+                passing,
+                warning: record.warning_weight.unwrap_or(1).min(passing),
+            },
             enable_tag_override: record.enable_tag_override,
         };
 
@@ -225,8 +234,8 @@ impl CatalogEntry {
     pub(super) fn with_weight_unit(&self, unit: u32) -> CatalogEntry {
         let mut entry = self.clone();
         let passing = self.instance.weight / unit;
-        let warning = self.instance.weights.1.saturating_mul(WEIGHT_SCALE / unit);
-        entry.instance.weights = (passing, warning.min(passing));
+        let warning = self.instance.weights.warning.saturating_mul(WEIGHT_SCALE / unit);
+        entry.instance.weights = ConsulWeights { passing, warning: warning.min(passing) };
         entry
     }
 }
@@ -272,7 +281,7 @@ impl ConsulInstance {
     }
 
     fn weights_json(&self) -> Value {
-        json!({ "Passing": self.weights.0, "Warning": self.weights.1 })
+        json!({ "Passing": self.weights.passing, "Warning": self.weights.warning })
     }
 }
 
@@ -413,7 +422,7 @@ mod tests {
             port: 8080,
             tags: vec!["v1".to_owned()],
             meta: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
-            weights: (1, 1),
+            weights: ConsulWeights { passing: 1, warning: 1 },
             ..ConsulInstance::default()
         };
         let entry = CatalogEntry {

@@ -197,7 +197,7 @@ impl Candidate {
         let range = candidate_range(name);
         let has_new_lease = lease.is_none();
         if has_new_lease {
-            lease = grant_lease(&client, lease, DEFAULT_TTL_S).await?.0;
+            lease = grant_lease(&client, lease, DEFAULT_TTL_S).await?.session;
         }
 
         // Create the key unless it exists, and read it back.

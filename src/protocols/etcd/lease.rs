@@ -56,20 +56,26 @@ pub(super) fn add(methods: MethodRouter) -> MethodRouter {
 }
 
 async fn grant(client: EtcdClient, request: LeaseGrantRequest) -> Result<LeaseResponse, Status> {
-    let (session, timeout_ms, zxid) =
+    let GrantedLease { session, timeout_ms, zxid } =
         grant_lease(&client, SessionId::from_lease(request.ID), request.TTL).await?;
     client.node().access().record_client(session, &client.authority);
     let header = client.server.header(zxid);
     Ok(LeaseResponse { header, ID: session.lease_number(), TTL: to_seconds(timeout_ms) })
 }
 
-/// Grants a lease with the ID `lease`, or with the next free ID for [`SessionId::NONE`]. Returns
-/// its session, its timeout in milliseconds, and the zxid.
+/// A new lease, and the transaction that granted it.
+pub(super) struct GrantedLease {
+    pub(super) session: SessionId,
+    pub(super) timeout_ms: u32,
+    pub(super) zxid: Zxid,
+}
+
+/// Grants a lease with the ID `lease`, or with the next free ID for [`SessionId::NONE`].
 pub(super) async fn grant_lease(
     client: &EtcdClient,
     lease: SessionId,
     ttl_s: i64,
-) -> Result<(SessionId, u32, Zxid), Status> {
+) -> Result<GrantedLease, Status> {
     let timeout_ms = ttl_s.max(TTL_S_MIN).checked_mul(1_000);
     let timeout_ms = timeout_ms.and_then(|ms| u32::try_from(ms).ok());
     let timeout_ms = timeout_ms.ok_or(EtcdError::TtlTooLarge)?;
@@ -77,7 +83,7 @@ pub(super) async fn grant_lease(
     let password = client.node().sessions().new_password();
     let err = match client.submit(Op::Grant { lease, timeout_ms, password }).await? {
         (Ok(Reply::Session { session, timeout_ms }), zxid) => {
-            return Ok((session, timeout_ms, zxid));
+            return Ok(GrantedLease { session, timeout_ms, zxid });
         }
         (Ok(_), _) => EtcdError::TimedOut,
         (Err(Code::NodeExists), _) => EtcdError::LeaseExists,

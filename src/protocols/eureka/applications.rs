@@ -46,8 +46,13 @@ impl EurekaRegistration {
 
 type Key = (Arc<str>, ZnodePath);
 type Members = BTreeMap<Key, Arc<EurekaRegistration>>;
-/// Registrations that the next state adds (`true`) or removes (`false`).
-type ChangedMembers = Vec<(Key, Arc<EurekaRegistration>, bool)>;
+
+/// A registration that the next state adds or removes.
+struct ChangedMember {
+    key: Key,
+    member: Arc<EurekaRegistration>,
+    is_present: bool,
+}
 
 /// An application: all services whose names differ only in case.
 #[derive(Default)]
@@ -91,12 +96,12 @@ impl App {
 
     /// Applies added and removed registrations, and returns the instances that changed for clients.
     /// The cost is linear in the number of registrations at the affected addresses.
-    fn apply_changes(&mut self, changed: ChangedMembers) -> Vec<ChangedInstance> {
+    fn apply_changes(&mut self, changed: Vec<ChangedMember>) -> Vec<ChangedInstance> {
         let mut visibility = Vec::new();
         let mut addresses = BTreeSet::new();
 
         // Update the address index.
-        for (key, member, is_present) in changed {
+        for ChangedMember { key, member, is_present } in changed {
             for address in &member.addresses {
                 let members = self.by_address.entry(address.clone()).or_default();
                 if is_present {
@@ -180,7 +185,7 @@ fn visible_keys(members: &Members) -> BTreeSet<&Key> {
 pub(super) struct Applications {
     apps: BTreeMap<Arc<str>, App>,
     /// The changes that the next state will apply, by application.
-    pending: BTreeMap<Arc<str>, ChangedMembers>,
+    pending: BTreeMap<Arc<str>, Vec<ChangedMember>>,
 
     /// The number of instances per status, from which the hash code is computed.
     status_counts: BTreeMap<&'static str, usize>,
@@ -267,7 +272,7 @@ impl Projection for Applications {
         is_present: bool,
     ) {
         let pending = self.pending.entry(app_name(&key.0).into()).or_default();
-        pending.push((key.clone(), registration, is_present));
+        pending.push(ChangedMember { key: key.clone(), member: registration, is_present });
     }
 
     fn note_state(&mut self, zxid: Zxid, wall_ms: u64) {

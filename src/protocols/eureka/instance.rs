@@ -32,7 +32,7 @@ const DURATION_S_DEFAULT: u64 = 90;
 /// The heartbeat interval for a client that specifies none, in seconds.
 const RENEWAL_S_DEFAULT: u32 = 30;
 /// The `securePort` that Spring clients register when they do not use TLS.
-const SECURE_PORT_DEFAULT: (u16, bool) = (443, false);
+const SECURE_PORT_DEFAULT: EurekaPort = EurekaPort::disabled(443);
 /// The Eureka-specific string fields, which are stored and returned unchanged.
 const STRING_FIELDS: [&str; 9] = [
     "appGroupName",
@@ -48,6 +48,29 @@ const STRING_FIELDS: [&str; 9] = [
 
 pub(super) type InstanceFields = Map<String, Value>;
 
+/// An instance's `port` or `securePort`. It is stored as a pair, such as `[443,false]`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+struct EurekaPort {
+    number: u16,
+    is_enabled: bool,
+}
+
+impl EurekaPort {
+    const fn enabled(number: u16) -> EurekaPort {
+        EurekaPort { number, is_enabled: true }
+    }
+
+    const fn disabled(number: u16) -> EurekaPort {
+        EurekaPort { number, is_enabled: false }
+    }
+}
+
+impl Serialize for EurekaPort {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        (self.number, self.is_enabled).serialize(serializer)
+    }
+}
+
 /// The fields of an instance that have no equivalent in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -56,12 +79,11 @@ pub(super) struct EurekaMetadata {
     /// The registered `ipAddr`, if the registry normalized it or it is a host name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     ip_addr: Option<String>,
-    /// The port number and whether it is enabled. Omitted if it is enabled and equals the
-    /// registry's port.
+    /// Omitted if it is enabled and equals the registry's port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    port: Option<(u16, bool)>,
+    port: Option<EurekaPort>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    secure_port: Option<(u16, bool)>,
+    secure_port: Option<EurekaPort>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     status: Option<EurekaOnlyStatus>,
     data_center: DataCenter,
@@ -109,7 +131,7 @@ impl EurekaMetadata {
     /// Returns the enabled ports, which may differ from the one that the registry has.
     pub(super) fn enabled_ports(&self) -> impl Iterator<Item = u16> {
         let ports = [self.port, self.secure_port].into_iter().flatten();
-        ports.filter(|(_, is_enabled)| *is_enabled).map(|(port, _)| port)
+        ports.filter(|port| port.is_enabled).map(|port| port.number)
     }
 }
 
@@ -180,8 +202,8 @@ pub(super) fn parse_registration(
     let secure_port = parse_port(fields, "securePort")?;
 
     // Register the first enabled port. If neither is enabled, fall back to `port`.
-    let enabled = [port, secure_port].into_iter().flatten().find(|(_, is_enabled)| *is_enabled);
-    let (number, _) = enabled.or(port).unwrap_or_default();
+    let enabled = [port, secure_port].into_iter().flatten().find(|port| port.is_enabled);
+    let number = enabled.or(port).map_or(0, |port| port.number);
     ensure!(
         number != 0,
         "port is 0 or missing: an instance needs an enabled port or securePort between 1 and \
@@ -215,7 +237,8 @@ pub(super) fn parse_registration(
         host_name,
         ip_addr: Some(ip).filter(|ip| *ip != host || ip.parse::<IpAddr>().is_err()),
         // An instance without a `port` has an enabled `securePort`.
-        port: Some(port.unwrap_or((number, false))).filter(|port| *port != (number, true)),
+        port: Some(port.unwrap_or(EurekaPort::disabled(number)))
+            .filter(|port| *port != EurekaPort::enabled(number)),
         secure_port,
         status: eureka_status,
         data_center,
@@ -276,7 +299,7 @@ fn string_field(fields: &InstanceFields, name: &str) -> Option<String> {
 
 /// Parses a port, given as `{"$": 8080, "@enabled": "true"}` or as a plain number. By default,
 /// `port` is enabled and `securePort` is not.
-fn parse_port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>, String> {
+fn parse_port(fields: &InstanceFields, name: &str) -> Result<Option<EurekaPort>, String> {
     let (number, is_enabled) = match fields.get(name) {
         None | Some(Value::Null) => return Ok(None),
         Some(Value::Object(port)) => (string_field(port, "$"), string_field(port, "@enabled")),
@@ -285,7 +308,7 @@ fn parse_port(fields: &InstanceFields, name: &str) -> Result<Option<(u16, bool)>
 
     let is_enabled = is_enabled.map_or(name == "port", |flag| flag.eq_ignore_ascii_case("true"));
     let number = number.unwrap_or_default();
-    let parsed = number.parse().map(|number| Some((number, is_enabled)));
+    let parsed = number.parse().map(|number| Some(EurekaPort { number, is_enabled }));
     parsed.map_err(|_| format!("{name} is {number:?}: expected a number from 0 to 65535"))
 }
 
@@ -346,7 +369,7 @@ pub(super) fn render_instance(facts: &InstanceFacts<'_>) -> (&'static str, Insta
     });
     let metadata = instance.metadata.iter().filter(|(key, _)| !is_protocol_specific_key(key));
     let metadata = metadata.map(|(key, value)| (key.clone(), Value::from(&**value)));
-    let port = |(number, is_enabled): (u16, bool)| json!({"$": number, "@enabled": is_enabled.to_string()});
+    let port = |EurekaPort { number, is_enabled }| json!({"$": number, "@enabled": is_enabled.to_string()});
 
     // The host may be a name. It is passed on as is, because its IP address is unknown.
     let bare = bare_host(&instance.host);
@@ -363,7 +386,7 @@ pub(super) fn render_instance(facts: &InstanceFacts<'_>) -> (&'static str, Insta
         ("ipAddr", json!(ip)),
         ("status", json!(status)),
         ("overriddenStatus", json!(if facts.is_overridden { status } else { "UNKNOWN" })),
-        ("port", port(eureka.port.unwrap_or((instance.port, true)))),
+        ("port", port(eureka.port.unwrap_or(EurekaPort::enabled(instance.port)))),
         ("securePort", port(eureka.secure_port.unwrap_or(SECURE_PORT_DEFAULT))),
         ("countryId", json!(eureka.country_id.unwrap_or(1))),
         ("dataCenterInfo", center),
@@ -446,6 +469,13 @@ mod tests {
             created_ms: 5,
             changed_ms: 7,
         })
+    }
+
+    #[test]
+    fn a_port_is_stored_as_a_pair() {
+        let port: EurekaPort = serde_json::from_str("[443,false]").unwrap();
+        assert_eq!(port, EurekaPort::disabled(443));
+        assert_eq!(serde_json::to_string(&port).unwrap(), "[443,false]");
     }
 
     #[test]

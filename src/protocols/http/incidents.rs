@@ -165,9 +165,10 @@ impl<'a> IncidentBody<'a> {
                 by: set_by.clone(),
                 note: reason.clone(),
             });
-        let services = incident.services.iter().take(LISTED_MAX).map(|&(index, instances)| {
+        let services = incident.services.iter().take(LISTED_MAX).map(|impact| {
+            let instances = impact.instances;
             let ServiceCondition { namespace, name, condition, providers, .. } =
-                &fleet.services[index];
+                &fleet.services[impact.index];
             ConcernedService {
                 namespace,
                 name,
@@ -303,7 +304,7 @@ fn merge_incidents(
     });
 
     let service_names = |incident: &Incident| -> Vec<String> {
-        incident.services.iter().map(|(index, _)| fleet.services[*index].full_name()).collect()
+        incident.services.iter().map(|impact| fleet.services[impact.index].full_name()).collect()
     };
     let covered: BTreeSet<String> = incidents.iter().flat_map(service_names).collect();
 

@@ -164,15 +164,21 @@ impl InstanceParams {
         self.weight.map(to_registry_weight)
     }
 
-    /// Returns the time without a heartbeat after which the instance is unhealthy, and the
-    /// additional time after which it is removed.
-    pub(super) fn timeouts_ms(&self) -> (u64, u64) {
+    pub(super) fn timeouts(&self) -> BeatTimeouts {
         let unhealthy_ms =
             preserved_ms(&self.metadata, "heart.beat.timeout").unwrap_or(DEFAULT_BEAT_TIMEOUT_MS);
         let removed_ms =
             preserved_ms(&self.metadata, "ip.delete.timeout").unwrap_or(DEFAULT_DELETE_TIMEOUT_MS);
-        (unhealthy_ms, removed_ms.saturating_sub(unhealthy_ms))
+        BeatTimeouts { unhealthy_ms, grace_ms: removed_ms.saturating_sub(unhealthy_ms) }
     }
+}
+
+/// How long an instance lasts without a heartbeat.
+pub(super) struct BeatTimeouts {
+    /// The time after which it is unhealthy.
+    pub(super) unhealthy_ms: u64,
+    /// The additional time after which it is removed.
+    pub(super) grace_ms: u64,
 }
 
 /// Builds the TCP check for a persistent instance.
@@ -329,7 +335,8 @@ mod tests {
     fn metadata_overrides_the_heartbeat_timeouts() {
         let timings = |metadata: Value| {
             let instance = read(json!({"ip": "h", "port": 1, "metadata": metadata})).unwrap();
-            (beat_interval_ms(&instance.metadata), instance.timeouts_ms())
+            let BeatTimeouts { unhealthy_ms, grace_ms } = instance.timeouts();
+            (beat_interval_ms(&instance.metadata), (unhealthy_ms, grace_ms))
         };
         assert_eq!(timings(json!({})), (5_000, (15_000, 15_000)));
 

@@ -6,7 +6,7 @@ use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
-use super::instance::InstanceParams;
+use super::instance::{BeatTimeouts, InstanceParams};
 use super::name::ServiceName;
 use super::{NacosServer, increment};
 use crate::services::registration::{
@@ -71,7 +71,8 @@ pub(super) async fn register(
 ) -> Result<ZnodePath, ServiceError> {
     let node = server.node();
     let tree = server.node().local();
-    let ((unhealthy_ms, grace_ms), is_ephemeral) = (instance.timeouts_ms(), instance.is_ephemeral);
+    let BeatTimeouts { unhealthy_ms, grace_ms } = instance.timeouts();
+    let is_ephemeral = instance.is_ephemeral;
 
     // Reuse the path of an existing registration, which may differ in the cluster.
     let path = instance_path(&tree, name, &instance)?;

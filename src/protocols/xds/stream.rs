@@ -108,6 +108,14 @@ fn serve(server: XdsServer, variant: Variant, request: Request) -> Response {
     }))
 }
 
+/// How far a stream has read the change logs.
+#[derive(Clone, Copy)]
+struct ChangeLogPosition {
+    /// A hash of the client's visibility at that time.
+    visibility: u64,
+    zxid: Zxid,
+}
+
 /// The state of one xDS stream.
 struct ResourceStream {
     server: XdsServer,
@@ -132,9 +140,8 @@ struct ResourceStream {
     /// The listeners and clusters that the client has named, pre-encoded for state-of-the-world
     /// responses.
     named: HashMap<ResourceKind, ResourceSet>,
-    /// When watching all services: a hash of the client's visibility, and the zxid up to which
-    /// changes have been read from the change logs.
-    position: Option<(u64, Zxid)>,
+    /// Set when watching all services.
+    position: Option<ChangeLogPosition>,
     /// Keeps the client's view of all services from being evicted from the catalog.
     _view: Weak<Mutex<ServiceIndex<XdsProjection>>>,
     /// The earliest time for the next response with all clusters.
@@ -410,11 +417,11 @@ impl ResourceStream {
 
         // The previous position is valid only if the client's visibility is still the same. Without
         // a valid position, or if a log does not reach back that far, `changed` returns `None`.
-        let current = (hash(&view.visibility), projection.zxid);
+        let current =
+            ChangeLogPosition { visibility: hash(&view.visibility), zxid: projection.zxid };
         let previous = self.position.replace(current);
-        let since =
-            previous.filter(|(visibility, _)| *visibility == current.0).map(|(_, zxid)| zxid);
-        let changed = |log: &ChangeLog| since.and_then(|zxid| log.since(zxid));
+        let since = previous.filter(|previous| previous.visibility == current.visibility);
+        let changed = |log: &ChangeLog| since.and_then(|position| log.since(position.zxid));
 
         match changed(&projection.changed_endpoints) {
             Some(changed) => endpoints.mark_changed(changed),

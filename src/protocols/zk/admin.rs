@@ -11,10 +11,10 @@ use serde_json::{Map, Value, json};
 
 use roost_core::types::{AclId, MemberStatus, SessionId, map_of};
 
-use super::ZkServer;
 use super::measures;
-use super::meters::ConnectionStats;
-use super::report;
+use super::meters::{ConnectionStats, LatencySummary, MessageSizes, PacketCounts};
+use super::report::{self, DirSizes};
+use super::{ConnectionsByOrigin, ZkServer};
 
 /// Produces a command's output for a client with the given identities.
 type CommandHandler<T> = fn(&ZkServer, &[AclId]) -> T;
@@ -35,7 +35,7 @@ pub(super) static COMMANDS: [Command; 23] = [
         json!({ "connections": connections, "secure_connections": [] })
     }),
     (&["dirs"], Some(report::dirs), |server, _| {
-        let (snapshots, log) = report::dir_bytes(server);
+        let DirSizes { snapshots, log } = report::dir_bytes(server);
         json!({ "datadir_size": snapshots, "logdir_size": log })
     }),
     (&["dump"], Some(report::dump), dump),
@@ -139,7 +139,7 @@ fn configuration(server: &ZkServer, _: &[AclId]) -> Value {
 
 /// Returns the brief form of a connection's statistics.
 fn brief_connection(stats: &ConnectionStats) -> Value {
-    let (received, sent) = stats.packets();
+    let PacketCounts { received, sent } = stats.packets();
     json!({
         "remote_socket_address": stats.peer.to_string(),
         "interest_ops": 1,
@@ -152,7 +152,7 @@ fn brief_connection(stats: &ConnectionStats) -> Value {
 fn full_connection(server: &ZkServer, stats: &ConnectionStats) -> Value {
     let mut fields = brief_connection(stats);
     if !stats.session().is_none() {
-        let (min, avg, max) = stats.latency.lock().summary_ms();
+        let LatencySummary { min, avg, max } = stats.latency.lock().summary_ms();
         fields["session_id"] = json!(stats.session().0);
         fields["last_operation"] = json!(report::opcode_name(stats.last_op.load(Relaxed)));
         fields["established"] = json!(stats.established_ms.load(Relaxed));
@@ -169,9 +169,9 @@ fn full_connection(server: &ZkServer, stats: &ConnectionStats) -> Value {
 }
 
 /// Renders the last, minimum and maximum size under ZooKeeper's names, or -1 if there are none.
-fn buffer_stats<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
+fn buffer_stats<T: Serialize>(sizes: Option<MessageSizes<T>>) -> Value {
     let [last, min, max] = match sizes {
-        Some((last, min, max)) => [json!(last), json!(min), json!(max)],
+        Some(MessageSizes { last, min, max }) => [json!(last), json!(min), json!(max)],
         None => [-1, -1, -1].map(Value::from),
     };
     json!({ "last_buffer_size": last, "min_buffer_size": min, "max_buffer_size": max })
@@ -179,10 +179,10 @@ fn buffer_stats<T: Serialize>(sizes: Option<(T, T, T)>) -> Value {
 
 fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
     let tree = server.node.local();
-    let (received, sent) = server.metrics.packets();
-    let (min, avg, max) = server.metrics.latency.lock().summary_ms();
-    let (snapshot_bytes, log_bytes) = report::dir_bytes(server);
-    let (local, remote) = server.connections_by_origin();
+    let PacketCounts { received, sent } = server.metrics.packets();
+    let LatencySummary { min, avg, max } = server.metrics.latency.lock().summary_ms();
+    let DirSizes { snapshots: snapshot_bytes, log: log_bytes } = report::dir_bytes(server);
+    let ConnectionsByOrigin { local, remote } = server.connections_by_origin();
     let responses = buffer_stats(*server.metrics.responses.lock());
 
     let mut stats = json!({
@@ -211,8 +211,8 @@ fn server_stats(server: &ZkServer, _: &[AclId]) -> Value {
         "node_count": tree.znode_count(),
     });
 
-    if let Some(proposals) = server.node.monitoring().stats().leading_proposal_bytes() {
-        stats["proposal_stats"] = buffer_stats(Some(proposals));
+    if let Some((last, min, max)) = server.node.monitoring().stats().leading_proposal_bytes() {
+        stats["proposal_stats"] = buffer_stats(Some(MessageSizes { last, min, max }));
     }
     stats
 }

@@ -13,10 +13,10 @@ use roost_core::limits::WATCHES_MAX;
 use roost_core::types::AclId;
 use roost_net::process;
 
-use super::ZkServer;
 use super::limits::ZK_CONNECTIONS_MAX;
-use super::meters::Latency;
+use super::meters::{Latency, LatencySummary, MessageSizes, PacketCounts};
 use super::report::{VERSION, format_mean, mode};
+use super::{ConnectionsByOrigin, ZkServer};
 
 /// A summary metric: the sum of many samples, and their count and bounds if known.
 struct MetricSummary {
@@ -54,7 +54,7 @@ fn summaries(server: &ZkServer) -> Vec<MetricSummary> {
     let measures = server.node.monitoring().stats();
     let latency = |sum, count, latency: &Mutex<Latency>| {
         let latency = *latency.lock();
-        let (min, _, max) = latency.summary_ms();
+        let LatencySummary { min, max, .. } = latency.summary_ms();
         let sum = (sum, latency.sum_us as f64 / 1e3);
         let count = Some((count, latency.count));
         MetricSummary { sum, count, bounds: Some((min, max)) }
@@ -114,16 +114,16 @@ pub(super) fn for_mntr(server: &ZkServer) -> Vec<(String, f64)> {
 fn gauges(server: &ZkServer) -> Vec<Gauge> {
     let tree = server.node.local();
     let metrics = &server.metrics;
-    let (min, avg, max) = metrics.latency.lock().summary_ms();
-    let (received, sent) = metrics.packets();
+    let LatencySummary { min, avg, max } = metrics.latency.lock().summary_ms();
+    let PacketCounts { received, sent } = metrics.packets();
     let (_, paths, watches) = server.node.watching().watch_counts();
-    let (local, remote) = server.connections_by_origin();
+    let ConnectionsByOrigin { local, remote } = server.connections_by_origin();
 
     // The sizes of the last, the smallest and the largest response. Their gauges are -1 until there
     // has been a response.
     let responses = *metrics.responses.lock();
     let response =
-        |select: fn((u64, u64, u64)) -> u64| responses.map_or(-1.0, |sizes| select(sizes) as f64);
+        |select: fn(MessageSizes<u64>) -> u64| responses.map_or(-1.0, |sizes| select(sizes) as f64);
     let count = |counter: &std::sync::atomic::AtomicU64| counter.load(Relaxed) as f64;
 
     let mut gauges = vec![
@@ -133,9 +133,9 @@ fn gauges(server: &ZkServer) -> Vec<Gauge> {
         ("packets_received", received as f64),
         ("packets_sent", sent as f64),
         ("bytes_received_count", count(&metrics.received_bytes)),
-        ("last_client_response_size", response(|sizes| sizes.0)),
-        ("min_client_response_size", response(|sizes| sizes.1)),
-        ("max_client_response_size", response(|sizes| sizes.2)),
+        ("last_client_response_size", response(|sizes| sizes.last)),
+        ("min_client_response_size", response(|sizes| sizes.min)),
+        ("max_client_response_size", response(|sizes| sizes.max)),
         ("num_alive_connections", (local + remote) as f64),
         ("non_mtls_local_conn_count", local as f64),
         ("non_mtls_remote_conn_count", remote as f64),

@@ -17,9 +17,8 @@ pub(super) struct ZkMetrics {
     pub(super) latency: Mutex<Latency>,
     pub(super) reads: Mutex<Latency>,
     pub(super) updates: Mutex<Latency>,
-    /// The size of the last, the smallest and the largest reply in bytes, without the length
-    /// prefix.
-    pub(super) responses: Mutex<Option<(u64, u64, u64)>>,
+    /// The sizes of the replies, without the length prefix.
+    pub(super) responses: Mutex<Option<MessageSizes<u64>>>,
     /// The total size of all requests.
     pub(super) received_bytes: AtomicU64,
 
@@ -33,9 +32,9 @@ pub(super) struct ZkMetrics {
     /// The size of the largest reply with a list of names, in bytes.
     pub(super) longest_list: AtomicU64,
     /// The packets received and sent by connections that have been closed or reset.
-    retired_packets: (AtomicU64, AtomicU64),
+    retired_packets: PacketCounters,
     /// The packets received and sent before the last reset.
-    packets_at_reset: (AtomicU64, AtomicU64),
+    packets_at_reset: PacketCounters,
     connections: Mutex<Connections>,
 }
 
@@ -68,10 +67,54 @@ impl Latency {
         self.sum_us += other.sum_us;
     }
 
-    /// Returns the minimum, mean and maximum, in milliseconds.
-    pub(super) fn summary_ms(self) -> (u64, f64, u64) {
-        let mean = self.sum_us as f64 / self.count.max(1) as f64 / 1e3;
-        (self.min_us / 1_000, mean, self.max_us / 1_000)
+    pub(super) fn summary_ms(self) -> LatencySummary {
+        let avg = self.sum_us as f64 / self.count.max(1) as f64 / 1e3;
+        LatencySummary { min: self.min_us / 1_000, avg, max: self.max_us / 1_000 }
+    }
+}
+
+/// A [`Latency`] as ZooKeeper reports it, in milliseconds.
+pub(super) struct LatencySummary {
+    pub(super) min: u64,
+    pub(super) avg: f64,
+    pub(super) max: u64,
+}
+
+/// The sizes of the last, the smallest and the largest message, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct MessageSizes<T> {
+    pub(super) last: T,
+    pub(super) min: T,
+    pub(super) max: T,
+}
+
+/// The numbers of packets from and to clients.
+#[derive(Clone, Copy)]
+pub(super) struct PacketCounts {
+    pub(super) received: u64,
+    pub(super) sent: u64,
+}
+
+/// [`PacketCounts`] that several threads update.
+#[derive(Default)]
+struct PacketCounters {
+    received: AtomicU64,
+    sent: AtomicU64,
+}
+
+impl PacketCounters {
+    fn load(&self) -> PacketCounts {
+        PacketCounts { received: self.received.load(Relaxed), sent: self.sent.load(Relaxed) }
+    }
+
+    fn store(&self, counts: PacketCounts) {
+        self.received.store(counts.received, Relaxed);
+        self.sent.store(counts.sent, Relaxed);
+    }
+
+    fn add(&self, counts: PacketCounts) {
+        self.received.fetch_add(counts.received, Relaxed);
+        self.sent.fetch_add(counts.sent, Relaxed);
     }
 }
 
@@ -149,8 +192,8 @@ impl ConnectionStats {
         self.established_ms.store(wall_ms, Relaxed);
     }
 
-    pub(super) fn packets(&self) -> (u64, u64) {
-        (self.received.load(Relaxed), self.sent.load(Relaxed))
+    pub(super) fn packets(&self) -> PacketCounts {
+        PacketCounts { received: self.received.load(Relaxed), sent: self.sent.load(Relaxed) }
     }
 
     /// Returns the connection's session, or [`SessionId::NONE`] before it has one.
@@ -159,11 +202,11 @@ impl ConnectionStats {
     }
 
     /// Resets the counters, and returns the number of packets received and sent until now.
-    fn reset(&self) -> (u64, u64) {
+    fn reset(&self) -> PacketCounts {
         self.pings.store(0, Relaxed);
         *self.latency.lock() = Latency::default();
         self.record_reply(-1, 0, 0);
-        (self.received.swap(0, Relaxed), self.sent.swap(0, Relaxed))
+        PacketCounts { received: self.received.swap(0, Relaxed), sent: self.sent.swap(0, Relaxed) }
     }
 }
 
@@ -187,8 +230,7 @@ impl Drop for ConnectionSlot {
         }
 
         self.metrics.dropped.fetch_add(1, Relaxed);
-        self.metrics.retired_packets.0.fetch_add(self.stats.received.load(Relaxed), Relaxed);
-        self.metrics.retired_packets.1.fetch_add(self.stats.sent.load(Relaxed), Relaxed);
+        self.metrics.retired_packets.add(self.stats.packets());
     }
 }
 
@@ -235,8 +277,9 @@ impl ZkMetrics {
 
     pub(super) fn record_response_size(&self, bytes: u64) {
         let mut sizes = self.responses.lock();
-        let (_, min, max) = sizes.unwrap_or((bytes, bytes, bytes));
-        *sizes = Some((bytes, min.min(bytes), max.max(bytes)));
+        let min = sizes.map_or(bytes, |sizes| sizes.min.min(bytes));
+        let max = sizes.map_or(bytes, |sizes| sizes.max.max(bytes));
+        *sizes = Some(MessageSizes { last: bytes, min, max });
     }
 
     pub(super) fn record_event(&self, event: EventType) {
@@ -253,22 +296,24 @@ impl ZkMetrics {
     }
 
     /// Returns the packets received and sent since the start or the last reset.
-    pub(super) fn packets(&self) -> (u64, u64) {
-        let (received, sent) = self.total_packets();
-        let before_received = &self.packets_at_reset.0;
-        let before_sent = &self.packets_at_reset.1;
-        (
-            received.saturating_sub(before_received.load(Relaxed)),
-            sent.saturating_sub(before_sent.load(Relaxed)),
-        )
+    pub(super) fn packets(&self) -> PacketCounts {
+        let total = self.total_packets();
+        let before = self.packets_at_reset.load();
+        PacketCounts {
+            received: total.received.saturating_sub(before.received),
+            sent: total.sent.saturating_sub(before.sent),
+        }
     }
 
     /// Returns the packets received and sent since the start.
-    fn total_packets(&self) -> (u64, u64) {
-        let retired = (self.retired_packets.0.load(Relaxed), self.retired_packets.1.load(Relaxed));
-        let open = self.connection_stats();
-        let open = open.iter().map(|stats| stats.packets());
-        open.fold(retired, |total, next| (total.0 + next.0, total.1 + next.1))
+    fn total_packets(&self) -> PacketCounts {
+        let mut total = self.retired_packets.load();
+        for stats in self.connection_stats() {
+            let packets = stats.packets();
+            total.received += packets.received;
+            total.sent += packets.sent;
+        }
+        total
     }
 
     /// Resets the server-wide counters, but not those of the connections.
@@ -277,17 +322,13 @@ impl ZkMetrics {
             *latency.lock() = Latency::default();
         }
         *self.responses.lock() = None;
-        let (received, sent) = self.total_packets();
-        self.packets_at_reset.0.store(received, Relaxed);
-        self.packets_at_reset.1.store(sent, Relaxed);
+        self.packets_at_reset.store(self.total_packets());
     }
 
     /// Resets the counters of the connections, but not the server-wide ones.
     pub(super) fn reset_connections(&self) {
         for stats in self.connection_stats() {
-            let (received, sent) = stats.reset();
-            self.retired_packets.0.fetch_add(received, Relaxed);
-            self.retired_packets.1.fetch_add(sent, Relaxed);
+            self.retired_packets.add(stats.reset());
         }
     }
 }

@@ -82,6 +82,12 @@ pub use interface::{ABOUT, Section};
 pub use serve::serve;
 pub use words::{FourLetterWord, WORDS_DEFAULT, parse_words};
 
+/// The numbers of connections from this node's machine and from other machines.
+struct ConnectionsByOrigin {
+    local: usize,
+    remote: usize,
+}
+
 /// State shared by all ZooKeeper connections.
 pub struct ZkServer {
     node: Node,
@@ -136,12 +142,12 @@ impl ZkServer {
     }
 
     /// Returns the number of local and of remote connections.
-    fn connections_by_origin(&self) -> (usize, usize) {
+    fn connections_by_origin(&self) -> ConnectionsByOrigin {
         let connections = self.metrics.connection_stats();
         let own_ip = self.address.ip();
         let is_local = |ip: std::net::IpAddr| ip.to_canonical().is_loopback() || ip == own_ip;
         let local = connections.iter().filter(|stats| is_local(stats.peer.ip())).count();
-        (local, connections.len() - local)
+        ConnectionsByOrigin { local, remote: connections.len() - local }
     }
 
     fn uptime_ms(&self) -> u64 {

@@ -27,8 +27,21 @@ pub(super) const CONFIG_PATH: &str = "/zookeeper/config";
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Reconfiguration {
     leaving: Vec<NodeId>,
-    /// The new members, each with whether it is a voter.
-    joining: Vec<(Member, bool)>,
+    joining: Vec<MemberSpec>,
+}
+
+/// A member as a request specifies it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct MemberSpec {
+    member: Member,
+    votes: bool,
+}
+
+/// The role that a node has after a request.
+struct ExpectedRole {
+    id: NodeId,
+    /// `Some(true)` for a voter, `Some(false)` for an observer and `None` for a removed member.
+    votes: Option<bool>,
 }
 
 /// Executes `request` for a client with `authority`, and returns once the last member has joined or
@@ -58,9 +71,12 @@ pub(super) async fn execute(
 
     let members = node.cluster().local_status().members;
     let change = plan(&request, &members).ok_or(Code::BadArguments.number())?;
-    let joined = change.joining.iter().map(|(member, votes)| (member.node, Some(*votes)));
-    let left = change.leaving.iter().map(|id| (*id, None));
-    let roles: Vec<(NodeId, Option<bool>)> = joined.chain(left).collect();
+    let joined = change
+        .joining
+        .iter()
+        .map(|spec| ExpectedRole { id: spec.member.node, votes: Some(spec.votes) });
+    let left = change.leaving.iter().map(|id| ExpectedRole { id: *id, votes: None });
+    let roles: Vec<ExpectedRole> = joined.chain(left).collect();
 
     // Run the steps detached from this future, because the client may disconnect between two of
     // them.
@@ -79,7 +95,7 @@ async fn apply_changes(
     authority: Vec<AclId>,
     change: Reconfiguration,
 ) -> Result<(), Error> {
-    for (member, votes) in change.joining {
+    for MemberSpec { member, votes } in change.joining {
         let id = member.node;
         node.cluster().change_members(&authority, MemberChange::AddLearner(member)).await?;
         if votes {
@@ -93,16 +109,15 @@ async fn apply_changes(
     Ok(())
 }
 
-/// Waits, for a limited time, until the configuration shows the expected `roles`: `Some(true)` for
-/// a voter, `Some(false)` for an observer and `None` for a removed member.
-async fn wait_until_configured(node: &Node, roles: &[(NodeId, Option<bool>)]) {
+/// Waits, for a limited time, until the configuration shows the expected `roles`.
+async fn wait_until_configured(node: &Node, roles: &[ExpectedRole]) {
     let configured = async {
         loop {
             let tree = node.local();
             let data = tree.get(CONFIG_PATH).and_then(|config| config.data().cloned());
             let text = String::from_utf8_lossy(data.as_deref().unwrap_or_default()).into_owned();
             if text.is_empty()
-                || roles.iter().all(|(id, votes)| configured_role(&text, *id) == *votes)
+                || roles.iter().all(|role| configured_role(&text, role.id) == role.votes)
             {
                 return;
             }
@@ -135,9 +150,8 @@ fn parse_version(text: &str) -> i64 {
     line.and_then(|hex| i64::from_str_radix(hex.trim(), 16).ok()).unwrap_or(0)
 }
 
-/// Parses a list of member specifications, each with whether it is a voter. Returns `None` if one
-/// is malformed.
-fn parse_members(text: Option<&String>) -> Option<Vec<(Member, bool)>> {
+/// Parses a list of member specifications. Returns `None` if one is malformed.
+fn parse_members(text: Option<&String>) -> Option<Vec<MemberSpec>> {
     let lines = text.map_or("", String::as_str).split([',', '\n']).map(str::trim);
     lines
         .filter(|line| !line.is_empty() && !line.starts_with("version="))
@@ -165,7 +179,7 @@ fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration>
         }
 
         // An existing member's addresses and role cannot be changed, so reject any attempt.
-        let is_modified = |(member, votes): &(Member, bool)| {
+        let is_modified = |MemberSpec { member, votes }: &MemberSpec| {
             let current = members.iter().find(|status| status.member.node == member.node);
             current.is_some_and(|status| {
                 !has_same_addresses(&status.member, member) || status.voter != *votes
@@ -175,14 +189,14 @@ fn plan(request: &Reconfig, members: &[MemberStatus]) -> Option<Reconfiguration>
             return None;
         }
 
-        let stays = |id: NodeId| all.iter().any(|(member, _)| member.node == id);
+        let stays = |id: NodeId| all.iter().any(|spec| spec.member.node == id);
         leaving.extend(members.iter().map(|status| status.member.node).filter(|id| !stays(*id)));
-        joining = all.into_iter().filter(|(member, _)| !is_member(member.node)).collect();
+        joining = all.into_iter().filter(|spec| !is_member(spec.member.node)).collect();
     } else {
         leaving = parse_ids(request.leaving.as_ref())?;
     }
 
-    if joining.iter().any(|(member, _)| is_member(member.node)) {
+    if joining.iter().any(|spec| is_member(spec.member.node)) {
         return None;
     }
     Some(Reconfiguration { leaving, joining })
@@ -196,8 +210,8 @@ fn has_same_addresses(current: &Member, requested: &Member) -> bool {
         && is_same_client_addr
 }
 
-/// Parses one member specification, and returns it with whether it is a voter.
-fn parse_member(text: &str) -> Option<(Member, bool)> {
+/// Parses one member specification.
+fn parse_member(text: &str) -> Option<MemberSpec> {
     // The format is `server.<id>=<host>:<peer port>:<HTTP port>[:<role>][;[<host>:]<client port>]`.
     let (id, rest) = text.strip_prefix("server.")?.split_once('=')?;
     let (servers, client) = match rest.split_once(';') {
@@ -233,7 +247,7 @@ fn parse_member(text: &str) -> Option<(Member, bool)> {
         http_addr: format!("{host}:{http_port}"),
         zk_addr,
     };
-    Some((member, votes))
+    Some(MemberSpec { member, votes })
 }
 
 #[cfg(test)]
@@ -257,12 +271,13 @@ mod tests {
 
     #[test]
     fn parses_member_specifications() {
-        let (parsed, votes) = parse_member("server.4=h:7004:8004:observer;0.0.0.0:2184").unwrap();
+        let MemberSpec { member: parsed, votes } =
+            parse_member("server.4=h:7004:8004:observer;0.0.0.0:2184").unwrap();
         assert_eq!((parsed.node, votes), (4, false));
         assert_eq!((parsed.peer_addr.as_str(), parsed.http_addr.as_str()), ("h:7004", "h:8004"));
         assert_eq!(parsed.zk_addr.as_deref(), Some("h:2184"));
 
-        let (parsed, votes) = parse_member("server.5=h:1:2;c:3").unwrap();
+        let MemberSpec { member: parsed, votes } = parse_member("server.5=h:1:2;c:3").unwrap();
         assert_eq!((parsed.zk_addr.as_deref(), votes), (Some("c:3"), true));
 
         for bad in [
@@ -287,7 +302,7 @@ mod tests {
 
         let all = "server.2=h2:7000:8000,server.3=h:1:2";
         let change = plan(&request("", "", all), &current).unwrap();
-        assert_eq!((change.leaving, change.joining[0].0.node), (vec![1], 3));
+        assert_eq!((change.leaving, change.joining[0].member.node), (vec![1], 3));
 
         for wrong in
             [request("server.2=h:1:2", "", ""), request("", "x", ""), request("x", "", all)]

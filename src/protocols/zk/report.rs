@@ -11,7 +11,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, SessionId, ZnodePath};
 
 use super::ZkServer;
-use super::meters::ConnectionStats;
+use super::meters::{ConnectionStats, LatencySummary, PacketCounts};
 use super::reconfig::CONFIG_PATH;
 
 /// The ZooKeeper release whose behaviour clients can expect, followed by roost's version. The date
@@ -43,8 +43,8 @@ pub(super) fn mode(server: &ZkServer) -> &'static str {
 /// Returns the lines that `srvr` and `stat` share.
 fn summary(server: &ZkServer) -> String {
     let tree = server.node.local();
-    let (received, sent) = server.metrics.packets();
-    let (min, avg, max) = server.metrics.latency.lock().summary_ms();
+    let PacketCounts { received, sent } = server.metrics.packets();
+    let LatencySummary { min, avg, max } = server.metrics.latency.lock().summary_ms();
 
     let mut text = format!("Latency min/avg/max: {min}/{}/{max}\n", format_mean(avg));
     let _ = write!(
@@ -88,7 +88,7 @@ pub(super) fn stat(server: &ZkServer, _: &[AclId]) -> String {
 
 /// Returns the brief form of a connection's line, without the closing parenthesis.
 fn brief_connection(stats: &ConnectionStats) -> String {
-    let (received, sent) = stats.packets();
+    let PacketCounts { received, sent } = stats.packets();
     format!(" /{}[1](queued={},recved={received},sent={sent}", stats.peer, stats.queued())
 }
 
@@ -97,7 +97,7 @@ pub(super) fn cons(server: &ZkServer, _: &[AclId]) -> String {
     for stats in server.metrics.connection_stats() {
         text += &brief_connection(&stats);
         if !stats.session().is_none() {
-            let (min, avg, max) = stats.latency.lock().summary_ms();
+            let LatencySummary { min, avg, max } = stats.latency.lock().summary_ms();
             let established_ms = stats.established_ms.load(Relaxed);
             let _ = write!(
                 text,
@@ -192,14 +192,20 @@ pub(super) fn settings(server: &ZkServer) -> String {
     )
 }
 
+/// The disk space that a node uses, in bytes.
+pub(super) struct DirSizes {
+    pub(super) snapshots: u64,
+    pub(super) log: u64,
+}
+
 /// Returns the total size of the snapshot files and of the log files. This visits every file.
-pub(super) fn dir_bytes(server: &ZkServer) -> (u64, u64) {
+pub(super) fn dir_bytes(server: &ZkServer) -> DirSizes {
     let dir = Path::new(&server.common.data_dir);
-    (file_bytes(&dir.join("snap")), file_bytes(&dir.join("raft")))
+    DirSizes { snapshots: file_bytes(&dir.join("snap")), log: file_bytes(&dir.join("raft")) }
 }
 
 pub(super) fn dirs(server: &ZkServer, _: &[AclId]) -> String {
-    let (snapshots, log) = dir_bytes(server);
+    let DirSizes { snapshots, log } = dir_bytes(server);
     format!("datadir_size: {snapshots}\nlogdir_size: {log}\n")
 }
 

@@ -2,6 +2,8 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
+use serde::{Deserialize, Serialize};
+
 use roost_core::limits::{DRAINS_MAX, SUBSCRIPTIONS_MAX};
 use roost_core::registry::{NativePath, is_health_path};
 use roost_core::system::Drain;
@@ -10,6 +12,14 @@ use roost_core::watch::{Change, Hub, SubscriberId, WatcherId};
 
 use super::channels::ChannelTable;
 use super::receipts::Receipts;
+
+/// How many of one node's consumers know of a drain. Nodes send this to each other, so the order of
+/// the fields must not change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LocalDrainProgress {
+    pub(crate) notified: u64,
+    pub(crate) lagging: u64,
+}
 
 /// The delivery progress of one drain.
 struct PendingConsumers {
@@ -169,7 +179,7 @@ impl Drains {
         czxid: Zxid,
         hub: &Hub,
         channels: &ChannelTable,
-    ) -> Option<(u64, u64)> {
+    ) -> Option<LocalDrainProgress> {
         let waiting = self.waiting.get_mut(&(path.clone(), czxid))?;
         let zxid = waiting.zxid;
 
@@ -184,7 +194,7 @@ impl Drains {
         waiting.channels.retain(|id| is_pending(channels.has_taken(*id, zxid)));
 
         let lagging = waiting.streams.len() + waiting.channels.len() + waiting.receipts.len();
-        Some((waiting.notified, lagging as u64))
+        Some(LocalDrainProgress { notified: waiting.notified, lagging: lagging as u64 })
     }
 }
 

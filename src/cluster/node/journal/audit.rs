@@ -401,12 +401,20 @@ impl Journal {
         lines
     }
 
-    /// Returns the number of audit lines since the node started, and the number that were dropped
-    /// before reaching the file.
-    pub(crate) fn line_counts(&self) -> (u64, u64) {
+    pub(crate) fn line_counts(&self) -> AuditLineCounts {
         let unwritten = self.file.as_ref().map_or(0, Writer::unwritten);
-        (self.records.lock().seq, self.dropped.load(Ordering::Relaxed) + unwritten)
+        AuditLineCounts {
+            total: self.records.lock().seq,
+            dropped: self.dropped.load(Ordering::Relaxed) + unwritten,
+        }
     }
+}
+
+/// The numbers of audit lines since the node started.
+pub(crate) struct AuditLineCounts {
+    pub(crate) total: u64,
+    /// The lines that were dropped before reaching the file.
+    pub(crate) dropped: u64,
 }
 
 impl NodeAccess<'_> {

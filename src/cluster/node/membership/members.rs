@@ -51,9 +51,17 @@ pub(super) enum LeaderRequest {
     SetAddresses(Addresses),
 }
 
-/// The members after the request, or an error: whether to retry with the next leader, and the
-/// message.
-type LeaderResponse = Result<Vec<MemberStatus>, (bool, String)>;
+/// The members after the request.
+type LeaderResponse = Result<Vec<MemberStatus>, LeaderFailure>;
+
+/// Why a [`LeaderRequest`] failed. Nodes send this to each other, so the order of the fields must
+/// not change.
+#[derive(Serialize, Deserialize)]
+struct LeaderFailure {
+    /// Whether to send the request again to the next leader.
+    should_retry: bool,
+    reason: String,
+}
 
 impl NodeCluster<'_> {
     /// Returns how long this node has been without a leader, in milliseconds. The value is close to
@@ -416,8 +424,11 @@ impl NodeCluster<'_> {
                 self.node.inner.peers.query(leader, CallKind::Status, request, timeout).await;
             result.map_err(|err| Error::Io(format!("the leader, node {leader}: {err}")))?
         };
-        response
-            .map_err(|(retry, reason)| if retry { Error::NoLeader } else { Error::Refused(reason) })
+        response.map_err(
+            |LeaderFailure { should_retry, reason }| {
+                if should_retry { Error::NoLeader } else { Error::Refused(reason) }
+            },
+        )
     }
 
     /// Returns whether this node is a voter, or `None` if it is not a member of any cluster.
@@ -469,7 +480,9 @@ async fn execute_request(node: &Node, request: &LeaderRequest) -> LeaderResponse
 
     match result {
         Ok(()) => Ok(node.inner.consensus.status().members),
-        Err(err) => Err((err == Error::NoLeader, err.to_string())),
+        Err(err) => {
+            Err(LeaderFailure { should_retry: err == Error::NoLeader, reason: err.to_string() })
+        }
     }
 }
 

@@ -99,7 +99,7 @@ impl NodeMonitoring<'_> {
             (subscribers.hub.counters(), subscribers.channels.counts(), window_ms, events_per_s)
         };
 
-        let (audit_lines, audit_dropped) = applier.journal.line_counts();
+        let audit_lines = applier.journal.line_counts();
         let exceeded = tree.quotas().filter(|(_, quota)| quota.is_exceeded());
         let age_s = consensus.age_ms().map_or(f64::NAN, |age_ms| age_ms as f64 / 1e3);
         let backup_s = tree.last_backup().map_or(0.0, |last| last.at_ms as f64 / 1e3);
@@ -148,8 +148,8 @@ impl NodeMonitoring<'_> {
             ("roost_watch_changes", watches.published as f64),
             ("roost_watch_messages", watches.delivered as f64),
             ("roost_watch_overflows", watches.overflows as f64),
-            ("roost_audit_lines", audit_lines as f64),
-            ("roost_audit_dropped", audit_dropped as f64),
+            ("roost_audit_lines", audit_lines.total as f64),
+            ("roost_audit_dropped", audit_lines.dropped as f64),
             ("roost_policy_denied", denied.load(Ordering::Relaxed) as f64),
             ("roost_policy_observed", observed.load(Ordering::Relaxed) as f64),
             ("roost_backup_last_seconds", backup_s),

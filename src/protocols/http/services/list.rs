@@ -357,7 +357,7 @@ pub(crate) async fn list_conflicts(
 
         // Count each service as well as its instances, so that empty services also use up the
         // budget.
-        examined += 1 + view::counts(tree, &caller.authority, &service.selection).0;
+        examined += 1 + view::counts(tree, &caller.authority, &service.selection).instances;
         for (loser, winner) in service.instances().conflicts {
             let conflict = Conflict::new(loser, winner);
             conflicts.push(ConflictOf { service: name, conflict });

@@ -92,7 +92,7 @@ impl ListStream {
             return Ok(());
         }
 
-        let (instances, ..) = view::counts(tree, follower.authority(), selection);
+        let instances = view::counts(tree, follower.authority(), selection).instances;
         let encode = || {
             let service = follower.view(tree, selection).ok().flatten();
             let mut list = Vec::new();

@@ -207,7 +207,7 @@ async fn reads_are_correct_and_their_cost_is_independent_of_other_services() {
         looked_up::during(|| {
             let named = tree.services().named("", "", after).take(100);
             let name = |name: &str| Selection { service: name.to_owned(), ..Selection::default() };
-            named.map(|(service, _)| counts(tree, &[], &name(service)).0).sum::<usize>()
+            named.map(|(service, _)| counts(tree, &[], &name(service)).instances).sum::<usize>()
         })
     };
     let some = build_tree(251..351);

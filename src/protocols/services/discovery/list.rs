@@ -52,7 +52,7 @@ pub(crate) fn page<'a>(
         last = Some(name);
 
         let qualified_name = (&*selection.namespace, name);
-        let (providers, consumers, layouts) =
+        let view::EntryCounts { instances: providers, consumers, layouts } =
             view::counts_for_lists(tree, &caller.authority, qualified_name, lists);
 
         // Filtering has to read the instances, so it counts against the page's budget.

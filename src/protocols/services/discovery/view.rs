@@ -486,13 +486,20 @@ pub(crate) fn is_browsable(tree: &Tree, authority: &[AclId], lists: Lists<'_>) -
     lists.iter().any(|list| tree.is_discoverable(list, authority) && may_list(list))
 }
 
+/// The numbers of a service's registrations, and the names of their layouts.
+pub(crate) struct EntryCounts<'a> {
+    pub(crate) instances: usize,
+    pub(crate) consumers: usize,
+    pub(crate) layouts: BTreeSet<&'a str>,
+}
+
 /// Returns the numbers of instances and of consumers that the caller may list, and their layouts.
 /// Runs in O(lists).
 pub(crate) fn counts<'a>(
     tree: &'a Tree,
     authority: &[AclId],
     selection: &Selection,
-) -> (usize, usize, BTreeSet<&'a str>) {
+) -> EntryCounts<'a> {
     count_entries(tree, authority, selection.clone().resolve(tree).lists(tree))
 }
 
@@ -534,7 +541,7 @@ pub(crate) fn counts_for_lists<'a>(
     authority: &[AclId],
     (namespace, name): (&str, &str),
     lists: Lists<'a>,
-) -> (usize, usize, BTreeSet<&'a str>) {
+) -> EntryCounts<'a> {
     let classified = || {
         lists.iter().filter_map(move |path| Some((path, tree.layouts().list_at(path.as_str())?)))
     };
@@ -551,7 +558,7 @@ fn count_entries<'a>(
     tree: &'a Tree,
     authority: &[AclId],
     lists: impl IntoIterator<Item = (&'a ZnodePath, List<'a>)>,
-) -> (usize, usize, BTreeSet<&'a str>) {
+) -> EntryCounts<'a> {
     let mut instances = 0;
     let mut consumers = 0;
     let mut layouts = BTreeSet::new();
@@ -569,5 +576,5 @@ fn count_entries<'a>(
         layouts.insert(list.layout.name());
     }
 
-    (instances, consumers, layouts)
+    EntryCounts { instances, consumers, layouts }
 }

@@ -254,7 +254,7 @@ impl<'a> Fleet<'a> {
             return;
         }
 
-        let (providers, consumers, layouts) =
+        let view::EntryCounts { instances: providers, consumers, layouts } =
             view::counts_for_lists(tree, authority, (namespace, name), service_lists);
 
         // Ignore the instances in lists that the client may not read.

@@ -23,6 +23,15 @@ const DEREGISTERED_REPORT_MS: u64 = 3_600_000;
 /// The labels that identify failure domains, within which instances tend to fail together.
 pub(crate) const LABELS: [&str; 5] = ["zone", "region", "rack", "team", "version"];
 
+/// How much of one service an incident affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ServiceImpact {
+    /// The index into [`Fleet::services`].
+    pub(crate) index: usize,
+    /// The number of affected instances.
+    pub(crate) instances: u64,
+}
+
 /// A group of instance problems that probably have the same cause.
 #[derive(Clone, Debug)]
 pub(crate) struct Incident {
@@ -47,9 +56,8 @@ pub(crate) struct Incident {
     pub(crate) acknowledged: Option<(Remark, u64)>,
     /// The number of services that the incident has taken down.
     pub(crate) down: usize,
-    /// The affected services, as indexes into [`Fleet::services`], with their numbers of affected
-    /// instances. The worst come first.
-    pub(crate) services: Vec<(usize, u64)>,
+    /// The affected services. The worst come first.
+    pub(crate) services: Vec<ServiceImpact>,
     /// The affected hosts with their numbers of instances, highest count first.
     pub(crate) hosts: Vec<(String, u64)>,
     /// The hosts' /24 or /64 networks with their numbers of instances, highest count first. Hosts
@@ -135,11 +143,16 @@ impl Fleet<'_> {
 
         let sessions =
             problems.iter().map(|member| member.session).filter(|session| !session.is_none());
-        let mut services: Vec<(usize, u64)> = services.into_iter().collect();
+        let mut services: Vec<ServiceImpact> = services
+            .into_iter()
+            .map(|(index, instances)| ServiceImpact { index, instances })
+            .collect();
 
         // List the services in the worst condition first, and among those, the ones with the most
         // problems.
-        services.sort_by_key(|(index, count)| (self.services[*index].condition, Reverse(*count)));
+        services.sort_by_key(|impact| {
+            (self.services[impact.index].condition, Reverse(impact.instances))
+        });
 
         // Reuse the ID of a recorded incident, so that it stays stable when the earliest problems
         // are resolved.
@@ -207,7 +220,7 @@ impl Fleet<'_> {
     fn distinguishing_labels(
         &self,
         claims: &[Claim],
-        services: &[(usize, u64)],
+        services: &[ServiceImpact],
     ) -> BTreeMap<&'static str, String> {
         let [first, others @ ..] = claims else { return BTreeMap::new() };
         if others.is_empty() {
@@ -215,7 +228,7 @@ impl Fleet<'_> {
         }
 
         let overviews =
-            || services.iter().filter_map(|(index, _)| self.services[*index].overview.as_ref());
+            || services.iter().filter_map(|impact| self.services[impact.index].overview.as_ref());
         let healthy: u64 = overviews().map(|overview| overview.healthy).sum();
 
         let common = LABELS.into_iter().filter_map(|label| Some((label, first.labels.get(label)?)));

@@ -8,6 +8,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, map_of};
 
 use super::condition::Fleet;
+use super::grouping::ServiceImpact;
 use super::overview::OverviewCache;
 
 /// The services without any instance that receives traffic. The key is the service and whoever
@@ -36,7 +37,7 @@ pub(crate) fn find_outages(
         let held = incident.instances.iter().filter(|path| tree.get(path.as_str()).is_some());
         let held: BTreeSet<&str> = held.filter_map(|path| path.parent_str()).collect();
 
-        for (index, instances) in &incident.services {
+        for ServiceImpact { index, instances } in &incident.services {
             let service = &fleet.services[*index];
             let mut lists = tree.services().lists(&service.namespace, &service.name).iter();
             let has_expired = service.providers == 0

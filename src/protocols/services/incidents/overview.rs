@@ -210,7 +210,7 @@ impl<'a> OverviewReader<'a> {
 
     fn is_large(&self, namespace: &str, name: &str) -> bool {
         let selection = Selection::new(namespace, name);
-        let (registrations, ..) = view::counts(self.tree, self.authority, &selection);
+        let registrations = view::counts(self.tree, self.authority, &selection).instances;
         registrations >= TALLIED_REGISTRATIONS_MIN
     }
 

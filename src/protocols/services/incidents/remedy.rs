@@ -11,7 +11,7 @@ use roost_core::policy::Kind;
 use roost_core::types::{NodeId, ZnodePath, display_path, map_of};
 
 use super::condition::Fleet;
-use super::grouping::Incident;
+use super::grouping::{Incident, ServiceImpact};
 
 /// The labels of locations whose instances can be taken out of service together.
 const LOCATION_LABELS: [&str; 3] = ["zone", "region", "rack"];
@@ -165,15 +165,15 @@ impl Fleet<'_> {
     /// Retiring silences the alert without fixing anything, so these actions belong after all
     /// others.
     pub(crate) fn retire_actions(&self, incident: &Incident) -> Vec<IncidentAction> {
-        let is_empty = |(index, _): &&(usize, u64)| {
-            let service = &self.services[*index];
+        let is_empty = |impact: &&ServiceImpact| {
+            let service = &self.services[impact.index];
             service.condition == Condition::Down && service.providers == 0
         };
         let empty = incident.services.iter().filter(is_empty);
         if empty.clone().count() > RETIRED_MAX {
             return Vec::new();
         }
-        empty.map(|(index, _)| self.retire_action(*index)).collect()
+        empty.map(|impact| self.retire_action(impact.index)).collect()
     }
 
     /// Suggests taking all instances of the affected location out of traffic, provided that other
@@ -182,7 +182,7 @@ impl Fleet<'_> {
         let mut labels = LOCATION_LABELS.into_iter();
         let (label, value) = labels.find_map(|key| Some((key, incident.shared.get(key)?)))?;
         let is_served =
-            |(index, _): &(usize, u64)| self.services[*index].condition != Condition::Down;
+            |impact: &ServiceImpact| self.services[impact.index].condition != Condition::Down;
         if !incident.services.iter().any(is_served) {
             return None;
         }

@@ -65,7 +65,8 @@ impl Fleet<'_> {
         } else {
             NAMED_SERVICES_MAX
         };
-        let names = services.iter().take(shown).map(|(index, _)| self.services[*index].full_name());
+        let names =
+            services.iter().take(shown).map(|impact| self.services[impact.index].full_name());
         let more = (services.len() > shown).then(|| format!("{} more", services.len() - shown));
         join_with_and(names.chain(more))
     }

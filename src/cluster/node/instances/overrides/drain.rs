@@ -31,6 +31,7 @@ use roost_core::types::{
     Zxid,
 };
 
+use crate::node::apply::drains::LocalDrainProgress;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;
@@ -147,7 +148,7 @@ impl NodeInstances<'_> {
         let mut total = DrainProgress::default();
         for (id, progress) in responses {
             match progress.flatten() {
-                Some((notified, lagging)) => {
+                Some(LocalDrainProgress { notified, lagging }) => {
                     total.notified += notified;
                     total.lagging += lagging;
                 }
@@ -159,7 +160,7 @@ impl NodeInstances<'_> {
 
     /// Returns how many of this node's consumers have been notified of a drain and how many have
     /// not. Returns `None` if this node has not applied the drain or is not tracking it.
-    pub(crate) fn local_drain_progress(self, draining: &ActiveDrain) -> Option<(u64, u64)> {
+    pub(crate) fn local_drain_progress(self, draining: &ActiveDrain) -> Option<LocalDrainProgress> {
         let mut subscribers = self.node.inner.applier.subscribers.lock();
         let subscribers = &mut *subscribers;
         let hub = &subscribers.hub;

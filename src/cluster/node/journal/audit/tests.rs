@@ -113,7 +113,7 @@ fn denials_neither_evict_changes_nor_flood_the_file() {
 
     let lines = audit.lines_after(0, usize::MAX);
     assert_eq!((lines.len(), lines[0].op), (1 + AUDIT_LINES_MAX, "create"));
-    assert_eq!(audit.line_counts().1, 100);
+    assert_eq!(audit.line_counts().dropped, 100);
     let last = lines.last().unwrap().seq;
     assert_eq!(
         audit.lines_after(last - 3, 2).iter().map(|line| line.seq).collect::<Vec<_>>(),
