@@ -9,7 +9,7 @@ import time
 from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 
-from support import GATEWAY, TOOLS, WORK, Json, issue_certificate, run, spawn, wait_until
+from support import GATEWAY, TIMEOUT_S, TOOLS, WORK, Json, issue_certificate, run, spawn, wait_until
 
 PORT = 24443
 ETCD_URL = "http://127.0.0.1:24379"
@@ -62,7 +62,7 @@ class ControlPlane:
     def send(self, method: str, path: str, body: Json | None = None) -> HTTPSConnection:
         content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": content_type}
-        connection = HTTPSConnection(GATEWAY, PORT, context=self.tls)
+        connection = HTTPSConnection(GATEWAY, PORT, timeout=TIMEOUT_S, context=self.tls)
         connection.request(method, path, None if body is None else json.dumps(body), headers)
         return connection
 
@@ -80,7 +80,7 @@ class ControlPlane:
         return list(self.objects[resource].values())
 
     def watch(self, resource: str) -> None:
-        """Follows the changes to a resource, and starts over whenever the server ends the watch."""
+        """Follows the changes to a resource, and starts over whenever the watch ends or times out."""
         while True:
             with suppress(OSError, HTTPException):
                 self.list_and_watch(resource)

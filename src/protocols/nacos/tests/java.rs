@@ -246,9 +246,12 @@ async fn strict_node_without_a_quorum_rejects_reads_and_closes_the_stream() {
     });
     node.cluster().init_with_mode(members.into(), ClusterMode::Strict).await.unwrap();
     let mut zxids = node.watching().zxids();
-    while node.local().mode() != ClusterMode::Strict {
-        zxids.next().await.unwrap();
-    }
+    let initialized = async {
+        while node.local().mode() != ClusterMode::Strict {
+            zxids.next().await.unwrap();
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), initialized).await.expect("the mode is applied");
 
     let server = NacosTestServer::start(node);
     let listen = json!({"listen": true, "configListenContexts": []});

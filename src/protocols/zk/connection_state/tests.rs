@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::jute::{
@@ -47,10 +49,13 @@ fn set(bytes: usize) -> Request {
 async fn error_code_for(connection: &mut ConnectionState, request: &Request) -> i32 {
     receive(connection, request);
     assert_eq!(connection.advance(0), Ok(()));
-    while connection.output().is_empty() {
-        connection.channel().notified().await;
-        assert_eq!(connection.advance(0), Ok(()));
-    }
+    let replied = async {
+        while connection.output().is_empty() {
+            connection.channel().notified().await;
+            assert_eq!(connection.advance(0), Ok(()));
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), replied).await.expect("the request gets a reply");
 
     let reply = std::mem::take(connection.output());
     i32::from_be_bytes(reply[16..20].try_into().unwrap())
