@@ -183,6 +183,45 @@ async fn client_gets_each_list_immediately_and_after_changes() {
     assert!(outsider.next().await.is_none());
 }
 
+/// A client can move between nodes of different releases, so a version must stand for the same
+/// bytes on all of them. These responses were recorded from an earlier encoder.
+#[tokio::test]
+async fn resources_keep_their_bytes_and_versions() {
+    const LISTENER: &[u8] = b"\
+        \x12\xa0\x02\x0a\x01\x31\x1a\x03web\x12\x95\x02\x0a5type.googleapis.com\x2fenvoy.\
+        config.listener.v3.Listener\x12\xdb\x01\x0a\x03web\x9a\x01\xd2\x01\x0a\xcf\x01\x0a\
+        etype.googleapis.com\x2fenvoy.extensions.filters.network.http_connection_manager.v3.\
+        HttpConnectionManager\x12\x66\x22\x12\x12\x10\x12\x01\x2a\x1a\x0b\x0a\x02\x0a\x00\
+        \x12\x05\x0a\x03web\x2a\x50\x0a\x06router\x22\x46\x0aBtype.googleapis.com\x2fenvoy.\
+        extensions.filters.http.router.v3.Router\x12\x00\x225type.googleapis.com\x2fenvoy.\
+        config.listener.v3.Listener\x2a\x01\x31";
+    const CLUSTER: &[u8] = b"\
+        \x12\x50\x0a\x01\x31\x1a\x03web\x12\x46\x0a3type.googleapis.com\x2fenvoy.config.\
+        cluster.v3.Cluster\x12\x0f\x0a\x03web\x10\x03\x1a\x06\x0a\x04\x1a\x00\x30\x02\x22\
+        3type.googleapis.com\x2fenvoy.config.cluster.v3.Cluster\x2a\x01\x31";
+    const ENDPOINTS: &[u8] = b"\
+        \x12\x86\x01\x0a\x10aa08d49c2b014eb1\x1a\x03web\x12\x6d\x0aBtype.googleapis.com\x2f\
+        envoy.config.endpoint.v3.ClusterLoadAssignment\x12\x27\x0a\x03web\x12\x20\x0a\x00\
+        \x12\x18\x0a\x10\x0a\x0e\x0a\x0c\x12\x0810.0.0.\x31\x18\x50\x10\x01\x22\x02\x08\x64\
+        \x1a\x02\x08\x64\x22Btype.googleapis.com\x2fenvoy.config.endpoint.v3.\
+        ClusterLoadAssignment\x2a\x01\x31";
+
+    let mut tree = Tree::new();
+    put(&mut tree, "web", "10.0.0.1");
+    let node = Node::with_tree(tree).await;
+    let router = test_router(&node);
+
+    for (kind, expected) in [
+        (ResourceKind::Listener, LISTENER),
+        (ResourceKind::Cluster, CLUSTER),
+        (ResourceKind::Endpoints, ENDPOINTS),
+    ] {
+        let mut client = Client::with_method(&router, "10.0.0.7", INCREMENTAL).await;
+        client.send_delta(kind, &["web"], &[], &[]);
+        assert_eq!(client.call.next_bytes().await, Some(Bytes::from_static(expected)), "{kind:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_port_after_a_service_name_is_explained() {
     let mut tree = Tree::new();

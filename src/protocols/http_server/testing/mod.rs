@@ -116,7 +116,12 @@ impl Call {
 
     /// Returns the next response, or `None` when the call has ended.
     pub(crate) async fn next<A: Message + Default>(&mut self) -> Option<A> {
+        self.next_bytes().await.map(|message| A::decode(message).unwrap())
+    }
+
+    /// Like [`Call::next`], without decoding the response.
+    pub(crate) async fn next_bytes(&mut self) -> Option<Bytes> {
         let message = tokio::time::timeout(RESPONSE_TIMEOUT, self.responses.next()).await.unwrap();
-        message.unwrap().map(|message| A::decode(message).unwrap())
+        message.unwrap()
     }
 }
