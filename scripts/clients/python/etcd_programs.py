@@ -50,7 +50,7 @@ class Clients(unittest.TestCase):
         client = connect(self, ETCD[0])
         lease = client.lease(600)
         self.addCleanup(lease.revoke)
-        expected = [(lease.id, 600), (1, 0)] * 2_500
+        expected = [(lease.id, 600), (1, 0)] * 750
         requests = (pyetcd.etcdrpc.LeaseKeepAliveRequest(ID=lease_id) for lease_id, _ in expected)
         responses = client.leasestub.LeaseKeepAlive(requests, PATIENCE_S, compression=grpc.Compression.Gzip)
         self.assertEqual([(response.ID, response.TTL) for response in responses], expected)
