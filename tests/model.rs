@@ -11,6 +11,8 @@ mod keys;
 mod naive;
 #[path = "model/protection.rs"]
 mod protection;
+#[path = "model/released_logs/mod.rs"]
+mod released_logs;
 
 use std::collections::BTreeSet;
 

@@ -1,0 +1,247 @@
+//! The outline of a log, and the cases that random transactions would rarely reach.
+
+use roost::limits::{KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, SUSPECT_SERVICES_BYTES_MAX};
+use roost::types::{
+    ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange, KeyProjection,
+    KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, Requirement, SessionId, Silence,
+    escape_name, parse_acl,
+};
+
+use super::generator::{Generator, Sample, path};
+use super::samples::{DUBBO_RULES, NATIVE, POLICIES, SETTINGS, ZNODES};
+
+/// The number of random steps at each of the earlier levels, and at the level of the log.
+const STEPS_PER_UPGRADE: usize = 100;
+const STEPS: usize = 1_500;
+
+/// Generates the log of a cluster that starts at level 0 and is upgraded step by step to `level`.
+pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
+    let mut log = Generator::new(seed);
+    for at in ["/plain", "/roost/sites/links/far", "/roost/access/sites/far"] {
+        log.put(&Sample::new((at, "{}"), 1));
+    }
+
+    for next in 1..=level {
+        (0..STEPS_PER_UPGRADE).for_each(|_| log.step());
+        upgrade_with_keys_to_hide(&mut log, next);
+    }
+    (0..STEPS).for_each(|_| log.step());
+
+    let mut scenarios: Vec<fn(&mut Generator)> =
+        vec![every_sample, dubbo_rules, mass_expiry, long_names];
+    if log.tree.has(Feature::Keys) {
+        scenarios.extend([large_deletion, protected_key_folder, revived_key]);
+    }
+    if log.tree.has(Feature::Sites) {
+        scenarios.extend([overridden_imports, evacuation, restored_consul_session]);
+    }
+    for scenario in scenarios {
+        reset(&mut log);
+        scenario(&mut log);
+    }
+    log
+}
+
+/// Removes the sessions, registrations and settings, and lets all records expire.
+fn reset(log: &mut Generator) {
+    let sessions: Vec<SessionId> = log.tree.sessions().map(|(id, _)| id).collect();
+    for session in sessions {
+        log.close(session);
+    }
+
+    for (at, _) in ZNODES {
+        log.delete(path(at).parent_str().unwrap());
+    }
+    for (at, _) in SETTINGS {
+        log.delete(at);
+    }
+    log.delete("/roost/policies");
+    log.delete("/roost/sites/withdrawn");
+
+    log.now_ms += 1_000_000;
+    log.act_as_leader();
+}
+
+fn register_in_new_session(log: &mut Generator, sample: &Sample) -> SessionId {
+    let session = log.open_for(sample);
+    log.register(session, sample, false);
+    session
+}
+
+fn register_dead(log: &mut Generator, sample: &Sample) -> SessionId {
+    let session = register_in_new_session(log, sample);
+    let instances = vec![(sample.path.clone(), log.tree.zxid(), None)];
+    log.administer(Op::SetDead { instances, dead: true, term: 1 });
+    session
+}
+
+fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
+    let sample = Sample::new(("/etcd/drained/=7#", "10.0.1.1:80"), level as u8);
+    register_in_new_session(log, &sample);
+    log.drain(&sample.path);
+    log.act_as_leader();
+
+    if log.tree.has(Feature::DeadPrograms) {
+        let data = r#"{"Op":0,"Addr":"10.0.1.2:80"}"#;
+        register_dead(log, &Sample::new(("/etcd/dead/=e#", data), level as u8));
+    }
+
+    log.administer(Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 });
+}
+
+/// Takes each sample through the rules that treat instances differently from other znodes.
+fn every_sample(log: &mut Generator) {
+    for policy in POLICIES {
+        log.put(&Sample::policy(*policy, 1));
+    }
+    for setting in SETTINGS {
+        log.put(&Sample::new(*setting, 1));
+    }
+
+    for template in ZNODES {
+        let sample = Sample::new(*template, 4);
+        let ways: &[bool] = if sample.path.key().is_some() { &[false, true] } else { &[false] };
+
+        for is_conditional in ways {
+            let session = log.open_for(&sample);
+            log.register(session, &sample, *is_conditional);
+            log.drain(&sample.path);
+            log.expire(session, Silence::Answers);
+
+            let successor = register_in_new_session(log, &sample);
+            // A tombstone blocks this address and port.
+            log.register(successor, &Sample::new(*template, 3), *is_conditional);
+            log.close(session);
+            log.close(successor);
+        }
+    }
+}
+
+fn dubbo_rules(log: &mut Generator) {
+    for template in ZNODES.iter().filter(|(at, _)| at.starts_with("/dubbo/")) {
+        register_in_new_session(log, &Sample::new(*template, 1));
+    }
+
+    for rule in DUBBO_RULES {
+        let at = format!("/dubbo/Api/configurators/{}", escape_name(&format!("override://{rule}")));
+        log.put(&Sample::new((&at, ""), 1));
+        log.delete(&at);
+    }
+}
+
+/// Expires all providers of small services, including instances that outlive their sessions.
+fn mass_expiry(log: &mut Generator) {
+    let retained = r#"{"host":"10.0.0.#","port":80,"removed_after_ms":2000}"#;
+    let mut sessions = Vec::new();
+    for template in [
+        ("/services/web/providers/i#", NATIVE),
+        ("/services/app/providers/i#", retained),
+        ("/workers/w#", NATIVE),
+    ] {
+        for digit in 1..=6 {
+            sessions.push(register_in_new_session(log, &Sample::new(template, digit)));
+        }
+    }
+
+    // This policy turns existing znodes into instances.
+    log.put(&Sample::policy(("removal/workers", r#""pattern":"/workers""#), 1));
+
+    for pause_ms in [0, 3_000, 700_000] {
+        log.now_ms += pause_ms;
+        for session in &sessions {
+            log.expire(*session, Silence::Silent);
+        }
+    }
+}
+
+/// Exceeds the limits for the path of a record, and for the services of a suspect session.
+fn long_names(log: &mut Generator) {
+    // The path fits, but that of its health record does not.
+    let name = "n".repeat(PARENT_PATH_BYTES_MAX - 30);
+    let sample = Sample::new((&format!("/services/web/providers/{name}"), NATIVE), 1);
+    let session = register_in_new_session(log, &sample);
+    log.expire(session, Silence::Answers);
+
+    for index in 0..=SUSPECT_SERVICES_BYTES_MAX / name.len() {
+        let at = format!("/services/{name}{index}/10.0.0.1:80");
+        log.register(session, &Sample::new((&at, ""), 1), false);
+    }
+    log.expire(session, Silence::Answers);
+}
+
+/// Deletes a key in a transaction that has already read as many keys as it may.
+fn large_deletion(log: &mut Generator) {
+    const KEYS: usize = 800;
+    for index in 0..KEYS {
+        let sample = Sample::new((&format!("/etcd/many/={index}"), ""), 1);
+        log.register(SessionId::NONE, &sample, false);
+    }
+
+    let all = KeyQuery::new(KeyRange::prefix(b"many/"));
+    let count = KeyRequest::Range(KeyQuery { wanted: KeyProjection::Count, ..all });
+    let mut then = vec![count; KEYS_PER_TXN_MAX / KEYS];
+    then.push(KeyRequest::Delete { range: KeyRange::prefix(b"many/0"), wants_former: false });
+    log.administer(Op::Keys(KeyTxn { conditions: Vec::new(), then, otherwise: Vec::new() }));
+}
+
+fn revived_key(log: &mut Generator) {
+    let sample = Sample::new(("/etcd/shop/=75#", "10.0.0.#:80"), 1);
+    let lease = register_dead(log, &sample);
+    log.register(lease, &sample, false);
+}
+
+fn protected_key_folder(log: &mut Generator) {
+    let lease = register_in_new_session(log, &Sample::new(("/etcd/secret/=key", ""), 1));
+    let acl = parse_acl("digest:u:h:cdrwa").unwrap();
+    log.administer(Op::SetAcl { path: path("/etcd/secret"), acl, aversion: None });
+
+    log.close(lease);
+    log.administer(Op::Reap { paths: vec![path("/etcd/secret")] });
+}
+
+/// Imports an overridden instance again, with other formatting and with the override's own value.
+fn overridden_imports(log: &mut Generator) {
+    log.put(&Sample::policy(("overrides/web", r#""pattern":"/services/**","weight":5"#), 1));
+    for setting in SETTINGS {
+        log.put(&Sample::new(*setting, 1));
+    }
+
+    for data in [
+        r#"{"host":"10.0.0.1","port":80,"weight":7}"#,
+        r#"{ "weight": 7, "port": 80, "host": "10.0.0.1" }"#,
+        r#"{"host":"10.0.0.1","port":80,"weight":5}"#,
+    ] {
+        let path = path("/services/web/providers/i@far");
+        log.import(ImportChange::Put { path, data: Some(Data::new(data.as_bytes())) });
+    }
+}
+
+/// Withdraws a list in which one instance has an exemption record.
+fn evacuation(log: &mut Generator) {
+    for setting in SETTINGS {
+        log.put(&Sample::new(*setting, 1));
+    }
+
+    let list = path("/services/web/providers");
+    log.import(ImportChange::Withdraw { list: list.clone() });
+    register_in_new_session(log, &Sample::new(("/services/web/providers/i#", NATIVE), 1));
+    log.import(ImportChange::Reinstate { list });
+    log.act_as_leader();
+}
+
+fn restored_consul_session(log: &mut Generator) {
+    let Some(Reply::Session { session: lease, .. }) = log.open_consul_session("restored") else {
+        panic!("the session is new");
+    };
+
+    let session = "restored".to_owned();
+    let value = Data::new(b"holder");
+    for verb in [
+        ConsulVerb::Lock { value: value.clone(), flags: 0, session: session.clone() },
+        ConsulVerb::CheckSession { session: session.clone() },
+        ConsulVerb::Unlock { value, flags: 0, session },
+    ] {
+        log.administer(Op::ConsulKeys(vec![ConsulOperation { key: "leader".to_owned(), verb }]));
+        log.attach(lease, 0);
+    }
+}
