@@ -1,5 +1,6 @@
 use std::sync::Arc;
 
+use super::change::UpdatedZnode;
 use super::discovery::overriding::Incarnation;
 use super::mode::Settings;
 use super::permissions::acl_table;
@@ -59,10 +60,10 @@ impl Tree {
             Op::Grant { lease, timeout_ms, password } => self.grant(*lease, *timeout_ms, *password),
             Op::ConsulKeys(operations) => self.apply_consul_keys(client, operations),
             Op::OpenConsulSession { id, settings, timeout_ms, password } => {
-                self.open_consul_session(client, (id, settings), &[], *timeout_ms, *password)
+                self.open_consul_session(client, id, settings, &[], *timeout_ms, *password)
             }
             Op::OpenTiedConsulSession { id, settings, ties, timeout_ms, password } => {
-                self.open_consul_session(client, (id, settings), ties, *timeout_ms, *password)
+                self.open_consul_session(client, id, settings, ties, *timeout_ms, *password)
             }
             Op::ApplyOverrides { path } if self.has(Feature::OverridesInWrites) => {
                 self.apply_overrides(path);
@@ -197,9 +198,9 @@ impl Tree {
         }
 
         // A replacement is only charged for what it adds.
-        let (freed_znodes, freed_bytes) = self.quota_usage(replaced.map(Arc::as_ref));
-        let bytes = data.map_or(0, |data| data.len()).saturating_sub(freed_bytes);
-        self.check_quota(&path, 1 - freed_znodes, bytes as u64)?;
+        let freed = self.quota_usage(replaced.map(Arc::as_ref));
+        let bytes = data.map_or(0, |data| data.len()).saturating_sub(freed.bytes);
+        self.check_quota(&path, 1 - freed.znodes, bytes as u64)?;
 
         if replaced.is_some() {
             self.unlink(&path);
@@ -322,7 +323,7 @@ impl Tree {
                 *renewed_ms = time.cluster_ms;
             }
         });
-        let (path, before, znode) = changed.ok_or(Code::NoNode)?;
+        let UpdatedZnode { path, before, after: znode } = changed.ok_or(Code::NoNode)?;
 
         let may_have_checks = CheckedService::is_candidate_name(path.name())
             && path.parent_str().is_some_and(|list| list.ends_with("/providers"));

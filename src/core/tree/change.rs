@@ -1,13 +1,22 @@
 //! Low-level edits to znodes and sessions. Only this file changes the links between them and
 //! updates the derived state.
 
+use std::sync::Arc;
+
 use super::permissions::acl_table;
 use super::znodes::znode::DeletionTime;
 use super::{Lifetime, Tree, Znode, digest};
 use crate::types::{
-    Acl, Data, Event, EventKind, KeyState, KeyTransition, NodeId, SessionId, Stat, ZnodePath,
+    Acl, Data, Event, EventKind, KeyState, KeyTransition, Origin, SessionId, Stat, ZnodePath,
 };
-use std::sync::Arc;
+
+/// A znode before and after [`Tree::update_data`].
+pub(super) struct UpdatedZnode {
+    /// The path as the tree stores it.
+    pub(super) path: ZnodePath,
+    pub(super) before: Arc<Znode>,
+    pub(super) after: Arc<Znode>,
+}
 
 impl Tree {
     /// Creates a znode under an existing parent, emits its event and returns its stat.
@@ -190,14 +199,14 @@ impl Tree {
         self.update_large_index(&path, was_large, is_large);
     }
 
-    /// Replaces a znode's data and applies `change` to its other fields. Returns the stored path
-    /// and the znode before and after the update, or `None` if the znode does not exist.
+    /// Replaces a znode's data and applies `change` to its other fields. Returns `None` if the
+    /// znode does not exist.
     pub(super) fn update_data(
         &mut self,
         path: &str,
         data: Option<Data>,
         change: impl FnOnce(&mut Znode),
-    ) -> Option<(ZnodePath, Arc<Znode>, Arc<Znode>)> {
+    ) -> Option<UpdatedZnode> {
         let (path, slot) = self.nodes.get_key_value_mut(path)?;
         let path = path.clone();
         let before = Arc::clone(slot);
@@ -215,7 +224,7 @@ impl Tree {
         self.data_bytes += after.data_len() as u64;
         self.data_bytes -= before.data_len() as u64;
         self.update_derived_state(&path, Some(&before), Some(&after));
-        Some((path, before, after))
+        Some(UpdatedZnode { path, before, after })
     }
 
     /// Moves an ephemeral znode from the session `before` to the session `after`.
@@ -292,20 +301,20 @@ impl Tree {
         }
     }
 
-    /// Records `last`, the incarnation and sequence number of the latest transaction from `node`.
-    pub(super) fn set_origin(&mut self, node: NodeId, last: (u64, u64)) {
-        match self.origins.binary_search_by_key(&node, |(known, _)| *known) {
+    /// Records the origin of the latest transaction from a node.
+    pub(super) fn set_origin(&mut self, origin: Origin) {
+        match self.origins.binary_search_by_key(&origin.node, |known| known.node) {
             Ok(index) => {
                 debug_assert!(
-                    last > self.origins[index].1,
+                    origin > self.origins[index],
                     "an origin's position must only advance"
                 );
-                self.rolling_hash -= digest::hash_origin(node, self.origins[index].1);
-                self.origins[index].1 = last;
+                self.rolling_hash -= digest::hash_origin(self.origins[index]);
+                self.origins[index] = origin;
             }
-            Err(index) => self.origins.insert(index, (node, last)),
+            Err(index) => self.origins.insert(index, origin),
         }
-        self.rolling_hash += digest::hash_origin(node, last);
+        self.rolling_hash += digest::hash_origin(origin);
     }
 
     /// Builds the event for a change to `znode`, whose parent must exist.

@@ -13,7 +13,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::mode::Settings;
 use super::{Lifetime, Session, Tree, Znode};
-use crate::types::{Acl, Digest, KeyState, NodeId, SessionId, TxnTime, ZnodePath, Zxid};
+use crate::types::{Acl, Digest, KeyState, Origin, SessionId, TxnTime, ZnodePath, Zxid};
 
 /// The hash of a record, or a sum of such hashes.
 pub(super) type RecordHash = Wrapping<u64>;
@@ -131,7 +131,7 @@ pub(super) fn hash_session(id: SessionId, session: &Session) -> RecordHash {
 }
 
 /// Hashes an origin's incarnation and last sequence number.
-pub(super) fn hash_origin(node: NodeId, (incarnation, seq): (u64, u64)) -> RecordHash {
+pub(super) fn hash_origin(Origin { node, incarnation, seq }: Origin) -> RecordHash {
     Wrapping(hash_fields([3, node, incarnation, seq]))
 }
 
@@ -154,7 +154,7 @@ impl Tree {
         let sum = znodes
             .map(|(path, znode)| hash_znode(path, znode))
             .chain(self.sessions.iter().map(|(id, session)| hash_session(*id, session)))
-            .chain(self.origins.iter().map(|(node, last)| hash_origin(*node, *last)))
+            .chain(self.origins.iter().copied().map(hash_origin))
             .chain(
                 self.results
                     .iter_after(Zxid(0))

@@ -109,8 +109,8 @@ pub struct Tree {
     /// The number of sessions per client network, for sessions whose source address is known.
     /// Derived from `sessions`.
     sessions_by_site: OrdMap<ClientNetwork, usize>,
-    /// The incarnation and last accepted sequence number of each origin, sorted by node id.
-    origins: Vec<(NodeId, (u64, u64))>,
+    /// The origin of the last accepted transaction from each node, sorted by node id.
+    origins: Vec<Origin>,
 
     /// The stored results of transactions with idempotency keys.
     results: Results,
@@ -253,9 +253,8 @@ impl Tree {
             return outcome;
         }
 
-        let Origin { node, incarnation, seq } = txn.origin;
-        if (1..=self.node_id_max()).contains(&node) {
-            self.set_origin(node, (incarnation, seq));
+        if (1..=self.node_id_max()).contains(&txn.origin.node) {
+            self.set_origin(txn.origin);
         }
 
         self.time.wall_ms = if self.has(Feature::TimestampsFollowClock) {

@@ -288,13 +288,14 @@ impl Tree {
 
     /// Returns the incarnation and the last accepted sequence number of `node`.
     pub fn origin_last(&self, node: NodeId) -> Option<(u64, u64)> {
-        let index = self.origins.binary_search_by_key(&node, |(id, _)| *id).ok()?;
-        Some(self.origins[index].1)
+        let index = self.origins.binary_search_by_key(&node, |origin| origin.node).ok()?;
+        let last = self.origins[index];
+        Some((last.incarnation, last.seq))
     }
 
     /// Returns the highest id of a node that has submitted a transaction, or 0 if none has.
     pub fn highest_origin(&self) -> NodeId {
-        self.origins.last().map_or(0, |(id, _)| *id)
+        self.origins.last().map_or(0, |origin| origin.node)
     }
 }
 

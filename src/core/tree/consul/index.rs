@@ -11,8 +11,16 @@ use crate::types::{CONSUL_KEYS, CONSUL_SESSIONS, ZnodePath, Zxid, is_consul_path
 pub(in crate::tree) struct ConsulIndex {
     /// The last transaction that created, changed or deleted a znode under [`CONSUL_KEYS`].
     pub(in crate::tree) last_key_change: Zxid,
-    /// Each instance or node to which a session is tied, with the path of that session's record.
-    pub(in crate::tree) ties: OrdSet<(ZnodePath, ZnodePath)>,
+    pub(super) ties: OrdSet<IndexedTie>,
+}
+
+/// A tie of a session, ordered by its target.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct IndexedTie {
+    /// The instance or node to which the session is tied.
+    pub(super) target: ZnodePath,
+    /// The path of the session's record.
+    pub(super) record: ZnodePath,
 }
 
 impl Tree {
@@ -31,10 +39,10 @@ impl Tree {
             self.consul.last_key_change = self.zxid;
         } else if path.parent_str() == Some(CONSUL_SESSIONS) {
             for tie in before.into_iter().flat_map(read_ties) {
-                self.consul.ties.remove(&(tie.target, path.clone()));
+                self.consul.ties.remove(&IndexedTie { target: tie.target, record: path.clone() });
             }
             for tie in after.into_iter().flat_map(read_ties) {
-                self.consul.ties.insert((tie.target, path.clone()));
+                self.consul.ties.insert(IndexedTie { target: tie.target, record: path.clone() });
             }
         }
     }

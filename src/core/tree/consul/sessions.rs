@@ -30,7 +30,8 @@ impl Tree {
     pub(in crate::tree) fn open_consul_session(
         &mut self,
         client: OpClient<'_>,
-        (id, settings): (&str, &ConsulSession),
+        id: &str,
+        settings: &ConsulSession,
         ties: &[SessionTie],
         timeout_ms: u32,
         password: Password,

@@ -5,6 +5,7 @@
 
 use serde::Deserialize;
 
+use super::index::IndexedTie;
 use crate::registry::{
     CONSUL_NODES, CatalogNode, CheckStatus, Health, HealthCheck, health_record_target,
 };
@@ -102,8 +103,9 @@ impl Tree {
         &'a self,
         target: &'a ZnodePath,
     ) -> impl Iterator<Item = &'a ZnodePath> {
-        let ties = self.consul.ties.range((target.clone(), ZnodePath::root())..);
-        ties.take_while(move |(other, _)| other == target).map(|(_, record)| record)
+        let first = IndexedTie { target: target.clone(), record: ZnodePath::root() };
+        let ties = self.consul.ties.range(first..);
+        ties.take_while(move |tie| tie.target == *target).map(|tie| &tie.record)
     }
 }
 

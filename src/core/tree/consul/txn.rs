@@ -184,7 +184,7 @@ impl Tree {
             }
         };
 
-        self.write_consul_key(client, &path, current.as_ref(), (value, flags), lock)?;
+        self.write_consul_key(client, &path, current.as_ref(), value, flags, lock)?;
         Ok(self.get(path.as_str()).map(|znode| self.build_consul_entry(key.to_owned(), znode)))
     }
 
@@ -213,7 +213,8 @@ impl Tree {
         client: OpClient<'_>,
         path: &ZnodePath,
         current: Option<&ConsulEntry>,
-        (value, flags): (&Data, u64),
+        value: &Data,
+        flags: u64,
         lock: LockChange<'_>,
     ) -> Result<(), Code> {
         let before = current.map_or_else(KeyDetails::default, |entry| KeyDetails {

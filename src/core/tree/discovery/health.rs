@@ -11,6 +11,7 @@
 //! needs to be stored. Only the tree writes health records, because otherwise a stamp could go
 //! backwards.
 
+use super::services::EntryStamp;
 use crate::limits::EPHEMERALS_SEEN_MAX;
 use crate::registry::{
     self, Absence, Category, HEALTH, Health, HealthRecord, health_folder_path, health_record_path,
@@ -197,7 +198,7 @@ impl Tree {
     ) {
         let Some(instance) = health_record_target(path.as_str()) else { return };
         let Some(znode) = self.get(instance.as_str()).cloned() else { return };
-        let (created, modified) = znode.stamp();
+        let created = znode.czxid;
 
         // For the old and the new record: the zxid of its last change, and whether it marks the
         // provider as gone.
@@ -218,15 +219,15 @@ impl Tree {
             return;
         }
 
-        let modified = modified.max(self.layouts().read_since(list.layout));
+        let modified = znode.mzxid.max(self.layouts().read_since(list.layout));
         let old_zxid = old.map_or(modified, |(zxid, _)| modified.max(zxid));
         let new_zxid = new.map_or(modified, |(zxid, _)| modified.max(zxid));
 
         // If this transaction has also written the instance, the stamp is already up to date.
         if old_zxid != new_zxid || was_gone != is_gone {
             // A list does not count instances whose providers are gone.
-            let old_stamp = (!was_gone).then_some((created, old_zxid));
-            let new_stamp = (!is_gone).then_some((created, new_zxid));
+            let old_stamp = (!was_gone).then_some(EntryStamp { created, modified: old_zxid });
+            let new_stamp = (!is_gone).then_some(EntryStamp { created, modified: new_zxid });
             self.restamp(&instance, old_stamp, new_stamp);
         }
     }

@@ -23,6 +23,13 @@ use crate::tree::znodes::znode::DeletionTime;
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 
+/// An instance that outlives its provider.
+pub(in crate::tree) struct RetainedInstance<'a> {
+    path: &'a ZnodePath,
+    czxid: Zxid,
+    retention: Retention,
+}
+
 impl Tree {
     /// Returns the provider counts and the removal policy for the list at `service`, or `None` if
     /// no policy applies. Takes O(losses within the window).
@@ -56,9 +63,8 @@ impl Tree {
         self.decide_fate(&self.providers_at_stake(session), session, why, cluster_ms)
     }
 
-    /// If the session's only ephemeral znode is an instance that outlives its provider, returns its
-    /// path, its creation zxid and the terms on which it is retained.
-    fn retained_instance(&self, session: SessionId) -> Option<(&ZnodePath, Zxid, Retention)> {
+    /// Returns the session's only ephemeral znode if it is an instance that outlives its provider.
+    fn retained_instance(&self, session: SessionId) -> Option<RetainedInstance<'_>> {
         let session = self.session(session).filter(|session| session.num_ephemerals() == 1)?;
         let path = session.ephemerals().next()?;
         let znode = self.get(path.as_str())?;
@@ -66,7 +72,8 @@ impl Tree {
 
         let gone_since_ms =
             self.finding(path, znode.czxid).and_then(|(finding, _)| finding.gone_since_ms());
-        Some((path, znode.czxid, Retention::from_data(znode.data()?, gone_since_ms)?))
+        let retention = Retention::from_data(znode.data()?, gone_since_ms)?;
+        Some(RetainedInstance { path, czxid: znode.czxid, retention })
     }
 
     /// Returns the suspect record of `session`, or `None` if the session is not suspect.
@@ -167,7 +174,9 @@ impl Tree {
     /// Marks the provider of a session's retained instance as gone. Returns the number of
     /// milliseconds until the session must be examined again.
     fn fail_retained_instance(&mut self, id: SessionId, reason: Silence) -> u64 {
-        let Some((path, czxid, _)) = self.retained_instance(id) else { return 0 };
+        let Some(RetainedInstance { path, czxid, .. }) = self.retained_instance(id) else {
+            return 0;
+        };
         let path = path.clone();
 
         let is_refused = reason == Silence::Refused;
@@ -383,7 +392,7 @@ impl Tree {
             held_ms: now_ms - held_since(self.suspect(id).as_ref(), now_ms),
             stay: self
                 .retained_instance(id)
-                .map(|(_, _, stay)| stay)
+                .map(|instance| instance.retention)
                 .filter(|_| has_dead_providers),
             now_ms,
             services: services.collect(),

@@ -235,15 +235,15 @@ fn service_key(list: &registry::List<'_>) -> ServiceKey {
     (Arc::from(list.namespace), Arc::from(&*list.service))
 }
 
-/// The zxid at which an entry was created, and the zxid of the last change to the entry, its health
-/// record or its layout. A list's checksum is computed from the stamps of its entries.
-pub(in crate::tree) type Stamp = (Zxid, Zxid);
+/// The version of an entry. A list's checksum is computed from the stamps of its entries.
+#[derive(Clone, Copy)]
+pub(super) struct EntryStamp {
+    pub(super) created: Zxid,
+    /// The zxid of the last change to the entry, its health record or its layout.
+    pub(super) modified: Zxid,
+}
 
 impl Znode {
-    pub(in crate::tree) fn stamp(&self) -> Stamp {
-        (self.czxid, self.mzxid)
-    }
-
     /// Returns whether this znode, a child called `name` of a list with `layout`, counts as an
     /// entry of the list.
     pub fn is_entry_of(&self, layout: LayoutKind<'_>, name: &str) -> bool {
@@ -294,7 +294,9 @@ impl Tree {
                 // Lists do not count instances whose providers are gone.
                 let stamp_of = |znode: &Znode| {
                     let (health, since) = self.entry_health(path, list.layout, znode.czxid);
-                    (health != Health::Gone).then_some((znode.czxid, znode.mzxid.max(since)))
+                    let stamp =
+                        EntryStamp { created: znode.czxid, modified: znode.mzxid.max(since) };
+                    (health != Health::Gone).then_some(stamp)
                 };
                 let old_stamp = old_entry.and_then(stamp_of);
                 let new_stamp = new_entry.and_then(stamp_of);
@@ -348,11 +350,11 @@ impl Tree {
 
     /// Advances the revision of the list that contains `path`, and replaces the entry's stamp
     /// `before` with `after`. `None` means that the znode does not count as an entry.
-    pub(in crate::tree) fn restamp(
+    pub(super) fn restamp(
         &mut self,
         path: &ZnodePath,
-        before: Option<Stamp>,
-        after: Option<Stamp>,
+        before: Option<EntryStamp>,
+        after: Option<EntryStamp>,
     ) {
         let Some(parent) = path.parent_str() else { return };
         if let Some(state) = self.services.lists.get_mut(parent) {
@@ -442,16 +444,15 @@ impl Tree {
             }
 
             let Some(entry) = self.get(path.as_str()) else { continue };
-            let (created, modified) = entry.stamp();
-            state.revision = state.revision.max(modified);
+            state.revision = state.revision.max(entry.mzxid);
             if !self.is_entry(layout, name, entry) {
                 continue;
             }
 
             state.registered += usize::from(layout == LayoutKind::Etcd);
-            let (health, since) = self.entry_health(path, layout, created);
-            let stamp = (created, modified.max(since));
-            state.revision = state.revision.max(stamp.1);
+            let (health, since) = self.entry_health(path, layout, entry.czxid);
+            let stamp = EntryStamp { created: entry.czxid, modified: entry.mzxid.max(since) };
+            state.revision = state.revision.max(stamp.modified);
             replace_stamp(&mut state, path, None, (health != Health::Gone).then_some(stamp));
         }
         state
@@ -462,11 +463,12 @@ impl Tree {
 fn replace_stamp(
     state: &mut ListState,
     path: &ZnodePath,
-    before: Option<Stamp>,
-    after: Option<Stamp>,
+    before: Option<EntryStamp>,
+    after: Option<EntryStamp>,
 ) {
-    let sign =
-        |(created, modified): Stamp| registry::entry_checksum(path.name(), created.0, modified.0);
+    let sign = |EntryStamp { created, modified }| {
+        registry::entry_checksum(path.name(), created.0, modified.0)
+    };
     state.sign =
         state.sign.wrapping_sub(before.map_or(0, sign)).wrapping_add(after.map_or(0, sign));
     state.entries += usize::from(after.is_some());

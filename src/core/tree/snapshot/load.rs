@@ -12,7 +12,7 @@ use crate::tree::permissions::acl_table;
 use crate::tree::sessions::SESSIONS_OPENED_MAX;
 use crate::tree::znodes::path_set::PathSet;
 use crate::tree::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency};
-use crate::types::{Digest, Failure, Feature, Reply, SessionId, ZnodePath, Zxid, ensure};
+use crate::types::{Digest, Failure, Feature, Origin, Reply, SessionId, ZnodePath, Zxid, ensure};
 
 /// The maximum size of a record. A single stored result can fill the whole budget for results, and
 /// the remainder is for the record's other fields.
@@ -106,8 +106,15 @@ pub struct Loader {
     /// The complete znodes. They enter the tree's table together at the end, which is faster.
     closed: Vec<(ZnodePath, Arc<Znode>)>,
 
-    /// The expected digest, znode count and session count, once the end record has been read.
-    end: Option<(Digest, u64, u64)>,
+    /// Set once the end record has been read.
+    end: Option<ExpectedTotals>,
+}
+
+/// What the end record says about the whole tree.
+struct ExpectedTotals {
+    digest: Digest,
+    znodes: u64,
+    sessions: u64,
 }
 
 /// A znode whose children are being read.
@@ -172,7 +179,8 @@ impl Loader {
     /// Returns the tree once all chunks have been fed. Fails if the snapshot is incomplete or
     /// the tree does not match the original.
     pub fn into_tree(self) -> Result<Tree, SnapshotError> {
-        let (digest, znodes, sessions) = self.end.ok_or(SnapshotError::Truncated)?;
+        let ExpectedTotals { digest, znodes, sessions } =
+            self.end.ok_or(SnapshotError::Truncated)?;
         let trailing = self.buffer.len();
         if trailing > 0 {
             return Err(SnapshotError::TrailingBytes(trailing));
@@ -260,12 +268,12 @@ impl Loader {
                 self.tree.settings = settings;
             }
             Record::Origin { node, incarnation, seq } => {
-                let is_next = self.tree.origins.last().is_none_or(|(last, _)| *last < node);
+                let is_next = self.tree.origins.last().is_none_or(|last| last.node < node);
                 ensure!(
                     (1..=self.tree.node_id_max()).contains(&node) && is_next,
                     "the origin {node} is out of range or out of order"
                 );
-                self.tree.set_origin(node, (incarnation, seq));
+                self.tree.set_origin(Origin { node, incarnation, seq });
             }
             Record::Session { id, timeout_ms, password, owner } => {
                 let ephemerals = PathSet::default();
@@ -302,7 +310,7 @@ impl Loader {
             }
             Record::End { digest, znodes, sessions } => {
                 while self.close_znode() {}
-                self.end = Some((digest, znodes, sessions));
+                self.end = Some(ExpectedTotals { digest, znodes, sessions });
             }
         }
         Ok(())

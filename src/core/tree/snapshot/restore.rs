@@ -45,8 +45,8 @@ impl Tree {
         self.zxid = Zxid(next(self.zxid.0));
         self.sessions_opened = next(self.sessions_opened).min(SESSIONS_OPENED_MAX);
 
-        for (node, last) in std::mem::take(&mut self.origins) {
-            self.rolling_hash -= digest::hash_origin(node, last);
+        for origin in std::mem::take(&mut self.origins) {
+            self.rolling_hash -= digest::hash_origin(origin);
         }
 
         // Clients may have seen changes made after the backup, so no watch can resume.

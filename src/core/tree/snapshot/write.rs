@@ -25,8 +25,8 @@ use crate::tree::mode::Settings;
 use crate::tree::znodes::znode::Recorded;
 use crate::tree::{Session, Tree, Znode};
 use crate::types::{
-    Data, Digest, Failure, KeyState, NodeId, Owner, Password, Reply, Requirement, SessionId,
-    TxnTime, ZnodePath, Zxid,
+    Data, Digest, Failure, KeyState, NodeId, Origin, Owner, Password, Reply, Requirement,
+    SessionId, TxnTime, ZnodePath, Zxid,
 };
 
 /// The first bytes of a snapshot, before the format number.
@@ -196,8 +196,8 @@ impl SnapshotWriter {
     /// Returns the record that follows the origin `node`. Like the other `after_` methods, it moves
     /// on to the next section when its own is exhausted.
     fn after_origin(&self, node: NodeId) -> Record {
-        match self.tree.origins.iter().find(|(next, _)| *next > node) {
-            Some(&(node, (incarnation, seq))) => Record::Origin { node, incarnation, seq },
+        match self.tree.origins.iter().find(|next| next.node > node) {
+            Some(&Origin { node, incarnation, seq }) => Record::Origin { node, incarnation, seq },
             None => self.after_session(SessionId::NONE),
         }
     }

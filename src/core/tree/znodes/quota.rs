@@ -128,6 +128,13 @@ fn is_exempt(path: &str) -> bool {
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
+/// What a znode adds to the usage of the quotas that cover it.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::tree) struct QuotaCharge {
+    pub(in crate::tree) znodes: u64,
+    pub(in crate::tree) bytes: usize,
+}
+
 impl Tree {
     /// Iterates over the quotas and their usage, in path order.
     pub fn quotas(&self) -> impl Iterator<Item = (&ZnodePath, &Quota)> {
@@ -169,13 +176,12 @@ impl Tree {
         quotas.map(|(root, _)| root.clone()).collect()
     }
 
-    /// Updates the usage of all enclosing quotas after a change at `path`. `before` and `after` are
-    /// pairs of a znode count and a data size.
+    /// Updates the usage of all enclosing quotas after a change at `path`.
     pub(in crate::tree) fn update_quota_usage(
         &mut self,
         path: &ZnodePath,
-        before: (u64, usize),
-        after: (u64, usize),
+        before: QuotaCharge,
+        after: QuotaCharge,
     ) {
         if before == after {
             return;
@@ -183,8 +189,8 @@ impl Tree {
 
         for root in self.enclosing_quotas(path) {
             if let Some(quota) = self.quotas.get_mut(&root) {
-                quota.znodes = quota.znodes + after.0 - before.0;
-                quota.bytes = quota.bytes + after.1 as u64 - before.1 as u64;
+                quota.znodes = quota.znodes + after.znodes - before.znodes;
+                quota.bytes = quota.bytes + after.bytes as u64 - before.bytes as u64;
             }
             self.write_quota_stats(&root);
         }
@@ -219,7 +225,7 @@ impl Tree {
     fn measure_usage(&self, root: &str) -> Quota {
         let mut quota = Quota::default();
         for (_, znode) in self.subtree(root) {
-            let (znodes, bytes) = self.quota_usage(Some(znode));
+            let QuotaCharge { znodes, bytes } = self.quota_usage(Some(znode));
             quota.znodes += znodes;
             quota.bytes += bytes as u64;
         }
@@ -228,10 +234,10 @@ impl Tree {
 
     /// Returns the number of znodes and bytes that quotas charge for `znode`. Failover instances
     /// are free, because they only leave once local instances have registered.
-    pub(in crate::tree) fn quota_usage(&self, znode: Option<&Znode>) -> (u64, usize) {
+    pub(in crate::tree) fn quota_usage(&self, znode: Option<&Znode>) -> QuotaCharge {
         let charged =
             znode.filter(|znode| znode.site().is_none() || !self.has(Feature::LocalQuotas));
-        charged.map_or((0, 0), |znode| (1, znode.data_len()))
+        charged.map(|znode| QuotaCharge { znodes: 1, bytes: znode.data_len() }).unwrap_or_default()
     }
 
     /// Measures all quotas again, because the feature level decides which znodes count.
