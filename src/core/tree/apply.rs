@@ -1,3 +1,6 @@
+//! Executes the op of a transaction. Most of ZooKeeper's ops are here, and the others are passed on
+//! to their modules.
+
 use std::sync::Arc;
 
 use super::change::UpdatedZnode;
@@ -8,11 +11,11 @@ use super::sites::imports::check_not_imported;
 use super::znodes::znode::next_version;
 use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode};
 use crate::identity::{normalize_acl, permits};
-use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX, TTL_MS_MAX};
-use crate::registry::{CheckedService, HEALTH, StoredEntry, is_health_path};
+use crate::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
+use crate::registry::{CheckedService, is_health_path};
 use crate::types::{
-    Acl, AclId, Code, CreateMode, Data, Event, EventKind, Failure, Feature, FeatureLevel, KeyState,
-    NodeId, Op, Perms, Reply, SessionId, Txn, ZnodePath, Zxid,
+    Acl, AclId, Code, Data, Event, EventKind, Failure, Feature, FeatureLevel, NodeId, Op, Perms,
+    Reply, SessionId, Txn, ZnodePath, Zxid,
 };
 
 /// The client on whose behalf an op runs.
@@ -20,7 +23,8 @@ use crate::types::{
 pub(super) struct OpClient<'a> {
     pub(super) session: SessionId,
     pub(super) authority: &'a [AclId],
-    /// Whether the op is part of a conditional etcd transaction. See [`KeyState::is_conditional`].
+    /// Whether the op is part of a conditional etcd transaction. See
+    /// [`KeyState::is_conditional`](crate::types::KeyState::is_conditional).
     pub(super) is_conditional: bool,
 }
 
@@ -132,112 +136,6 @@ impl Tree {
             Op::CheckDue { path } => self.check_due(client, path),
             Op::RaiseCounter { path, next } => self.raise_counter(client, path, *next),
             Op::Deregister { candidates } => self.deregister(client, candidates),
-            _ => Err(Code::BadArguments),
-        }
-    }
-
-    /// Creates a znode. The checks run in the same order as in ZooKeeper's
-    /// `PrepRequestProcessor.pRequest2TxnCreate`.
-    fn create(
-        &mut self,
-        client: OpClient<'_>,
-        parent_path: &ZnodePath,
-        name: &str,
-        data: Option<&Data>,
-        rules: &[Acl],
-        mode: CreateMode,
-    ) -> Result<Reply, Code> {
-        check_data(data)?;
-
-        // Only the tree writes health records. The next check covers the parents below `HEALTH`,
-        // but not `HEALTH` itself.
-        if parent_path.as_str() == HEALTH {
-            return Err(Code::BadArguments);
-        }
-        check_not_health_record(parent_path)?;
-        let lifetime = self.lifetime(mode, client.session)?;
-        let rules = normalize_acl(rules, client.authority, self.has(Feature::Users))?;
-
-        let parent = self.require_znode(parent_path)?;
-        check_permitted(parent, client, Perms::CREATE)?;
-
-        let name = if mode.is_sequential() {
-            format!("{name}{:010}", parent.created())
-        } else {
-            name.to_owned()
-        };
-        let path = parent_path.child(&name).map_err(|_| Code::BadArguments)?;
-        if !self.is_path_length_allowed(&path) {
-            return Err(Code::BadArguments);
-        }
-
-        // An existing znode is replaced only if a restarted provider registers again, or if it is a
-        // failover instance, over which a local registration takes precedence.
-        let replaced = self.nodes.get(path.as_str());
-        let is_ephemeral = matches!(lifetime, Lifetime::Ephemeral(_));
-        if let Some(existing) = replaced
-            && !(existing.site().is_some() && existing.num_children() == 0)
-            && !(is_ephemeral && self.is_restarted(&path, existing, data, client.session))
-        {
-            return Err(Code::NodeExists);
-        }
-        if parent.ephemeral_owner().is_some() {
-            return Err(Code::NoChildrenForEphemerals);
-        }
-
-        let owner = is_ephemeral.then_some(client.session);
-        let is_conditional = client.is_conditional && is_ephemeral;
-        let entry = StoredEntry {
-            path: path.as_str(),
-            data: data.map(|data| &data[..]),
-            owner: owner.unwrap_or(SessionId::NONE),
-            is_conditional,
-        };
-        if self.find_tombstone(&path, &entry, is_ephemeral, client.authority).is_some() {
-            return Err(Code::NoAuth);
-        }
-
-        // A replacement is only charged for what it adds.
-        let freed = self.quota_usage(replaced.map(Arc::as_ref));
-        let bytes = data.map_or(0, |data| data.len()).saturating_sub(freed.bytes);
-        self.check_quota(&path, 1 - freed.znodes, bytes as u64)?;
-
-        if replaced.is_some() {
-            self.unlink(&path);
-        }
-        if mode.is_sequential() {
-            self.make_folder_permanent(parent_path);
-        }
-
-        let incarnation = Incarnation { path: &path, czxid: self.zxid, owner };
-        let data = self.override_written_data(
-            incarnation,
-            self.data_to_store(&path, data),
-            client.session,
-        );
-        let key_state =
-            is_conditional.then_some(KeyState { is_conditional, ..KeyState::default() });
-        let stat = self.create_znode_with_state(&path, data, rules, lifetime, key_state);
-        Ok(Reply::Created { path, stat })
-    }
-
-    /// Returns the lifetime of a znode created with `mode`. Fails with `BadArguments` for an
-    /// ephemeral znode without a session, or for a TTL that is out of range.
-    fn lifetime(&self, mode: CreateMode, session: SessionId) -> Result<Lifetime, Code> {
-        match mode {
-            CreateMode::Persistent | CreateMode::PersistentSequential => Ok(Lifetime::Persistent),
-            CreateMode::Container => Ok(Lifetime::Container),
-            CreateMode::Folder if self.has(Feature::RemovableFolders) => {
-                Ok(Lifetime::Folder { used_ms: self.time.cluster_ms })
-            }
-            CreateMode::Ephemeral | CreateMode::EphemeralSequential if !session.is_none() => {
-                Ok(Lifetime::Ephemeral(session))
-            }
-            CreateMode::Ttl(ttl_ms) | CreateMode::TtlSequential(ttl_ms)
-                if (1..=TTL_MS_MAX).contains(&ttl_ms) =>
-            {
-                Ok(Lifetime::Ttl { ttl_ms, renewed_ms: self.time.cluster_ms })
-            }
             _ => Err(Code::BadArguments),
         }
     }
@@ -411,7 +309,7 @@ impl Tree {
     }
 
     /// Returns the znode at `path`, or fails with `NoNode`.
-    fn require_znode(&self, path: &ZnodePath) -> Result<&Znode, Code> {
+    pub(super) fn require_znode(&self, path: &ZnodePath) -> Result<&Znode, Code> {
         self.get(path.as_str()).map(Arc::as_ref).ok_or(Code::NoNode)
     }
 }
@@ -425,7 +323,7 @@ fn members_data(lines: &str, since: Zxid) -> Data {
     }
 }
 
-fn check_data(data: Option<&Data>) -> Result<(), Code> {
+pub(super) fn check_data(data: Option<&Data>) -> Result<(), Code> {
     if data.is_some_and(|data| data.len() > DATA_BYTES_MAX) {
         return Err(Code::BadArguments);
     }
@@ -510,7 +408,7 @@ mod tests {
     use super::*;
     use crate::limits::PARENT_PATH_BYTES_MAX;
     use crate::tree::testing::apply_op;
-    use crate::types::Requirement;
+    use crate::types::{CreateMode, Requirement};
 
     fn apply(tree: &mut Tree, op: Op) -> Reply {
         apply_op(tree, SessionId::NONE, op).expect("the op is applied")

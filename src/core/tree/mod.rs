@@ -30,6 +30,7 @@ mod apply;
 mod change;
 mod compat;
 mod consul;
+mod create;
 mod digest;
 mod discovery;
 mod etcd;
