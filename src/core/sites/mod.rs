@@ -30,6 +30,7 @@
 //! | `omissions` | explains why selected instances are not shared |
 //! | `sufficiency` | skips most changes to a service that needs no other site |
 //! | `status` | summarizes the links for operators |
+//! | `legacy` | evacuations while older members remain |
 //!
 //! Rules:
 //!
@@ -50,6 +51,7 @@ mod forecast;
 mod health;
 mod holdover;
 mod import;
+mod legacy;
 mod mirrored;
 mod names;
 mod omissions;

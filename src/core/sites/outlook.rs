@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::choice::{CandidateInstance, HostPort, SubsetChoice};
 use super::failover::{RemoteInstance, ServiceId, failover_policy, is_admitted, remote_instances};
+use super::legacy;
 use super::serving::{LocalList, children, host_port};
 use super::subsets::{AttributeReader, Attributes, Subset, subsets};
 use super::topology::{RemoteSite, Topology};
@@ -65,7 +66,7 @@ impl<'a> ServiceOutlook<'a> {
         outlook.find_subsets();
         outlook.choose(policy, topology.is_evacuated);
         if !tree.has(Feature::SiteHealth) {
-            outlook.keep_whole_lists();
+            legacy::keep_whole_lists(&mut outlook);
         }
 
         ServiceOutlook { policy: Some(policy.clone()), ..outlook }
@@ -179,19 +180,6 @@ impl<'a> ServiceOutlook<'a> {
             } else {
                 choice.choose(policy.min, is_evacuated)
             });
-        }
-    }
-
-    /// Keeps all local instances of a list in service if one of them is needed, because older
-    /// members can only withdraw whole lists.
-    fn keep_whole_lists(&mut self) {
-        let local = self.serving().filter(|it| it.site.is_none());
-        let lists: BTreeSet<Option<ZnodePath>> = local.map(|it| it.path.parent()).collect();
-
-        for (index, candidate) in self.candidates.iter().enumerate() {
-            if candidate.site.is_none() && lists.contains(&candidate.path.parent()) {
-                self.chosen.insert(index);
-            }
         }
     }
 }

@@ -35,6 +35,7 @@ mod digest;
 mod discovery;
 mod etcd;
 mod idempotency;
+mod legacy;
 mod mode;
 mod permissions;
 mod policies;

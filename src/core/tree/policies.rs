@@ -1,8 +1,8 @@
 //! Keeps the parsed policies and permissions in sync with their znodes.
 
-use super::{Lifetime, Tree};
+use super::{Lifetime, Tree, legacy};
 use crate::access::{self, Access, Record, Right};
-use crate::policy::{self, Kind, Policies, Policy, PolicySpec};
+use crate::policy::{self, Kind, Policies, Policy};
 use crate::registry::{Edition, Layouts};
 use crate::system::LINKS;
 use crate::types::{AclId, Feature, ZnodePath, Zxid};
@@ -20,15 +20,7 @@ impl Tree {
 
     /// Returns the rules for parsing registrations at the active feature level.
     pub(super) fn edition(&self) -> Edition {
-        if self.has(Feature::RolesByOrigin) {
-            Edition::Present
-        } else if self.has(Feature::LocksAreNotInstances) {
-            Edition::Third
-        } else if self.has(Feature::FrameworkReadings) {
-            Edition::Second
-        } else {
-            Edition::First
-        }
+        if self.has(Feature::RolesByOrigin) { Edition::Present } else { legacy::edition(self) }
     }
 
     /// Updates the policies, and the state that depends on them, after the znode at `path` was
@@ -96,15 +88,7 @@ impl Tree {
             policy::check_expiry(kind, &policy, is_ttl).ok().map(|()| policy)
         });
 
-        // Layout templates under the services root are valid only with `FrameworkReadings`.
-        let needs_feature = |policy: &Policy| match &policy.terms {
-            PolicySpec::Layout(layout) => layout.template.is_in_services(),
-            _ => false,
-        };
-        let policy =
-            policy.filter(|policy| self.has(Feature::FrameworkReadings) || !needs_feature(policy));
-
-        match policy {
+        match policy.filter(|policy| !legacy::ignores_policy(self, policy)) {
             Some(policy) => self.policies.set(kind, name, policy),
             None => self.policies.remove(kind, name),
         }

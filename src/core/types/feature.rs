@@ -12,7 +12,8 @@
 //! 1. Add a variant to [`Feature`] with the level of the next version. Add that level to
 //!    [`KNOWN_SINCE`] unless another unreleased feature has added it already.
 //! 2. Gate the new rule on [`Tree::has`](crate::tree::Tree::has). Without the feature, the tree
-//!    must behave exactly as before.
+//!    must behave exactly as before. If the rule replaces another one, move the old one to a
+//!    `legacy` module.
 //! 3. Propose a new op only if `node.local().has(feature)`. Nodes without the feature cannot decode
 //!    it.
 //!

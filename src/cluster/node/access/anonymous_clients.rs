@@ -11,6 +11,8 @@
 //! a restart, its session is all that is left of it, so it is listed as [`UNKNOWN_USER`] wherever
 //! it may be affected.
 
+mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
@@ -362,7 +364,7 @@ impl NodeAccess<'_> {
             let local = Some(self.local_client_report(change));
             self.node.query_members(CallKind::ClientReport, &change, QUERY_TIMEOUT, local).await
         } else {
-            self.legacy_client_reports(change).await
+            legacy::client_reports(self, change).await
         };
 
         let mut found = Vec::new();
@@ -406,38 +408,6 @@ impl NodeAccess<'_> {
             all.sort_by_key(|client| (client.session.is_none(), client.session));
         }
         AllAnonymousClients { all, more: has_more, unknown: unknown.into_iter().collect() }
-    }
-
-    /// Collects the reports before [`Feature::ClientReports`]. They list no sessions, and a node
-    /// that has just started sends none.
-    async fn legacy_client_reports(
-        self,
-        change: Option<&AccessChange>,
-    ) -> Vec<(NodeId, Option<ClientReport>)> {
-        let knows_all = self.check_clients_known().is_ok();
-        let local = knows_all.then(|| self.local_anonymous_clients());
-        let anonymous = self.node.query_members(CallKind::Strangers, &(), QUERY_TIMEOUT, local);
-        let anonymous = anonymous.await;
-
-        let mut dependents = BTreeMap::new();
-        if let Some(change) = change {
-            let local = knows_all.then(|| self.local_dependents(change));
-            let query = self.node.query_members(CallKind::Dependents, change, QUERY_TIMEOUT, local);
-            dependents.extend(query.await);
-        }
-
-        let mut reports = Vec::new();
-        for (id, anonymous) in anonymous {
-            let dependents = dependents.remove(&id).flatten();
-            let report = ClientReport {
-                is_complete: anonymous.is_some() && (change.is_none() || dependents.is_some()),
-                anonymous: anonymous.unwrap_or_default(),
-                dependents: dependents.unwrap_or_default(),
-                sessions: Vec::new(),
-            };
-            reports.push((id, Some(report)));
-        }
-        reports
     }
 
     /// Returns what this node knows about its clients, and about those that `change` would affect.

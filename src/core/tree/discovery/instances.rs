@@ -6,7 +6,7 @@
 
 use crate::policy::{Kind, Pattern};
 use crate::registry::{Claim, EntryRole, StoredEntry};
-use crate::tree::{Tree, Znode};
+use crate::tree::{Tree, Znode, legacy};
 use crate::types::{Feature, SessionId, ZnodePath, registering_owner};
 
 impl Znode {
@@ -112,19 +112,15 @@ impl Tree {
     }
 
     /// Returns the addresses of an instance for use in a replicated rule.
-    ///
-    /// Older members treat every znode with an address as an instance. This node must agree with
-    /// them until all members have been upgraded.
     pub(in crate::tree) fn replicated_claim(
         &self,
         entry: &StoredEntry<'_>,
         is_named: bool,
     ) -> Option<Claim> {
-        if self.has(Feature::LocksAreNotInstances) {
-            self.claim_of(entry, is_named)
-        } else {
-            self.layouts().claim_with_edition(self.edition(), entry.path, entry.data)
+        if !self.has(Feature::LocksAreNotInstances) {
+            return legacy::claim(self, entry);
         }
+        self.claim_of(entry, is_named)
     }
 
     /// Returns whether a znode is an ephemeral instance, which is what removal protection counts.
@@ -133,11 +129,10 @@ impl Tree {
         if znode.ephemeral_owner().is_none() {
             return false;
         }
-
-        if self.has(Feature::LocksAreNotInstances) {
-            self.is_instance(path, znode) && !self.is_unprotected_textbook_entry(path)
-        } else {
-            self.replicated_claim(&znode.entry(path), false).is_some()
+        if !self.has(Feature::LocksAreNotInstances) {
+            return legacy::claim(self, &znode.entry(path)).is_some();
         }
+
+        self.is_instance(path, znode) && !self.is_unprotected_textbook_entry(path)
     }
 }

@@ -20,7 +20,7 @@ use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Retention, 
 use crate::system::{LOSSES, Loss, SUSPECTS, Suspect};
 use crate::tree::znodes::path_table::PathTable;
 use crate::tree::znodes::znode::DeletionTime;
-use crate::tree::{Lifetime, Tree, Znode};
+use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 
 /// An instance that outlives its provider.
@@ -54,9 +54,7 @@ impl Tree {
     /// Returns what would happen to `session` if it timed out at `cluster_ms`. Takes O(ephemeral
     /// znodes of the session).
     pub fn fate(&self, session: SessionId, why: Silence, cluster_ms: u64) -> ExpiryDecision {
-        if !self.has(Feature::DeadPrograms) && self.retained_instance(session).is_some() {
-            // An instance that outlives its provider is left alone until every member supports
-            // these rules.
+        if legacy::postpones_expiry(self, session) {
             return ExpiryDecision::Lives;
         }
 
@@ -64,7 +62,10 @@ impl Tree {
     }
 
     /// Returns the session's only ephemeral znode if it is an instance that outlives its provider.
-    fn retained_instance(&self, session: SessionId) -> Option<RetainedInstance<'_>> {
+    pub(in crate::tree) fn retained_instance(
+        &self,
+        session: SessionId,
+    ) -> Option<RetainedInstance<'_>> {
         let session = self.session(session).filter(|session| session.num_ephemerals() == 1)?;
         let path = session.ephemerals().next()?;
         let znode = self.get(path.as_str())?;
@@ -350,15 +351,10 @@ impl Tree {
     /// Other clients wait for a lock to be released. The holder only learns that it has lost the
     /// lock when its session expires, so the session's instances must be removed as well.
     pub fn must_end_on_time(&self, id: SessionId) -> bool {
-        if self.has(Feature::LocksAreNotInstances) {
-            return self.holds_coordination_data(id);
+        if !self.has(Feature::LocksAreNotInstances) {
+            return legacy::must_end_on_time(self, id);
         }
-
-        // Older members make this exception only for leases.
-        let is_provider = |path: &ZnodePath| {
-            self.get(path.as_str()).is_some_and(|znode| self.is_provider(path, znode))
-        };
-        id.is_lease() && !self.ephemerals(id).all(is_provider)
+        self.holds_coordination_data(id)
     }
 
     /// Gathers the evidence about an unresponsive session and asks `decide_expiry` for a verdict.

@@ -14,7 +14,7 @@ use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance,
 use crate::system::{
     BACKUP, Effect, EffectRecord, InstanceJson, LastBackup, Patched, set_at_pointer,
 };
-use crate::tree::Tree;
+use crate::tree::{Tree, legacy};
 use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
 
 impl Tree {
@@ -50,11 +50,10 @@ impl Tree {
 
     /// Parses a registration so that it can be edited under the rules of the active feature level.
     pub(crate) fn parse_for_editing(&self, data: &[u8]) -> Option<InstanceJson> {
-        if self.has(Feature::VerbatimJson) {
-            InstanceJson::verbatim(data)
-        } else {
-            serde_json::from_slice(data).ok().map(InstanceJson::from_value)
+        if !self.has(Feature::VerbatimJson) {
+            return legacy::parse_for_editing(data);
         }
+        InstanceJson::verbatim(data)
     }
 
     /// Like [`Tree::registered`], for a registration that is going to be stored again.
@@ -169,21 +168,7 @@ impl Tree {
     /// With [`Feature::OverridesInWrites`], the tree does this itself, so `own` is returned
     /// unchanged.
     pub fn with_patches(&self, path: &ZnodePath, own: &Data) -> (Data, Option<Op>) {
-        let stored = self.effect_record(path).filter(|_| !self.has(Feature::OverridesInWrites));
-        let Some(stored) = stored else { return (own.clone(), None) };
-        let (Ok(record_path), Some(json)) =
-            (Effect::record_path(path), self.parse_for_editing(own))
-        else {
-            return (own.clone(), None);
-        };
-
-        let overlay = stored.patch().apply(json);
-        let changed = overlay.record.as_ref().filter(|_| !overlay.matches_record(Some(&stored)));
-        let record_op = changed.map(|record| {
-            let version = self.get(record_path.as_str()).map(|znode| znode.stat().version);
-            Op::SetData { path: record_path, data: Some(record.data.clone()), version }
-        });
-        (overlay.json.to_data(), record_op)
+        legacy::apply_recorded_patch(self, path, own).unwrap_or_else(|| (own.clone(), None))
     }
 }
 

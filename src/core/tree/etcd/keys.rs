@@ -9,10 +9,9 @@ use imbl::{OrdMap, OrdSet};
 use super::txn::{KeyBudget, key_value};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
-use crate::system::{EFFECTS, Effect};
 use crate::tree::apply::OpClient;
 use crate::tree::digest::{self, RecordHash};
-use crate::tree::{Lifetime, Tree, Znode};
+use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
     KeyRange, KeyRequest, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,
@@ -168,7 +167,7 @@ impl Tree {
         let KeyTxn { conditions, then, otherwise } = txn;
         if let ([], [KeyRequest::Range(query)], []) = (&conditions[..], &then[..], &otherwise[..]) {
             budget = KeyBudget::FOR_RANGE;
-            for key in self.keys_hidden_by_overrides(&query.range) {
+            for key in legacy::keys_hidden_by_overrides(self, &query.range) {
                 view.keys.set_hidden(key, true);
             }
         }
@@ -188,22 +187,6 @@ impl Tree {
         } else {
             self.is_key_taken_out(path)
         }
-    }
-
-    /// Finds the hidden keys in `range` before [`Feature::HiddenKeys`], when only the override
-    /// records identify them.
-    fn keys_hidden_by_overrides(&self, range: &KeyRange) -> Vec<Data> {
-        if self.has(Feature::HiddenKeys) || !range.hides_instances() || !self.has_effects() {
-            return Vec::new();
-        }
-
-        let prefix = range.subtree_root().and_then(|root| Effect::record_path(&root));
-        let (Some(records), Ok(prefix)) = (self.get(EFFECTS), prefix) else { return Vec::new() };
-
-        let records = records.children_after(prefix.as_str());
-        let records = records.take_while(|record| record.as_str().starts_with(prefix.as_str()));
-        let paths = records.filter_map(Effect::target_path);
-        paths.filter(|path| self.hides_key(range, path)).filter_map(|path| path.key()).collect()
     }
 
     /// Like [`Tree::read_keys`], but against the state before the events in `undone`, which must be

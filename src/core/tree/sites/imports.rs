@@ -5,15 +5,13 @@
 //! apart from adding to a Dubbo mapping, so a plan that was made for an older state cannot harm a
 //! local registration.
 
-use serde_json::Value;
-
 use crate::identity::is_super;
 use crate::limits::DATA_BYTES_MAX;
 use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::tree::apply::OpClient;
 use crate::tree::discovery::folders::FolderOwner;
 use crate::tree::discovery::overriding::Incarnation;
-use crate::tree::{Lifetime, Tree, Znode};
+use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
     is_below_keys,
@@ -78,18 +76,15 @@ impl Tree {
         if record.is_none() && znode.bytes() == data {
             return true;
         }
-
-        if self.has(Feature::VerbatimJson) {
-            let Some(record) = record else { return false };
-            let Some(json) = data.and_then(InstanceJson::verbatim) else { return false };
-            let overlay = record.patch().apply(json);
-            return overlay.matches_record(Some(&record))
-                && (znode.bytes() == data || znode.data() == Some(&overlay.json.to_data()));
+        if !self.has(Feature::VerbatimJson) {
+            return legacy::has_same_json(self, path, data);
         }
 
-        // At older levels, an override reformats the JSON, so equal bytes are not required.
-        let wanted = data.and_then(|data| serde_json::from_slice::<Value>(data).ok());
-        wanted.is_some() && self.registered(path) == wanted
+        let Some(record) = record else { return false };
+        let Some(json) = data.and_then(InstanceJson::verbatim) else { return false };
+        let overlay = record.patch().apply(json);
+        overlay.matches_record(Some(&record))
+            && (znode.bytes() == data || znode.data() == Some(&overlay.json.to_data()))
     }
 
     /// Returns whether `path` is in a namespace that holds the copies of another site.

@@ -1,6 +1,8 @@
 //! Registration and deregistration of instances and consumers in the caller's own session. Each
 //! registration is an ephemeral znode of that session.
 
+mod legacy;
+
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -9,7 +11,7 @@ use roost_core::api::{Registration, validate_host};
 use roost_core::registry::native_directory;
 use roost_core::tree::Tree;
 use roost_core::types::{
-    Code, Failure, Feature, Op, Password, PathError, Reply, SessionId, Txn, ZnodePath, Zxid,
+    Code, Failure, Feature, Op, Password, PathError, Reply, SessionId, ZnodePath, Zxid,
 };
 
 use super::transaction::{NewRegistration, RegistrationResult, register_all};
@@ -100,51 +102,25 @@ pub(crate) async fn register_in_session(
 ) -> Result<IncarnationAt, ServiceError> {
     // This has an effect only if the session was restored from a backup.
     node.sessions().resume(caller.session, timeout_ms).await?;
-    let mut opening = caller.session.is_none().then(|| Op::OpenSession {
+    let opening = caller.session.is_none().then(|| Op::OpenSession {
         timeout_ms,
         password: secret.unwrap_or_else(|| node.sessions().new_password()),
         owner: None,
     });
 
-    // Older nodes cannot open a session inside a multi, so open it in a separate transaction.
-    let mut is_opened = false;
-    if !node.local().has(Feature::SessionInMulti)
-        && let Some(op) = opening.take()
-    {
-        // `for_next_request` drops the idempotency key. Keep it, so that a retry gets the same
-        // session.
-        let idempotency_key = caller.idempotency_key.clone();
-        let opener = Caller { idempotency_key, ..caller.for_next_request() };
-        caller.session = match write::submit(node, opener, op).await? {
-            (Reply::Session { session, .. }, _) => session,
-            (_, zxid) => return Err(write::idempotency_key_mismatch(zxid)),
-        };
-        is_opened = true;
-    }
-
-    let registered = register_all(node, caller, std::slice::from_ref(entry), opening).await;
-
-    // A session that was opened separately is not rolled back with the failed registration.
-    if is_opened && registered.is_err() {
-        discard_session(node, caller).await;
-        caller.session = SessionId::NONE;
-    }
+    let entries = std::slice::from_ref(entry);
+    let registered = match opening {
+        Some(opening) if !node.local().has(Feature::SessionInMulti) => {
+            legacy::open_and_register(node, caller, entries, opening).await
+        }
+        opening => register_all(node, caller, entries, opening).await,
+    };
 
     let RegistrationResult { session, entries, zxid } = registered?;
     caller.session = session.unwrap_or(caller.session);
     node.access().record_client(caller.session, &caller.authority);
     let outcome = entries.first().ok_or_else(|| write::idempotency_key_mismatch(zxid))?;
     Ok(IncarnationAt { incarnation: outcome.incarnation, zxid })
-}
-
-/// Closes a session that was opened for a rejected registration. If that fails, the session expires
-/// on its own.
-async fn discard_session(node: &Node, caller: &Caller) {
-    let op = Op::CloseSession { session: caller.session, unless_moved_from: None };
-    let request = Txn { idempotency_key: None, ..caller.request(0, op) };
-    if let Err(error) = node.submit(request).await {
-        tracing::debug!(%error, "cannot close the session of a rejected registration");
-    }
 }
 
 /// Returns the incarnation and the current zxid if `session` has already registered `entry` with
