@@ -4,6 +4,69 @@
 //! The outcome depends only on the tree and the transaction, so two trees that have applied the
 //! same transactions are equal, on any machine and regardless of batching.
 //!
+//! # What the tree stores
+//!
+//! The data model is ZooKeeper's: znodes and sessions. The other features store their data in
+//! znodes too, so they share its watches, access control and snapshots.
+//!
+//! - *Instances* are the znodes that a layout recognizes as registrations. What the cluster finds
+//!   out about an instance is in its health record under `/roost/health`.
+//! - *Overrides* and drains are written into the data of an instance, where every framework sees
+//!   them. An effect record under `/roost/effects` keeps the instance's own values.
+//! - *Hiding* makes an instance look deleted to clients whose protocol cannot say "do not call this
+//!   one". Its znode stays.
+//! - *Folders* are the parents that roost creates for a registration. They are marked, so that the
+//!   leader can remove them once their service is abandoned.
+//! - *Imports* are read-only znodes from linked sites: copies and failover instances.
+//! - *etcd's keys* are znodes under `/etcd`. A lease is a session, and a revision is a zxid.
+//! - *Consul's keys and sessions* are znodes under `/consul`. A lock is an ephemeral child of its
+//!   key.
+//!
+//! Most other fields of [`Tree`] are indexes, which are rebuilt when a snapshot is loaded.
+//!
+//! | module | task |
+//! |---|---|
+//! | `apply`, `create`, `sessions` | check and execute ZooKeeper's ops, and pass on the others |
+//! | `change` | the low-level edits, which keep the indexes and the digest up to date |
+//! | `read` | looks up znodes and sessions |
+//! | `digest` | the hash with which nodes compare their states |
+//! | `idempotency` | the stored results for retried requests |
+//! | `policies`, `mode` | the parsed policies, and the defaults where none applies |
+//! | `znodes/` | the znode itself, sequence counters, TTLs, quotas and sizes |
+//! | `permissions/` | access control lists, and who may read past values |
+//! | `discovery/` | instances, health, removal protection, overrides, hiding and folders |
+//! | `etcd/` | keys, transactions, and the history for resumed watches |
+//! | `consul/` | keys, sessions, locks, and ties to health checks |
+//! | `sites/` | imports and evacuations |
+//! | `snapshot/` | snapshots, and restoring a backup |
+//! | `legacy` | the rules of earlier feature levels |
+//!
+//! # How a transaction is applied
+//!
+//! [`Tree::apply`] ignores a transaction that is out of sequence. Otherwise it advances the clocks
+//! and the zxid, and either returns the stored result of a retried request, or checks the session
+//! and executes the op.
+//!
+//! Five passes then apply the consequences at the same zxid, so that no client sees a change
+//! without them. Each pass runs once. It finds its work in the events so far, and adds events of
+//! its own, so it has to come after the passes that can give it work:
+//!
+//! 1. `reconcile_liveness` revives the dead instances that a changed policy no longer probes. It
+//!    depends only on the op, and the later passes read the health that it sets.
+//! 2. `reconcile_session_ties` closes the Consul sessions whose checks have failed. That deletes
+//!    znodes, which the remaining passes must treat like any other deletion.
+//! 3. `reconcile_health` deletes the health records of deleted znodes, and updates those that a
+//!    suspect session or a Dubbo rule affects. No session is closed after this point.
+//! 4. `reconcile_overrides` applies overrides to the etcd keys that were written, and to the
+//!    remaining instances whose drain has started or ended. Other registrations get their overrides
+//!    as part of the write, so that its event already has the final data.
+//! 5. `reconcile_hidden_keys` hides etcd keys or shows them again. It comes last, because it
+//!    decides by the health records and effect records that the others have written.
+//!
+//! This order also determines the order of the events, so changing it needs a new feature level.
+//!
+//! # Invariants
+//!
 //! In addition to the invariants in ARCHITECTURE.md, these rules hold:
 //!
 //! - A rejection is reported as a [`Code`] in the result. Arithmetic on untrusted values wraps or
@@ -17,7 +80,7 @@
 //! The tree does no I/O. It has no clock (each batch carries the time), does not track session
 //! liveness (the leader proposes `Expire`) and has no watches (it returns events).
 //!
-//! Differences from ZooKeeper:
+//! # Differences from ZooKeeper
 //!
 //! - Whether a container or TTL znode is due is checked again when its deletion is applied.
 //! - TTLs are based on the cluster clock instead of `mtime`.
@@ -318,7 +381,8 @@ impl Tree {
         let result = self.execute(txn);
         self.record_source(txn, &result);
 
-        // Apply the side effects of the op within the same transaction.
+        // Apply the side effects of the op within the same transaction. The module documentation
+        // explains the order.
         self.reconcile_liveness();
         self.reconcile_session_ties();
         self.reconcile_health();

@@ -13,8 +13,8 @@
 //! Each table is complete after the revision that is stored under the empty name. A full table
 //! evicts its older half. The tables are part of snapshots and of the digest.
 //!
-//! `past.rs` keeps two more tables of this form, `Purges` and `DeletedAcls`, and `former_locks.rs`
-//! keeps `DeletedLocks`.
+//! `permissions/past.rs` keeps two more tables of this form, `Purges` and `DeletedAcls`, and
+//! `consul/former_locks.rs` keeps `DeletedLocks`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
