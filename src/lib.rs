@@ -11,8 +11,8 @@
 
 mod compat;
 
-pub use compat::types;
-pub use roost_core::{api, limits, registry};
+pub use compat::{registry, types};
+pub use roost_core::{api, limits};
 
 #[cfg(feature = "client")]
 pub use compat::tls;
@@ -25,40 +25,40 @@ pub use roost_protocols::config;
 pub mod server;
 
 #[doc(hidden)]
-pub use compat::{access, batch, codec, identity};
-#[doc(hidden)]
-pub use roost_core::{
-    checkup, ensure, jute, opaque, policy, session, system, table, tree, values, watch,
-    with_optional_fields,
+pub use compat::{
+    access, batch, checkup, codec, identity, policy, session, system, tree, values, watch,
 };
+#[doc(hidden)]
+pub use roost_core::{ensure, jute, opaque, table, with_optional_fields};
 
 // The name of `system` in version 0.5 and earlier.
 #[doc(hidden)]
-pub use roost_core::system as traffic;
+pub use compat::system as traffic;
 
+#[cfg(feature = "client")]
+#[doc(hidden)]
+pub use compat::{probe, text};
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub use roost_client::zk_client;
 #[cfg(feature = "client")]
 #[doc(hidden)]
-pub use roost_net::{probe, text, threads};
+pub use roost_net::threads;
 
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use compat::raft;
+pub use compat::{
+    dns, http, interface, metrics, node, overload, panics, process, raft, storage, xds, zk,
+};
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_cluster::{
-    backup, blocking, fair_limit, file_access, node, ordered_watch, peer, storage,
-};
+pub use roost_cluster::{backup, blocking, fair_limit, file_access, ordered_watch, peer};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use roost_core::move_optional_fields;
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_net::{clock, log_throttle, overload, panics, process};
+pub use roost_net::{clock, log_throttle};
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_protocols::{
-    consul, dns, etcd, eureka, http, interface, manual, metrics, nacos, xds, zk,
-};
+pub use roost_protocols::{consul, etcd, eureka, manual, nacos};

@@ -53,7 +53,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
     ),
     ("hmac", &["src/cluster/node/access/", "src/cluster/peer/"]),
     ("rustls", &["src/net/tls/"]),
-    ("tokio_rustls", &["src/net/tls/"]),
+    ("tokio_rustls", &["src/net/tls/", "src/net/compat/tls.rs"]),
     ("hyper_rustls", &["src/client/client/"]),
     ("rcgen", &["src/net/tls/"]),
     ("x509_cert", &["src/net/tls/"]),

@@ -4,5 +4,6 @@
 //! A node does not depend on this crate, so the two compile in parallel.
 
 pub mod client;
+mod compat;
 pub mod sdk;
 pub mod zk_client;

@@ -3,6 +3,7 @@
 
 pub mod backup;
 pub mod blocking;
+mod compat;
 pub mod fair_limit;
 pub mod file_access;
 pub mod node;

@@ -5,6 +5,7 @@ pub mod api;
 pub mod batch;
 pub mod checkup;
 pub mod codec;
+mod compat;
 pub mod identity;
 pub mod jute;
 pub mod limits;

@@ -173,15 +173,6 @@ fn parse_size(text: &str) -> Option<u64> {
     number.parse::<u64>().ok()?.checked_mul(unit)
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::format_networks as listed;
-#[doc(hidden)]
-pub use self::from_string as one;
-#[doc(hidden)]
-pub use self::from_strings as all;
-
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;

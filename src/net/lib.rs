@@ -7,6 +7,7 @@
 pub mod allocator;
 #[cfg(feature = "server")]
 pub mod clock;
+mod compat;
 #[cfg(feature = "server")]
 pub mod log_throttle;
 #[cfg(feature = "server")]

@@ -33,16 +33,6 @@ impl LogThrottle {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl LogThrottle {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
-    pub fn note(&self, now_ms: u64) -> Option<u64> {
-        self.record(now_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -54,8 +54,3 @@ fn panic_message(payload: &dyn Any) -> String {
     let text = text.or_else(|| payload.downcast_ref::<String>().map(String::as_str));
     text.unwrap_or("no panic message").replace('\n', " ")
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::exit_on_panic as end_the_process;

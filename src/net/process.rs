@@ -148,13 +148,6 @@ pub fn disk_bytes(dir: &Path) -> Option<(u64, u64)> {
     Some((free, u64::try_from(used).ok()?.saturating_add(free)))
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ConnectionClass as Holder;
-#[doc(hidden)]
-pub use self::memory_budget as memory_part;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -67,11 +67,6 @@ pub fn password_whitespace_hint(password: &str) -> Option<String> {
     ))
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::strip_bom as without_mark;
-
 #[cfg(test)]
 mod tests {
     use super::{decode, password_whitespace_hint};

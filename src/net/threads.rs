@@ -126,16 +126,6 @@ impl Drop for Threads {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Threads {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `new`, which has a typed error")]
-    pub fn start(name: &'static str, count: usize) -> Result<Threads, String> {
-        Threads::new(name, count).map_err(|err| err.to_string())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

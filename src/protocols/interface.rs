@@ -224,18 +224,3 @@ pub fn join_urls(scheme: &str, nodes: &[SocketAddr], path: &str, separator: &str
 pub fn join_addresses(nodes: &[SocketAddr]) -> String {
     nodes.iter().map(SocketAddr::to_string).collect::<Vec<_>>().join(",")
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::CommonSettings as Common;
-#[doc(hidden)]
-pub use self::ConfiguredProtocol as Configured;
-#[doc(hidden)]
-pub use self::ProtocolContext as Opening;
-#[doc(hidden)]
-pub use self::ProtocolInfo as About;
-#[doc(hidden)]
-pub use self::join_addresses as joined;
-#[doc(hidden)]
-pub use self::join_urls as urls;

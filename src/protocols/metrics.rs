@@ -21,8 +21,3 @@ pub fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
 pub fn description(name: &str) -> &'static str {
     all().find(|(known, _)| *known == name).map_or("", |(_, text)| text)
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::description as meaning;

@@ -45,6 +45,8 @@ use listeners::listen;
 use options::{node_options, tls_files};
 
 #[doc(hidden)]
+pub use crate::compat::server::*;
+#[doc(hidden)]
 pub use automatic::ReplayLog;
 pub use check::{check, is_running};
 #[doc(hidden)]
@@ -467,8 +469,3 @@ async fn wait_for_failure<T>(node: &Node, http: &JoinHandle<T>, servers: &[Serve
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::local_endpoint as endpoint_of;

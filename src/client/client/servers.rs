@@ -98,7 +98,7 @@ pub struct RegistryResponse {
     /// The `host:port` of the server that responded.
     address: String,
     path: String,
-    status: StatusCode,
+    pub(crate) status: StatusCode,
     headers: HeaderMap,
     text: String,
 }
@@ -218,16 +218,6 @@ impl Servers {
         fields: &[(&str, String)],
     ) -> Result<T, Error> {
         self.send("GET", path, fields, None).await?.json()
-    }
-
-    /// Posts `body` to the server's base URL. Fails unless the response has a success status.
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `Webhook::post`")]
-    pub async fn post(&self, body: Value) -> Result<(), Error> {
-        match self.send("POST", &[], &[], Some(body)).await?.status {
-            status if status.is_success() => Ok(()),
-            status => Err(Error::BadAnswer(format!("the server returned {status}"))),
-        }
     }
 
     /// Calls an etcd method through its JSON gateway, authenticating if necessary.

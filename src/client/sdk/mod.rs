@@ -37,6 +37,8 @@ mod subscription;
 mod tests;
 
 pub use crate::client::model::Registration;
+#[allow(deprecated, reason = "programs written for 0.1 use this name")]
+pub use crate::compat::Service;
 pub use accrual::{Accrual, AccrualOptions};
 pub use backoff::{Backoff, renew_after};
 pub use balancer::Balancer;
@@ -49,8 +51,6 @@ pub use merge::{MergeRule, merged};
 pub use pool::{CallError, Picked, PoolOptions, RequestError, ServicePool};
 #[doc(hidden)]
 pub use receipts::{Receipts, StreamPositions};
-#[allow(deprecated, reason = "programs written for 0.1 use this name")]
-pub use registrar::Service;
 pub use registrar::{
     Left, Registrar, RegistrarOptions, RegistrationState, ServiceProvider, ShutdownOptions,
 };

@@ -279,7 +279,7 @@ impl ServicePool {
         self.try_each(call).await
     }
 
-    async fn try_each<T, E, F: Future<Output = Result<T, E>>>(
+    pub(crate) async fn try_each<T, E, F: Future<Output = Result<T, E>>>(
         &self,
         mut call: impl FnMut(Picked) -> F,
     ) -> Result<T, RequestError<E>> {
@@ -303,22 +303,6 @@ impl ServicePool {
                 return Err(error);
             }
         }
-    }
-
-    /// Like [`request`](ServicePool::request), but makes up to `attempts` attempts and has no
-    /// timeout.
-    #[deprecated(since = "0.2.0", note = "use `request`, which has a time limit")]
-    pub async fn call<T, E, F: Future<Output = Result<T, E>>>(
-        &self,
-        attempts: usize,
-        call: impl FnMut(Picked) -> F,
-    ) -> Result<T, CallError<E>> {
-        let pool = self.clone().with_attempts(attempts).with_timeout(Duration::MAX);
-        pool.try_each(call).await.map_err(|error| match error {
-            RequestError::NoInstance(reason) => CallError::Nobody(reason),
-            RequestError::Failed { error, .. } => CallError::Failed(error),
-            RequestError::TimedOut { .. } => unreachable!("there is no time limit"),
-        })
     }
 
     /// Returns the addresses that are ejected because calls to them failed.

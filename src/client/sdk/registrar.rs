@@ -53,10 +53,6 @@ pub struct ServiceProvider {
     pub registration: Registration,
 }
 
-/// The former name of [`ServiceProvider`].
-#[deprecated(since = "0.2.0", note = "renamed to `ServiceProvider`")]
-pub type Service = ServiceProvider;
-
 impl ServiceProvider {
     /// Creates a provider of `service`.
     pub fn new(service: &str, registration: impl Into<Registration>) -> ServiceProvider {

@@ -159,19 +159,3 @@ impl Driver {
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl SharedConnection {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `close`")]
-    pub fn end(&self, reason: &str) {
-        self.close(reason)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `try_event`")]
-    pub async fn arrived_event(&self) -> Option<WatcherEvent> {
-        self.try_event().await
-    }
-}

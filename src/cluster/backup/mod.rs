@@ -90,15 +90,5 @@ impl Head {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Head {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_tree`")]
-    pub fn of(tree: &Tree, cluster_id: Option<u128>, log: Option<LogEnd>) -> Head {
-        Self::from_tree(tree, cluster_id, log)
-    }
-}
-
 #[cfg(test)]
 mod tests;

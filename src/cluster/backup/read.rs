@@ -227,33 +227,3 @@ impl Restorer {
         Ok((head, tree))
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Reader {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `feed`, which has a typed error")]
-    pub fn push(&mut self, bytes: &[u8]) -> Result<Vec<Part>, String> {
-        self.feed(bytes).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `check_complete`, which has a typed error")]
-    pub fn finish(&self) -> Result<(), String> {
-        self.check_complete().map_err(|err| err.to_string())
-    }
-}
-
-impl Restorer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `feed`, which has a typed error")]
-    pub fn push(&mut self, bytes: &[u8]) -> Result<(), String> {
-        self.feed(bytes).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `into_state`, which has a typed error")]
-    pub fn finish(self) -> Result<(Head, Tree), String> {
-        self.into_state().map_err(|err| err.to_string())
-    }
-}

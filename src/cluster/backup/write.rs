@@ -58,13 +58,3 @@ impl Writer {
         out
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Writer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `next_chunk`")]
-    pub fn next_piece(&mut self) -> Option<Vec<u8>> {
-        self.next_chunk()
-    }
-}

@@ -70,9 +70,6 @@ use crate::blocking;
 use crate::raft::{Consensus, Leadership, Snapshots};
 use crate::storage::WalHandle;
 
-#[doc(hidden)]
-pub use roost_core::types::Txn as Request;
-
 pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
     AccessChange, AllAnonymousClients, AnonymousClient, ClientStream,
@@ -496,63 +493,5 @@ impl Node {
             inner.applier.journal.close();
         });
         drop(closing.await);
-    }
-}
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ActiveDrain as Draining;
-#[doc(hidden)]
-pub use self::ChannelWatches as OwnWatches;
-#[doc(hidden)]
-pub use self::DrainRequest as Leaving;
-#[doc(hidden)]
-pub use self::FINGERPRINT_SEPARATOR as PRINT_MARK;
-#[doc(hidden)]
-pub use self::HIDDEN_EMPTY_SERVICE as HIDDEN_WITHOUT;
-#[doc(hidden)]
-pub use self::HistoryEntry as Happening;
-#[doc(hidden)]
-pub use self::NodeStats as Measures;
-#[doc(hidden)]
-pub use self::OperationStats as Tasks;
-#[doc(hidden)]
-pub use self::ProcessInfo as Surroundings;
-#[doc(hidden)]
-pub use self::REQUEST_TIMEOUT as REQUEST_PATIENCE;
-#[doc(hidden)]
-pub use self::RecentChange as Recent;
-#[doc(hidden)]
-pub use self::ResponseMemory as AnswerMemory;
-#[doc(hidden)]
-pub use self::ServiceLoss as Losing;
-#[doc(hidden)]
-pub use self::SubscriberInfo as Follower;
-#[doc(hidden)]
-pub use self::SubscriberList as Followers;
-#[doc(hidden)]
-pub use self::ZxidStream as Zxids;
-#[doc(hidden)]
-pub use self::find_drain as drain_of;
-#[doc(hidden)]
-pub use self::may_subscribe as may_follow;
-impl Node {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `read_stale`")]
-    pub fn present(&self) -> Result<View, Error> {
-        self.read_stale()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `stale_read_readiness`")]
-    pub fn readiness_to_show(&self) -> Result<(), String> {
-        self.stale_read_readiness().map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `check_ready`, which has a typed error")]
-    pub fn readiness(&self) -> Result<(), String> {
-        self.check_ready().map_err(|err| err.to_string())
     }
 }

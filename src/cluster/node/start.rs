@@ -360,13 +360,3 @@ async fn open_storage(
 
     opening.await.map_err(|err| format!("cannot open the store: {err}"))?
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl StartError {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `permanent`")]
-    pub fn finally(why: String) -> StartError {
-        Self::permanent(why)
-    }
-}

@@ -50,16 +50,6 @@ impl Node {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Node {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `spawn`")]
-    pub fn accompany(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn(task)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use roost_net::testing::PollDeadline;

@@ -17,7 +17,7 @@ use roost_net::clock::Clock;
 use roost_net::probe::Prober;
 
 use super::apply::outbox::Waiter;
-use super::{Node, NodeOptions, Request, Storage};
+use super::{Node, NodeOptions, Storage};
 use crate::peer::{MemoryLinks, Net, Secret};
 use crate::raft;
 use crate::storage::{
@@ -137,12 +137,12 @@ impl Node {
     /// Queues `op` to be submitted just before the next write, so that it wins the race against
     /// that write. Ops queued this way keep their order.
     pub fn submit_before_next_write(&self, session: SessionId, op: Op) {
-        self.inner.rivals.lock().push(Request::new(session, Vec::new(), op));
+        self.inner.rivals.lock().push(Txn::new(session, Vec::new(), op));
     }
 
     /// Submits `op` in `session` and returns its reply. Panics if it fails.
     pub async fn submit_ok(&self, session: SessionId, op: Op) -> Reply {
-        self.submit(Request::new(session, Vec::new(), op)).await.unwrap().result.unwrap()
+        self.submit(Txn::new(session, Vec::new(), op)).await.unwrap().result.unwrap()
     }
 
     /// Advances the clock by `ms` without really waiting.

@@ -379,13 +379,3 @@ impl Connection {
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Peer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `probe_start`")]
-    pub async fn answering(&self) -> Result<Option<u64>, PeerError> {
-        self.probe_start().await
-    }
-}

@@ -105,22 +105,6 @@ impl Key {
 
 opaque!(Secret);
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Secret {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `derive_token`")]
-    pub fn code(&self, purpose: &str) -> Option<String> {
-        self.derive_token(purpose)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `verify_token`")]
-    pub fn has_code(&self, purpose: &str, code: &str) -> bool {
-        self.verify_token(purpose, code)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Secret;

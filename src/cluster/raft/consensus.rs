@@ -427,26 +427,3 @@ fn watch_leadership(raft: &Raft) -> ordered_watch::Receiver<Leadership> {
     });
     leadership
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Consensus {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `current_leadership`")]
-    pub fn present_leadership(&self) -> Leadership {
-        self.current_leadership()
-    }
-
-    #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `wait_until_established_leader`")]
-    pub async fn led_with_all(&self) {
-        self.wait_until_established_leader().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `fatal_error`")]
-    pub fn fatal(&self) -> Option<String> {
-        self.fatal_error()
-    }
-}

@@ -460,25 +460,3 @@ impl Consensus {
         self.raft.append_membership(joint, EntryPayload::Blank, []).await.unwrap();
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Consensus {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `set_may_campaign`")]
-    pub fn let_stand(&self, allowed: bool) {
-        self.set_may_campaign(allowed)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `membership_of`")]
-    pub fn belongs(&self, node: NodeId) -> (Option<u64>, bool) {
-        self.membership_of(node)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `durable_indexes`")]
-    pub fn on_disk(&self) -> Vec<(NodeId, u64)> {
-        self.durable_indexes()
-    }
-}

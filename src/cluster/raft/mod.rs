@@ -53,8 +53,3 @@ pub use typ::{EncodedBatch, TypeConfig};
 
 pub(crate) use log_store::{purge_covered_entries, write_durably};
 pub(crate) use snapshot::receive as receive_snapshot;
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::OrderedWatch as Latest;

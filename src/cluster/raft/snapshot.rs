@@ -439,26 +439,3 @@ async fn next_item(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
         None => Err("the snapshot is incomplete".into()),
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Snapshots {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `missing_file`")]
-    pub fn missing(&self) -> Option<String> {
-        self.missing_file()
-    }
-}
-
-impl Consensus {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `bootstrap_from`")]
-    pub async fn begin_with(
-        &self,
-        snapshots: &Arc<Snapshots>,
-        tree: Tree,
-        members: BTreeMap<NodeId, Member>,
-    ) -> Result<(), String> {
-        self.bootstrap_from(snapshots, tree, members).await
-    }
-}

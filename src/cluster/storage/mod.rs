@@ -82,8 +82,3 @@ pub use snapshot::{
 pub use testing::{MemoryDisk, MemoryDisks};
 pub(crate) use usage::DiskUsage;
 pub use wal::{Clock, Done, StorageStats, TEND_INTERVAL, WalHandle, WalWriter, spawn_writer, wal};
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::inspect_log as look_at_log;

@@ -435,33 +435,3 @@ impl SnapshotReader {
         error::damaged(&self.snapshot.store, what, reason)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl SnapshotStore {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `inspect`")]
-    pub fn look(dir: &Path) -> SnapshotStore {
-        Self::inspect(dir)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `pin`")]
-    pub fn keep(&self, pointer: SnapshotPointer) -> io::Result<StoredSnapshot> {
-        self.pin(pointer)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `remove_unused`")]
-    pub fn tidy(&self) -> io::Result<()> {
-        self.remove_unused()
-    }
-}
-
-impl SnapshotReader {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `next_chunk`")]
-    pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
-        self.next_chunk()
-    }
-}

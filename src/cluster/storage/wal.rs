@@ -354,19 +354,3 @@ impl Drop for WalWriter {
 fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::BrokenPipe, "the log is closed")
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl WalHandle {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `failure`")]
-    pub fn broken(&self) -> Option<String> {
-        self.failure()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `missing_file`")]
-    pub fn missing(&self) -> Option<String> {
-        self.missing_file()
-    }
-}

@@ -183,27 +183,3 @@ impl fmt::Display for Right {
         f.write_str(self.name())
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Grantee {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
-    pub fn parse(text: &str) -> Result<Grantee, String> {
-        Grantee::from_str(text).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `validate`, which has a typed error")]
-    pub fn check(&self) -> Result<(), String> {
-        self.validate().map_err(|err| err.to_string())
-    }
-}
-
-impl Right {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
-    pub fn parse(text: &str) -> Result<Right, String> {
-        Right::from_str(text).map_err(|err| err.to_string())
-    }
-}

@@ -329,18 +329,3 @@ pub fn join_with_and(items: impl IntoIterator<Item = String>) -> String {
         last => last.unwrap_or_default(),
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::BusyClient as Busy;
-#[doc(hidden)]
-pub use self::FactsResponse as FactsAnswer;
-#[doc(hidden)]
-pub use self::LostProviders as Lost;
-#[doc(hidden)]
-pub use self::RejectedClient as RefusedClient;
-#[doc(hidden)]
-pub use self::join_with_and as joined;
-#[doc(hidden)]
-pub use self::shell_quote as quoted;

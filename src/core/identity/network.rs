@@ -104,30 +104,6 @@ pub(super) fn network_contains(network: &str, address: &str) -> bool {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl ClientNetwork {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_ip`")]
-    pub fn of(address: IpAddr) -> ClientNetwork {
-        Self::from_ip(address)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `parse_lossy`")]
-    pub fn named(address: &str) -> ClientNetwork {
-        Self::parse_lossy(address)
-    }
-}
-
-impl Network {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `containing`")]
-    pub fn around(address: IpAddr, bits: u32) -> Option<Network> {
-        Self::containing(address, bits)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{ClientNetwork, IpAddr, Network, address_identity, network_contains};

@@ -35,13 +35,3 @@ pub enum Credentials {
     /// A token issued by the registry.
     Token(String),
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Peer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `client_network`")]
-    pub fn site_of(peer: Option<&Peer>) -> ClientNetwork {
-        Self::client_network(peer)
-    }
-}

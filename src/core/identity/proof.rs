@@ -130,28 +130,6 @@ pub fn auth_packet_identities(
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl SuperDigest {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
-    pub fn parse(text: &str) -> Result<SuperDigest, String> {
-        SuperDigest::from_str(text).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_example_password`")]
-    pub fn is_of_an_example(&self) -> bool {
-        self.has_example_password()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_name`")]
-    pub fn is_of(&self, name: &str) -> bool {
-        self.has_name(name)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{SuperDigest, auth_packet_identities, generate_digest, password_identities};

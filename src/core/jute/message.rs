@@ -173,13 +173,3 @@ record! {
         pub path: String,
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl ConnectResponse {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `resume_request`")]
-    pub fn again(&self, last_zxid_seen: i64) -> ConnectRequest {
-        self.resume_request(last_zxid_seen)
-    }
-}

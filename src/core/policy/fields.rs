@@ -189,68 +189,6 @@ fn parse_permille(digits: &str) -> Option<u32> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Fields {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `error`")]
-    pub fn wrong(&self, name: &str, reason: impl Into<String>) -> FieldError {
-        self.error(name, reason)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_string`")]
-    pub fn text(&mut self, name: &str) -> Result<Option<String>, FieldError> {
-        self.take_string(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `require_string`")]
-    pub fn need_text(&mut self, name: &str) -> Result<String, FieldError> {
-        self.require_string(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_integer`")]
-    pub fn whole(
-        &mut self,
-        name: &str,
-        range: RangeInclusive<u64>,
-    ) -> Result<Option<u64>, FieldError> {
-        self.take_integer(name, range)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_bool`")]
-    pub fn flag(&mut self, name: &str) -> Result<Option<bool>, FieldError> {
-        self.take_bool(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_permille`")]
-    pub fn permille(&mut self, name: &str) -> Result<Option<u32>, FieldError> {
-        self.take_permille(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_strings`")]
-    pub fn texts(&mut self, name: &str) -> Result<Option<Vec<String>>, FieldError> {
-        self.take_strings(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_string_map`")]
-    pub fn labels(&mut self, name: &str) -> Result<BTreeMap<String, String>, FieldError> {
-        self.take_string_map(name)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `take_objects`")]
-    pub fn objects(&mut self, name: &str) -> Result<Vec<Fields>, FieldError> {
-        self.take_objects(name)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Fields, parse_permille};

@@ -391,43 +391,6 @@ pub fn check_write(path: &str, data: Option<&[u8]>, is_ttl: bool) -> Result<(), 
     check_expiry(kind, &policy, is_ttl)
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ContinuousProbe as Rounds;
-#[doc(hidden)]
-pub use self::NamedPolicy as Named;
-#[doc(hidden)]
-pub use self::PolicySpec as Terms;
-#[doc(hidden)]
-pub use self::ProbeKind as Manner;
-#[doc(hidden)]
-pub use self::ProbePolicy as Probing;
-#[doc(hidden)]
-pub use self::WriteRequest as Proposed;
-#[doc(hidden)]
-pub use self::check_expiry as check_end;
-#[doc(hidden)]
-pub use self::covering_roots as tops;
-#[doc(hidden)]
-pub use self::evaluate_write as weighed;
-#[doc(hidden)]
-pub use self::kind_path as folder_of;
-#[doc(hidden)]
-pub use self::lint as check_sense;
-#[doc(hidden)]
-pub use self::may_subscribe as may_follow;
-#[doc(hidden)]
-pub use self::parse_path as at;
-#[doc(hidden)]
-pub use self::policies_denying_subscribe as denying_following;
-#[doc(hidden)]
-pub use self::policy_path as path_of;
-#[doc(hidden)]
-pub use self::subscribe_denial as following_denial;
-#[doc(hidden)]
-pub use self::write_denial as denial;
-
 #[cfg(test)]
 mod tests {
     use super::{Kind, Mode, Policy, check_write, parse_path};

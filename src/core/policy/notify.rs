@@ -78,22 +78,6 @@ impl Notify {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Notify {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `should_stagger`")]
-    pub fn spreads(&self, urgency: Urgency, events_per_s: u64) -> bool {
-        self.should_stagger(urgency, events_per_s)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_active`")]
-    pub fn is_on(&self, events_per_s: u64) -> bool {
-        self.is_active(events_per_s)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::{Kind, Policy, PolicySpec};

@@ -220,24 +220,6 @@ pub(super) fn lint(fields: &mut Fields) -> Result<(), FieldError> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Target {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_ip`")]
-    pub fn at(ip: &str) -> Option<Target> {
-        Self::from_ip(ip)
-    }
-}
-
-impl Overrides {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `stops_traffic`")]
-    pub fn take_traffic_away(&self) -> bool {
-        self.stops_traffic()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;

@@ -142,28 +142,6 @@ impl fmt::Display for Pattern {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Pattern {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `str::parse`, which has a typed error")]
-    pub fn parse(text: &str) -> Result<Pattern, String> {
-        Pattern::from_str(text).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `can_match_below`")]
-    pub fn is_below(&self, path: &str) -> bool {
-        self.can_match_below(path)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_literal_prefix`")]
-    pub fn names_folder(&self) -> bool {
-        self.has_literal_prefix()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{Pattern, covering_roots};

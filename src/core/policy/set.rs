@@ -271,28 +271,6 @@ fn built_in(kind: Kind, name: &str) -> Option<Policy> {
     Some(Policy { is_built_in: true, ..policy })
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Policies {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `rebuild_layouts`")]
-    pub fn follow_layouts(&mut self, changed: Zxid, has_keys: bool) {
-        self.rebuild_layouts(changed, has_keys)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_no_subscribe_rules`")]
-    pub fn has_none_about_following(&self) -> bool {
-        self.has_no_subscribe_rules()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `effective`")]
-    pub fn prevailing<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
-        self.effective(kind, path)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::Pattern;

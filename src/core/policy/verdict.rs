@@ -127,13 +127,6 @@ pub fn decide_expiry(evidence: &Evidence<'_>, spares_small: bool) -> ExpiryDecis
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ExpiryDecision as Fate;
-#[doc(hidden)]
-pub use self::decide_expiry as judge;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -173,30 +173,6 @@ impl Claim {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Layouts {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `claim_with_edition`")]
-    pub fn claim_by(&self, edition: Edition, path: &str, data: Option<&[u8]>) -> Option<Claim> {
-        self.claim_with_edition(edition, path, data)
-    }
-}
-
-impl Claim {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_address`")]
-    pub fn is_at(&self, host: &str, port: Option<u16>) -> bool {
-        self.has_address(host, port)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_labels`")]
-    pub fn has(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.has_labels(labels)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

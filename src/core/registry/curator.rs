@@ -125,16 +125,6 @@ pub fn curator_data(
     data.to_string().into_bytes()
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl<'a> NativePath<'a> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `curator_path`")]
-    pub fn shown_at(&self) -> Option<String> {
-        self.curator_path()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::place::list_at;

@@ -455,22 +455,6 @@ fn split_off_namespace(path: &str) -> Option<(&str, &str)> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Layouts {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `list_for_event`")]
-    pub fn list_of<'a>(&'a self, event: &'a Event) -> Option<List<'a>> {
-        self.list_for_event(event)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `contains_path`")]
-    pub fn has(&self, path: &str) -> bool {
-        self.contains_path(path)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

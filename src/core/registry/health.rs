@@ -217,24 +217,6 @@ impl Retention {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl HealthRecord {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_absence`")]
-    pub fn with(self, absence: Absence, cluster_ms: u64) -> HealthRecord {
-        self.with_absence(absence, cluster_ms)
-    }
-}
-
-impl Retention {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_data`")]
-    pub fn of(data: &[u8], gone_since_ms: Option<u64>) -> Option<Retention> {
-        Self::from_data(data, gone_since_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -275,34 +275,6 @@ fn describe_json_error(err: serde_json::Error) -> EntryError {
     EntryError::InvalidJson(err.to_string())
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Protocol {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `detect`")]
-    pub fn of(name: &str, metadata: &BTreeMap<String, String>) -> Protocol {
-        Self::detect(name, metadata)
-    }
-}
-
-impl Instance {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `new`")]
-    pub fn at(
-        layout: impl Into<Cow<'static, str>>,
-        host: &str,
-        port: u16,
-    ) -> Result<Instance, String> {
-        Self::new(layout, host, port).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `original_values`")]
-    pub fn hidden_by(&self, overridden: &Instance) -> BTreeMap<String, Value> {
-        self.original_values(overridden)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

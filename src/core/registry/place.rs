@@ -367,16 +367,6 @@ pub fn entry_checksum(id: &str, created: u64, modified: u64) -> u64 {
     hash.digest()
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl<'a> LayoutKind<'a> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `contains_unconditional`")]
-    pub fn has(self, name: &str, data: Option<&[u8]>, is_leased: bool) -> bool {
-        self.contains_unconditional(name, data, is_leased)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::custom::Layouts;

@@ -157,16 +157,6 @@ impl NodeStability {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeStability {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `observe`")]
-    pub fn note(&mut self, now_ms: u64, has_leader: bool) {
-        self.observe(now_ms, has_leader)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::Decision::{Expire, Restart, Resume, Wait};

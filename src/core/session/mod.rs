@@ -57,8 +57,3 @@ mod tests;
 pub use expiry::ExpiryQueue;
 pub use gate::{Decision, ExpiryGate, NodeStability, Observation};
 pub use renewal::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::NodeStability as Steadiness;

@@ -86,19 +86,3 @@ impl Effect {
         ZnodePath::parse(&percent_decode_str(record.name()).decode_utf8().ok()?).ok()
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Effect {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
-    pub fn note_of(target: &ZnodePath) -> Result<ZnodePath, PathError> {
-        Self::record_path(target)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `target_path`")]
-    pub fn target_of(record: &ZnodePath) -> Option<ZnodePath> {
-        Self::target_path(record)
-    }
-}

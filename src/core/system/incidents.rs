@@ -70,27 +70,3 @@ impl IncidentRecord {
             && from_ms <= self.to_ms.saturating_add(pause_ms)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Remark {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `incident_path`")]
-    pub fn on_incident(id: &str) -> Result<ZnodePath, PathError> {
-        Self::incident_path(id)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `service_path`")]
-    pub fn on_service(namespace: &str, name: &str) -> Result<ZnodePath, PathError> {
-        Self::service_path(namespace, name)
-    }
-}
-
-impl IncidentRecord {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `start_ms`")]
-    pub fn from_ms(id: &str) -> u64 {
-        Self::start_ms(id)
-    }
-}

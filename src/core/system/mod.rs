@@ -53,14 +53,3 @@ notes!(Drain, Effect, HealthRecord, IncidentRecord, LastBackup, Loss, Remark, Su
 pub fn is_automatic_record(path: &str) -> bool {
     [EFFECTS, INCIDENTS, LOSSES, SUSPECTS].iter().any(|folder| path.starts_with(folder))
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::IncidentRecord as IncidentNote;
-#[doc(hidden)]
-pub use self::is_automatic_record as is_note;
-#[doc(hidden)]
-pub use self::parse_scope as scope_of;
-#[doc(hidden)]
-pub use self::set_at_pointer as put_at;

@@ -80,42 +80,6 @@ impl Loss {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Suspect {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
-    pub fn note_of(session: SessionId) -> ZnodePath {
-        Self::record_path(session)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `session_from_path`")]
-    pub fn session_of(record: &ZnodePath) -> Option<SessionId> {
-        Self::session_from_path(record)
-    }
-}
-
-impl Loss {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `parent_path`")]
-    pub fn notes_of(service: &str) -> Result<ZnodePath, PathError> {
-        Self::parent_path(service)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_path`")]
-    pub fn note_of(service: &str, at_ms: u64) -> Result<ZnodePath, PathError> {
-        Self::record_path(service, at_ms)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `service_from_path`")]
-    pub fn service_of(parent: &ZnodePath) -> Option<ZnodePath> {
-        Self::service_from_path(parent)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -91,7 +91,6 @@
 
 mod apply;
 mod change;
-mod compat;
 mod consul;
 mod create;
 mod digest;
@@ -130,8 +129,6 @@ use crate::types::{
 pub use crate::identity::permits;
 pub use crate::policy::verdict::{ExpiryDecision, ProtectionState};
 pub use crate::registry::{Health, health_record_target, is_health_path};
-#[doc(hidden)]
-pub use compat::*;
 pub use discovery::client_view::{ClientEvent, ClientView};
 pub use discovery::folders::{EmptyFolder, FolderOwner};
 pub use discovery::services::{ListState, Lists, Services};

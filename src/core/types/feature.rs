@@ -239,16 +239,6 @@ impl<'de> Deserialize<'de> for Requirement {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Requirement {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `for_level`")]
-    pub fn of(level: FeatureLevel) -> Option<Requirement> {
-        Self::for_level(level)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{FEATURE_LEVEL_MAX, Requirement};

@@ -139,16 +139,6 @@ impl fmt::Display for Digest {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl SessionId {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_lease`")]
-    pub fn of_lease(number: i64) -> SessionId {
-        Self::from_lease(number)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -267,36 +267,6 @@ pub struct KeyValue {
     pub lease: SessionId,
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl ZnodePath {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_key`")]
-    pub fn of_key(key: &[u8]) -> Result<ZnodePath, PathError> {
-        Self::from_key(key)
-    }
-}
-
-impl KeyRange {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `single`")]
-    pub fn one(key: Data) -> KeyRange {
-        Self::single(key)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `subtree_root`")]
-    pub fn top(&self) -> Result<ZnodePath, PathError> {
-        self.subtree_root()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `path_prefixes`")]
-    pub fn beginnings(&self) -> Option<[String; 2]> {
-        self.path_prefixes()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::{KeyRange, ZnodePath};

@@ -371,22 +371,6 @@ impl<'a> WriteSet<'a> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl KeyTxn {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_request`")]
-    pub fn of(request: KeyRequest) -> KeyTxn {
-        Self::from_request(request)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_request`")]
-    pub fn has(&self, predicate: fn(&KeyRequest) -> bool) -> bool {
-        self.has_request(predicate)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

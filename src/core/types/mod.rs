@@ -55,24 +55,3 @@ pub use mode::{ClusterMode, UnknownMode};
 pub use op::{Applied, CreateMode, Failure, Op, Outcome, Password, Reply, Silence, Txn, TxnTime};
 pub use path::{PathError, ZnodePath, escape_name};
 pub use table::{ensure, opaque, table};
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::CompareTarget as KeyFact;
-#[doc(hidden)]
-pub use self::KeyProjection as Wanted;
-#[doc(hidden)]
-pub use self::KeyTxnError as InvalidKeys;
-#[doc(hidden)]
-pub use self::KeyTxnReply as KeysDone;
-#[doc(hidden)]
-pub use self::MemberInfo as Program;
-#[doc(hidden)]
-pub use self::escape_name as escaped;
-#[doc(hidden)]
-pub use self::is_ip_address as says_ip;
-#[doc(hidden)]
-pub use self::normalize_host as normal_host;
-#[doc(hidden)]
-pub use self::truncate_message as shortened;

@@ -257,16 +257,6 @@ impl<'de> Deserialize<'de> for ZnodePath {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl ZnodePath {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `common_ancestor`")]
-    pub fn common<'a>(paths: impl Iterator<Item = &'a ZnodePath>) -> &'a str {
-        Self::common_ancestor(paths)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::ZnodePath;

@@ -313,40 +313,6 @@ impl Rate {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Delay {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_active`")]
-    pub fn is_on(&self) -> bool {
-        self.is_active()
-    }
-}
-
-impl ClockOffset {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `observe`")]
-    pub fn note(&mut self, now_ms: u64, cluster_ms: u64) {
-        self.observe(now_ms, cluster_ms)
-    }
-}
-
-impl Pacer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
-    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
-        self.record(now_ms, count)
-    }
-}
-
-impl Rate {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
-    pub fn note(&mut self, now_ms: u64, count: usize) -> u64 {
-        self.record(now_ms, count)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -104,13 +104,3 @@ impl From<Filter> for Watched {
         Watched::Znodes(filter)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Watched {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `slots`")]
-    pub fn places(&self) -> usize {
-        self.slots()
-    }
-}

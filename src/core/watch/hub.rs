@@ -509,16 +509,6 @@ fn position_after(subscriber: &Subscriber, messages: &[Message], last: Zxid) -> 
     subscriber.upto.max(newest)
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Hub {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `set_address`")]
-    pub fn note_address(&mut self, id: SubscriberId, address: &str) {
-        self.set_address(id, address)
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};

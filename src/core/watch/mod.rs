@@ -56,14 +56,3 @@ pub use watches::{
     AclSource, Recipients, WATCH_MODES, WatchMode, WatchNotification, WatcherId, Watches,
     WatchesFull,
 };
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::AclSource as Whose;
-#[doc(hidden)]
-pub use self::AffectedService as Concerned;
-#[doc(hidden)]
-pub use self::ClockOffset as Ahead;
-#[doc(hidden)]
-pub use self::WatchNotification as Notice;

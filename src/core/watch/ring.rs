@@ -209,22 +209,6 @@ impl Message {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Change {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_services`")]
-    pub fn concerning(self, services: Vec<Option<AffectedService>>) -> Change {
-        self.with_services(services)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `affected_service`")]
-    pub fn concerned(&self, index: usize) -> Option<&AffectedService> {
-        self.affected_service(index)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

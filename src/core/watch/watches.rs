@@ -548,25 +548,3 @@ pub enum AclSource {
     /// The list of the znode's parent.
     Parents,
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Watches {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `register`")]
-    pub fn enter(&mut self) -> Option<WatcherId> {
-        self.register()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `unregister`")]
-    pub fn leave(&mut self, id: WatcherId, max: usize) -> bool {
-        self.unregister(id, max)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `watchers_of`")]
-    pub fn following(&self, path: &str, change: WatchMode) -> Vec<WatcherId> {
-        self.watchers_of(path, change)
-    }
-}

@@ -204,16 +204,6 @@ impl Burst {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Acceptor {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `add_pending`")]
-    pub fn expect(&self) -> Option<PendingClient> {
-        self.add_pending()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Read;

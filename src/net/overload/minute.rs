@@ -42,16 +42,6 @@ impl LastMinute {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl LastMinute {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record`")]
-    pub fn note(&mut self, now_ms: u64, lasted_ms: u64) {
-        self.record(now_ms, lasted_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -419,18 +419,6 @@ impl Drop for Turn {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::PendingClient as Coming;
-impl Gate {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `turn_with_timeout`")]
-    pub async fn turn_in_time(&self) -> Result<Turn, u64> {
-        self.turn_with_timeout().await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;

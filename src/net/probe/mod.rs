@@ -309,12 +309,6 @@ fn is_serving(body: &[u8]) -> bool {
     body.len() >= SERVING_BYTES && body[0] == 0 && body[5..].starts_with(&[0x08, 0x01])
 }
 
-#[cfg(feature = "server")]
-#[doc(hidden)]
-pub use self::ProbeTls as Secure;
-#[doc(hidden)]
-pub use self::full_body as whole;
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -85,36 +85,3 @@ impl Connector {
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Connector {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `from_files`, which has a typed error")]
-    pub fn new(files: &TlsFiles) -> Result<Connector, String> {
-        Connector::from_files(files).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `handshake`, which has a typed error")]
-    pub async fn connect(&self, socket: TcpStream, addr: &str) -> Result<Box<dyn Duplex>, String> {
-        self.handshake(socket, addr).await.map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_own_session_cache`")]
-    pub fn of_another_client(&self) -> Connector {
-        self.with_own_session_cache()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `connect_with_alpn`")]
-    pub async fn connect_for(
-        &self,
-        protocols: &[&str],
-        socket: TcpStream,
-        addr: &str,
-    ) -> Result<Box<dyn Duplex>, String> {
-        self.connect_with_alpn(protocols, socket, addr).await.map_err(|err| err.to_string())
-    }
-}

@@ -201,28 +201,6 @@ pub fn check_name(text: &str) -> Result<String, IssueError> {
     Ok(bare.to_ascii_lowercase())
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Authority {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `generate`, which has a typed error")]
-    pub fn create(days: u32, now_s: u64) -> Result<Issued, String> {
-        Authority::generate(days, now_s).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `from_pem`, which has a typed error")]
-    pub fn read(certificate: &str, key: &str) -> Result<Authority, String> {
-        Authority::from_pem(certificate, key).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `issue_certificate`, which has a typed error")]
-    pub fn issue(&self, subject: Subject<'_>, days: u32, now_s: u64) -> Result<Issued, String> {
-        self.issue_certificate(subject, days, now_s).map_err(|err| err.to_string())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -461,36 +461,3 @@ impl From<TcpListener> for Listener {
         Listener { socket, port: Port::default(), hosts: Arc::default() }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Tls {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `from_files`, which has a typed error")]
-    pub fn start(files: Files) -> Result<Arc<Tls>, String> {
-        Tls::from_files(files).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `connect_to_peer`")]
-    pub async fn call_node(
-        &self,
-        addr: &str,
-        socket: TcpStream,
-    ) -> Result<CalledStream<TcpStream>, String> {
-        self.connect_to_peer(addr, socket).await.map_err(|err| err.to_string())
-    }
-}
-
-impl Port {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `detect_tls`")]
-    pub async fn greet(
-        &self,
-        stream: &TcpStream,
-        peer: SocketAddr,
-        read_timeout: Duration,
-    ) -> io::Result<Greeting> {
-        self.detect_tls(stream, peer, read_timeout).await
-    }
-}

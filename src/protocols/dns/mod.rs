@@ -122,8 +122,3 @@ impl DnsServer {
         ]
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::parse_domain as check_domain;

@@ -235,8 +235,3 @@ impl HttpServer {
         &self.0.stop
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use report::Messenger;

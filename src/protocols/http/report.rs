@@ -338,25 +338,6 @@ fn rfc3339(ms: u64) -> String {
     time.unwrap_or_default().to_rfc3339_opts(SecondsFormat::Secs, true)
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub type Messenger = Box<dyn Fn(Value) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
-
-impl HttpServer {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `run_incident_reporter`")]
-    pub async fn report_incidents(self, send: Messenger) {
-        let send: WebhookSender = Box::new(move |message| {
-            let sending = send(message);
-            Box::pin(async {
-                sending.await.map_err(|reason| DeliveryError { reason, retry_after_ms: 0 })
-            })
-        });
-        self.run_incident_reporter(send).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::chat_text;

@@ -285,13 +285,3 @@ fn resolve_link(from: &str, to: &str) -> Option<LinkTarget> {
     let anchor = if anchor.is_empty() { String::new() } else { format!("#{anchor}") };
     Some(LinkTarget { address: format!("{}.html{anchor}", page.name), title: Some(page.title()) })
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Manual {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_console_link`")]
-    pub fn beside_console(self, console: &'static str) -> Manual {
-        self.with_console_link(console)
-    }
-}

@@ -54,9 +54,8 @@ pub(super) async fn catch_up(node: &Node) {
 
 #[cfg(test)]
 mod tests {
-    use roost_cluster::node::Request;
     use roost_cluster::node::testing::put;
-    use roost_core::types::{Op, SessionId, Zxid};
+    use roost_core::types::{Op, SessionId, Txn, Zxid};
 
     use super::*;
 
@@ -75,7 +74,7 @@ mod tests {
         catch_up(&node).await;
         assert_eq!(node.local().zxid(), Zxid(0), "there is no time yet");
 
-        let first = Request::new(SessionId::NONE, Vec::new(), Op::NOOP);
+        let first = Txn::new(SessionId::NONE, Vec::new(), Op::NOOP);
         node.submit(first).await.unwrap();
         catch_up(&node).await;
         let tree = node.local();

@@ -352,8 +352,3 @@ fn router(server: XdsServer) -> Router {
         .fallback(grpc::unknown)
         .with_state(server)
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::ChannelCredentials as Channel;

@@ -168,8 +168,3 @@ impl Commands for Arc<ZkServer> {
         admin::COMMANDS.iter().map(|(names, ..)| names[0]).collect()
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-#[doc(hidden)]
-pub use self::FourLetterWord as Word;

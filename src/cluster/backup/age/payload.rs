@@ -189,27 +189,3 @@ impl Decryptor {
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Encryptor {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `for_recipients`, which has a typed error")]
-    pub fn new(recipients: &[Recipient]) -> Result<Encryptor, String> {
-        Encryptor::for_recipients(recipients).map_err(|err| err.to_string())
-    }
-}
-
-impl Decryptor {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `decrypt`, which has a typed error")]
-    pub fn push(&mut self, file: &[u8]) -> Result<Vec<u8>, String> {
-        self.decrypt(file).map_err(|err| err.to_string())
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "use `decrypt_last`, which has a typed error")]
-    pub fn finish(self) -> Result<Vec<u8>, String> {
-        self.decrypt_last().map_err(|err| err.to_string())
-    }
-}

@@ -517,28 +517,6 @@ fn merge_clients(
     clients.collect()
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeAccess<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_client`")]
-    pub fn note_client(self, session: SessionId, authority: &[AclId]) {
-        self.record_client(session, authority)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `track_stream`")]
-    pub fn note_stream(self, authority: &[AclId]) -> ClientStream {
-        self.track_stream(authority)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_poll`")]
-    pub fn note_poll(self, authority: &[AclId]) {
-        self.record_poll(authority)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use roost_core::identity::superuser;

@@ -171,16 +171,6 @@ pub(crate) fn propose_bootstrap(node: &Node) {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl<'a> NodeAccess<'a> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_bootstrap`")]
-    pub async fn begun(self) -> Result<(), Error> {
-        self.wait_for_bootstrap().await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

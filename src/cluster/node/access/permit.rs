@@ -389,25 +389,3 @@ fn system_znode_permission(
         None => need("/", Right::Operate),
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeAccess<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `permit_subscription`")]
-    pub fn permit_following(
-        self,
-        session: SessionId,
-        authority: &[AclId],
-        path: &str,
-        reach: Reach,
-    ) -> Result<(), Error> {
-        self.permit_subscription(session, authority, path, reach)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_recent_rejections`")]
-    pub fn refuses_clients(self) -> bool {
-        self.has_recent_rejections()
-    }
-}

@@ -133,29 +133,6 @@ impl NodeInstances<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl OwningConnection {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `touch`")]
-    pub fn hear(&self, now_ms: u64) {
-        self.touch(now_ms)
-    }
-}
-
-impl Owners {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `update`")]
-    pub fn change<'a>(
-        &self,
-        owner: &Arc<OwningConnection>,
-        added: impl Iterator<Item = &'a ZnodePath>,
-        removed: impl Iterator<Item = &'a ZnodePath>,
-    ) {
-        self.update(owner, added, removed)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -497,15 +497,5 @@ pub(crate) fn identity_names(authority: &[AclId]) -> Vec<String> {
     authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl AuditLine {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_provider_action`")]
-    pub fn is_of_program(&self) -> bool {
-        self.is_provider_action()
-    }
-}
-
 #[cfg(test)]
 mod tests;

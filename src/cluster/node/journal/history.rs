@@ -236,21 +236,3 @@ impl NodeMonitoring<'_> {
         (entries.cloned().collect(), since_ms)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Happened {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_departure`")]
-    pub fn is_end(self) -> bool {
-        self.is_departure()
-    }
-}
-
-impl HistoryEntry {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `from_totals`")]
-    pub fn summed(at_ms: u64, list: &ZnodePath, what: (Happened, u64), left: u32) -> HistoryEntry {
-        Self::from_totals(at_ms, list, what, left)
-    }
-}

@@ -177,19 +177,6 @@ impl Node {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Node {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `run_detached`")]
-    pub async fn carry_on<T: Send + 'static>(
-        &self,
-        work: impl Future<Output = T> + Send + 'static,
-    ) -> Result<T, Error> {
-        self.run_detached(work).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;

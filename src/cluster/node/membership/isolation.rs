@@ -116,31 +116,3 @@ pub(crate) async fn run(node: Node) {
         }
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeCluster<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `reachable_leader`")]
-    pub fn present_leader(self) -> Option<NodeId> {
-        self.reachable_leader()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `rejects_readers`")]
-    pub fn refuses_readers(self) -> bool {
-        self.rejects_readers()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `wait_until_isolated`")]
-    pub async fn isolated(self) {
-        self.wait_until_isolated().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_failover`")]
-    pub async fn better_elsewhere(self) {
-        self.wait_for_failover().await
-    }
-}

@@ -332,28 +332,6 @@ impl NodeCluster<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeCluster<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `wait_for_feature`")]
-    pub async fn comes_into_force(self, feature: Feature) -> bool {
-        self.wait_for_feature(feature).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `has_newer_member`")]
-    pub async fn has_later_member(self) -> bool {
-        self.has_newer_member().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `unresponsive_members`")]
-    pub async fn silent_members(self) -> Vec<NodeId> {
-        self.unresponsive_members().await
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;

@@ -465,16 +465,6 @@ impl Acknowledged {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeCluster<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `is_excluded`")]
-    pub fn is_out(self) -> bool {
-        self.is_excluded()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -114,16 +114,6 @@ impl NodeMonitoring<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeMonitoring<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_request`")]
-    pub fn note_request(self, address: &str, request: impl FnOnce() -> String) {
-        self.record_request(address, request)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

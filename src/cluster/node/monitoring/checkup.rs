@@ -229,13 +229,3 @@ pub(crate) fn serve(node: &Node) -> Result<Bytes, String> {
         .map(Bytes::from)
         .map_err(|err| err.to_string())
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Node {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `run_periodic_checkups`")]
-    pub async fn look_for_problems(self) {
-        self.run_periodic_checkups().await
-    }
-}

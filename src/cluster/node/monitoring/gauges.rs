@@ -200,13 +200,3 @@ fn storage_gauges(stats: &StorageStats) -> [Gauge; 6] {
         ("roost_log_commit_recent_seconds", stats.commit_micros_recent as f64 / 1e6),
     ]
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeMonitoring<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `stats`")]
-    pub fn measures(self) -> NodeStats {
-        self.stats()
-    }
-}

@@ -181,16 +181,6 @@ impl NodeMonitoring<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeMonitoring<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_client_tick`")]
-    pub fn note_time_for_clients(self) {
-        self.record_client_tick()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

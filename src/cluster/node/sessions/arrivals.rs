@@ -118,16 +118,6 @@ impl NodeSessions<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeSessions<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_backlog`")]
-    pub fn note_backlog(self, behind_ms: u64) {
-        self.record_backlog(behind_ms)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;

@@ -99,19 +99,3 @@ fn shortest_grace(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &
     let graces = tree.ephemerals(session).take(EPHEMERALS_SEEN_MAX).filter_map(grace_for);
     graces.min_by_key(|(grace_ms, ..)| *grace_ms)
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeSessions<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `on_connection_closed`")]
-    pub fn connection_ended(self, host: IpAddr, session: SessionId) {
-        self.on_connection_closed(host, session)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `on_client_disconnect`")]
-    pub fn client_left(self, session: SessionId, owner: Option<Owner>) {
-        self.on_client_disconnect(session, owner)
-    }
-}

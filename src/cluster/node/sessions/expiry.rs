@@ -1,6 +1,6 @@
 //! Expires sessions that have timed out. The leader gathers what it knows about each client and
 //! proposes `Expire`, and the tree makes the decision (see
-//! [`judge`](roost_core::policy::verdict::judge)).
+//! [`roost_core::policy::verdict::decide_expiry`]).
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -151,16 +151,6 @@ pub(crate) fn local_remaining_ms(node: &Node, session: SessionId) -> Option<u64>
         .lock()
         .remaining_ms(session, applier.clock.now_ms())
         .filter(|_| node.is_leading())
-}
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeSessions<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `remaining_ms`")]
-    pub async fn left_ms(self, session: SessionId) -> Result<u64, Error> {
-        self.remaining_ms(session).await
-    }
 }
 
 #[cfg(test)]

@@ -189,23 +189,3 @@ impl NodeSessions<'_> {
         self.node.submit(request).await.map(drop)
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeSessions<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `flush_heartbeats`")]
-    pub async fn report_last(self) {
-        self.flush_heartbeats().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `close_unless_current`")]
-    pub async fn end_unless_current(
-        self,
-        session: SessionId,
-        seen: Option<Zxid>,
-    ) -> Result<bool, Error> {
-        self.close_unless_current(session, seen).await
-    }
-}

@@ -142,22 +142,6 @@ impl NodeSessions<'_> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeSessions<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `reserve_response_memory`")]
-    pub async fn answer_memory(self, site: ClientNetwork, bytes: usize) -> Option<ResponseMemory> {
-        self.reserve_response_memory(site, bytes).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `unread_responses`")]
-    pub fn unread_answers(self) -> FairLimit {
-        self.unread_responses()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use futures::FutureExt;

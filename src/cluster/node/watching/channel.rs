@@ -330,48 +330,6 @@ impl Drop for Channel {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl Channel {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `add_identity`")]
-    pub fn prove(&mut self, identity: AclId) {
-        self.add_identity(identity)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `admit_restored_watch`")]
-    pub fn admit_watch_again(&self, path: &str, mode: WatchMode) -> bool {
-        self.admit_restored_watch(path, mode)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `notified`")]
-    pub async fn rung(&self) {
-        self.notified().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `poll`")]
-    pub fn look<R>(
-        &self,
-        inbox: &mut Inbox,
-        wants_notices: bool,
-        f: impl FnOnce(&Arc<Tree>, &Inbox, ChannelWatches<'_>) -> (R, bool),
-    ) -> (R, bool) {
-        self.poll(inbox, wants_notices, f)
-    }
-}
-
-#[cfg(any(test, feature = "testing"))]
-impl Channel {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `disconnect`")]
-    pub fn end(&self, reason: channels::CloseReason) {
-        self.disconnect(reason)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -233,13 +233,3 @@ fn probe_event(kind: EventKind, path: ZnodePath) -> Event {
         key_states: None,
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeWatching<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `child_subscribers`")]
-    pub async fn followers(self, parent: &ZnodePath) -> SubscriberList {
-        self.child_subscribers(parent).await
-    }
-}

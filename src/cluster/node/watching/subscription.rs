@@ -518,31 +518,3 @@ impl Drop for Subscription {
         self.list.applier.subscribers.lock().unsubscribe(self.list.id);
     }
 }
-
-// Deprecated names from version 0.5 and earlier.
-
-impl Node {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `subscribe_from_now`")]
-    pub fn subscribe_to_later(
-        &self,
-        watched: Vec<Watched>,
-        turn: u64,
-    ) -> Result<Subscription, Error> {
-        self.subscribe_from_now(watched, turn)
-    }
-}
-
-impl Subscription {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_client`")]
-    pub fn of(self, authority: &[AclId]) -> Result<Subscription, Error> {
-        self.with_client(authority)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `with_every_change`")]
-    pub fn of_each_change(self) -> Subscription {
-        self.with_every_change()
-    }
-}

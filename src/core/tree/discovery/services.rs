@@ -16,7 +16,7 @@ pub struct ListState {
     /// The zxid of the latest change to the list's children, or to the data, health or layout of
     /// one of its entries.
     pub revision: Zxid,
-    /// The sum of the entries' [`sign`](registry::sign) checksums.
+    /// The sum of the entries' [checksums](registry::entry_checksum).
     pub sign: u64,
     /// The number of entries.
     pub entries: usize,

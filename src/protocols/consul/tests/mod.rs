@@ -21,12 +21,12 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use roost_cluster::node::{NewToken, Node, Request as Wish, on_behalf, testing};
+use roost_cluster::node::{NewToken, Node, on_behalf, testing};
 use roost_core::access::{GRANTS, LOGINS, TOKENS, USERS};
 use roost_core::api::Registration;
 use roost_core::limits::SESSIONS_OPENING_MAX;
 use roost_core::tree::Tree;
-use roost_core::types::{Acl, Op, Perms, SessionId, ZnodePath};
+use roost_core::types::{Acl, Op, Perms, SessionId, Txn, ZnodePath};
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 use roost_net::testing::PollDeadline;
 
@@ -694,7 +694,7 @@ async fn blocking_query_fails_after_its_token_is_revoked() {
             revoke,
             testing::create("/services/web/providers/a", r#"{"host":"10.0.0.1","port":80}"#),
         ] {
-            let request = Wish::new(SessionId::NONE, vec![on_behalf()], op);
+            let request = Txn::new(SessionId::NONE, vec![on_behalf()], op);
             bed.node.submit(request).await.unwrap().result.unwrap();
         }
     };

@@ -465,27 +465,5 @@ impl<'a> NodeAccess<'a> {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl<'a> NodeAccess<'a> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `throttle_login`")]
-    pub async fn slow_down(self, peer: &str, name: &str, is_valid: bool) -> Result<(), Error> {
-        self.throttle_login(peer, name, is_valid).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `handshake_rejection_recorder`")]
-    pub fn handshake_refusals(self) -> impl Fn(IpAddr, &'static str) + Send + Sync + use<> {
-        self.handshake_rejection_recorder()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_login_rejection`")]
-    pub fn refuse_login(self, peer: &str, reason: &str) {
-        self.record_login_rejection(peer, reason)
-    }
-}
-
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 //! The result of each check is stored in the instance's data, along with the time at which it
 //! started failing, so that the next leader can keep counting. If the instance has no TTL check,
 //! its health reflects whether any check fails, as with probe policies. Otherwise its health
-//! reflects whether the provider reports in time. [`judge`](roost_core::policy::verdict::judge)
+//! reflects whether the provider reports in time. [`roost_core::policy::verdict::decide_expiry`]
 //! decides what happens to an instance that stays critical.
 //!
 //! Heartbeats are not replicated, so a provider that reports in time causes no writes.
@@ -203,15 +203,5 @@ impl NodeInstances<'_> {
         let request = Txn::new(SessionId::NONE, vec![superuser()], op);
         // Ignore a rejection by the tree, which means that the registration is gone.
         self.node.submit(request).await.map(drop)
-    }
-}
-
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeInstances<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `record_recovery`")]
-    pub async fn note_recovery(self, path: &ZnodePath, czxid: Zxid) -> Result<(), Error> {
-        self.record_recovery(path, czxid).await
     }
 }

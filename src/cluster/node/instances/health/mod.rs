@@ -570,15 +570,5 @@ pub(crate) async fn run(node: Node) {
     }
 }
 
-// Deprecated names from version 0.5 and earlier.
-
-impl NodeInstances<'_> {
-    #[doc(hidden)]
-    #[deprecated(since = "0.6.0", note = "renamed to `may_probe_address`")]
-    pub async fn may_ask(self, ip: IpAddr, client: IpAddr) -> bool {
-        self.may_probe_address(ip, client).await
-    }
-}
-
 #[cfg(test)]
 mod tests;

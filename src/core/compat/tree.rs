@@ -1,19 +1,10 @@
-//! Deprecated names from version 0.5 and earlier.
+//! Deprecated methods of the types in [`crate::tree`].
 
 use std::collections::BTreeSet;
 
-use super::{Loader, ProtectionState, Services, Tree};
 use crate::registry::{EffectiveInstance, Health, List};
+use crate::tree::{Loader, ProtectionState, Services, Tree};
 use crate::types::{AclId, Code, Failure, Op, Reply, SessionId, ZnodePath, Zxid};
-
-#[doc(hidden)]
-pub use super::ExpiryDecision as Fate;
-#[doc(hidden)]
-pub use super::FINGERPRINT_SEPARATOR as PRINT_MARK;
-#[doc(hidden)]
-pub use super::health_record_target as noted_at;
-#[doc(hidden)]
-pub use super::is_health_path as is_health_note;
 
 impl Tree {
     #[doc(hidden)]
