@@ -11,54 +11,63 @@
 
 mod compat;
 
-pub use compat::{registry, types};
-pub use roost_core::{api, limits};
+pub use compat::core::{limits, registry, types};
+pub use roost_core::api;
 
 #[cfg(feature = "client")]
-pub use compat::tls;
+pub use compat::net::tls;
 #[cfg(feature = "client")]
 pub use roost_client::{client, sdk};
 
 #[cfg(feature = "server")]
-pub use roost_protocols::config;
+pub use compat::protocols::config;
 #[cfg(feature = "server")]
 pub mod server;
 
 #[doc(hidden)]
-pub use compat::{
+pub use compat::core::{
     access, batch, checkup, codec, identity, policy, session, system, tree, values, watch,
 };
 #[doc(hidden)]
 pub use roost_core::{ensure, jute, opaque, table, with_optional_fields};
 
-// The name of `system` in version 0.5 and earlier.
-#[doc(hidden)]
-pub use compat::system as traffic;
-
 #[cfg(feature = "client")]
 #[doc(hidden)]
-pub use compat::{probe, text};
+pub use compat::client::zk_client;
 #[cfg(feature = "client")]
 #[doc(hidden)]
-pub use roost_client::zk_client;
+pub use compat::net::{probe, text};
 #[cfg(feature = "client")]
 #[doc(hidden)]
 pub use roost_net::threads;
 
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use compat::{
-    dns, http, interface, metrics, node, overload, panics, process, raft, storage, xds, zk,
-};
+pub use compat::cluster::{fair_limit, node, peer, raft, storage};
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_cluster::{backup, blocking, fair_limit, file_access, ordered_watch, peer};
+pub use compat::net::{log_throttle, overload, panics, process};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use compat::protocols::{consul, dns, eureka, http, interface, metrics, nacos, xds, zk};
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use roost_cluster::{backup, blocking, file_access, ordered_watch};
 #[cfg(feature = "server")]
 #[doc(hidden)]
 pub use roost_core::move_optional_fields;
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_net::{clock, log_throttle};
+pub use roost_net::clock;
 #[cfg(feature = "server")]
 #[doc(hidden)]
-pub use roost_protocols::{consul, etcd, eureka, manual, nacos};
+pub use roost_protocols::{etcd, manual};
+
+// The old names of modules.
+#[doc(hidden)]
+pub use self::system as traffic;
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub use self::{
+    fair_limit as shares, file_access as private, log_throttle as seldom, ordered_watch as latest,
+};

@@ -5,6 +5,7 @@
 mod backup;
 mod fair_limit;
 mod node;
+mod node_groups;
 mod peer;
 mod raft;
 mod storage;

@@ -1,0 +1,18 @@
+//! The names and signatures that earlier releases exported under `roost::`.
+//!
+//! roost's own crates only have the current ones. A module here re-exports everything from its
+//! namesake, adds the old names as aliases, and shadows the functions whose signatures have
+//! changed. A method must be defined in the crate of its type, so each crate has a `compat` module
+//! for those.
+
+#[cfg(feature = "client")]
+pub(crate) mod client;
+#[cfg(feature = "server")]
+pub(crate) mod cluster;
+pub(crate) mod core;
+#[cfg(feature = "client")]
+pub(crate) mod net;
+#[cfg(feature = "server")]
+pub(crate) mod protocols;
+#[cfg(feature = "server")]
+pub(crate) mod server;
