@@ -320,6 +320,14 @@ fn the_pure_layers_use_no_clock_io_threads_or_logging() {
 }
 
 #[test]
+fn deprecated_names_are_in_compat_modules() {
+    let mut wrong = files("src", ".rs");
+    wrong.retain(|path| layer_of(path) != "compat" && code(&read(path)).contains("#[deprecated"));
+
+    assert!(wrong.is_empty(), "move the deprecated items to a `compat` module: {wrong:#?}");
+}
+
+#[test]
 fn every_mutant_patch_applies() {
     let script = read("scripts/mutants.sh");
     for path in files("tests/mutants", ".patch") {

@@ -45,7 +45,7 @@ mod quorum;
 mod reference_pages;
 mod refusal;
 mod released;
-mod released_errors;
+mod released_api;
 mod released_scripts;
 mod released_sdk;
 mod restart;
