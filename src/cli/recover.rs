@@ -11,6 +11,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use roost::server::{DataDir, RecoveryProgress, is_running};
+use roost_cluster::node::StartError;
 use roost_core::tree::Tree;
 use roost_core::types::ClusterId;
 use roost_protocols::config::Config;
@@ -108,7 +109,7 @@ async fn wait_for_node(dir: DataDir<'_>, timeout: Duration) -> Result<(), CliErr
 }
 
 /// Returns the state in the data directory `dir` and its cluster, for the node that recovers it.
-pub(super) fn replay_log(dir: &Path) -> Result<(Tree, Option<ClusterId>), String> {
+pub(super) fn replay_log(dir: &Path) -> Result<(Tree, Option<ClusterId>), StartError> {
     let (tree, head) = replay(dir, false).map_err(|err| format!("cannot recover: {err}"))?;
     Ok((tree, head.cluster_id.and_then(|id| ClusterId::from_str_radix(&id, 16).ok())))
 }

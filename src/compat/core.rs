@@ -136,7 +136,7 @@ pub mod limits {
 }
 
 pub mod policy {
-    //! [`roost_core::policy`], with its old names.
+    //! [`roost_core::policy`], with its old names and with errors as strings.
 
     pub use roost_core::policy::*;
     pub use roost_core::policy::{
@@ -148,6 +148,11 @@ pub mod policy {
         subscribe_denial as following_denial, write_denial as denial,
     };
     pub use roost_core::registry::CustomLayout as Layout;
+
+    /// Checks that `name` can be the name of a site.
+    pub fn check_site_name(name: &str) -> Result<(), String> {
+        roost_core::policy::check_site_name(name).map_err(|err| err.to_string())
+    }
 
     pub mod verdict {
         //! [`roost_core::policy::verdict`], with its old names.

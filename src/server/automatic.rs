@@ -9,7 +9,7 @@ use std::time::Duration;
 use roost_cluster::blocking;
 use roost_cluster::file_access;
 use roost_cluster::node::{
-    AutomaticMembership, Node, NodeOptions, RestartCause, StartError, VoterPolicy,
+    AutomaticMembership, Node, NodeOptions, RecoveryError, RestartCause, StartError, VoterPolicy,
 };
 use roost_cluster::peer::Net;
 use roost_core::tree::Tree;
@@ -23,7 +23,7 @@ use super::{HEALTH_INTERVAL, MEMBER_FILE, is_running};
 const RECOVERY_PAUSE: Duration = Duration::from_secs(3);
 
 /// Replays the whole log in a stopped node's data directory. Returns the state and its cluster.
-pub type ReplayLog = fn(&Path) -> Result<(Tree, Option<ClusterId>), String>;
+pub type ReplayLog = fn(&Path) -> Result<(Tree, Option<ClusterId>), StartError>;
 
 /// Starts the node. Returns `None` if it has been removed, and has to be restarted to join again.
 pub(super) async fn start(
@@ -65,7 +65,7 @@ pub(super) async fn start(
 
     if let Some((tree, before)) = recovered {
         // A node that was stopped could not check this when the recovery was requested.
-        let refusal = node.cluster().check_quorum_is_lost().await.err();
+        let refusal = node.cluster().check_quorum_is_lost().await.err().map(|err| err.to_string());
         if let Some(reason) = &refusal {
             tracing::warn!("{reason}: joining that cluster as a new node");
         } else {
@@ -104,7 +104,7 @@ pub(super) async fn wait_for_restart(node: &Node, dir: DataDir<'_>) -> io::Resul
         if dir.recovery_progress() == RecoveryProgress::Requested {
             match confirm_recovery(node).await {
                 Ok(()) => return Ok(()),
-                Err(reason) => dir.end_recovery(Some(&reason))?,
+                Err(err) => dir.end_recovery(Some(&err.to_string()))?,
             }
         }
     }
@@ -112,7 +112,7 @@ pub(super) async fn wait_for_restart(node: &Node, dir: DataDir<'_>) -> io::Resul
 
 /// Checks twice that this node should recover the cluster. If several survivors are asked at once,
 /// the pause lets the others see this node before it restarts, and refuse.
-async fn confirm_recovery(node: &Node) -> Result<(), String> {
+async fn confirm_recovery(node: &Node) -> Result<(), RecoveryError> {
     for pause in [Duration::ZERO, RECOVERY_PAUSE] {
         tokio::time::sleep(pause).await;
         node.cluster().check_quorum_is_lost().await?;

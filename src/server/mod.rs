@@ -37,7 +37,7 @@ use roost_net::panics;
 use roost_net::process;
 use roost_net::threads::{PoolSizes, Threads};
 use roost_net::tls::{Listener, Port, Tls, TlsFiles, TlsMode, is_server_only, names_in};
-use roost_protocols::config::Config;
+use roost_protocols::config::{Config, ConfigError};
 use roost_protocols::http::{self, HttpExtras, SiteTls};
 use roost_protocols::manual::Manual;
 
@@ -84,7 +84,8 @@ pub async fn run(
     stop_on_stdin_eof: bool,
     manual: Manual,
 ) -> Result<(), StartError> {
-    let replay: ReplayLog = |_| Err("a recovery is pending: run `roost serve` once".to_owned());
+    let replay: ReplayLog =
+        |_| Err("a recovery is pending: run `roost serve` once".to_owned().into());
     match run_once(config, adapt, stop_on_stdin_eof, manual, replay).await? {
         NodeExit::Stopped => Ok(()),
         NodeExit::Restart => Err("the node's id is changing: start it again".to_owned().into()),
@@ -111,9 +112,10 @@ pub async fn run_once(
     replay: ReplayLog,
 ) -> Result<NodeExit, StartError> {
     // A missing file may have appeared by the next restart, but an invalid one will not fix itself.
-    let is_readable = std::fs::read(config).is_ok();
-    let mut config =
-        Config::load(config).map_err(|why| StartError { why, is_final: is_readable })?;
+    let mut config = Config::from_file(config).map_err(|err| StartError {
+        why: err.to_string(),
+        is_final: !matches!(err, ConfigError::Unreadable(..)),
+    })?;
     adapt(&mut config);
 
     let filter = filter::from_config(&config.log).map_err(StartError::permanent)?;

@@ -1,6 +1,7 @@
 //! `roost render`: keeps a file up to date with the instances of services and with keys.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::fs;
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
@@ -206,6 +207,24 @@ struct Renderer {
     command_pending: AtomicBool,
 }
 
+/// The step at which an update of the output file failed.
+#[derive(Debug)]
+enum UpdateError {
+    /// The file could not be written.
+    Write(PathBuf, io::Error),
+    /// The file is up to date, but the `--exec` command failed for this reason.
+    Command(String),
+}
+
+impl fmt::Display for UpdateError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            UpdateError::Write(path, err) => write!(f, "cannot write {}: {err}", path.display()),
+            UpdateError::Command(reason) => f.write_str(reason),
+        }
+    }
+}
+
 impl Renderer {
     /// Renders for the first time, as soon as all services are known. After `limit`, fails with
     /// `--once`, and otherwise prints a warning and keeps waiting.
@@ -230,7 +249,7 @@ impl Renderer {
                 Err(reason) => return Err(CliError::Local(reason)),
                 Ok(Some(text)) => match self.update(&text).await {
                     // Only the command failed. It is retried with the next update.
-                    Err(reason) if self.command_pending.load(Relaxed) && !self.args.once => {
+                    Err(UpdateError::Command(reason)) if !self.args.once => {
                         eprintln!("roost: {reason}");
                         return Ok(());
                     }
@@ -300,7 +319,9 @@ impl Renderer {
                     debounce.pending = None;
                     let positions = received.borrow_and_update().clone();
                     let result = match self.render() {
-                        Ok(Some(text)) => self.update(&text).await.map(|()| true),
+                        Ok(Some(text)) => {
+                            self.update(&text).await.map(|()| true).map_err(|err| err.to_string())
+                        }
                         Ok(None) => Ok(false),
                         Err(reason) => Err(reason),
                     };
@@ -337,7 +358,7 @@ impl Renderer {
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command
     /// that failed earlier, in this process or a previous one, runs again even then.
-    async fn update(&self, text: &str) -> Result<(), String> {
+    async fn update(&self, text: &str) -> Result<(), UpdateError> {
         let output = &self.args.output;
         let is_unchanged = if is_special(output) || is_stdout(output) {
             self.written.lock().as_deref() == Some(text)
@@ -372,14 +393,14 @@ impl Renderer {
         }
     }
 
-    async fn write_file(&self, text: &str) -> Result<(), String> {
+    async fn write_file(&self, text: &str) -> Result<(), UpdateError> {
         let output = &self.args.output;
         let path = output.clone();
         let new = text.to_owned();
         // Opening a pipe blocks until it has a reader.
         let writing = tokio::task::spawn_blocking(move || replace(&path, &new)).await;
         let written = writing.unwrap_or_else(|err| Err(io::Error::other(err)));
-        written.map_err(|err| format!("cannot write {}: {err}", output.display()))?;
+        written.map_err(|err| UpdateError::Write(output.clone(), err))?;
         *self.written.lock() = Some(text.to_owned());
         Ok(())
     }
@@ -485,10 +506,11 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-async fn execute_command(command: &str) -> Result<(), String> {
-    timeout(EXEC_TIMEOUT, shell::run(command, false)).await.unwrap_or_else(|_| {
+async fn execute_command(command: &str) -> Result<(), UpdateError> {
+    let result = timeout(EXEC_TIMEOUT, shell::run(command, false)).await.unwrap_or_else(|_| {
         Err(format!("{command:?} took longer than {} s and was killed", EXEC_TIMEOUT.as_secs()))
-    })
+    });
+    result.map_err(UpdateError::Command)
 }
 
 #[cfg(test)]

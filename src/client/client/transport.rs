@@ -20,7 +20,7 @@ use tower::timeout::Timeout;
 use url::Url;
 
 use roost_net::probe::{Body, describe};
-use roost_net::tls::{TlsFiles, why_client_failed};
+use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
 use super::error::Error;
 
@@ -169,7 +169,10 @@ impl Transport {
     ) -> Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send + '_>> {
         Box::pin(async move {
             let response = match request.uri().scheme_str() {
-                Some("https") => self.secure.pool().map_err(Error::Invalid)?.request(request).await,
+                Some("https") => {
+                    let pool = self.secure.pool().map_err(|err| Error::Invalid(err.to_string()))?;
+                    pool.request(request).await
+                }
                 _ => self.plain.request(request).await,
             };
             response.map_err(|err| {
@@ -220,7 +223,7 @@ fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
 
 impl TlsPool {
     /// Returns the pool, first replacing it if the TLS files have changed.
-    fn pool(&self) -> Result<Connections, String> {
+    fn pool(&self) -> Result<Connections, TlsError> {
         let connector = self.loader.connector()?;
 
         let mut current = self.current.lock();
@@ -232,7 +235,7 @@ impl TlsPool {
 
 impl TlsLoader {
     /// Returns the connector, first rebuilding it if a check is due and the files have changed.
-    fn connector(&self) -> Result<Arc<Connector>, String> {
+    fn connector(&self) -> Result<Arc<Connector>, TlsError> {
         let mut state = self.state.lock();
         let now = Instant::now();
         if let Some(cached) = state.as_ref().filter(|cached| now < cached.next_check) {
@@ -247,7 +250,7 @@ impl TlsLoader {
                 (Ok(connector), _) => Loaded { connector, mtimes, next_check },
                 // The files are probably in the middle of being replaced. Keep the old connector.
                 (Err(_), Some(cached)) => Loaded { next_check, ..cached },
-                (Err(reason), None) => return Err(reason),
+                (Err(err), None) => return Err(err),
             },
         };
         Ok(state.insert(next).connector.clone())
@@ -265,8 +268,8 @@ impl TlsLoader {
         self.files.paths().map(mtime).collect()
     }
 
-    fn build_connector(&self) -> Result<Arc<Connector>, String> {
-        let config = self.files.load_for_cluster().map_err(|err| err.to_string())?;
+    fn build_connector(&self) -> Result<Arc<Connector>, TlsError> {
+        let config = self.files.load_for_cluster()?;
         Ok(Arc::new(Connector::from((tcp_connector(GaiResolver::new()), config))))
     }
 }

@@ -96,7 +96,9 @@ pub use journal::missed_writes::MissedWrites;
 pub use journal::totals::{MinuteTotals, TotalsByMinute};
 pub use membership::addresses::Addresses;
 pub use membership::audited::MemberChange;
-pub use membership::automatic::{AutomaticMembership, RestartCause, UNASSIGNED_ID, VoterPolicy};
+pub use membership::automatic::{
+    AutomaticMembership, RecoveryError, RestartCause, UNASSIGNED_ID, VoterPolicy,
+};
 pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;

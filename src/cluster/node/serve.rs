@@ -14,12 +14,12 @@ use roost_core::types::SessionId;
 use super::Node;
 use super::capacity::voters;
 use super::journal::{deletions, edits};
-use super::membership::{NO_CLUSTER_PREFIX, automatic, claim, level, members};
+use super::membership::{automatic, claim, level, members};
 use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;
 use super::writing::forward;
-use crate::peer::{CallKind, Handler, Hello, StreamReceiver, StreamSender};
+use crate::peer::{CallKind, CallRejection, Handler, Hello, StreamReceiver, StreamSender};
 use crate::raft;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
@@ -31,13 +31,11 @@ pub(super) struct PeerDispatcher {
 impl PeerDispatcher {
     /// Returns the node if it belongs to the caller's cluster. This is checked on every call,
     /// because the connection may predate this node's membership.
-    fn require_member(&self, caller: &Hello) -> Result<Node, String> {
+    fn require_member(&self, caller: &Hello) -> Result<Node, CallRejection> {
         match self.node.cluster_id() {
             Some(own) if own == caller.cluster => Ok(self.node.clone()),
-            Some(own) => Err(format!("this node belongs to cluster {own:032x}")),
-            None => Err(format!(
-                "{NO_CLUSTER_PREFIX}: if its disk was lost, remove it from the cluster and join under a new node.id"
-            )),
+            Some(own) => Err(CallRejection::OtherCluster(own)),
+            None => Err(CallRejection::NoCluster),
         }
     }
 
@@ -102,7 +100,7 @@ impl Handler for PeerDispatcher {
         kind: CallKind,
         payload: Bytes,
     ) -> BoxFuture<'static, Result<Bytes, String>> {
-        let member = self.require_member(caller);
+        let member = self.require_member(caller).map_err(String::from);
         let from = caller.from;
 
         // Only fellow members make the other calls. If this node has no cluster, such a call shows
@@ -217,7 +215,7 @@ impl Handler for PeerDispatcher {
     ) -> BoxFuture<'static, ()> {
         let member = match kind {
             CallKind::Snapshot => self.require_participant(caller),
-            _ => self.require_member(caller),
+            _ => self.require_member(caller).map_err(String::from),
         };
         let from = caller.from;
         let batcher = self.batcher.clone();

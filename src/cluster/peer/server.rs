@@ -25,6 +25,7 @@ use super::handshake::{Established, Hello, NodeIdentity, accept_handshake, is_mi
 use super::message::{CallKind, Message, PeerError};
 use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
+use super::rejection::CallRejection;
 use super::stream::{self, StreamReceiver, StreamSender};
 
 /// The delay after a failed accept, which usually means that the process has run out of file
@@ -208,7 +209,7 @@ impl Server {
                 let respond = async {
                     let result = match work {
                         Some(work) => work.await,
-                        None => Err(format!("no call of kind {kind} is known here")),
+                        None => Err(CallRejection::UnknownKind(kind).into()),
                     };
                     // If the connection was lost, the response is discarded.
                     outbox.push(response_message(id, result)).await;

@@ -61,7 +61,7 @@ pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
 pub(crate) use set::by_precedence;
 pub use set::{NamedPolicy, Policies, built_in_data};
-pub use sites::{ExportPolicy, FailoverPolicy, check_site_name};
+pub use sites::{ExportPolicy, FailoverPolicy, InvalidSiteName, check_site_name};
 
 /// The root znode of all policies. It has one child per kind.
 pub const ROOT: &str = "/roost/policies";

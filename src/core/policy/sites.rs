@@ -11,8 +11,18 @@ const BACK_AFTER_S_MAX: u64 = 86_400;
 /// The values that `per` can list.
 const FILTER_KINDS: [&str; 2] = ["tag", "cluster"];
 
-/// Checks that `name` can be the name of a site. Fails with a human-readable reason.
-pub fn check_site_name(name: &str) -> Result<(), String> {
+/// The error for a name that no site can have.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{name:?} is not a valid site name: use up to {SITE_NAME_BYTES_MAX} lowercase letters, digits \
+     and hyphens, starting with a letter"
+)]
+pub struct InvalidSiteName {
+    name: String,
+}
+
+/// Checks that `name` can be the name of a site.
+pub fn check_site_name(name: &str) -> Result<(), InvalidSiteName> {
     let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     let is_valid = name.len() <= SITE_NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
@@ -22,10 +32,7 @@ pub fn check_site_name(name: &str) -> Result<(), String> {
         return Ok(());
     }
 
-    Err(format!(
-        "{name:?} is not a valid site name: use up to {SITE_NAME_BYTES_MAX} lowercase letters, \
-         digits and hyphens, starting with a letter"
-    ))
+    Err(InvalidSiteName { name: name.to_owned() })
 }
 
 /// Shares instances with linked sites. The pattern is matched against services and their lists.
@@ -98,7 +105,7 @@ fn take_sites(fields: &mut Fields, field: &str) -> Result<Option<Vec<String>>, F
     }
 
     for (index, site) in sites.iter().enumerate() {
-        check_site_name(site).map_err(|reason| fields.error(field, reason))?;
+        check_site_name(site).map_err(|err| fields.error(field, err.to_string()))?;
         if sites[..index].contains(site) {
             return Err(fields.error(field, format!("{site} is listed twice")));
         }

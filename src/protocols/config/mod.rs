@@ -4,6 +4,7 @@
 //! other modules.
 
 mod diagnostics;
+mod error;
 mod membership;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,6 +27,8 @@ use crate::http::WebOrigin;
 use crate::interface::{CommonSettings, ConfiguredProtocol, ProtocolInfo, section};
 
 use diagnostics::format_error;
+
+pub use error::ConfigError;
 
 /// Declares `Config` with one section per protocol. A protocol's section has the same name as its
 /// folder.
@@ -373,12 +376,18 @@ impl Config {
     /// Reads and validates a configuration file. Fails with a one-line message that gives the file,
     /// the location and the problem.
     pub fn load(path: &Path) -> Result<Config, String> {
-        let text = roost_net::text::read(path).map_err(|err| {
-            format!("cannot read the configuration file {}: {err}", path.display())
-        })?;
+        Config::from_file(path).map_err(|err| err.to_string())
+    }
+
+    /// Like [`Config::load`], for callers that have to tell the causes of failure apart.
+    pub fn from_file(path: &Path) -> Result<Config, ConfigError> {
+        let bytes = std::fs::read(path).map_err(|err| ConfigError::Unreadable(path.into(), err))?;
+        let text = roost_net::text::decode(&bytes)
+            .map_err(|err| ConfigError::Encoding(path.into(), err))?;
+
         let mut config =
-            Config::parse(&text).map_err(|reason| format!("{}: {reason}", path.display()))?;
-        config.membership.read_environment()?;
+            Config::parse(&text).map_err(|reason| ConfigError::Invalid(path.into(), reason))?;
+        config.membership.read_environment().map_err(ConfigError::Environment)?;
         Ok(config)
     }
 

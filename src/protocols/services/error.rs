@@ -4,6 +4,7 @@
 use std::borrow::Cow;
 
 use roost_core::access::Right;
+use roost_core::policy::InvalidSiteName;
 use roost_core::tree::Tree;
 use roost_core::types::{
     AclId, Code, Error, Failure, PathError, Zxid, display_path, truncate_message,
@@ -219,6 +220,12 @@ impl ServiceError {
 
     pub(crate) fn into_details(self) -> ErrorDetails {
         *self.0
+    }
+}
+
+impl From<InvalidSiteName> for ServiceError {
+    fn from(err: InvalidSiteName) -> ServiceError {
+        ServiceError::bad_arguments(err.to_string())
     }
 }
 

@@ -74,9 +74,9 @@ impl SiteDialer for Dialer {
         })
     }
 
-    fn probe<'a>(&'a self, site: &'a SiteAddress) -> BoxFuture<'a, Result<Vec<String>, String>> {
+    fn probe<'a>(&'a self, site: &'a SiteAddress) -> BoxFuture<'a, Result<Vec<String>, DialError>> {
         Box::pin(async move {
-            let (clients, _ca_file) = self.trial_clients(site)?;
+            let (clients, _ca_file) = self.trial_clients(site).map_err(DialError::Unavailable)?;
             let parameters = [("probe", site.cluster_id.clone())];
             let mut requests = Vec::new();
             for client in &clients {
@@ -84,12 +84,15 @@ impl SiteDialer for Dialer {
             }
 
             let mut responding = Vec::new();
-            let mut failure = NO_ADDRESSES.to_owned();
+            let mut failure = DialError::Unavailable(NO_ADDRESSES.to_owned());
             for (result, url) in join_all(requests).await.into_iter().zip(&site.urls) {
                 match result {
                     Ok(Ok(_)) => responding.push(url.clone()),
-                    Ok(Err(error)) => failure = describe_failure(&error),
-                    Err(_) => failure = format!("{url} is not responding"),
+                    Ok(Err(error)) if is_refusal(&error) => {
+                        failure = DialError::Refused(describe_failure(&error));
+                    }
+                    Ok(Err(error)) => failure = DialError::Unavailable(describe_failure(&error)),
+                    Err(_) => failure = DialError::Unavailable(format!("{url} is not responding")),
                 }
             }
             if responding.is_empty() { Err(failure) } else { Ok(responding) }

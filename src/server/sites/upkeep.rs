@@ -40,7 +40,7 @@ pub(super) async fn run(
             continue;
         }
 
-        let result = leader.dialer.probe(&update.candidate).await;
+        let result = leader.dialer.probe(&update.candidate).await.map_err(|err| err.to_string());
         let result = result.map(|responding| update.confirmed(&responding));
         last_success = result.is_ok().then(|| (update, Instant::now()));
 

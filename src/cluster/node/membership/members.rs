@@ -21,9 +21,8 @@ use super::addresses::{self, Addresses};
 use super::own::invite;
 use super::{level, mode};
 use crate::blocking;
-use crate::node::membership::NO_CLUSTER_PREFIX;
 use crate::node::{Node, NodeCluster};
-use crate::peer::{CallKind, PeerError};
+use crate::peer::CallKind;
 use crate::raft::MembershipChange;
 
 /// The timeout for an invitation, or for a request that the leader can serve immediately.
@@ -379,10 +378,13 @@ impl NodeCluster<'_> {
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
         let others = members.filter(|id| *id != self.node.id());
         let queries = join_all(others.map(async |id| {
-            let response =
-                self.node.inner.peers.call(id, CallKind::Standing, Bytes::new(), EMPTY_CHECK_TIMEOUT).await;
-            let is_empty =
-                matches!(response, Err(PeerError::Failed(message)) if message.starts_with(NO_CLUSTER_PREFIX));
+            let response = self
+                .node
+                .inner
+                .peers
+                .call(id, CallKind::Standing, Bytes::new(), EMPTY_CHECK_TIMEOUT)
+                .await;
+            let is_empty = response.is_err_and(|err| err.is_no_cluster());
             is_empty.then(|| format!("node {id}"))
         }));
 

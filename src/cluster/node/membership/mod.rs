@@ -43,9 +43,6 @@ use roost_net::probe::NodeFinder;
 use super::NodeCluster;
 use crate::ordered_watch;
 
-/// The prefix of the error that a node without a cluster returns. It is the same in all versions.
-pub(super) const NO_CLUSTER_PREFIX: &str = "this node belongs to no cluster";
-
 pub(super) struct ClusterState {
     pub(super) membership: Arc<own::Membership>,
     pub(super) participation: participation::ParticipationState,

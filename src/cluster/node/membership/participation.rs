@@ -390,9 +390,7 @@ fn decode_verdict(
             Err(_) => codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).ok()?,
         },
         // A member that runs version 0.1 does not understand the request.
-        Err(PeerError::Failed(message)) if message.starts_with("no call of kind") => {
-            NodeRecord::default()
-        }
+        Err(err) if err.is_unknown_kind() => NodeRecord::default(),
         Err(_) => return None,
     };
     Some((ClaimVerdict::from_older(node, claim, known), true))

@@ -18,14 +18,11 @@ use crate::blocking;
 use crate::node::access::rejections::is_recent;
 use crate::node::membership::level::measure_clock_skew;
 use crate::node::{Gauge, Node, NodeMonitoring};
-use crate::peer::{CallKind, PeerError};
+use crate::peer::CallKind;
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of slow queries in a row after which the network counts as slow.
 const ROUND_TRIP_ATTEMPTS: u32 = 3;
-/// The suffix of the error that a node returns for a request it does not understand. It is the same
-/// in all versions.
-const UNKNOWN_KIND: &str = "is known here";
 
 /// The minimum interval between the checkups for the `roost_problems` metric.
 const CHECKUP_INTERVAL: Duration = Duration::from_secs(60);
@@ -157,9 +154,7 @@ impl NodeMonitoring<'_> {
                 FactsResponse::Facts(Box::new(facts), ahead_ms)
             }
             Ok(Err(err)) => FactsResponse::Nothing(format!("cannot decode its response: {err}")),
-            Err(PeerError::Failed(message)) if message.ends_with(UNKNOWN_KIND) => {
-                FactsResponse::Older
-            }
+            Err(err) if err.is_unknown_kind() => FactsResponse::Older,
             Err(err) => FactsResponse::Nothing(err.to_string()),
         }
     }

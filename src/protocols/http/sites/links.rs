@@ -39,7 +39,7 @@ pub(crate) async fn invite_site(
     BodyRequest { server, caller, body }: BodyRequest<InviteSite>,
 ) -> HttpResult {
     let node = server.node();
-    check_site_name(&body.site).map_err(ServiceError::bad_arguments)?;
+    check_site_name(&body.site)?;
     require_feature(&server).await?;
 
     let tree = server.latest().await?.tree;
@@ -159,7 +159,7 @@ pub(crate) async fn accept_invitation(
     }
 
     let site = request.site.name.clone();
-    check_site_name(&site).map_err(ServiceError::bad_arguments)?;
+    check_site_name(&site)?;
 
     // The response to an earlier attempt may have been lost.
     let tree = server.latest().await?.tree;
@@ -289,8 +289,8 @@ fn link_ops(
 
 /// Checks that this site can be called `own_name` and have a link to `other`.
 fn check_names(tree: &Tree, own_name: &str, other: &str) -> Result<(), ServiceError> {
-    check_site_name(own_name).map_err(ServiceError::bad_arguments)?;
-    check_site_name(other).map_err(ServiceError::bad_arguments)?;
+    check_site_name(own_name)?;
+    check_site_name(other)?;
 
     let links = sites::links(tree).count();
     let current_name = sites::own_name(tree).filter(|name| links > 0 && *name != own_name);

@@ -4,6 +4,8 @@
 //! ignores that field. It verifies the invitation and then rejects the request for its lack of
 //! addresses, so a trial has no effect there either.
 
+use std::fmt;
+
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -23,9 +25,9 @@ pub trait SiteDialer: Send + Sync {
         body: &'a Value,
     ) -> BoxFuture<'a, Result<(), DialError>>;
 
-    /// Returns the URLs of `site` at which its cluster responds to a new connection. Fails with a
-    /// message for operators if there are none.
-    fn probe<'a>(&'a self, site: &'a SiteAddress) -> BoxFuture<'a, Result<Vec<String>, String>>;
+    /// Returns the URLs of `site` at which its cluster responds to a new connection. Fails if there
+    /// are none.
+    fn probe<'a>(&'a self, site: &'a SiteAddress) -> BoxFuture<'a, Result<Vec<String>, DialError>>;
 }
 
 /// Why a request to another site failed.
@@ -36,6 +38,15 @@ pub enum DialError {
     /// None of the site's nodes could handle the request.
     Unavailable(String),
 }
+
+impl fmt::Display for DialError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (DialError::Refused(reason) | DialError::Unavailable(reason)) = self;
+        f.write_str(reason)
+    }
+}
+
+impl std::error::Error for DialError {}
 
 /// The field `trial` of an acceptance.
 #[derive(Serialize, Deserialize)]

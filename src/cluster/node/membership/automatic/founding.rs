@@ -9,6 +9,23 @@ use super::{DiscoveryCall, RestartCause};
 use crate::node::membership::members::{PEER_REQUEST_TIMEOUT, id_suffix_after};
 use crate::node::{Node, NodeCluster};
 
+/// Why a node must not recover its cluster.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The node at this peer address is a leader.
+    #[error("there is a leader at {0}, so no recovery is needed")]
+    HasLeader(String),
+
+    /// This node has nothing to recover from.
+    #[error("this node has no data: run the command on one that does")]
+    NoData,
+
+    /// The node at this peer address should recover the cluster instead.
+    #[error("the node at {0} has data that is at least as recent: run the command there")]
+    BetterSurvivor(String),
+}
+
 impl NodeCluster<'_> {
     /// Gives the ids 1, 2, 3 and so on to the empty nodes with `disks`. Once they have restarted,
     /// they can be initialized like nodes with fixed ids. Repeating the call is harmless.
@@ -44,27 +61,28 @@ impl NodeCluster<'_> {
     }
 
     /// Checks that no node at the join addresses has a leader.
-    pub async fn check_quorum_is_lost(self) -> Result<(), String> {
+    pub async fn check_quorum_is_lost(self) -> Result<(), RecoveryError> {
         let found = survey(self.node).await.nodes;
         match found.into_iter().find_map(|other| other.leader_addr) {
-            Some(addr) => Err(format!("there is a leader at {addr}, so no recovery is needed")),
+            Some(addr) => Err(RecoveryError::HasLeader(addr)),
             None => Ok(()),
         }
     }
 
     /// Checks that this node has data, and that no other node of its cluster should recover
     /// instead.
-    pub async fn check_is_best_survivor(self) -> Result<(), String> {
+    pub async fn check_is_best_survivor(self) -> Result<(), RecoveryError> {
         let own = describe(self.node);
-        ensure!(own.last_log.is_some(), "this node has no data: run the command on one that does");
+        if own.last_log.is_none() {
+            return Err(RecoveryError::NoData);
+        }
 
         let found = survey(self.node).await.nodes;
         let fellows = found.iter().filter(|other| other.cluster == own.cluster);
         match fellows.max_by_key(|other| other.survivor_rank()) {
-            Some(best) if best.survivor_rank() > own.survivor_rank() => Err(format!(
-                "the node at {} has data that is at least as recent: run the command there",
-                best.peer_addr()
-            )),
+            Some(best) if best.survivor_rank() > own.survivor_rank() => {
+                Err(RecoveryError::BetterSurvivor(best.peer_addr().to_owned()))
+            }
             _ => Ok(()),
         }
     }

@@ -38,6 +38,7 @@ use super::claim;
 use crate::node::{Node, NodeCluster, StartError};
 use crate::peer::{CallKind, Hello, Peer, PeerError};
 
+pub use founding::RecoveryError;
 pub use plan::VoterPolicy;
 
 /// The id of a node that has not been given one. A node that is started with it takes the id that
