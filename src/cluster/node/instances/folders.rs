@@ -1,7 +1,8 @@
 //! The leader's task that removes abandoned services and namespaces.
 //!
-//! The tree knows which folders are empty, and since when (`src/core/tree/discovery/folders.rs`). Only the
-//! nodes know who subscribes to them, so the leader asks every member before it proposes a removal.
+//! The tree knows which folders are empty, and since when (`src/core/tree/discovery/folders.rs`).
+//! Only the nodes know who subscribes to them, so the leader asks every member before it proposes a
+//! removal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
