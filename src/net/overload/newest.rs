@@ -39,8 +39,9 @@ pub struct NewestFirst<P = ()> {
     waiting: VecDeque<(TcpStream, SocketAddr, P)>,
     /// When the current backlog started.
     since_ms: Option<u64>,
-    /// How many more connections may be returned without yielding.
-    batch_left: usize,
+    /// How many more connections may be returned without yielding. `None` if they are returned one
+    /// at a time.
+    batch_left: Option<usize>,
 }
 
 impl NewestFirst {
@@ -54,20 +55,20 @@ impl NewestFirst {
     ) -> NewestFirst {
         let acceptor = Acceptor::new(clock.clone(), listener, Vec::new(), queue_max);
         let (waiting, since_ms) = Default::default();
-        NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: 0 }
+        NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: None }
+    }
+
+    /// Returns connections in batches, which wait for the work of established clients. This makes a
+    /// storm of long-lived connections cheaper. It does not suit ports on which a probe or a
+    /// heartbeat opens a connection of its own, because a busy node would delay those.
+    pub fn in_batches(self) -> NewestFirst {
+        NewestFirst { batch_left: Some(0), ..self }
     }
 
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
-        let NewestFirst { clock, acceptor, gate, .. } = self;
-        NewestFirst {
-            clock,
-            acceptor,
-            gate,
-            waiting: VecDeque::new(),
-            since_ms: None,
-            batch_left: 0,
-        }
+        let NewestFirst { clock, acceptor, gate, batch_left, .. } = self;
+        NewestFirst { clock, acceptor, gate, waiting: VecDeque::new(), since_ms: None, batch_left }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -91,19 +92,19 @@ impl<P> NewestFirst<P> {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
                 self.enqueue(first, &admit);
-                self.batch_left = 0;
+                self.batch_left = self.batch_left.map(|_| 0);
             }
 
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
             // which they are served, so each one finds a short queue. A gate only learns of a
             // client when its task runs, so a batch could exceed the gate's capacity.
-            if self.batch_left == 0 {
+            if self.batch_left == Some(0) {
                 yield_to_queued_tasks().await;
-                self.batch_left = BATCH_MAX;
-            } else if self.gate.is_some() {
+                self.batch_left = Some(BATCH_MAX);
+            } else if self.batch_left.is_none() || self.gate.is_some() {
                 yield_now().await;
             }
-            self.batch_left -= 1;
+            self.batch_left = self.batch_left.map(|left| left - 1);
 
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
                 self.enqueue(accepted, &admit);
@@ -268,7 +269,8 @@ mod tests {
 
     #[tokio::test]
     async fn yields_to_other_tasks_before_each_batch_of_clients() {
-        let (mut acceptor, address) = acceptor(None).await;
+        let (acceptor, address) = acceptor(None).await;
+        let mut acceptor = acceptor.in_batches();
         let _clients = [0; 3 * BATCH_MAX].map(|_| Client::connect(address).unwrap());
 
         let turns = Arc::new(AtomicUsize::default());
@@ -289,23 +291,27 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn new_clients_do_not_overtake_a_long_queue_of_tasks() {
+    async fn only_batches_wait_for_a_long_queue_of_tasks() {
         const TASKS: usize = 10_000;
-        let (mut acceptor, address) = acceptor(None).await;
-        let _clients = [0; BATCH_MAX + 1].map(|_| Client::connect(address).unwrap());
 
-        // The acceptor has to share the worker thread with the other tasks.
-        let accepting = tokio::spawn(async move {
-            for _ in 0..BATCH_MAX {
+        for is_batched in [true, false] {
+            let (acceptor, address) = acceptor(None).await;
+            let mut acceptor = if is_batched { acceptor.in_batches() } else { acceptor };
+            let _clients = [0; BATCH_MAX + 1].map(|_| Client::connect(address).unwrap());
+
+            // The acceptor has to share the worker thread with the other tasks.
+            let accepting = tokio::spawn(async move {
+                for _ in 0..BATCH_MAX {
+                    acceptor.next("test").await;
+                }
+
+                let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
                 acceptor.next("test").await;
-            }
+                tasks.iter().filter(|task| task.is_finished()).count()
+            });
 
-            let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
-            acceptor.next("test").await;
-            tasks.iter().filter(|task| task.is_finished()).count()
-        });
-
-        let finished = accepting.await.unwrap();
-        assert!(finished > TASKS / 2, "only {finished} tasks ran before the next batch");
+            let finished = accepting.await.unwrap();
+            assert_eq!(finished > TASKS / 2, is_batched, "{finished} tasks ran first");
+        }
     }
 }

@@ -121,7 +121,12 @@ pub(crate) async fn serve(
     let descriptor_limit_log = LogThrottle::default();
     let force_close = CancellationToken::new();
     let connections = TaskTracker::new();
-    let mut acceptor = node.sessions().http_acceptor(listener, port.gate()).with_permits();
+
+    // Only the protocols that use gRPC offer HTTP/2 through ALPN.
+    let serves_grpc = matches!(served.http2, Some(Http2 { offers_alpn: true, .. }));
+    let acceptor = node.sessions().http_acceptor(listener, port.gate());
+    let mut acceptor =
+        if serves_grpc { acceptor.in_batches().with_permits() } else { acceptor.with_permits() };
 
     let shared = Arc::new(PortState {
         port: match served.http2 {
