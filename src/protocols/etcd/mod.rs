@@ -182,7 +182,11 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
             grpc::unary(Err(Status::new(Code::Unavailable, tls_required)))
         })),
         connections: server.0.connections.clone(),
-        http2: Some(Http2 { requests_max: ETCD_CALLS_PER_CONNECTION_MAX, offers_alpn: true }),
+        http2: Some(Http2 {
+            requests_max: ETCD_CALLS_PER_CONNECTION_MAX,
+            offers_alpn: true,
+            serves_grpc: true,
+        }),
         reject: http_server::plain_text_error,
     };
 

@@ -203,7 +203,11 @@ impl HttpServer {
             router: router(self).merge(manual_routes),
             without_tls: None,
             connections,
-            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: false }),
+            http2: Some(Http2 {
+                requests_max: HTTP2_REQUESTS_MAX,
+                offers_alpn: false,
+                serves_grpc: false,
+            }),
             reject: IntoResponse::into_response,
         };
         http_server::serve(listener.into(), node, served, shutdown).await

@@ -419,7 +419,7 @@ mod tests {
             router,
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 10, offers_alpn: true }),
+            http2: Some(Http2 { requests_max: 10, offers_alpn: true, serves_grpc: true }),
             reject: plain_text_error,
         };
         let node = Node::in_memory().await;

@@ -122,8 +122,7 @@ pub(crate) async fn serve(
     let force_close = CancellationToken::new();
     let connections = TaskTracker::new();
 
-    // Only the protocols that use gRPC offer HTTP/2 through ALPN.
-    let serves_grpc = matches!(served.http2, Some(Http2 { offers_alpn: true, .. }));
+    let serves_grpc = served.http2.is_some_and(|http2| http2.serves_grpc);
     let acceptor = node.sessions().http_acceptor(listener, port.gate());
     let mut acceptor =
         if serves_grpc { acceptor.in_batches().with_permits() } else { acceptor.with_permits() };

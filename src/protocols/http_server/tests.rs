@@ -62,7 +62,7 @@ impl RawClient {
             router: Router::new().route("/count", post(count)).route("/release", post(release)),
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 100, offers_alpn: true }),
+            http2: Some(Http2 { requests_max: 100, offers_alpn: true, serves_grpc: true }),
             reject: plain_text_error,
         };
 

@@ -288,20 +288,20 @@ impl NacosServer {
 /// Serves Nacos clients on the `http` and `grpc` listeners, like [`http_server::serve`], until the
 /// server's `stop` token is cancelled.
 pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::Result<()> {
-    let serve = |listener, router| {
+    let serve = |listener, router, serves_grpc| {
         let served = ServerSpec {
             name: ABOUT.title,
             router,
             without_tls: None,
             connections: server.0.connections.clone(),
-            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true }),
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true, serves_grpc }),
             reject: http_server::plain_text_error,
         };
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };
 
-    let http = serve(http, http::router(&server));
-    let grpc = serve(grpc, grpc::router(&server));
+    let http = serve(http, http::router(&server), false);
+    let grpc = serve(grpc, grpc::router(&server), true);
     let serving = async { tokio::try_join!(http, grpc).map(drop) };
     tokio::select! {
         biased;
