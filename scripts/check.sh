@@ -305,8 +305,9 @@ if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
     if [ -n "$browser" ]; then step picture; else echo "check: no browser, so the report is not looked at"; fi
 fi
 # Measures whether an overloaded cluster still does most of its work. It runs alone, and only in a long run, because the result
-# depends on the machine.
+# depends on the machine. It needs an optimized build: on its share of a core, a debug build is overloaded by the smallest storm.
 if [ "$long" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
-    step scripts/bench/storm.py --binary "$target/debug/roost" --ratio --share 0.3
+    step env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --bin roost &&
+        step scripts/bench/storm.py --binary "$target/release/roost" --ratio --share 0.3
 fi
 report
