@@ -66,7 +66,8 @@ step() {
     echo "== $*"
     local began=$SECONDS outcome=ok times=$scratch/times-$BASHPID TIMEFORMAT='%0U %0S' user_s system_s
     { time "$@" 2>&3 3>&- || outcome=FAILED; } 3>&2 2>"$times"
-    read -r user_s system_s <"$times"
+    # If a signal has ended the command, the shell reports that before the times.
+    read -r user_s system_s < <(tail -n 1 "$times")
 
     echo "== $outcome after $((SECONDS - began)) s: $*"
     printf '%6d s  %-6s %5d s CPU  %s\n' $((SECONDS - began)) "$outcome" $((user_s + system_s)) "$*" >>"$steps"
