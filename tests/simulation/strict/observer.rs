@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use roost::tree::{Tree, Znode};
+use roost::tree::{Lifetime, Tree, Znode};
 use roost::types::{SessionId, ZnodePath};
 
 use crate::world::TICK_MS;
@@ -201,9 +201,10 @@ impl Change<'_> {
             return Err(Breach::Late);
         }
 
-        // An etcd key is stored under folders that come and go with the keys in them.
+        // An etcd key is stored under folders that come and go with the keys in them. They are
+        // containers, so one whose last key has expired is deleted after a grace period.
         let is_key_folder = self.path.starts_with("/etcd") && !self.path.contains('=');
-        if is_key_folder && has_changed_children {
+        if is_key_folder && (has_changed_children || self.deletes_empty_container()) {
             return Ok(None);
         }
         if self.is_requested(intent) {
@@ -229,6 +230,11 @@ impl Change<'_> {
             (Some(_), None) => Err(Breach::Deleted),
             (None, _) => Err(Breach::Created),
         }
+    }
+
+    fn deletes_empty_container(&self) -> bool {
+        let (Some(old), None) = (self.old, self.new) else { return false };
+        old.lifetime() == Lifetime::Container && old.num_children() == 0
     }
 
     /// Returns whether the znode belongs to a session that has ended.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use roost::http::HttpServer;
+use roost::limits::CONTAINER_EMPTY_MS;
 use roost::node::{Node, Request};
 use roost::probe::ProbeOutcome;
 use roost::types::{
@@ -22,8 +23,8 @@ const HEARTBEAT_INTERVAL_US: u64 = 300_000;
 /// The shortest retention of empty folders that a node can be configured with.
 const FOLDER_RETENTION_MS: u64 = 1_000;
 /// How long the cluster is watched after the last session's timeout. Removing an empty folder takes
-/// its retention time and two scans.
-const AFTERMATH_MS: u64 = 4 * FOLDER_RETENTION_MS;
+/// its retention time and two scans, and removing an empty container takes even longer.
+const AFTERMATH_MS: u64 = CONTAINER_EMPTY_MS + FOLDER_RETENTION_MS;
 /// How long a request or an election may take before the run fails.
 const PATIENCE_US: u64 = 60_000_000;
 
