@@ -160,7 +160,9 @@ impl Drill {
     async fn ok(&self, line: &str) {
         let output = eventually("every node responds", async || {
             let output = self.shell.run(line).await;
-            let is_rejected = output.code == 1 && output.err.contains("is not responding");
+            let stalls = ["is not responding", "has not caught up"];
+            let is_rejected =
+                output.code == 1 && stalls.iter().any(|reason| output.err.contains(reason));
             (!is_rejected).then_some(output)
         });
         let output = output.await;
