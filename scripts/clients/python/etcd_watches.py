@@ -29,6 +29,8 @@ LARGE_VALUE = "x" * 1_000_000
 OVERFLOW_PUTS = 10
 # roost sends progress notifications after 60 s.
 IDLE_S = 65
+# roost closes the connection of a client that reads nothing for this long.
+UNREAD_S_MAX = 30
 
 
 def put(server, key, value):
@@ -223,11 +225,22 @@ class GoWatches(WatchTest):
 class LongWatches(WatchTest):
     def test_a_slow_reader_gets_every_event_of_a_burst(self):
         def scenario(server):
+            revision = put(server, "before-the-burst", "")
             watch = Watch(self, server, self.prefix)
+            began = time.monotonic()
             put_concurrently(server, [(f"{self.prefix}{n % 10}", "x" * 500) for n in range(BACKLOG)])
             put(server, f"{self.prefix}end", "")
+
+            try:
+                events = watch.read_until("end")
+            except grpc.RpcError as error:
+                # On a busy machine, the burst outlasts the connection. etcd's clients then resume the watch.
+                self.assertEqual(error.code(), grpc.StatusCode.UNAVAILABLE)
+                self.assertGreaterEqual(time.monotonic() - began, UNREAD_S_MAX)
+                events = Watch(self, server, self.prefix, startRevision=revision + 1).read_until("end")
+
             # The order of concurrent writes differs, but that of each key's versions does not.
-            return sorted(watch.read_until("end"), key=lambda event: event[0])
+            return sorted(events, key=lambda event: event[0])
 
         expected, events = scenario(start_etcd(self)), scenario(self.roost)
         self.assertEqual(len(events), len(expected))
