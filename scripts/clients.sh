@@ -119,7 +119,10 @@ suite() {
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.
-    nacos:fleet) NODE_PATH=$work/node/node_modules "$python" "$here/python/nacos_fleet.py" ;;
+    nacos:fleet)
+        rust_clients build --features nacos --bin nacos &&
+            NODE_PATH=$work/node/node_modules "$python" "$here/python/nacos_fleet.py"
+        ;;
     nacos:fleet-without-rust) ROOST_WITHOUT_RUST=yes NODE_PATH=$work/node/node_modules "$python" "$here/python/nacos_fleet.py" ;;
     xds) "$python" "$here/python/xds_clients.py" PythonTest GoTest EnvoyTest ;;
     # gRPC programs in Node.js, with an old version, and behind a proxy.
@@ -174,17 +177,9 @@ suite() {
     esac
 }
 
-# Compiles the Rust client of a suite. That can take longer than the suite, so it does not count towards the limit below.
-compile_client() {
-    case $1 in
-    rust) rust_clients build ;;
-    nacos:fleet) rust_clients build --features nacos --bin nacos ;;
-    esac
-}
-
-# A suite that hangs is ended, and counts as one failure: each of its own tests is bounded already. The comparisons
-# with etcd and Consul take time in proportion to ROOST_OPS.
-limit_s=$((600 + ${ROOST_OPS:-0} / 2))
+# A suite that hangs is ended, and counts as one failure: each of its own tests is bounded already. The limit leaves
+# room for compiling the crate, which is the longest of all on a busy machine.
+limit_s=600
 export -f suite java_class_path newer install_roost_clients rust_clients
 export here work python
 # For the clients and the command of this project.
@@ -197,7 +192,7 @@ for name in "${suites[@]}"; do
     echo
     echo "== $name against $against"
     began=$SECONDS
-    { compile_client "$name" && timeout --kill-after=5 "$limit_s" bash -c "suite $name"; } >"$dir/$name.out" 2>&1 9>&-
+    timeout --kill-after=5 "$limit_s" bash -c "suite $name" >"$dir/$name.out" 2>&1 9>&-
     code=$?
     # -a: a message may repeat a name with control characters.
     grep -avE '^ok |^[0-9]+ passed, [0-9]+ failed$' "$dir/$name.out"
