@@ -246,6 +246,11 @@ chaos() {
     done
 }
 
+build_optimized() {
+    await_all
+    step env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --bin roost
+}
+
 # Unmodified clients of every protocol, and roost's own. Each group of suites shares one cluster, and the longest groups start first.
 clients() {
     if ! command -v apt-get >/dev/null; then
@@ -253,6 +258,7 @@ clients() {
         return
     fi
     local -x ROOST_SEED=$seed
+    [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
     beside scripts/clients.sh roost-python roost-javascript manual frameworks rolling
@@ -261,8 +267,8 @@ clients() {
     local fleet=nacos:fleet-without-rust
     [ -z "$long" ] || fleet=nacos:fleet
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs $fleet
-    # ROOST_OPS is the number of requests that are compared with a real etcd.
-    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh consul etcd go
+    # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
+    ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
     beside scripts/clients.sh guarantees sites
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
@@ -308,7 +314,6 @@ fi
 # Measures whether an overloaded cluster still does most of its work. It runs alone, and only in a long run, because the result
 # depends on the machine. It needs an optimized build: on its share of a core, a debug build is overloaded by the smallest storm.
 if [ "$long" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
-    step env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --bin roost &&
-        step scripts/bench/storm.py --binary "$target/release/roost" --ratio --share 0.3
+    build_optimized && step scripts/bench/storm.py --binary "$target/release/roost" --ratio --share 0.3
 fi
 report
