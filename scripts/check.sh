@@ -149,6 +149,8 @@ static_checks() {
         cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
 
     # These lock the target directory. They come last, so that the ignored tests have started by then.
+    # The binary compiles as users install it. Every other build here has the features that only the tests enable.
+    step "${idle[@]}" cargo check --locked --package roost --bin roost
     # The client compiles without the server, and its documentation has no broken links.
     step "${idle[@]}" cargo check --package roost --lib --no-default-features --features client
     step "${idle[@]}" cargo doc --package roost-core --package roost-client --no-deps

@@ -132,7 +132,6 @@ impl ParticipationState {
 
 impl NodeCluster<'_> {
     /// Returns the last log index that `member` has acknowledged, as far as this node knows.
-    #[cfg(any(test, feature = "testing"))]
     pub fn acknowledged_by(self, member: NodeId) -> Option<u64> {
         let all = self.node.inner.cluster.participation.acknowledged.all();
         all.into_iter().find(|(node, _)| *node == member).map(|(_, index)| index)
