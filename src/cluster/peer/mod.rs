@@ -38,7 +38,6 @@ mod rejection;
 mod secret;
 mod server;
 mod stream;
-#[cfg(any(test, feature = "testing"))]
 mod testing;
 #[cfg(test)]
 mod tests;
@@ -51,5 +50,6 @@ pub(crate) use rejection::CallRejection;
 pub use secret::Secret;
 pub use server::{Handler, serve};
 pub use stream::{StreamReceiver, StreamSender};
-#[cfg(any(test, feature = "testing"))]
+// Versions 0.1 to 0.3 exported these, so they do not require the `testing` feature.
+#[doc(hidden)]
 pub use testing::{MemoryLinks, MemoryNet};

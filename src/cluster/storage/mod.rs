@@ -63,7 +63,6 @@ mod reserve;
 mod sled_snapshot;
 mod sled_store;
 mod snapshot;
-#[cfg(any(test, feature = "testing"))]
 mod testing;
 mod usage;
 mod wal;
@@ -78,7 +77,8 @@ pub use reader::LogReader;
 pub use snapshot::{
     GenerationWriter, SnapshotPointer, SnapshotReader, SnapshotStore, StoredSnapshot,
 };
-#[cfg(any(test, feature = "testing"))]
+// Versions 0.1 to 0.3 exported these, so they do not require the `testing` feature.
+#[doc(hidden)]
 pub use testing::{MemoryDisk, MemoryDisks};
 pub(crate) use usage::DiskUsage;
 pub use wal::{Clock, Done, StorageStats, TEND_INTERVAL, WalHandle, WalWriter, spawn_writer, wal};
