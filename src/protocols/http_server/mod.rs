@@ -1,9 +1,10 @@
 //! The HTTP and gRPC server that all HTTP-based protocols share. It accepts connections, with or
-//! without TLS, and identifies the client. It knows nothing about particular URLs or responses.
+//! without TLS, and identifies the client. It serves no URLs of its own.
 //!
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
-//! (`unread`). It adds these extensions to each request:
+//! (`unread`). While the CPU is saturated, it lets probes and writes overtake reads (`read_queue`).
+//! It adds these extensions to each request:
 //!
 //! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
@@ -38,6 +39,7 @@ mod pacing;
 mod parameters;
 mod presence;
 mod read_ahead;
+mod read_queue;
 mod response_cache;
 mod serve;
 mod socket;
