@@ -36,13 +36,14 @@
 //!   again.
 //!
 //! ZooKeeper sessions, HTTP sessions, and the TLS handshakes on each port all have a separate
-//! [`Gate`].
+//! [`Gate`]. Established HTTP clients that saturate the CPU with reads wait in a [`ReadQueue`].
 
 mod accept;
 mod groups;
 mod hangup;
 mod minute;
 mod newest;
+mod read_queue;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -66,6 +67,7 @@ pub use accept::Acceptor;
 pub use hangup::has_left;
 pub use minute::LastMinute;
 pub use newest::NewestFirst;
+pub use read_queue::ReadQueue;
 
 /// An ongoing period of queueing is recorded in steps of at least this length.
 const STEP_MS: u64 = 100;

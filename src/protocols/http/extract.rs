@@ -26,9 +26,9 @@ use super::{HttpServer, fields, syntax};
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
 use crate::services::auth::{Identified, authenticate_session, validate_idempotency_key};
 
+pub(crate) use crate::http_server::SESSION;
 pub(crate) use crate::services::Caller;
 
-pub(crate) const SESSION: HeaderName = HeaderName::from_static("roost-session");
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
 
 const REASON: HeaderName = HeaderName::from_static("roost-reason");

@@ -3,7 +3,7 @@
 //!
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
-//! (`unread`). While the CPU is saturated, it lets probes and writes overtake reads (`read_queue`).
+//! (`unread`). While the CPU is saturated, it lets probes and writes overtake reads (`priority`).
 //! It adds these extensions to each request:
 //!
 //! - the client ([`Peer`](roost_core::identity::Peer))
@@ -38,8 +38,8 @@ mod node;
 mod pacing;
 mod parameters;
 mod presence;
+mod priority;
 mod read_ahead;
-mod read_queue;
 mod response_cache;
 mod serve;
 mod socket;
@@ -61,6 +61,7 @@ pub(crate) use node::{
 };
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
+pub(crate) use priority::SESSION;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};
 pub(crate) use serve::{BusyStatus, ServerSpec, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};

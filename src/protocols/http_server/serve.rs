@@ -3,7 +3,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -42,8 +41,8 @@ use super::browser;
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
+use super::priority::ConnectionPriority;
 use super::read_ahead::BodyReaders;
-use super::read_queue::ReadQueue;
 use super::socket::Socket;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
 use super::wake::PollOnWake;
@@ -96,7 +95,6 @@ struct PortState {
     /// Limits the number of in-flight requests across all HTTP/2 connections.
     requests: FairLimit,
     unread: Arc<UnreadResponses>,
-    reads: ReadQueue,
     node: Node,
     shutdown: CancellationToken,
 }
@@ -140,7 +138,6 @@ pub(crate) async fn serve(
         messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
         requests: FairLimit::new(HTTP2_REQUESTS_TOTAL_MAX),
         unread: UnreadResponses::new(node.sessions().unread_responses()),
-        reads: ReadQueue::new(),
         node: node.clone(),
         shutdown: shutdown.clone(),
     });
@@ -224,16 +221,6 @@ pub(crate) async fn serve(
 pub(crate) struct BusyStatus(pub(crate) StatusCode);
 
 impl PortState {
-    /// Waits in the queue of reads. A client may be unable to send its heartbeat until the read
-    /// has finished, so the wait does not count against sessions.
-    async fn wait_for_read_turn(&self) {
-        let queued_micros = self.node.now_micros();
-        self.reads.wait_for_turn().await;
-
-        let waited_ms = self.node.now_micros().saturating_sub(queued_micros) / 1_000;
-        self.node.sessions().record_backlog(waited_ms);
-    }
-
     /// Builds the rejection of a request when there is no capacity for it or its response.
     fn busy_response(&self, is_grpc: bool) -> Response {
         let reason = "this node is out of memory for requests and unread responses: retry, or use \
@@ -312,7 +299,7 @@ async fn open_connection(
     let service_reader = reader.clone();
     let bodies = is_http2.then(Arc::<BodyReaders>::default);
     let call_bodies = bodies.clone();
-    let is_first_request = AtomicBool::new(true);
+    let priority = ConnectionPriority::default();
 
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         let PortState { node, hosts, spec: served, .. } = &*state;
@@ -349,10 +336,7 @@ async fn open_connection(
         route = route_prefix(request.uri().path()),
         );
 
-        // A connection's first request has already waited for its turn, in the acceptor.
-        let is_queued =
-            !is_first_request.swap(false, Ordering::Relaxed) && state.reads.should_queue(&request);
-
+        let is_queued = priority.may_queue(&request) && node.sessions().read_queue().is_saturated();
         let is_grpc = grpc::has_grpc_content_type(request.headers());
         let request = request.map(|body| match &call_bodies {
             Some(bodies) if is_grpc => {
@@ -379,7 +363,7 @@ async fn open_connection(
         async move {
             if is_queued {
                 // Box the future, so that requests that do not wait stay small.
-                Box::pin(state.wait_for_read_turn()).await;
+                Box::pin(state.node.sessions().read_queue().wait_for_turn()).await;
             }
 
             let mut response = match handling {
@@ -581,7 +565,6 @@ mod tests {
             messages: FairLimit::new(0),
             requests: FairLimit::new(0),
             unread: UnreadResponses::new(FairLimit::new(0)),
-            reads: ReadQueue::new(),
             node: Node::in_memory().await,
             shutdown: CancellationToken::new(),
         };

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 use roost_core::identity::client_address;
 use roost_core::limits::{BACKLOG_MAX, SESSIONS_OPENING_MAX};
 use roost_core::types::{Error, Txn};
-use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, Turn};
+use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, ReadQueue, Turn};
 use roost_net::threads::PoolSizes;
 
 use crate::node::{Gauge, NodeSessions};
@@ -84,6 +84,11 @@ impl NodeSessions<'_> {
     /// before their first request.
     pub fn http_acceptor(self, listener: TcpListener, gate: Option<Gate>) -> NewestFirst {
         NewestFirst::new(self.node.inner.applier.clock.clone(), listener, gate, BACKLOG_MAX)
+    }
+
+    /// Returns the queue in which the reads of all HTTP ports wait while the CPU is saturated.
+    pub fn read_queue(&self) -> &ReadQueue {
+        &self.node.inner.sessions.read_queue
     }
 
     /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count

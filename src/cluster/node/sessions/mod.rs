@@ -23,7 +23,7 @@ use roost_core::identity::superuser;
 use roost_core::limits::SESSIONS_OPENING_MAX;
 use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
-use roost_net::overload::Gate;
+use roost_net::overload::{Gate, ReadQueue};
 
 use crate::node::{Consistency, NodeSessions, REQUEST_TIMEOUT};
 
@@ -39,6 +39,7 @@ pub(super) struct SessionsState {
     zk_gate: Gate,
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
+    read_queue: ReadQueue,
     /// Until when the node counts as being in a reconnect storm, in ms.
     storm_until_ms: AtomicU64,
     shares: shares::ClientShares,
@@ -50,6 +51,7 @@ impl SessionsState {
         SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
+            read_queue: ReadQueue::default(),
             storm_until_ms: AtomicU64::new(0),
             reports: liveness::Reports::default(),
             shares: shares::ClientShares::default(),

@@ -5,11 +5,10 @@
 //! several times. If the reads wait in a [`ReadQueue`] instead, the runtime's queue stays short.
 //!
 //! A turn ends before the request's handler starts, so long polls and slow clients hold none. An
-//! HTTP/1.1 connection has one request at a time, so the port's connection limit bounds the queue.
+//! HTTP/1.1 connection has one request at a time, so the connection limits bound the queue.
 
-use axum::http::{Method, Request, Version};
 use parking_lot::Mutex;
-use tokio::runtime::{Handle, RuntimeMetrics};
+use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 /// The runtime counts as saturated if its global queue has this many tasks per worker thread.
@@ -20,46 +19,41 @@ const TURNS_PER_THREAD: usize = 32;
 /// starve them. It must exceed the number of times that a read is woken. Otherwise, the reads
 /// themselves would keep the runtime's queue long.
 const TASKS_PER_EXTRA_TURN: usize = 8;
-/// Load balancers and Prometheus request these paths on connections that they keep open.
-const PROBE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 
-/// A FIFO queue for the reads on one port.
-pub(super) struct ReadQueue {
-    runtime: RuntimeMetrics,
+/// A FIFO queue for reads. All ports must share one, or their extra turns would add up.
+///
+/// Its methods must be called on the runtime that serves the clients.
+#[derive(Debug)]
+pub struct ReadQueue {
     turns: Semaphore,
     /// The number of permits in `turns`, including those that are in use.
     turns_total: Mutex<usize>,
 }
 
+impl Default for ReadQueue {
+    fn default() -> ReadQueue {
+        let turns = TURNS_PER_THREAD;
+        ReadQueue { turns: Semaphore::new(turns), turns_total: Mutex::new(turns) }
+    }
+}
+
 impl ReadQueue {
-    /// Creates a queue for requests that are served by the current runtime.
-    pub(super) fn new() -> ReadQueue {
+    /// Returns whether reads have to wait for a turn.
+    pub fn is_saturated(&self) -> bool {
         let runtime = Handle::current().metrics();
-        let turns = TURNS_PER_THREAD * runtime.num_workers();
-        ReadQueue { runtime, turns: Semaphore::new(turns), turns_total: Mutex::new(turns) }
-    }
-
-    /// Returns whether `request` has to wait for a turn.
-    pub(super) fn should_queue<B>(&self, request: &Request<B>) -> bool {
-        request.method() == Method::GET
-            && request.version() < Version::HTTP_2
-            && self.is_saturated()
-            && !PROBE_PATHS.contains(&request.uri().path())
-    }
-
-    fn is_saturated(&self) -> bool {
-        let tasks_max = SATURATED_TASKS_PER_THREAD * self.runtime.num_workers();
-        self.turns.available_permits() == 0 || self.runtime.global_queue_depth() >= tasks_max
+        let tasks_max = SATURATED_TASKS_PER_THREAD * runtime.num_workers();
+        self.turns.available_permits() == 0 || runtime.global_queue_depth() >= tasks_max
     }
 
     /// Waits until the earlier reads have started, and other tasks have had a chance to run.
-    pub(super) async fn wait_for_turn(&self) {
+    pub async fn wait_for_turn(&self) {
         let turn = self.turns.acquire().await.expect("the semaphore is never closed");
         tokio::task::yield_now().await;
 
         // Adapt the number of turns to the amount of other work.
-        let target = TURNS_PER_THREAD * self.runtime.num_workers()
-            + self.runtime.global_queue_depth() / TASKS_PER_EXTRA_TURN;
+        let runtime = Handle::current().metrics();
+        let target = TURNS_PER_THREAD * runtime.num_workers()
+            + runtime.global_queue_depth() / TASKS_PER_EXTRA_TURN;
         let mut total = self.turns_total.lock();
         if *total > target {
             turn.forget();
@@ -80,23 +74,16 @@ mod tests {
 
     use super::*;
 
-    fn request(method: Method, uri: &str) -> Request<()> {
-        Request::builder().method(method).uri(uri).body(()).unwrap()
-    }
-
     #[tokio::test]
-    async fn only_reads_wait_and_cancelled_reads_return_their_turns() {
-        let queue = ReadQueue::new();
-        let read = request(Method::GET, "/v1/services/web");
-        assert!(!queue.should_queue(&read));
+    async fn cancelled_reads_return_their_turns() {
+        let queue = ReadQueue::default();
+        assert!(!queue.is_saturated());
 
         let mut waiting = [0; 2 * TURNS_PER_THREAD].map(|_| Box::pin(queue.wait_for_turn()));
         for turn in &mut waiting {
             assert!(poll!(turn).is_pending());
         }
-        assert!(queue.should_queue(&read));
-        assert!(!queue.should_queue(&request(Method::PUT, "/v1/sessions/1")));
-        assert!(!queue.should_queue(&request(Method::GET, "/readyz?stale=true")));
+        assert!(queue.is_saturated());
 
         drop(waiting);
         assert_eq!(queue.turns.available_permits(), TURNS_PER_THREAD);
@@ -108,7 +95,7 @@ mod tests {
 
         // The reads have to share the worker thread with the other tasks.
         let reading = tokio::spawn(async {
-            let queue = ReadQueue::new();
+            let queue = ReadQueue::default();
             let mut turn = Box::pin(queue.wait_for_turn());
             assert!(poll!(&mut turn).is_pending());
 
@@ -132,18 +119,18 @@ mod tests {
     async fn clients_that_read_in_a_loop_leave_the_runtime_queue() {
         const CLIENTS: usize = 5_000;
         const READS_PER_CLIENT: usize = 100;
-        let queue = Arc::new(ReadQueue::new());
+        let queue = Arc::new(ReadQueue::default());
 
         // Each client counts its reads that found a long queue of tasks. The clients are spawned
         // from the worker thread, so that none starts before all are queued.
         let client = |queue: Arc<ReadQueue>| async move {
-            let read = request(Method::GET, "/v1/services/web");
             let mut congested = 0;
             for _ in 0..READS_PER_CLIENT {
-                if queue.should_queue(&read) {
+                if queue.is_saturated() {
                     queue.wait_for_turn().await;
                 }
-                congested += usize::from(queue.runtime.global_queue_depth() > CLIENTS / 10);
+                congested +=
+                    usize::from(Handle::current().metrics().global_queue_depth() > CLIENTS / 10);
                 tokio::task::yield_now().await;
             }
             congested

@@ -1,0 +1,65 @@
+//! Decides which requests may wait in the [`ReadQueue`](roost_net::overload::ReadQueue).
+//!
+//! Time in that queue does not extend any session, because a dead client would then keep its
+//! instances and locks for as long as others read. So no heartbeat may wait there, or behind a
+//! request that does.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use axum::http::{HeaderName, Request, Version};
+
+/// The header with a session's token. Every request that has it counts as a heartbeat.
+pub(crate) const SESSION: HeaderName = HeaderName::from_static("roost-session");
+/// Load balancers and Prometheus request these paths on connections that they keep open.
+const PROBE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+
+/// What one connection has been used for.
+#[derive(Default)]
+pub(super) struct ConnectionPriority {
+    has_sent_request: AtomicBool,
+    may_carry_heartbeats: AtomicBool,
+}
+
+impl ConnectionPriority {
+    /// Records the connection's next request, and returns whether it may be queued.
+    pub(super) fn may_queue<B>(&self, request: &Request<B>) -> bool {
+        // Only HTTP/1.1 has one request at a time, so that the connection limit bounds the queue.
+        if request.version() >= Version::HTTP_2 {
+            return false;
+        }
+
+        if !request.method().is_safe() || request.headers().contains_key(SESSION) {
+            self.may_carry_heartbeats.store(true, Relaxed);
+        }
+
+        // The first request has already waited for its turn, in the acceptor.
+        self.has_sent_request.swap(true, Relaxed)
+            && !self.may_carry_heartbeats.load(Relaxed)
+            && !PROBE_PATHS.contains(&request.uri().path())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_are_queued_until_the_connection_carries_a_heartbeat() {
+        let read = Request::get("/v1/services/web").body(()).unwrap();
+        let probe = Request::get("/readyz?stale=true").body(()).unwrap();
+        let heartbeats = [
+            Request::put("/eureka/apps/WEB/1"),
+            Request::get("/v1/services/web").header(SESSION, "token"),
+        ];
+
+        for heartbeat in heartbeats {
+            let connection = ConnectionPriority::default();
+            assert!(!connection.may_queue(&read));
+            assert!(!connection.may_queue(&probe));
+            assert!(connection.may_queue(&read));
+
+            assert!(!connection.may_queue(&heartbeat.body(()).unwrap()));
+            assert!(!connection.may_queue(&read));
+        }
+    }
+}
