@@ -35,7 +35,7 @@ fn remedy_for(finding: &Finding) -> Option<&'static str> {
         "node_down" | "node_failed" => {
             "check the node's log. If its machine or disk is lost, start a node with an empty data \
              directory. While there is a quorum, the leader replaces and removes lost members: \
-             docs/MEMBERSHIP.md#what-the-leader-does"
+             docs/MEMBERSHIP_REFERENCE.md#what-the-leader-does"
         }
         "no_writes" if finding.remedy.contains("restore the cluster") => {
             "start the nodes that are down, or repair the network between them. If a majority of \
