@@ -201,7 +201,8 @@ class Mirror(ConsulTest):
         command = [pathlib.Path(os.environ["work"], "go/bin/consul"), "agent", "-dev", "-config-file", file]
         agent = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         self.addCleanup(agent.wait, PATIENCE_S)
-        self.addCleanup(agent.terminate)
+        # Consul 1.7 sometimes ignores SIGTERM, because its signal handler for startup is still running and consumes it.
+        self.addCleanup(agent.kill)
 
         def has_a_leader():
             with contextlib.suppress(OSError):

@@ -77,7 +77,7 @@ class GoTest(unittest.TestCase):
                 [PROGRAMS / command[0], *command[1:]], stdout=file, stderr=file, env={**os.environ, **environment}
             )
         self.addCleanup(process.wait, PATIENCE_S)
-        self.addCleanup(process.terminate)
+        self.addCleanup(process.kill)
         return output
 
 
