@@ -8,18 +8,27 @@ use roost::identity::superuser;
 use roost::system::{Drain, DrainedRun};
 use roost::tree::{FINGERPRINT_SEPARATOR, Session, Tree};
 use roost::types::{
-    Acl, AclId, CompareTarget, ConsulOperation, ConsulSession, ConsulVerb, CreateMode, Data,
-    Feature, ImportChange, KeyCondition, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Origin,
-    Outcome, Owner, Password, Perms, Relation, Reply, SessionId, Silence, Txn, TxnTime, ZnodePath,
+    Acl, AclId, ClusterMode, CompareTarget, ConsulOperation, ConsulSession, ConsulVerb, CreateMode,
+    Data, Feature, ImportChange, KeyCondition, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Origin,
+    Outcome, Owner, Password, Perms, Readers, Relation, Reply, ReportedHealth, SessionId,
+    SessionTie, Silence, Txn, TxnTime, ZnodePath,
 };
 use roost_core::overrides;
 
-use super::samples::{POLICIES, SETTINGS, ZNODES};
+use super::samples::{CONSUL_NODES, POLICIES, SETTINGS, TIES, Tie, ZNODES};
 
 const PASSWORD: Password = [7; 16];
 
 /// The number of sessions beyond which one is closed, which keeps the services small.
 const SESSIONS_MAX: usize = 25;
+
+pub(super) const HEALTH_REPORTS: [ReportedHealth; 5] = [
+    ReportedHealth::Suspect,
+    ReportedHealth::Unhealthy,
+    ReportedHealth::Refused,
+    ReportedHealth::Silent,
+    ReportedHealth::Healthy,
+];
 
 pub(super) fn path(text: &str) -> ZnodePath {
     ZnodePath::parse(text).unwrap()
@@ -212,6 +221,9 @@ impl Generator {
             72..75 if self.tree.has(Feature::Keys) => self.random_key_range(),
             75..83 if self.tree.has(Feature::ConsulKeys) => self.random_consul_op(),
             83..90 if self.tree.has(Feature::Sites) => self.random_import(),
+            90..92 if self.tree.has(Feature::ConsulCatalog) => self.random_catalog_op(),
+            92 if self.tree.has(Feature::Modes) => self.random_mode(),
+            93 if self.tree.has(Feature::GuardedHistory) => self.random_purge(),
             _ => self.random_request(),
         }
 
@@ -358,7 +370,8 @@ impl Generator {
         self.administer(Op::Keys(txn));
     }
 
-    pub(super) fn open_consul_session(&mut self, id: &str) -> Option<Reply> {
+    /// Opens a Consul session with `tie`, if there is one.
+    pub(super) fn open_consul_session(&mut self, id: &str, tie: Option<Tie>) -> Option<Reply> {
         let settings = Box::new(ConsulSession {
             expires: self.rng.random(),
             deletes_keys: self.rng.random(),
@@ -366,14 +379,22 @@ impl Generator {
             ..ConsulSession::default()
         });
         let id = id.to_owned();
-        let op = Op::OpenConsulSession { id, settings, timeout_ms: 5_000, password: PASSWORD };
+        let (timeout_ms, password) = (5_000, PASSWORD);
+        let op = match tie {
+            None => Op::OpenConsulSession { id, settings, timeout_ms, password },
+            Some((target, check)) => {
+                let tie = SessionTie { target: path(target), check: check.map(str::to_owned) };
+                let ties = Box::new([tie]);
+                Op::OpenTiedConsulSession { id, settings, ties, timeout_ms, password }
+            }
+        };
         self.submit(SessionId::NONE, op)
     }
 
     fn random_consul_op(&mut self) {
         let session = format!("session-{}", self.digit());
         if self.tree.consul_session(&session).is_none() {
-            self.open_consul_session(&session);
+            self.open_consul_session(&session, None);
         }
 
         let value = Data::new(&[self.digit()]);
@@ -391,11 +412,44 @@ impl Generator {
         self.submit(SessionId::NONE, Op::ConsulKeys(vec![ConsulOperation { key, verb }]));
     }
 
+    /// Changes a named node, or ties a session to a node or an instance.
+    fn random_catalog_op(&mut self) {
+        let node = Sample::new(self.pick(CONSUL_NODES), 1);
+        match self.rng.random_range(0..8) {
+            0 => self.delete(node.path.as_str()),
+            1..4 => self.put(&node),
+            _ => {
+                let session = format!("session-{}", self.digit());
+                let tie = self.pick(TIES);
+                self.open_consul_session(&session, Some(tie));
+            }
+        }
+    }
+
+    fn random_mode(&mut self) {
+        let mode = self.pick(&[ClusterMode::Protective, ClusterMode::Strict]);
+        self.submit(SessionId::NONE, Op::SetMode { mode });
+    }
+
+    fn random_purge(&mut self) {
+        let root = self.pick(&["/plain", "/plain/n1", "/etcd/config", "/consul/kv/app"]);
+        let op = Op::PurgeHistory { root: path(root), prefixes: vec![format!("{root}/")] };
+        self.submit(SessionId::NONE, op);
+    }
+
     fn random_import(&mut self) {
         let sample = Sample::new(self.pick(ZNODES), 1);
         let copy = path(&format!("/ns/@far{}", sample.path));
         let list = path(self.pick(&["/services/web/providers", "/etcd/shop"]));
         let data = Some(sample.data);
+
+        if self.tree.has(Feature::ProtectedImports) && self.rng.random_ratio(1, 3) {
+            let path = self.pick(&[copy, sample.path]);
+            return self.random_protected_import(path, data);
+        }
+        if self.tree.has(Feature::SiteHealth) && self.rng.random_ratio(1, 3) {
+            return self.random_imported_health();
+        }
 
         let change = match self.rng.random_range(0..8) {
             0 => ImportChange::Withdraw { list },
@@ -405,6 +459,40 @@ impl Generator {
             4 => ImportChange::Put { path: copy, data },
             5 => ImportChange::Provide { path: sample.path, data },
             _ => ImportChange::Put { path: sample.path, data },
+        };
+        self.import(change);
+    }
+
+    fn random_protected_import(&mut self, at: ZnodePath, data: Option<Data>) {
+        let lists =
+            [Vec::new(), vec![AclId::new("sasl", "app")], vec![AclId::new("digest", "u:h")]];
+        let readers = Readers { znode: self.pick(&lists), list: self.pick(&lists) };
+
+        let change = match self.rng.random_range(0..4) {
+            0 => ImportChange::AddToMapping {
+                path: path(&format!("/dubbo/mapping/Api{}", self.digit())),
+                application: format!("app{}", self.digit()),
+                readers,
+            },
+            1 => ImportChange::ProvideProtected { path: at, data, readers },
+            _ => ImportChange::PutProtected { path: at, data, readers },
+        };
+        self.import(change);
+    }
+
+    fn random_imported_health(&mut self) {
+        let imported = self
+            .tree
+            .subtree("/")
+            .filter(|(_, znode)| znode.site().is_some() && znode.num_children() == 0);
+        let Some(path) = imported.map(|(path, _)| path.clone()).choose(&mut self.rng) else {
+            return;
+        };
+
+        let change = if self.rng.random_ratio(1, 4) {
+            ImportChange::SetStale { path, is_stale: self.rng.random() }
+        } else {
+            ImportChange::SetHealth { path, health: self.pick(&HEALTH_REPORTS) }
         };
         self.import(change);
     }

@@ -138,3 +138,31 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
     ("/roost/sites/exempt/%2Fservices%2Fweb%2Fproviders/i#", ""),
     ("/zookeeper/quota/services/web/zookeeper_stats", "count=0,bytes=0"),
 ];
+
+/// The records of a named Consul node whose check is passing, has a warning, is critical, or has
+/// been removed.
+pub(super) const CONSUL_NODES: &[(&str, &str)] = &[
+    (
+        "/consul/nodes/h#",
+        r#"{"name":"h#","address":"10.0.0.#","checks":[{"id":"a","status":"passing"}]}"#,
+    ),
+    (
+        "/consul/nodes/h#",
+        r#"{"name":"h#","address":"10.0.0.#","checks":[{"id":"a","status":"warning"}]}"#,
+    ),
+    (
+        "/consul/nodes/h#",
+        r#"{"name":"h#","address":"10.0.0.#","checks":[{"id":"a","status":"critical"}]}"#,
+    ),
+    ("/consul/nodes/h#", r#"{"name":"h#","address":"10.0.0.#"}"#),
+];
+
+/// The path of a named node or an instance, and the id of one of its checks.
+pub(super) type Tie = (&'static str, Option<&'static str>);
+
+/// What a Consul session can be tied to.
+pub(super) const TIES: &[Tie] = &[
+    ("/consul/nodes/h1", None),
+    ("/consul/nodes/h1", Some("a")),
+    ("/services/web/providers/web@h1", Some("a")),
+];

@@ -2,13 +2,13 @@
 
 use roost::limits::{KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, SUSPECT_SERVICES_BYTES_MAX};
 use roost::types::{
-    ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange, KeyProjection,
-    KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, Requirement, SessionId, Silence,
-    escape_name, parse_acl,
+    ClusterMode, ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange,
+    KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, Requirement, SessionId,
+    Silence, escape_name, parse_acl,
 };
 
-use super::generator::{Generator, Sample, path};
-use super::samples::{DUBBO_RULES, NATIVE, POLICIES, SETTINGS, ZNODES};
+use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
+use super::samples::{CONSUL_NODES, DUBBO_RULES, NATIVE, POLICIES, SETTINGS, TIES, ZNODES};
 
 /// The number of random steps at each of the earlier levels, and at the level of the log.
 const STEPS_PER_UPGRADE: usize = 100;
@@ -35,6 +35,17 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
     if log.tree.has(Feature::Sites) {
         scenarios.extend([overridden_imports, evacuation, restored_consul_session]);
     }
+    if log.tree.has(Feature::Modes) {
+        scenarios.extend([
+            strict_mode,
+            revived_instances,
+            tied_sessions,
+            imported_health,
+            exempt_instance,
+            imports_under_quota,
+            drained_run,
+        ]);
+    }
     for scenario in scenarios {
         reset(&mut log);
         scenario(&mut log);
@@ -57,6 +68,9 @@ fn reset(log: &mut Generator) {
     }
     log.delete("/roost/policies");
     log.delete("/roost/sites/withdrawn");
+    if log.tree.mode().is_strict() {
+        log.administer(Op::SetMode { mode: ClusterMode::Protective });
+    }
 
     log.now_ms += 1_000_000;
     log.act_as_leader();
@@ -86,7 +100,13 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         register_dead(log, &Sample::new(("/etcd/dead/=e#", data), level as u8));
     }
 
-    log.administer(Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 });
+    let to = Requirement::for_level(level).unwrap();
+    if level == Feature::Modes.level() {
+        // This raises the level in the same way, and is the only op that enables the textbook
+        // layout.
+        log.administer(Op::Initialize { level: to.clone(), mode: ClusterMode::Protective });
+    }
+    log.administer(Op::RaiseLevel { to, term: 1 });
 }
 
 /// Takes each sample through the rules that treat instances differently from other znodes.
@@ -230,7 +250,8 @@ fn evacuation(log: &mut Generator) {
 }
 
 fn restored_consul_session(log: &mut Generator) {
-    let Some(Reply::Session { session: lease, .. }) = log.open_consul_session("restored") else {
+    let Some(Reply::Session { session: lease, .. }) = log.open_consul_session("restored", None)
+    else {
         panic!("the session is new");
     };
 
@@ -243,5 +264,119 @@ fn restored_consul_session(log: &mut Generator) {
     ] {
         log.administer(Op::ConsulKeys(vec![ConsulOperation { key: "leader".to_owned(), verb }]));
         log.attach(lease, 0);
+    }
+}
+
+/// Expires providers in strict mode, first without policies and then with them.
+fn strict_mode(log: &mut Generator) {
+    // The cluster has a mode already, so this must change nothing.
+    let level = Requirement::for_level(Feature::Modes.level()).unwrap();
+    log.administer(Op::Initialize { level, mode: ClusterMode::Strict });
+
+    log.administer(Op::SetMode { mode: ClusterMode::Strict });
+    mass_expiry(log);
+    every_sample(log);
+}
+
+/// Stops the probes of a dead instance, first by a policy and then by the mode.
+fn revived_instances(log: &mut Generator) {
+    register_dead(log, &Sample::new(("/services/web/providers/i#", NATIVE), 1));
+    log.put(&Sample::policy(("liveness/off", r#""pattern":"/**","mode":"off""#), 1));
+    log.delete("/roost/policies/liveness");
+
+    register_dead(log, &Sample::new(("/services/web/providers/i#", NATIVE), 2));
+    log.administer(Op::SetMode { mode: ClusterMode::Strict });
+}
+
+/// Breaks each kind of tie while its session holds a lock.
+fn tied_sessions(log: &mut Generator) {
+    let is_checked = |(at, _): &&(&str, &str)| at.ends_with("/web@h#");
+    let instance = Sample::new(*ZNODES.iter().find(is_checked).unwrap(), 1);
+
+    for (round, node) in CONSUL_NODES.iter().enumerate() {
+        log.put(&Sample::new(CONSUL_NODES[0], 1));
+        let provider = register_in_new_session(log, &instance);
+
+        for (index, tie) in TIES.iter().enumerate() {
+            let session = format!("tied-{round}-{index}");
+            log.open_consul_session(&session, Some(*tie)).expect("the tie is intact");
+
+            let key = format!("tied/{session}");
+            let verb = ConsulVerb::Lock { value: Data::new(b"holder"), flags: 0, session };
+            log.administer(Op::ConsulKeys(vec![ConsulOperation { key, verb }]));
+        }
+
+        log.put(&Sample::new(*node, 1));
+        log.expire(provider, Silence::Answers);
+        log.delete("/consul/nodes");
+    }
+
+    let key = "tied/".to_owned();
+    log.administer(Op::ConsulKeys(vec![ConsulOperation { key, verb: ConsulVerb::DeleteTree }]));
+}
+
+/// Takes a copy, a failover instance and an imported etcd key through every state of health.
+fn imported_health(log: &mut Generator) {
+    for template in [
+        ("/ns/@far/services/mail/providers/i#", NATIVE),
+        ("/services/web/providers/i#@far", NATIVE),
+        ("/etcd/shop/=75#", "10.0.0.#:80"),
+    ] {
+        let Sample { path, data } = Sample::new(template, 1);
+        log.import(ImportChange::Put { path: path.clone(), data: Some(data) });
+
+        for is_stale in [true, false] {
+            log.import(ImportChange::SetStale { path: path.clone(), is_stale });
+            for health in HEALTH_REPORTS {
+                log.import(ImportChange::SetHealth { path: path.clone(), health });
+            }
+        }
+        log.import(ImportChange::Remove { path });
+    }
+}
+
+/// Returns one instance of a withdrawn list to service, and takes it out again.
+fn exempt_instance(log: &mut Generator) {
+    let samples = [1, 2].map(|digit| Sample::new(("/services/web/providers/i#", NATIVE), digit));
+    for sample in &samples {
+        register_in_new_session(log, sample);
+    }
+
+    let list = path("/services/web/providers");
+    log.import(ImportChange::Withdraw { list: list.clone() });
+    for is_exempt in [true, false, true] {
+        log.import(ImportChange::SetExempt { path: samples[0].path.clone(), is_exempt });
+        log.act_as_leader();
+    }
+    log.import(ImportChange::Reinstate { list });
+    log.act_as_leader();
+}
+
+/// Registers local instances beside imported ones, until the quota of their service is exhausted.
+fn imports_under_quota(log: &mut Generator) {
+    for setting in SETTINGS.iter().filter(|(at, _)| at.starts_with("/zookeeper/quota/")) {
+        log.put(&Sample::new(*setting, 1));
+    }
+
+    for index in 0..12 {
+        let at = format!("/services/web/providers/i{index}");
+        let Sample { path, data } = Sample::new((&format!("{at}@far"), NATIVE), 1);
+        log.import(ImportChange::Put { path, data: Some(data) });
+        register_in_new_session(log, &Sample::new((&at, NATIVE), 1));
+    }
+}
+
+/// Registers a drained instance again in a new session, from the same run and then from another.
+fn drained_run(log: &mut Generator) {
+    let [first, second] = ["first", "second"].map(|run| {
+        let data = format!(r#"{{"host":"10.0.0.#","port":80,"roost_run_id":"{run}"}}"#);
+        Sample::new(("/services/web/providers/i#", &data), 1)
+    });
+
+    let mut session = register_in_new_session(log, &first);
+    log.drain(&first.path);
+    for sample in [&first, &second] {
+        log.close(session);
+        session = register_in_new_session(log, sample);
     }
 }
