@@ -11,20 +11,21 @@ use roost::client::model::Cluster as Status;
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
-use crate::harness::{Node, Ports, Process, ROOST, eventually, roost};
+use crate::harness::{Node, Ports, Process, ROOST, Shell, eventually, roost};
 
 const SECRET: &str = "a secret of the compatibility check";
 /// Configures the superuser `super` with the password `test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 /// The commit of each release, with the summary line that its own `roost dump` prints for its data
 /// directory.
-const RELEASES: [(&str, &str); 6] = [
+const RELEASES: [(&str, &str); 7] = [
     ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
     ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
     ("4e27f13", "tree: zxid=102 digest=b4ae85a5fbcef6f2 znodes=113\n"),
     ("fbeb49c", "tree: zxid=106 digest=b6ad9fb4b2813d77 znodes=126\n"),
     ("eed0aaf", "tree: zxid=120 digest=033e9a26cd042d3f znodes=148\n"),
     ("6962eff", "tree: zxid=136 digest=b1ebe029fd31854c znodes=178\n"),
+    ("1a5b38c", "tree: zxid=153 digest=dfdb3b59d61a6db9 znodes=200\n"),
 ];
 /// The znodes that a restored cluster rewrites: the record of the last backup, its parent, and the
 /// member list.
@@ -155,7 +156,7 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_released_version_is_restored_intact() {
-    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff"];
+    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     for (release, encrypted) in backups {
         let dir = tempfile::tempdir().unwrap();
@@ -180,7 +181,7 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
-    for release in ["4e27f13", "fbeb49c", "eed0aaf", "6962eff"] {
+    for release in ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c"] {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let (_node, [eureka, consul, nacos, etcd]) =
@@ -214,12 +215,7 @@ async fn a_consul_lock_and_an_imported_instance_of_a_release_keep_working() {
     }
 
     let http = reqwest::Client::builder().no_proxy().build().unwrap();
-    let put = async |path: String| -> Value {
-        let request = http.put(format!("http://127.0.0.1:{consul}/v1/{path}"));
-        let response = request.basic_auth("super", Some("test")).send().await.unwrap();
-        assert!(response.status().is_success(), "{path}: {}", response.status());
-        serde_json::from_str(&response.text().await.unwrap()).unwrap()
-    };
+    let put = async |path: String| put_json(consul, &format!("/v1/{path}"), String::new()).await;
     let lock = get_json(consul, "/v1/kv/service/leader").await;
     let holder = text(&lock[0], "Session");
     assert_eq!(put(format!("session/renew/{holder}")).await[0]["ID"], holder);
@@ -232,6 +228,115 @@ async fn a_consul_lock_and_an_imported_instance_of_a_release_keep_working() {
     assert_eq!(get_json(consul, "/v1/kv/service/leader").await[0]["LockIndex"], 2);
 
     assert_eq!(get_as_superuser(&http, &node, "mode", "").await["mode"], "protective");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_strict_mode_and_the_textbook_layout_of_a_release_are_kept() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, [_, consul, ..]) = start_with_protocols("1a5b38c", dir.path(), &ports).await;
+
+    let shell = Shell { endpoints: node.endpoint() };
+    assert_eq!(shell.json("--auth super:test mode").await["mode"], "strict");
+
+    // No policy describes this layout, so only the cluster's settings make the znode an instance.
+    let listed = get_json(consul, "/v1/health/service/com.demo.Hello").await;
+    assert_eq!(listed[0]["Service"]["Port"], 9300, "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_tied_session_of_a_release_loses_its_lock_when_the_check_of_its_node_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (_node, [_, consul, ..]) = start_with_protocols("1a5b38c", dir.path(), &ports).await;
+
+    let named = get_json(consul, "/v1/catalog/node/db-host").await;
+    assert_eq!(named["Node"]["Address"], "192.0.2.40", "{named}");
+    assert_eq!(named["Node"]["Meta"], json!({ "rack": "7" }), "{named}");
+    assert_eq!(named["Services"]["db-1"]["Port"], 5432, "{named}");
+
+    let lock = get_json(consul, "/v1/kv/db/leader").await;
+    let info = format!("/v1/session/info/{}", text(&lock[0], "Session"));
+    let session = get_json(consul, &info).await;
+    assert_eq!(session[0]["Node"], "db-host", "{session}");
+    assert_eq!(session[0]["NodeChecks"], json!(["alive"]), "{session}");
+
+    let failure = json!({
+        "Node": "db-host", "Address": "192.0.2.40", "SkipNodeUpdate": true,
+        "Check": { "CheckID": "alive", "Name": "alive", "Status": "critical" },
+    });
+    assert_eq!(put_json(consul, "/v1/catalog/register", failure.to_string()).await, true);
+
+    assert_eq!(get_json(consul, &info).await, json!([]));
+    assert_eq!(get_json(consul, "/v1/kv/db/leader").await[0]["Session"], Value::Null);
+    let untied = get_json(consul, "/v1/kv/service/leader").await;
+    assert!(untied[0]["Session"].is_string(), "{untied}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_purge_and_a_history_policy_of_a_release_keep_past_values_unavailable() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("1a5b38c", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+    let run = async |line: &str| shell.run(&format!("--auth super:test {line}")).await;
+
+    // The log still has the purged value, which must not come back. The record of the purge itself
+    // is part of the digest in `RELEASES`.
+    let history = shell.json("--auth super:test kv history app/password").await;
+    assert_eq!(history["edits"], json!([]));
+    assert_eq!(run("kv undo app/password").await.code, 1);
+    assert_eq!(run("kv get app/password").await.out, "new");
+
+    // The policy covers only `/secret/**`.
+    for (path, code, value) in [("/secret/a", 1, "two\n"), ("/public/a", 0, "one\n")] {
+        for line in [format!("create -p {path} one"), format!("set {path} two")] {
+            let output = run(&line).await;
+            assert_eq!(output.code, 0, "{line}: {output:?}");
+        }
+
+        let undone = run(&format!("undo {path}")).await;
+        assert_eq!(undone.code, code, "{undone:?}");
+        assert_eq!(run(&format!("get {path}")).await.out, value);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_automatic_member_of_a_release_opens_intact_and_keeps_its_identity() {
+    const NAME: &str = "1a5b38c.automatic";
+    const CLUSTER_ID: &str = "5e4482b6fbfa31c50701c1d50200c1d5";
+
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let mut node = Node::new(1, dir.path(), &ports);
+    node.secret = SECRET.to_owned();
+    // The configuration has no id, so the node can only get it from its data directory.
+    node.id = 0;
+    node.more = format!("[membership]\njoin = [\"127.0.0.1:{}\"]\n", node.peer);
+
+    unpack(NAME, &node);
+    let dumped = roost("", &["dump", &node.data_dir().display().to_string()]).await;
+    let state = "tree: zxid=12 digest=c224b018e52b8e1f znodes=10\n";
+    assert!(dumped.out.contains(state), "{dumped:?}");
+
+    // The second start reads whatever the first one has written about the node's identity.
+    for _ in 0..2 {
+        start(&mut node, Path::new(ROOST), SUPER);
+        node.wait_until_ready().await;
+
+        let status = node.client().cluster().await.unwrap();
+        assert_eq!((status.node, status.cluster_id.as_deref()), (4, Some(CLUSTER_ID)));
+        let members: Vec<(u64, &str)> =
+            status.members.iter().map(|it| (it.member.node, it.role.as_str())).collect();
+        assert_eq!(members, [(4, "voter")]);
+
+        let http = reqwest::Client::builder().no_proxy().build().unwrap();
+        let found = get_as_superuser(&http, &node, "cluster", "/discovery").await;
+        assert_eq!(found["nodes"][0]["disk"], "bf5a422cd7e76e91", "{found}");
+        assert!(!node.data_dir().join("previous").exists(), "the node has set its data aside");
+        assert_znodes_match(NAME, &node, &[]).await;
+        node.stop().await;
+    }
 }
 
 /// Starts a node on a release's data directory. Also returns its ports for Eureka, Consul, Nacos
@@ -256,6 +361,15 @@ async fn get_json(port: u16, path: &str) -> Value {
     let request = http.get(format!("http://127.0.0.1:{port}{path}"));
     let request = request.header("Accept", "application/json").basic_auth("super", Some("test"));
     let response = request.send().await.unwrap();
+    assert!(response.status().is_success(), "{}: {}", response.url(), response.status());
+    serde_json::from_str(&response.text().await.unwrap()).unwrap()
+}
+
+/// Sends `body` to a protocol's listener as the superuser, and parses the response.
+async fn put_json(port: u16, path: &str, body: String) -> Value {
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let request = http.put(format!("http://127.0.0.1:{port}{path}")).body(body);
+    let response = request.basic_auth("super", Some("test")).send().await.unwrap();
     assert!(response.status().is_success(), "{}: {}", response.url(), response.status());
     serde_json::from_str(&response.text().await.unwrap()).unwrap()
 }
