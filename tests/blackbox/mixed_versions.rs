@@ -1,5 +1,6 @@
 //! Exercises clients and operator commands during a rolling upgrade. Version 0.5.0 has other rules
-//! for locks, drains and overrides, and version 0.6.0 does not know the cluster's mode.
+//! for locks, drains and overrides, and version 0.6.0 does not know the cluster's mode. Version
+//! 0.7.0 has the current feature level, so nothing has to wait for the end of its upgrade.
 
 use serde_json::json;
 
@@ -154,12 +155,24 @@ pub(crate) async fn mode_cannot_be_changed(node: &Node) {
     assert_eq!(shell.json("mode").await["mode"], "protective");
 }
 
+/// Switches to strict mode through an upgraded node, while node 3 runs version 0.7.0.
+pub(crate) async fn switch_to_strict_mode(node: &Node) {
+    let shell = Shell { endpoints: node.endpoint() };
+    assert_eq!(shell.json("mode").await["mode"], "protective");
+    shell.ok("mode strict --reason r --yes").await;
+}
+
 /// Checks that an upgraded cluster is in protective mode, and can be switched to strict mode.
 pub(crate) async fn mode_can_be_changed(cluster: &Cluster) {
     let shell = Shell { endpoints: cluster.endpoints() };
     assert_eq!(shell.json("mode").await["mode"], "protective");
 
     shell.ok("mode strict --reason r --yes").await;
+    assert_all_nodes_are_strict(cluster).await;
+}
+
+/// Checks that all nodes have the same state, and report strict mode.
+pub(crate) async fn assert_all_nodes_are_strict(cluster: &Cluster) {
     cluster.wait_for_agreement().await;
     for node in &cluster.nodes {
         assert_eq!(Shell { endpoints: node.endpoint() }.json("mode").await["mode"], "strict");

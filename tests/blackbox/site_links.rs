@@ -96,10 +96,21 @@ async fn a_link_survives_bad_invitations_and_a_new_certificate_authority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn a_site_links_with_a_released_version_in_both_directions() {
+async fn a_site_links_with_the_latest_release_in_both_directions() {
+    link_in_both_directions("1a5b38c").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn a_site_links_with_the_older_release_0_6_in_both_directions() {
+    link_in_both_directions("6962eff").await;
+}
+
+/// Links a site that runs `release` with one that runs the current version, and uses the link.
+async fn link_in_both_directions(release: &str) {
     let mut old_cluster = Cluster::configure(1..=1, |_, _| {});
     let node = &mut old_cluster.nodes[0];
-    released::start(node, &released::program("6962eff"), "");
+    released::start(node, &released::program(release), "");
     node.wait_until_up().await;
     let old = Shell { endpoints: node.endpoint() };
     let init =

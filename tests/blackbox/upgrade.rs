@@ -17,8 +17,8 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, Node, Ports, ROOST, Shell, eventually, roost};
 use crate::mistakes::watch_losses;
 use crate::mixed_versions::{
-    lists_textbook_service, mode_can_be_changed, mode_cannot_be_changed,
-    undo_reports_the_lost_counter, use_registry,
+    assert_all_nodes_are_strict, lists_textbook_service, mode_can_be_changed,
+    mode_cannot_be_changed, switch_to_strict_mode, undo_reports_the_lost_counter, use_registry,
 };
 use crate::released::{program, start};
 use crate::zookeeper::ZooKeeper;
@@ -130,7 +130,7 @@ pub(crate) fn run(cluster: &mut Cluster, index: usize, program: &Path) {
     let port = zk_port(&cluster.ports, &cluster.nodes[index]);
     let mut more = format!("[zk]\nlisten = \"127.0.0.1:{port}\"\n");
     if program == Path::new(ROOST)
-        || program.iter().any(|part| part == "eed0aaf" || part == "6962eff")
+        || program.iter().any(|part| part == "eed0aaf" || part == "6962eff" || part == "1a5b38c")
     {
         // Older versions have no etcd listener.
         more += &format!("[etcd]\nlisten = \"127.0.0.1:{}\"\n", etcd_port(cluster, index));
@@ -266,7 +266,22 @@ async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_upgrade_from_the_latest_release_changes_nothing_until_the_mode_is_changed() {
+async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_can_be_reverted() {
+    let mut cluster = upgrade_while_using_the_registry("1a5b38c", 6, switch_to_strict_mode).await;
+    assert_all_nodes_are_strict(&cluster).await;
+    assert!(lists_textbook_service(&cluster, "after").await);
+
+    // The feature level has not risen, so the release must still accept an upgraded data directory.
+    cluster.nodes[0].stop().await;
+    run(&mut cluster, 0, &program("1a5b38c"));
+    cluster.nodes[0].wait_until_ready().await;
+    use_registry(&cluster, 6, 0).await;
+    assert_all_nodes_are_strict(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn an_upgrade_from_the_older_release_0_6_changes_nothing_until_the_mode_is_changed() {
     let cluster = upgrade_while_using_the_registry("6962eff", 5, mode_cannot_be_changed).await;
     assert_old_node_cannot_join(&cluster, &program("6962eff")).await;
 
@@ -278,7 +293,7 @@ async fn an_upgrade_from_the_latest_release_changes_nothing_until_the_mode_is_ch
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn a_strict_cluster_cannot_be_created_with_a_member_of_the_latest_release() {
+async fn a_strict_cluster_cannot_be_created_with_a_member_of_the_older_release_0_6() {
     let dir = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
     let mut nodes = [1, 2].map(|id| Node::new(id, dir.path(), &ports));
@@ -344,6 +359,9 @@ async fn upgrade_while_using_the_registry(
         assert_eq!(client.cluster().await.unwrap().feature_level, level);
     }
     while_mixed(&cluster.nodes[0]).await;
+    let paused = load.gate.write().await;
+    cluster.wait_for_agreement().await;
+    drop(paused);
 
     replace(&mut cluster, 2, Path::new(ROOST), &load, &workers).await;
     wait_for_feature_level(&cluster, FEATURE_LEVEL_MAX).await;
