@@ -336,13 +336,18 @@ def use_members(api: Api, path: str, item: Item) -> Iterator[tuple[str, str]]:
 def use_trait(api: Api, path: str, item: Item) -> Iterator[tuple[str, str]]:
     """Yields a statement for each method and constant of a trait."""
     bound = {"trait_bound": {"modifier": "none", "trait": {"id": item.id, "args": None}}}
-    parameter = {"name": "This", "kind": {"type": {"bounds": [bound], "is_synthetic": False}}}
-    generics = {"params": [parameter], "where_predicates": []}
 
     printer = Printer(api, item.crate, {"generic": "This"})
     for member in api.members(item, item.details["items"]):
-        if member.kind != "assoc_type":
-            yield f"{path}::{member.name}", use_value(printer, path, member, [generics])
+        if member.kind == "assoc_type":
+            continue
+
+        # In the trait, `&'a self` implies that `Self` outlives `'a`. The statement has to declare that.
+        declared = member.details["generics"]["params"] if member.kind == "function" else []
+        bounds = [bound, *({"outlives": it["name"]} for it in declared if "lifetime" in it["kind"])]
+        parameter = {"name": "This", "kind": {"type": {"bounds": bounds, "is_synthetic": False}}}
+        generics = {"params": [parameter], "where_predicates": []}
+        yield f"{path}::{member.name}", use_value(printer, path, member, [generics])
 
 
 def use_export(api: Api, path: str, item: Item | None) -> Iterator[tuple[str, str]]:

@@ -276,8 +276,8 @@ fn http_HttpServer() {
 
 fn http_SiteDialer() {
     use roost::http::SiteDialer as _;
-    { fn check<'a, This: roost::http::SiteDialer>() { let _: futures::future::BoxFuture<'a, Result<(), roost::http::DialError>> = <This>::send_trial(any::<&'a This>(), any::<&'a roost::api::SiteAddress>(), any::<&'a serde_json::Value>()); } }
-    { fn check<'a, This: roost::http::SiteDialer>() { let _: futures::future::BoxFuture<'a, Result<Vec<String>, roost::http::DialError>> = <This>::probe(any::<&'a This>(), any::<&'a roost::api::SiteAddress>()); } }
+    { fn check<'a, This: roost::http::SiteDialer + 'a>() { let _: futures::future::BoxFuture<'a, Result<(), roost::http::DialError>> = <This>::send_trial(any::<&'a This>(), any::<&'a roost::api::SiteAddress>(), any::<&'a serde_json::Value>()); } }
+    { fn check<'a, This: roost::http::SiteDialer + 'a>() { let _: futures::future::BoxFuture<'a, Result<Vec<String>, roost::http::DialError>> = <This>::probe(any::<&'a This>(), any::<&'a roost::api::SiteAddress>()); } }
 }
 
 fn interface() {
