@@ -42,7 +42,7 @@ if [ "$long" ]; then
     export ROOST_SIM_SEEDS="${ROOST_SIM_SEEDS:-1000}" ROOST_CASES="${ROOST_CASES:-5000}" PROPTEST_CASES="${PROPTEST_CASES:-2000}"
     export ROOST_FAILOVERS="${ROOST_FAILOVERS:-200}" ROOST_CRASH_ROUNDS="${ROOST_CRASH_ROUNDS:-50}" ROOST_DRILLS="${ROOST_DRILLS:-20}"
     export ROOST_POWER_STORES="${ROOST_POWER_STORES:-40}" ROOST_EVENTS="${ROOST_EVENTS:-1000000}"
-    export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}"
+    export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}" ROOST_SIM_TOPOLOGIES=all
 fi
 
 # The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.

@@ -61,6 +61,8 @@ const CREDENTIALS: [(Purpose, &str); 3] = [
 ];
 /// The file in the data directory that holds the node's advertised addresses.
 const MEMBER_FILE: &str = "member";
+/// The file in the data directory with the last IP address of each member's host name.
+const ADDRESS_FILE: &str = "peer-addresses";
 /// How long in-flight HTTP requests may take to finish during shutdown.
 const HTTP_SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(HTTP_DRAIN_MS_MAX + 1_000);
 /// The timeout for the whole shutdown after a fatal error.
@@ -146,7 +148,8 @@ pub async fn run_once(
         config.http.origins.iter().map(|origin| origin.host().to_owned()).collect();
     let bound = listeners::bind(&config, &tls, &hosts).await?;
     let peer_addr = config.peer.listen.to_string();
-    let net = Arc::new(TcpNet::new(tls.clone(), config.peer.tls));
+    let address_file = config.node.data_dir.join(ADDRESS_FILE);
+    let net = Arc::new(TcpNet::new(tls.clone(), config.peer.tls).with_address_file(address_file));
 
     // Give the node its own threads. When thousands of clients connect or disconnect at once, their
     // tasks queue up, and consensus must not wait behind them.
@@ -443,7 +446,7 @@ fn restrict_data(dir: &Path, audit: Option<&AuditFile>) -> io::Result<()> {
     let files = [dir.join("raft"), dir.join("snap")].into_iter().chain(audits.iter().cloned());
     let outcome = files.map(|path| file_access::restrict(&path)).fold(Ok(()), io::Result::and);
     outcome.and(file_access::restrict_own(dir, |name| {
-        ["raft", "snap", "acknowledged", MEMBER_FILE].contains(&name)
+        ["raft", "snap", "acknowledged", ADDRESS_FILE, MEMBER_FILE].contains(&name)
             || CREDENTIALS.iter().any(|(_, credential)| *credential == name)
             || audits.contains(&dir.join(name))
     }))

@@ -45,6 +45,8 @@ struct State {
     cut: BTreeSet<(NodeId, NodeId)>,
     /// The pairs `(from, to)` where `to` refuses new connections from `from`.
     refused: BTreeSet<(NodeId, NodeId)>,
+    /// The pairs `(from, to)` where new connections from `from` to `to` hang.
+    blocked: BTreeSet<(NodeId, NodeId)>,
     /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// One in this many messages is lost and retransmitted. Zero means no loss.
@@ -56,6 +58,8 @@ struct State {
 struct Pipe {
     from: NodeId,
     to: NodeId,
+    /// The node that opened the connection.
+    opener: NodeId,
     /// The chunks in flight, each with its arrival time. An empty chunk marks the end of the
     /// stream.
     in_flight: VecDeque<(u64, Bytes)>,
@@ -70,18 +74,19 @@ struct Pipe {
     /// Whether the writer has closed the stream.
     ended: bool,
     broken: bool,
-    /// Whether either end has lost power. If so, nothing is delivered, not even the end of the
-    /// stream.
+    /// Whether either end has lost power, or a firewall drops the connection's packets. If so,
+    /// nothing is delivered, not even the end of the stream.
     silent: bool,
     reader: Option<Waker>,
     writer: Option<Waker>,
 }
 
 impl Pipe {
-    fn new(from: NodeId, to: NodeId) -> Arc<Mutex<Pipe>> {
+    fn new(from: NodeId, to: NodeId, opener: NodeId) -> Arc<Mutex<Pipe>> {
         Arc::new(Mutex::new(Pipe {
             from,
             to,
+            opener,
             in_flight: VecDeque::new(),
             arrived: VecDeque::new(),
             bytes: 0,
@@ -120,6 +125,7 @@ impl Links {
             listeners: BTreeMap::new(),
             cut: BTreeSet::new(),
             refused: BTreeSet::new(),
+            blocked: BTreeSet::new(),
             slow: BTreeMap::new(),
             loss: 0,
             pipes: Vec::new(),
@@ -151,6 +157,28 @@ impl Links {
         } else {
             state.refused.remove(&(from, to))
         };
+    }
+
+    /// Sets whether new connections from `from` to `to` hang.
+    pub(crate) fn set_blocked(&self, from: NodeId, to: NodeId, is_blocked: bool) {
+        let mut state = self.state.lock();
+        if is_blocked {
+            state.blocked.insert((from, to))
+        } else {
+            state.blocked.remove(&(from, to))
+        };
+    }
+
+    /// Breaks the connections that `from` has opened to `to`. They are reset, unless they should
+    /// hang.
+    pub(crate) fn break_connections(&self, from: NodeId, to: NodeId, should_hang: bool) {
+        for pipe in self.pipes() {
+            let mut pipe = pipe.lock();
+            if pipe.opener != from || pipe.from != to && pipe.to != to {
+                continue;
+            }
+            if should_hang { pipe.silent = true } else { pipe.reset() }
+        }
     }
 
     /// Adds `delay_us` to the latency from `from` to `to`. Zero removes the extra delay.
@@ -243,8 +271,8 @@ impl Links {
 
     fn connect(&self, from: NodeId, to: NodeId) -> io::Result<Stream> {
         let refused_error = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let forward = Pipe::new(from, to);
-        let backward = Pipe::new(to, from);
+        let forward = Pipe::new(from, to, from);
+        let backward = Pipe::new(to, from, from);
 
         let listener = {
             let mut state = self.state.lock();
@@ -301,7 +329,9 @@ impl Net for NodeNet {
 
             let hangs = {
                 let state = links.state.lock();
-                state.cut.contains(&(from, to)) || state.cut.contains(&(to, from))
+                state.cut.contains(&(from, to))
+                    || state.cut.contains(&(to, from))
+                    || state.blocked.contains(&(from, to))
             };
             if hangs {
                 // This sleeps in simulated time.

@@ -420,7 +420,13 @@ impl World {
 
     /// Advances the whole world by one step.
     pub(crate) fn step(&mut self) {
-        self.now_us += STEP_US;
+        self.step_by(STEP_US);
+    }
+
+    /// Advances the whole world by `us` in a single step. Long steps run faster, but delay each
+    /// message until the next one.
+    pub(crate) fn step_by(&mut self, us: u64) {
+        self.now_us += us;
         self.links.advance(self.now_us);
 
         let mut order: Vec<(&NodeId, &NodeSlot)> = self.slots.iter().chain(&self.copies).collect();

@@ -126,7 +126,7 @@ pub enum ReadinessError {
     #[error("this node has failed: {0}")]
     Failed(String),
 
-    /// The node does not know a leader.
+    /// The node does not know a leader, or cannot reach it.
     #[error("this node has no leader")]
     NoLeader,
 
@@ -440,8 +440,8 @@ impl Node {
         &self.inner.consensus
     }
 
-    /// Checks that this node is ready to serve clients: it belongs to a cluster, knows the leader
-    /// and has caught up.
+    /// Checks that this node is ready to serve clients: it belongs to a cluster, can reach the
+    /// leader and has caught up.
     pub fn check_ready(&self) -> Result<(), ReadinessError> {
         if self.cluster_id().is_none() {
             return Err(ReadinessError::NotInitialized);
@@ -457,8 +457,11 @@ impl Node {
         }
 
         match self.inner.consensus.age_ms() {
-            Some(age_ms) if age_ms <= self.cluster().lease_ms().max(5_000) => Ok(()),
-            Some(age_ms) => Err(ReadinessError::Stale(age_ms)),
+            Some(age_ms) if age_ms > self.cluster().lease_ms().max(5_000) => {
+                Err(ReadinessError::Stale(age_ms))
+            }
+            Some(_) if self.cluster().is_isolated() => Err(ReadinessError::NoLeader),
+            Some(_) => Ok(()),
             None => Err(ReadinessError::CatchingUp),
         }
     }

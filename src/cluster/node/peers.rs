@@ -18,7 +18,7 @@ use roost_core::limits::{JOIN_ADDRESSES_MAX, PEER_PAYLOAD_BYTES_MAX};
 use roost_core::types::{Error, NodeId, parse_address};
 
 use super::Node;
-use crate::peer::{CallKind, IdentityCheck, Net, NodeIdentity, Peer, PeerError};
+use crate::peer::{CallKind, Net, NodeIdentity, Peer, PeerError, Router};
 use crate::raft::Consensus;
 
 /// How long to wait for a response from the leader.
@@ -28,6 +28,7 @@ pub(super) struct Peers {
     net: Arc<dyn Net>,
     identity: NodeIdentity,
     stop: CancellationToken,
+    pub(super) router: Arc<Router>,
     /// Set once consensus has started. Used to look up the members' addresses.
     pub(super) consensus: OnceLock<Consensus>,
     /// The connection to each node, with the address it was opened for. It is replaced if the
@@ -38,11 +39,17 @@ pub(super) struct Peers {
 }
 
 impl Peers {
-    pub(super) fn new(net: Arc<dyn Net>, identity: NodeIdentity, stop: CancellationToken) -> Peers {
+    pub(super) fn new(
+        net: Arc<dyn Net>,
+        identity: NodeIdentity,
+        stop: CancellationToken,
+        router: Arc<Router>,
+    ) -> Peers {
         Peers {
             net,
             identity,
             stop,
+            router,
             consensus: OnceLock::new(),
             peers: Mutex::default(),
             hosts: Mutex::default(),
@@ -78,10 +85,10 @@ impl Peers {
         first_ips.iter().any(|address| second_ips.contains(address))
     }
 
-    /// Opens a dedicated connection to `node` at `addr`. If given, `check` verifies the identity of
-    /// the remote process.
-    pub(super) fn dial(&self, node: NodeId, addr: &str, check: Option<IdentityCheck>) -> Peer {
-        Peer::new(self.net.clone(), self.identity.clone(), node, addr, check, &self.stop)
+    /// Opens a dedicated connection to `node` at `addr`. It never takes a detour, so a response
+    /// shows who is at that address.
+    pub(super) fn dial(&self, node: NodeId, addr: &str) -> Peer {
+        self.router.direct_peer(node, addr)
     }
 
     /// Opens a connection to whichever node is at `addr`, without giving this node's id or cluster.
@@ -128,7 +135,7 @@ impl Peers {
             Some((cached_addr, peer)) if *cached_addr == addr => Ok(peer.clone()),
             _ => {
                 peers.retain(|known, _| member(*known).is_some());
-                let peer = self.dial(node, &addr, None);
+                let peer = self.router.peer(node, &addr, None);
                 peers.insert(node, (addr, peer.clone()));
                 Ok(peer)
             }

@@ -19,7 +19,9 @@ use super::monitoring::checkup;
 use super::sessions::{expiry, liveness, protection};
 use super::writing::batcher::Chunk;
 use super::writing::forward;
-use crate::peer::{CallKind, CallRejection, Handler, Hello, StreamReceiver, StreamSender};
+use crate::peer::{
+    CallKind, CallRejection, Handler, Hello, PeerError, StreamReceiver, StreamSender,
+};
 use crate::raft;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
@@ -37,6 +39,14 @@ impl PeerDispatcher {
             Some(own) => Err(CallRejection::OtherCluster(own)),
             None => Err(CallRejection::NoCluster),
         }
+    }
+
+    /// Like `require_member`, but also checks that the caller is the process that this node knows
+    /// under that id.
+    fn require_known_process(&self, caller: &Hello) -> Result<Node, String> {
+        let node = self.require_member(caller)?;
+        node.inner.cluster.membership.check_start(caller.from, caller.start)?;
+        Ok(node)
     }
 
     /// Like `require_member`, but also checks that both this node and the caller may take part in
@@ -89,7 +99,7 @@ impl Handler for PeerDispatcher {
     }
 
     fn connected(&self, caller: &Hello) {
-        if self.require_member(caller).is_ok() {
+        if self.require_member(caller).is_ok() && !caller.is_relayed() {
             self.node.inner.peers.record_remote_host(caller.from, &caller.remote);
         }
     }
@@ -200,7 +210,15 @@ impl Handler for PeerDispatcher {
                 let membership = self.node.inner.cluster.membership.clone();
                 async move { membership.serve_join(from, &payload).await }.boxed()
             }
-            CallKind::Submit | CallKind::Snapshot => {
+            CallKind::Ping => std::future::ready(member.map(|_| Bytes::new())).boxed(),
+            CallKind::LinkProbe => {
+                let response = member.and_then(|node| {
+                    let is_known = node.inner.cluster.membership.check_start(from, caller.start);
+                    node.inner.peers.router.serve_probe(caller, is_known.is_ok(), &payload)
+                });
+                std::future::ready(response).boxed()
+            }
+            CallKind::Submit | CallKind::Snapshot | CallKind::Relay | CallKind::Callback => {
                 std::future::ready(Err(format!("{kind:?} is a stream, not a call"))).boxed()
             }
         }
@@ -215,6 +233,10 @@ impl Handler for PeerDispatcher {
     ) -> BoxFuture<'static, ()> {
         let member = match kind {
             CallKind::Snapshot => self.require_participant(caller),
+            CallKind::Relay | CallKind::Callback if caller.is_relayed() => {
+                Err("a tunnel cannot carry another tunnel".to_owned())
+            }
+            CallKind::Callback => self.require_known_process(caller),
             _ => self.require_member(caller).map_err(String::from),
         };
         let from = caller.from;
@@ -233,6 +255,18 @@ impl Handler for PeerDispatcher {
                     let snapshots = &node.inner.snapshots;
                     let consensus = node.consensus();
                     raft::receive_snapshot(snapshots, consensus, sender, receiver).await
+                }
+                (Ok(node), CallKind::Relay) => {
+                    let serving = node.inner.peers.router.serve_tunnel(from, (sender, receiver));
+                    match serving.await {
+                        // The two ends of the tunnel deal with a lost connection.
+                        Ok(()) | Err(PeerError::Unreachable(_) | PeerError::Stopping) => Ok(()),
+                        Err(err) => Err(err.to_string()),
+                    }
+                }
+                (Ok(node), CallKind::Callback) => {
+                    node.inner.peers.router.store_callback(from, (sender, receiver));
+                    Ok(())
                 }
                 (Ok(_), other) => Err(format!("{other:?} is a call, not a stream")),
                 (Err(why), _) => Err(why),

@@ -46,7 +46,7 @@ use super::writing::batcher;
 use super::writing::forward;
 use super::{Inner, Node, barrier, compaction, housekeeping};
 use crate::blocking;
-use crate::peer::{self, Acceptor, Net};
+use crate::peer::{self, Acceptor, LinkTiming, Net, Router};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
 use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
@@ -203,7 +203,11 @@ impl Node {
         let peer_identity = peer::NodeIdentity::new(id, identity.cluster_id, options.secret);
         let peer_identity = peer_identity.with_start(current_start.mark);
         let stop = CancellationToken::new();
-        let peers = Arc::new(Peers::new(options.net, peer_identity.clone(), stop.clone()));
+        let timing = LinkTiming::from_lease(Duration::from_millis(raft.election_ms_max));
+        let net = options.net;
+        let (router, acceptor) =
+            Router::new(net.clone(), options.acceptor, peer_identity.clone(), timing, stop.clone());
+        let peers = Arc::new(Peers::new(net, peer_identity.clone(), stop.clone(), router));
 
         let audit_writer = options.audit.map(Writer::start).transpose()?;
         let applier = Applier::new(
@@ -268,7 +272,7 @@ impl Node {
         // Start the background tasks.
         capacity::start(&node).await;
         let dispatch = Arc::new(PeerDispatcher { node: node.clone(), batcher: batcher.clone() });
-        let serving = peer::serve(options.acceptor, peer_identity, dispatch, stop);
+        let serving = peer::serve(acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their
         // requests have finished.
         node.inner.tasks.spawn(node.wrap_essential("the peer server", serving));
@@ -301,11 +305,11 @@ impl Node {
 /// Returns the dialer that consensus uses to reach other members. It accepts only the process that
 /// this node knows to be the member.
 fn consensus_dialer(peers: &Arc<Peers>, membership: &Arc<Membership>) -> Dial {
-    let peers = peers.clone();
+    let router = peers.router.clone();
     let membership = membership.clone();
     Arc::new(move |node, addr| {
         let membership = membership.clone();
-        peers.dial(node, addr, Some(Arc::new(move |start| membership.check_start(node, start))))
+        router.peer(node, addr, Some(Arc::new(move |start| membership.check_start(node, start))))
     })
 }
 

@@ -19,6 +19,7 @@ use roost_core::limits::{
 use roost_core::types::{NodeId, opaque};
 use roost_net::threads::boxed;
 
+use super::dialer::{Dialer, Routing};
 use super::frame::FrameReader;
 use super::handshake::{Established, NodeIdentity, initiate_handshake};
 use super::message::{CallKind, Message, PeerError};
@@ -68,9 +69,15 @@ impl Peer {
         check: Option<IdentityCheck>,
         shutdown: &CancellationToken,
     ) -> Peer {
+        let addr = addr.to_owned();
+        let dialer = Dialer { net, identity, to, addr, check, routing: Routing::Direct };
+        Peer::with_dialer(dialer, shutdown)
+    }
+
+    pub(super) fn with_dialer(dialer: Dialer, shutdown: &CancellationToken) -> Peer {
         let shutdown = shutdown.child_token();
         let shared = Shared {
-            dialer: Dialer { net, identity, to, addr: addr.to_owned(), check },
+            dialer,
             link: Arc::default(),
             slots: Arc::new(Semaphore::new(PEER_IN_FLIGHT_MAX)),
             tasks: TaskTracker::new(),
@@ -116,8 +123,20 @@ impl Peer {
         self.shared.link.lock().connection.is_some()
     }
 
-    /// Opens a new connection to check whether nothing is listening at the address. A live node
-    /// logs the connection, so only use this after a call has failed.
+    /// Returns whether new connections take a detour.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.shared.dialer.route().is_some_and(|route| route.is_detour())
+    }
+
+    /// Reports that a response is late, so that a broken link is found sooner.
+    pub(crate) fn check_links(&self) {
+        if let Routing::Current(router) = &self.shared.dialer.routing {
+            router.check_links();
+        }
+    }
+
+    /// Opens a new direct connection to check whether nothing is listening at the address. A live
+    /// node logs the connection, so only use this after a call has failed.
     pub async fn is_refused(&self) -> bool {
         let Dialer { net, addr, .. } = &self.shared.dialer;
         let refusals = [io::ErrorKind::ConnectionRefused, io::ErrorKind::ConnectionReset];
@@ -165,43 +184,28 @@ impl Peer {
     }
 }
 
-#[derive(Clone)]
-struct Dialer {
-    net: Arc<dyn Net>,
-    identity: NodeIdentity,
-    to: NodeId,
-    addr: String,
-    check: Option<IdentityCheck>,
-}
-
-impl Dialer {
-    /// Connects and performs the handshake. `stream` is the kind of stream to open, or `None` for a
-    /// connection that carries calls.
-    async fn dial(&self, stream: Option<CallKind>) -> Result<Established, PeerError> {
-        let io = self.net.connect(&self.addr).await?;
-        let opened = initiate_handshake(io, &self.identity, self.to, stream).await?;
-        self.check(opened.start)?;
-        Ok(opened)
-    }
-
-    fn check(&self, start: Option<u64>) -> Result<(), PeerError> {
-        self.check.as_ref().map_or(Ok(()), |check| check(start)).map_err(PeerError::Failed)
-    }
-}
-
 /// The current connection for calls, and the reconnect backoff.
 #[derive(Default)]
 struct Link {
     connection: Option<Arc<Connection>>,
     /// The number of consecutive failed connection attempts.
     failures: u32,
-    /// After a failed attempt: when the backoff ends, and the error that calls return until then.
-    backoff: Option<(Instant, PeerError)>,
+    /// Set after a failed attempt.
+    backoff: Option<Backoff>,
+}
+
+/// A pause between two connection attempts.
+struct Backoff {
+    until: Instant,
+    /// Cancelled when there is a new route, which ends the pause early.
+    rerouted: CancellationToken,
+    /// The error that calls return in the meantime.
+    error: PeerError,
 }
 
 impl Link {
     /// Records that the connection ended, and backs off exponentially if it never opened.
-    fn on_closed(&mut self, error: &PeerError, was_open: bool) {
+    fn on_closed(&mut self, error: &PeerError, was_open: bool, rerouted: CancellationToken) {
         self.connection = None;
         if was_open {
             self.failures = 0;
@@ -212,7 +216,8 @@ impl Link {
         self.failures += 1;
         let doublings = (self.failures - 1).min(16);
         let backoff_ms = (PEER_BACKOFF_MS_MIN << doublings).min(PEER_BACKOFF_MS_MAX);
-        self.backoff = Some((Instant::now() + Duration::from_millis(backoff_ms), error.clone()));
+        let until = Instant::now() + Duration::from_millis(backoff_ms);
+        self.backoff = Some(Backoff { until, rerouted, error: error.clone() });
     }
 }
 
@@ -242,8 +247,9 @@ impl Shared {
         if self.shutdown.is_cancelled() {
             return Err(PeerError::Stopping);
         }
-        if let Some((until, error)) = &link.backoff
+        if let Some(Backoff { until, rerouted, error }) = &link.backoff
             && Instant::now() < *until
+            && !rerouted.is_cancelled()
         {
             return Err(error.clone());
         }
@@ -272,10 +278,13 @@ async fn drive(
 ) {
     let mut was_open = false;
     let run = async {
-        let Established { mut reader, mut writer, start } = dialer.dial(None).await?;
+        let Established { mut reader, mut writer, start, abandoned } = dialer.dial(None).await?;
         was_open = true;
+
+        let read = connection.read_responses(&mut reader, || dialer.check(start));
         let write = async { Ok(writer.drain(&mut queue).await?) };
-        tokio::try_join!(connection.read_responses(&mut reader, || dialer.check(start)), write)
+        let driving = abandoned.run_until_cancelled(async { tokio::try_join!(read, write) });
+        driving.await.unwrap_or_else(|| Err(PeerError::rerouted()))
     };
 
     let error = match stop.run_until_cancelled(run).await {
@@ -286,7 +295,8 @@ async fn drive(
     tracing::debug!(node = dialer.to, addr = dialer.addr, %error, "the connection to another node was closed");
 
     // Clear the link before failing the calls, so that a caller can retry immediately.
-    link.lock().on_closed(&error, was_open);
+    let rerouted = dialer.route().unwrap_or_default().replaced;
+    link.lock().on_closed(&error, was_open, rerouted);
     connection.fail(error);
 }
 

@@ -28,6 +28,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 
 use roost_core::codec;
 use roost_core::limits::{PEER_FRAME_BYTES_MAX, PEER_HANDSHAKE_BYTES_MAX, PEER_HANDSHAKE_MS_MAX};
@@ -37,6 +38,7 @@ use roost_net::tls::Duplex;
 use super::frame::FrameReader;
 use super::message::{CallKind, PeerError, sanitize_reason};
 use super::outbox::FrameWriter;
+use super::routing::RELAYED_FROM;
 use super::secret::Secret;
 
 /// The version of the peer protocol. Nodes with different versions reject each other.
@@ -124,7 +126,8 @@ pub struct Hello {
     pub start: Option<u64>,
     /// The kind of stream that the connection carries, or `None` if it carries calls.
     pub stream: Option<CallKind>,
-    /// The caller's address, for log messages. Empty until the caller is admitted.
+    /// The caller's address, for log messages. Empty until the caller is admitted. If the
+    /// connection is relayed, the address is unknown, and this names the last relay instead.
     pub remote: String,
 }
 
@@ -134,6 +137,11 @@ impl Hello {
         let address = self.remote.parse().map(|remote: SocketAddr| remote.ip().to_string());
         address.unwrap_or_else(|_| self.remote.clone())
     }
+
+    /// Returns whether the connection came through a tunnel.
+    pub(crate) fn is_relayed(&self) -> bool {
+        self.remote.starts_with(RELAYED_FROM)
+    }
 }
 
 /// A connection that has completed its handshake.
@@ -142,6 +150,8 @@ pub(super) struct Established {
     pub(super) writer: FrameWriter<WriteHalf<Box<dyn Duplex>>>,
     /// The start that the acceptor reported. Always `None` on the acceptor's side.
     pub(super) start: Option<u64>,
+    /// Cancelled when the connection should be closed, because its route has been given up.
+    pub(super) abandoned: CancellationToken,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -275,7 +285,8 @@ impl Established {
     fn new(io: Box<dyn Duplex>) -> Established {
         let (reader, writer) = tokio::io::split(io);
         let reader = FrameReader::new(reader, PEER_HANDSHAKE_BYTES_MAX);
-        Established { reader, writer: FrameWriter::new(writer), start: None }
+        let abandoned = CancellationToken::new();
+        Established { reader, writer: FrameWriter::new(writer), start: None, abandoned }
     }
 
     /// Reads the acceptor's next response. Fails if it is a rejection.

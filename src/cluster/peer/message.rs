@@ -84,6 +84,14 @@ table! {
         Capacity = 34,
         /// A request about automatic membership, possibly from a node that is not a member.
         Discovery = 35,
+        /// Checks that a round trip to the leader completes.
+        Ping = 36,
+        /// Checks a link, and exchanges the neighbors of all members.
+        LinkProbe = 37,
+        /// One hop of a tunnel around a broken link.
+        Relay = 38,
+        /// A spare connection for a member that cannot open one itself.
+        Callback = 39,
     }
 
     /// Returns the byte that identifies this kind on the wire.
@@ -215,6 +223,10 @@ pub enum PeerError {
 impl PeerError {
     pub(super) fn closed() -> PeerError {
         PeerError::Unreachable("the connection is closed".to_owned())
+    }
+
+    pub(super) fn rerouted() -> PeerError {
+        PeerError::Unreachable("the route to the node has changed".to_owned())
     }
 
     pub(super) fn unexpected_message() -> PeerError {

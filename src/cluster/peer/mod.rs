@@ -8,7 +8,7 @@
 //!
 //! [`Net`] is the transport: TCP in production, in-memory in tests and simulations. After the
 //! handshake, a connection carries either many concurrent calls or a single bidirectional stream of
-//! frames.
+//! frames. If the direct link to a member is broken, `routing` leads connections around it.
 //!
 //! Rules:
 //!
@@ -29,12 +29,15 @@
 //! against attackers who can read or modify packets.
 
 mod client;
+mod dialer;
 mod frame;
 mod handshake;
 mod message;
 mod net;
 mod outbox;
 mod rejection;
+mod resolver;
+mod routing;
 mod secret;
 mod server;
 mod stream;
@@ -47,6 +50,7 @@ pub use handshake::{Hello, NodeIdentity, PROTOCOL_VERSION};
 pub use message::{CallKind, PeerError};
 pub use net::{Acceptor, Net, TcpNet};
 pub(crate) use rejection::CallRejection;
+pub(crate) use routing::{LinkTiming, Router};
 pub use secret::Secret;
 pub use server::{Handler, serve};
 pub use stream::{StreamReceiver, StreamSender};

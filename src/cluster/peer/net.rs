@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,11 +19,13 @@ use roost_core::types::parse_address;
 use roost_net::process::ConnectionClass;
 use roost_net::tls::{Duplex, Port, Tls, TlsMode};
 
+use super::resolver::Resolver;
 use crate::fair_limit::{ClientNetwork, FairLimit};
 
 /// How long to keep using plaintext with a node after a failed TLS handshake, before trying TLS
 /// again.
 const TLS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
 
 /// A transport for connections between nodes.
 pub trait Net: Send + Sync + 'static {
@@ -45,6 +48,26 @@ pub trait Net: Send + Sync + 'static {
         None
     }
 
+    /// Records that the expected node has responded on the latest connection to `addr`.
+    fn confirm_address(&self, _addr: &str) {}
+
+    /// Secures a tunnel to the node at `addr` like a direct connection.
+    fn secure_tunnel(
+        &self,
+        _addr: &str,
+        tunnel: Box<dyn Duplex>,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        std::future::ready(Ok(tunnel)).boxed()
+    }
+
+    /// Performs the other side of [`Net::secure_tunnel`].
+    fn accept_tunnel(
+        &self,
+        tunnel: Box<dyn Duplex>,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        std::future::ready(Ok(tunnel)).boxed()
+    }
+
     /// Listens on `addr` until the acceptor is dropped.
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>>;
 }
@@ -59,7 +82,7 @@ pub trait Acceptor: Send + 'static {
 }
 
 /// The TCP transport, with or without TLS. Addresses are `host:port`, and are resolved again for
-/// every connection.
+/// every connection. While the name server fails, the last address that worked is used.
 ///
 /// When TLS is optional, plaintext connections are accepted, and outgoing connections fall back to
 /// plaintext if the TLS handshake fails. This allows TLS to be enabled with a rolling restart.
@@ -69,6 +92,7 @@ pub struct TcpNet {
     is_tls_required: bool,
     /// See [`Net::pinned_to`].
     pinned_ip: Option<IpAddr>,
+    resolver: Arc<Resolver>,
     /// When the TLS handshake last failed, by address. Bounded by the number of addresses in the
     /// cluster.
     plaintext_since: Arc<Mutex<HashMap<String, Instant>>>,
@@ -81,27 +105,48 @@ impl TcpNet {
         TcpNet { tls, is_tls_required: mode == TlsMode::Required, ..TcpNet::default() }
     }
 
+    /// Keeps the last addresses that worked in `file`, so that a restarted node finds the other
+    /// members without a name server.
+    pub fn with_address_file(self, file: PathBuf) -> TcpNet {
+        TcpNet { resolver: Arc::new(Resolver::new(Some(file))), ..self }
+    }
+
     /// Connects to `addr`, with TLS if possible.
     async fn open_connection(&self, addr: &str) -> io::Result<Box<dyn Duplex>> {
-        let target = match (self.pinned_ip, parse_address(addr)) {
-            (Some(ip), Some((_, Some(port)))) => SocketAddr::new(ip, port).to_string(),
-            _ => addr.to_owned(),
+        let targets = match (self.pinned_ip, parse_address(addr)) {
+            (Some(ip), Some((_, Some(port)))) => vec![SocketAddr::new(ip, port)],
+            _ => self.resolver.resolve(addr).await?,
         };
 
-        let socket = dial(&target).await?;
+        let socket = dial(&targets).await?;
+        let target = socket.peer_addr()?;
+        self.resolver.record_connection(addr, target);
+
+        match self.start_tls(addr, Box::new(socket)).await? {
+            Some(stream) => Ok(stream),
+            None => Ok(Box::new(dial(&[target]).await?)),
+        }
+    }
+
+    /// Performs the TLS handshake with `addr` if TLS is in use. Returns `None` if it has failed,
+    /// and the next connection should be plaintext.
+    async fn start_tls(
+        &self,
+        addr: &str,
+        stream: Box<dyn Duplex>,
+    ) -> io::Result<Option<Box<dyn Duplex>>> {
         let was_plain = self
             .plaintext_since
             .lock()
             .get(addr)
             .is_some_and(|since| since.elapsed() < TLS_RETRY_INTERVAL);
         let Some(tls) = self.tls.as_ref().filter(|_| self.is_tls_required || !was_plain) else {
-            return Ok(Box::new(socket));
+            return Ok(Some(stream));
         };
 
-        let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
         // A timeout is an error. It does not show that the node lacks TLS, so there is no fallback.
-        let why = match timeout(handshake_timeout, tls.connect_to_peer(addr, socket)).await? {
-            Ok(stream) => return Ok(Box::new(stream)),
+        let why = match timeout(HANDSHAKE_TIMEOUT, tls.connect_to_peer_over(addr, stream)).await? {
+            Ok(stream) => return Ok(Some(Box::new(stream))),
             Err(err) => err.to_string(),
         };
 
@@ -112,12 +157,16 @@ impl TcpNet {
         }
 
         tracing::warn!(addr, why, "connecting to another node without TLS");
-        {
-            let mut plain = self.plaintext_since.lock();
-            plain.retain(|_, since| since.elapsed() < TLS_RETRY_INTERVAL);
-            plain.insert(addr.to_owned(), Instant::now());
-        }
-        Ok(Box::new(dial(&target).await?))
+        let mut plain = self.plaintext_since.lock();
+        plain.retain(|_, since| since.elapsed() < TLS_RETRY_INTERVAL);
+        plain.insert(addr.to_owned(), Instant::now());
+        Ok(None)
+    }
+
+    /// Returns the settings for accepting other nodes.
+    fn port(&self) -> Port {
+        let for_nodes = |tls| Port::for_nodes(tls, self.is_tls_required);
+        self.tls.clone().map_or_else(Port::default, for_nodes)
     }
 }
 
@@ -129,8 +178,10 @@ impl Net for TcpNet {
     }
 
     fn reach(&self, addr: &str) -> BoxFuture<'static, io::Result<()>> {
+        let resolver = self.resolver.clone();
         let addr = addr.to_owned();
-        async move { dial(&addr).await.map(drop) }.boxed()
+        // A refusal at an earlier address would not show that the node is gone.
+        async move { dial(&resolver.resolve_afresh(&addr).await?).await.map(drop) }.boxed()
     }
 
     fn resolve(&self, host: &str) -> BoxFuture<'static, Vec<IpAddr>> {
@@ -148,10 +199,39 @@ impl Net for TcpNet {
         Some(Arc::new(TcpNet { pinned_ip: Some(ip), ..self.clone() }))
     }
 
+    fn confirm_address(&self, addr: &str) {
+        self.resolver.record_handshake(addr);
+    }
+
+    fn secure_tunnel(
+        &self,
+        addr: &str,
+        tunnel: Box<dyn Duplex>,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        let net = self.clone();
+        let addr = addr.to_owned();
+        async move {
+            let secured = net.start_tls(&addr, tunnel).await?;
+            secured.ok_or_else(|| io::Error::other(format!("TLS with {addr} failed")))
+        }
+        .boxed()
+    }
+
+    fn accept_tunnel(
+        &self,
+        tunnel: Box<dyn Duplex>,
+    ) -> BoxFuture<'static, io::Result<Box<dyn Duplex>>> {
+        let port = self.port();
+        async move {
+            let opened = port.open_relayed(tunnel, HANDSHAKE_TIMEOUT).await;
+            opened.ok_or_else(|| io::Error::other("the TLS handshake failed"))
+        }
+        .boxed()
+    }
+
     fn listen(&self, addr: &str) -> BoxFuture<'static, io::Result<Box<dyn Acceptor>>> {
         let addr = addr.to_owned();
-        let tls = self.tls.clone();
-        let port = tls.map_or_else(Port::default, |tls| Port::for_nodes(tls, self.is_tls_required));
+        let port = self.port();
         async move {
             let listener = TcpListener::bind(addr).await?;
             let addr = listener.local_addr()?.to_string();
@@ -164,9 +244,9 @@ impl Net for TcpNet {
     }
 }
 
-async fn dial(addr: &str) -> io::Result<TcpStream> {
+async fn dial(targets: &[SocketAddr]) -> io::Result<TcpStream> {
     let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
-    let stream = timeout(connect_timeout, TcpStream::connect(addr)).await??;
+    let stream = timeout(connect_timeout, TcpStream::connect(targets)).await??;
     // Frames are already batched, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)
@@ -198,8 +278,7 @@ impl TcpAcceptor {
 
         self.handshakes.spawn(async move {
             let _permit = permit;
-            let handshake_timeout = Duration::from_millis(PEER_HANDSHAKE_MS_MAX);
-            let stream = port.open(socket, remote, handshake_timeout).await?;
+            let stream = port.open(socket, remote, HANDSHAKE_TIMEOUT).await?;
             Some((Box::new(stream) as Box<dyn Duplex>, remote.to_string()))
         });
         Ok(())

@@ -106,9 +106,11 @@ pub(super) fn start(
         // as they see a channel close.
         let mut queue = queue;
         let events = events;
+        let abandoned = opened.abandoned.clone();
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
+            () = abandoned.cancelled() => Some(PeerError::rerouted()),
             result = run(opened, &mut queue, &events) => result.err(),
         };
         if let Some(error) = error {

@@ -151,7 +151,13 @@ impl Consensus {
 
         let started = Arc::default();
         let heartbeat_interval = Duration::from_millis(options.heartbeat_ms);
-        let network = Network::new(dial.clone(), Arc::clone(&started), heartbeat_interval);
+        let is_quiet = Arc::default();
+        let network = Network::new(
+            dial.clone(),
+            Arc::clone(&started),
+            heartbeat_interval,
+            Arc::clone(&is_quiet),
+        );
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
             .await
             .map_err(start_error)?;
@@ -168,7 +174,7 @@ impl Consensus {
         let contact = Arc::default();
         let consensus = Consensus { raft, leader_watch, clock, leadership, contact };
         spawn(failover::run(consensus.clone(), dial));
-        spawn(heartbeat::run(consensus.clone(), heartbeat_interval));
+        spawn(heartbeat::run(consensus.clone(), heartbeat_interval, is_quiet));
         Ok(consensus)
     }
 
@@ -303,6 +309,14 @@ impl Consensus {
     pub fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft.server_metrics();
         metrics.borrow_watched().membership_config.get_node(&node).cloned()
+    }
+
+    /// Returns the peer address of every member that this node knows.
+    pub(crate) fn peer_addresses(&self) -> BTreeMap<NodeId, String> {
+        let metrics = self.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let members = metrics.membership_config.nodes();
+        members.map(|(node, member)| (*node, member.peer_addr.clone())).collect()
     }
 
     /// Returns this node's view of the cluster. Only the leader knows `matched` and `lag`. Fields

@@ -7,7 +7,8 @@
 //! - *A leader that shuts down* transfers leadership first ([`Consensus::hand_over`]).
 //! - *A dead leader* sends no heartbeats, and its port refuses connections. A follower that
 //!   observes both expires the lease locally and campaigns. The same happens if a process responds
-//!   at that address but is not the leader, which means that the leader was restarted.
+//!   at that address but is not the leader, which means that the leader was restarted. Only a
+//!   direct connection counts as evidence.
 //! - *A leader that is merely unresponsive* keeps its lease. Followers campaign as soon as the
 //!   lease expires.
 //!
@@ -277,8 +278,13 @@ async fn monitor_leader(consensus: &Consensus, dial: &Dial, term: u64, leader: N
 async fn probe_leader(consensus: &Consensus, dial: &Dial, leader: NodeId) -> LeaderProbe {
     let Some(member) = consensus.member(leader) else { return LeaderProbe::Unknown };
     let peer = dial(leader, &member.peer_addr);
+    // The leader may be unable to connect to this node, and can say so in response to a probe.
+    peer.check_links();
+
     match peer.call(CallKind::ReadIndex, Bytes::new(), consensus.leader_watch.lease).await {
         Ok(_) => LeaderProbe::Leading,
+        // A failure on a detour may be the relay's, and a firewall may be what refuses connections.
+        Err(_) if peer.is_relayed() => LeaderProbe::Unknown,
         // A leader that has lost its quorum fails the call too, but only after its lease has
         // expired.
         Err(PeerError::Failed(_)) => LeaderProbe::Dead,

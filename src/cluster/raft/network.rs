@@ -42,6 +42,8 @@ pub(super) struct Network {
     /// The local Raft node, set once it has started.
     raft: Arc<OnceLock<Raft>>,
     heartbeat_interval: Duration,
+    /// Whether this node, as a leader without a quorum, sends no heartbeats. See `heartbeat`.
+    is_quiet: Arc<AtomicBool>,
     control: Arc<ControlConnections>,
 }
 
@@ -50,8 +52,9 @@ impl Network {
         dial: Dial,
         raft: Arc<OnceLock<Raft>>,
         heartbeat_interval: Duration,
+        is_quiet: Arc<AtomicBool>,
     ) -> Network {
-        Network { dial, raft, heartbeat_interval, control: Arc::default() }
+        Network { dial, raft, heartbeat_interval, is_quiet, control: Arc::default() }
     }
 
     fn link(&self, target: NodeId, peer: Peer, member: &Member) -> Link {
@@ -61,6 +64,7 @@ impl Network {
             peer: Mutex::new((peer, member.peer_addr.clone())),
             raft: self.raft.clone(),
             control: self.control.clone(),
+            is_quiet: self.is_quiet.clone(),
             repeat_interval: None,
         }
     }
@@ -118,6 +122,7 @@ pub(super) struct Link {
     peer: Mutex<(Peer, String)>,
     raft: Arc<OnceLock<Raft>>,
     control: Arc<ControlConnections>,
+    is_quiet: Arc<AtomicBool>,
     /// How often an unanswered heartbeat is repeated. Only set on the link for heartbeats.
     repeat_interval: Option<Duration>,
 }
@@ -168,6 +173,8 @@ impl Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         interval: Duration,
     ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        self.check_not_quiet()?;
+
         // A repeat has no age, because its commit index is outdated and must not make the
         // follower's state look fresh.
         let repeat: AppendMessage = (None, without_foreign_commit(rpc.clone()));
@@ -177,8 +184,19 @@ impl Link {
             if let Ok(response) = tokio::time::timeout(interval, &mut response).await {
                 return response;
             }
-            drop(self.peer().begin(CallKind::Append, wire::encode(&repeat), interval).await);
+            self.check_not_quiet()?;
+
+            let peer = self.peer();
+            peer.check_links();
+            drop(peer.begin(CallKind::Append, wire::encode(&repeat), interval).await);
         }
+    }
+
+    fn check_not_quiet(&self) -> Rpc<()> {
+        if self.is_quiet.load(Relaxed) {
+            return Err(Unreachable::from_string("this leader has no quorum, and gives way").into());
+        }
+        Ok(())
     }
 
     fn append_message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> AppendMessage {

@@ -2,8 +2,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::ClusterMode;
 pub use crate::types::Member;
+use crate::types::{BrokenLink, ClusterMode};
 
 /// A request to change a member's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -139,6 +139,10 @@ pub struct NodeStatus {
     /// The reason that the node is not ready to serve clients. Omitted if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// The members that the node cannot reach directly, including those that are down. Omitted if
+    /// there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub broken_links: Vec<BrokenLink>,
 }
 
 impl NodeStatus {
@@ -146,7 +150,7 @@ impl NodeStatus {
     pub fn new(state: DigestAnswer, stalled_percent: u64) -> NodeStatus {
         let stalled_percent = Some(stalled_percent);
         let serves = BTreeMap::new();
-        NodeStatus { state, stalled_percent, serves, not_ready: None }
+        NodeStatus { state, stalled_percent, serves, not_ready: None, broken_links: Vec::new() }
     }
 }
 

@@ -30,10 +30,11 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 8] = [
+    const SOURCES: [&str; 9] = [
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),
+        include_str!("links.rs"),
         include_str!("members.rs"),
         include_str!("network.rs"),
         include_str!("resources.rs"),
@@ -45,6 +46,7 @@ mod tests {
     /// or the reason that it has none.
     const OTHERS: &[(&str, Result<&str, &str>)] = &[
         ("backup", Ok("RoostBackupOld")),
+        ("broken_link", Ok("RoostLinkBroken")),
         ("busy_clients", Err("many programs can share one address, so it may be no problem")),
         ("certificate", Ok("RoostCertificateExpires")),
         ("certificate_files", Ok("RoostCertificateFilesUnusable")),

@@ -60,8 +60,9 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
             code: "node_down",
             description: format!("is not responding: {reason}"),
             remedy: "fix the reported cause, such as a mismatched cluster.secret, or check the \
-                 node's log: `journalctl -u roost`. If its machine or disk is lost, replace the \
-                 node: docs/OPERATIONS.md#replace-a-dead-machine",
+                 node's log: `journalctl -u roost`. If the node is running, check the firewall. If \
+                 its machine or disk is lost, replace the node: \
+                 docs/OPERATIONS.md#replace-a-dead-machine",
         }),
         FactsResponse::Facts(facts, _) => Some(Unavailability {
             code: "node_failed",

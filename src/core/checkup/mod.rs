@@ -7,6 +7,7 @@ mod alerts;
 mod certificates;
 mod clients;
 mod kubernetes;
+mod links;
 mod members;
 mod network;
 mod resources;
@@ -20,11 +21,12 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::tree::Tree;
-use crate::types::{AclId, NodeId, ZnodePath};
+use crate::types::{AclId, BrokenLink, NodeId, ZnodePath};
 
 pub use crate::api::{Checkup, Finding, Urgency};
 pub use alerts::COUNTED;
 pub use kubernetes::adapt_to_kubernetes;
+pub use links::{LinkReports, between_running_nodes, correct_for_running_nodes, describe_link};
 pub use network::round_trip_ms_max;
 pub use state::{about_services, service_at};
 
@@ -62,6 +64,8 @@ pub struct Facts {
     pub copies: BTreeMap<NodeId, RejectedClient>,
     /// The round trip to each other member, in ms. Only the node that runs the checkup measures it.
     pub round_trips_ms: BTreeMap<NodeId, u64>,
+    /// The members that the node cannot reach directly.
+    pub broken_links: Vec<BrokenLink>,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was
@@ -182,6 +186,7 @@ impl Cluster<'_> {
 /// Runs all checks and returns the findings, most urgent first. Runs in O(instances + sessions).
 pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = members::examine(cluster);
+    findings.extend(links::examine(cluster));
     findings.extend(resources::examine(cluster));
     findings.extend(certificates::examine(cluster));
     findings.extend(clients::examine(cluster));

@@ -299,6 +299,18 @@ pub const PEER_SILENCE_MS_MAX: u64 = 5_000;
 pub const PEER_BACKOFF_MS_MIN: u64 = 20;
 /// Maximum backoff after a failed attempt to connect to a node, in ms.
 pub const PEER_BACKOFF_MS_MAX: u64 = 500;
+/// Maximum number of host names of other nodes whose last IP addresses are remembered. The name
+/// that was used least recently is forgotten.
+pub const PEER_ADDRESSES_MAX: usize = 1024;
+/// Maximum number of links in a detour around a broken link. A member that is farther away is
+/// unreachable.
+pub const RELAY_HOPS_MAX: usize = 6;
+/// Maximum number of tunnels of other nodes that a node relays or accepts. Additional tunnels are
+/// closed immediately.
+pub const RELAY_TUNNELS_MAX: usize = 256;
+/// Maximum number of unused connections that a node keeps open for a member that cannot connect to
+/// it. If more arrive, the member closes the oldest.
+pub const RELAY_CALLBACKS_MAX: usize = 4;
 
 /// Maximum memory for the transactions that a node retains for resuming watch streams, in bytes.
 /// The oldest are evicted first.

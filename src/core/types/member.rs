@@ -50,6 +50,27 @@ pub struct MemberInfo {
     pub clock_ahead_ms: i64,
 }
 
+/// A node's direct link to a member that it cannot reach.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct BrokenLink {
+    /// The ID of the member.
+    pub to: u64,
+    /// Why connecting to the member fails.
+    pub reason: String,
+    /// The members that relay the node's connections, in order. Empty if the node uses connections
+    /// that the member opens instead. Null if there is no detour.
+    pub relays: Option<Vec<u64>>,
+}
+
+impl BrokenLink {
+    /// Creates the description of a broken link.
+    pub fn new(to: NodeId, reason: String, relays: Option<Vec<NodeId>>) -> BrokenLink {
+        BrokenLink { to, reason, relays }
+    }
+}
+
 /// A node's view of the cluster. The members' `matched` and `lag` come from the leader, if it was
 /// reachable.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

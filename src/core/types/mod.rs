@@ -50,7 +50,7 @@ pub use key_txn::{
     KeyRequest, KeyTxn, KeyTxnError, KeyTxnReply, Relation,
 };
 pub use map::map_of;
-pub use member::{ClusterId, ClusterStatus, Member, MemberInfo, MemberStatus};
+pub use member::{BrokenLink, ClusterId, ClusterStatus, Member, MemberInfo, MemberStatus};
 pub use mode::{ClusterMode, UnknownMode};
 pub use op::{Applied, CreateMode, Failure, Op, Outcome, Password, Reply, Silence, Txn, TxnTime};
 pub use path::{PathError, ZnodePath, escape_name};

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use rustls::ServerConfig;
 use rustls::pki_types::{InvalidDnsNameError, ServerName};
 use rustls::server::Acceptor;
 use serde::Deserialize;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 use tokio_rustls::client::TlsStream as CalledStream;
@@ -28,7 +28,7 @@ use super::problems::{has_name, root_key_id};
 
 use super::stream::Stream;
 use super::tickets::with_tickets;
-use super::{HandshakeError, TlsError, reason};
+use super::{Duplex, HandshakeError, TlsError, reason};
 use crate::log_throttle::LogThrottle;
 use crate::overload::Gate;
 use crate::panics::for_one_client;
@@ -159,6 +159,15 @@ impl Tls {
         addr: &str,
         socket: TcpStream,
     ) -> Result<CalledStream<TcpStream>, HandshakeError> {
+        self.connect_to_peer_over(addr, socket).await
+    }
+
+    /// Like [`Tls::connect_to_peer`], over any transport.
+    pub async fn connect_to_peer_over<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        addr: &str,
+        socket: S,
+    ) -> Result<CalledStream<S>, HandshakeError> {
         let loaded = self.credentials.current();
         let (_, config) = loaded.nodes.as_ref().ok_or(HandshakeError::MissingCa)?;
         let connector = TlsConnector::from(config.clone());
@@ -441,6 +450,29 @@ impl Port {
             Greeting::Secure => self.secure(stream, peer).await,
             Greeting::Refused => None,
         }
+    }
+
+    /// Like [`Port::open`], for a connection that another node has relayed. The caller's address is
+    /// unknown, so a rejection is logged with an unspecified one.
+    pub async fn open_relayed(
+        &self,
+        stream: Box<dyn Duplex>,
+        read_timeout: Duration,
+    ) -> Option<Box<dyn Duplex>> {
+        let Some(PortTls { tls, name, is_required, .. }) = &self.0 else { return Some(stream) };
+        let peer = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+
+        let mut stream = BufReader::new(stream);
+        let first_byte = *timeout(read_timeout, stream.fill_buf()).await.ok()?.ok()?.first()?;
+        if first_byte == HANDSHAKE_RECORD {
+            return Some(Box::new(self.secure(stream, peer).await?));
+        }
+
+        if *is_required {
+            tls.record_rejection(name, peer, None, WITHOUT_TLS);
+            return None;
+        }
+        Some(Box::new(stream))
     }
 }
 

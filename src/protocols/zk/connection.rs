@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{Node, NodeCluster};
 use roost_core::identity::{address_identity, guest};
 use roost_core::jute::{ConnectRequest, Reader, split_frame};
 use roost_core::types::{AclId, SessionId};
@@ -284,7 +284,9 @@ impl ClientSocket {
         let node = &server.node;
         let timeout = Duration::from_millis(timeout_ms.into());
         let touch_interval = (timeout / 4).clamp(TOUCH_INTERVAL_MIN, TOUCH_INTERVAL_MAX);
-        let mut next_check = std::pin::pin!(tokio::time::sleep(timeout));
+        let until_failover = || node.cluster().time_until_session_failover(timeout_ms);
+        let mut next_check = std::pin::pin!(tokio::time::sleep(until_failover()));
+        let mut was_failover_due = false;
 
         let mut task: Option<BackgroundTask> = None;
         let mut is_notified = true;
@@ -383,13 +385,15 @@ impl ClientSocket {
                     return Err("the client is not reading responses, or did not complete its request");
                 }
                 () = next_check.as_mut() => {
-                    // After a whole session timeout without a leader, the session's locks may have
-                    // been given to others.
-                    let leaderless = Duration::from_millis(node.cluster().leaderless_ms());
-                    let remaining = timeout.checked_sub(leaderless).ok_or(
-                        "this node has had no leader for longer than the session timeout",
-                    )?;
+                    // Without a leader, the client's pings renew nothing. Let it go while it can
+                    // still save its session and its locks on another node.
+                    let remaining = until_failover();
+                    if std::mem::replace(&mut was_failover_due, remaining.is_zero()) && remaining.is_zero() {
+                        return Err("this node has had no leader for too much of the session timeout");
+                    }
+
                     let pause = if is_reading { remaining } else { remaining.min(touch_interval) };
+                    let pause = if remaining.is_zero() { NodeCluster::FAILOVER_CONFIRMATION } else { pause };
                     next_check.as_mut().reset(Instant::now() + pause + CLOCK_STEP);
 
                     // Keep the session alive while the node is not reading its requests, unless the

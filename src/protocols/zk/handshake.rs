@@ -56,21 +56,33 @@ pub(super) async fn perform_handshake(
     address: IpAddr,
     request: ConnectRequest,
 ) -> Result<HandshakeOutcome, &'static str> {
+    let timeout_ms = negotiate_timeout_ms(node, &request);
     tokio::select! {
         // Check this first. The client may already be using the session on another node, and a late
         // request would take it away from there.
         biased;
-        () = wait_until_leaderless(node) => Err("this node has no leader"),
+        () = wait_until_leaderless(node, timeout_ms) => Err("this node has no leader"),
         outcome = attach(node, address, &request) => outcome,
         () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err("timed out opening the session"),
     }
 }
 
-/// Completes when the node has had no leader for longer than an election takes.
-async fn wait_until_leaderless(node: &Node) {
-    let limit_ms = LEADERLESS_MS_MIN.max(2 * node.cluster().lease_ms());
-    while let Some(remaining_ms @ 1..) = limit_ms.checked_sub(node.cluster().leaderless_ms()) {
-        tokio::time::sleep(Duration::from_millis(remaining_ms)).await;
+fn negotiate_timeout_ms(node: &Node, request: &ConnectRequest) -> u32 {
+    node.sessions().negotiate_timeout_ms(u32::try_from(request.timeout_ms).unwrap_or(0))
+}
+
+/// Completes when the node has had no leader for longer than an election takes, or for too long to
+/// keep a session with `timeout_ms` alive.
+async fn wait_until_leaderless(node: &Node, timeout_ms: u32) {
+    let cluster = node.cluster();
+    let limit_ms = LEADERLESS_MS_MIN.max(2 * cluster.lease_ms());
+    loop {
+        let remaining = Duration::from_millis(limit_ms.saturating_sub(cluster.leaderless_ms()));
+        let remaining = remaining.min(cluster.time_until_session_failover(timeout_ms));
+        if remaining.is_zero() {
+            return;
+        }
+        tokio::time::sleep(remaining).await;
     }
 }
 
@@ -107,8 +119,7 @@ async fn attach(
     let mut channel = channel.map_err(|_| "too many connections")?;
     let session = request.session;
     let owner = Some(channel.owner());
-    let timeout_ms =
-        node.sessions().negotiate_timeout_ms(u32::try_from(request.timeout_ms).unwrap_or(0));
+    let timeout_ms = negotiate_timeout_ms(node, request);
 
     let (op, password) = if session.is_none() {
         if node.local().has_share_of_sessions(&address.to_canonical().to_string()) {

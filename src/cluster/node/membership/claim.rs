@@ -382,7 +382,7 @@ fn peer_address(node: &Node, member: NodeId) -> String {
 /// registered yet responds there, in which case the caller must retry.
 async fn probe_address(node: &Node, caller: &Hello) -> Result<AddressOccupant, String> {
     let from = caller.from;
-    let peer = node.inner.peers.dial(from, &peer_address(node, from), None);
+    let peer = node.inner.peers.dial(from, &peer_address(node, from));
 
     // On a slow network, the handshake takes several round trips. Give up sooner on an address that
     // accepts no connection, because older versions wait only a second for the verdict.

@@ -31,6 +31,58 @@ const REJECT_READERS_MS: u64 = 60_000;
 const NEW_CLIENT_GRACE_MS: u64 = 10_000;
 
 impl NodeCluster<'_> {
+    /// How long to wait before acting on a session's failover. After a pause of this process, the
+    /// leader's messages are still on their way.
+    pub const FAILOVER_CONFIRMATION: Duration = Duration::from_millis(100);
+
+    /// Returns how long this node has been without a leader, in milliseconds. The value is close to
+    /// 0 while there is one.
+    ///
+    /// A leader only counts while it has a quorum, and this node can complete a round trip with it.
+    pub fn leaderless_ms(self) -> u64 {
+        let unchanged_ms = self.node.inner.cluster.membership.unchanged_ms();
+        let Some(leader) = self.node.leadership().leader else { return unchanged_ms };
+
+        // With pre-vote, a node keeps remembering a leader that it no longer hears from, so check
+        // the age of the last heartbeat.
+        let mut age_ms = self.node.consensus().leader_age_ms().unwrap_or(u64::MAX);
+        if leader != self.node.id() {
+            age_ms = age_ms.max(self.node.inner.cluster.round_trips.age_ms(self.node.now_ms()));
+        }
+
+        // Right after a leader change, the last heartbeat and the last round trip may be old.
+        unchanged_ms.min(age_ms)
+    }
+
+    /// Returns whether a leader with a quorum reaches this node, but not the other way around.
+    pub(super) fn only_hears_leader(self) -> bool {
+        let heard_ms = self.node.consensus().leader_age_ms();
+        heard_ms.is_some_and(|heard_ms| heard_ms <= self.lease_ms())
+            && self.leaderless_ms() > self.lease_ms()
+    }
+
+    /// Returns how much longer this node may be without a leader before the client of a session
+    /// with `timeout_ms` has to move to another node.
+    ///
+    /// Clients send a heartbeat after a third of their timeout. If this node holds on to them for
+    /// another quarter, they have five twelfths left to find a node that works.
+    pub fn time_until_session_failover(self, timeout_ms: u32) -> Duration {
+        let timeout_ms = u64::from(timeout_ms);
+        let limit_ms = (timeout_ms / 4).max(self.lease_ms()).min(timeout_ms);
+        Duration::from_millis(limit_ms.saturating_sub(self.leaderless_ms()))
+    }
+
+    /// Waits until the client of a session with `timeout_ms` has to move to another node.
+    pub async fn wait_for_session_failover(self, timeout_ms: u32) {
+        loop {
+            let remaining = self.time_until_session_failover(timeout_ms);
+            tokio::time::sleep(remaining.max(Self::FAILOVER_CONFIRMATION)).await;
+            if remaining.is_zero() && self.time_until_session_failover(timeout_ms).is_zero() {
+                return;
+            }
+        }
+    }
+
     /// Returns whether this node has had no leader for so long that its clients should move to
     /// another node.
     pub fn is_isolated(self) -> bool {

@@ -210,7 +210,7 @@ pub(crate) async fn admit<'a>(
 
 /// Returns the highest feature level that a prospective `member` supports.
 pub(super) async fn supported_level(node: &Node, member: &Member) -> Result<FeatureLevel, Error> {
-    let peer = node.inner.peers.dial(member.node, &member.peer_addr, None);
+    let peer = node.inner.peers.dial(member.node, &member.peer_addr);
     let facts = query_facts(&peer, PEER_REQUEST_TIMEOUT).await;
     let facts = facts.map_err(|err| new_member_error(member, &err))?;
     Ok(facts.map_or(0, |facts| facts.feature_level))
@@ -225,7 +225,7 @@ pub(crate) async fn check_supports_level(
     let Some(needed) = Requirement::for_level(level) else { return Ok(()) };
     let Member { node: id, peer_addr, .. } = member;
 
-    let response = query_facts(&node.inner.peers.dial(*id, peer_addr, None), QUERY_TIMEOUT).await;
+    let response = query_facts(&node.inner.peers.dial(*id, peer_addr), QUERY_TIMEOUT).await;
     let about = response.map_err(|err| format!("node {id} at {peer_addr}: {err}"))?;
     if about.is_some_and(|about| about.feature_level >= needed.level()) {
         return Ok(());

@@ -63,19 +63,6 @@ struct LeaderFailure {
 }
 
 impl NodeCluster<'_> {
-    /// Returns how long this node has been without a leader, in milliseconds. The value is close to
-    /// 0 while there is one.
-    pub fn leaderless_ms(self) -> u64 {
-        let unchanged_ms = self.node.inner.cluster.membership.unchanged_ms();
-
-        // With pre-vote, a node keeps remembering a leader that it no longer hears from, so check
-        // the age of the last heartbeat. Right after a leader change that heartbeat may be old, so
-        // take the minimum.
-        let leader = self.node.leadership().leader;
-        let heard_ms = leader.and_then(|_| self.node.inner.consensus.leader_age_ms());
-        heard_ms.map_or(unchanged_ms, |heard_ms| unchanged_ms.min(heard_ms))
-    }
-
     /// Creates a cluster in protective mode with `members` as its voters, and returns its id. The
     /// list must include this node.
     ///
@@ -362,6 +349,13 @@ impl NodeCluster<'_> {
             if matches!(tokio::time::timeout(timeout, committing).await, Ok(true)) {
                 return None;
             }
+        }
+
+        if self.only_hears_leader() {
+            return Some(format!(
+                "this node hears from the leader, node {leader}, but cannot reach it: `roost \
+                 doctor` shows the broken link"
+            ));
         }
 
         let empty = self.empty_members_advice().await;

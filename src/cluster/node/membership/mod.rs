@@ -13,6 +13,7 @@
 //! | `claim` | distinguishes a node's real process from one that runs on a copy of its data directory |
 //! | `level` | raises the feature level once all members support it |
 //! | `mode` | gives a new cluster its mode, and changes it |
+//! | `links` | monitors the links to the other members, and the round trip to the leader |
 //! | `isolation` | disconnects clients when this node has had no leader for too long |
 
 pub(crate) mod addresses;
@@ -23,6 +24,7 @@ pub(crate) mod claim;
 pub(crate) mod identity;
 pub(crate) mod isolation;
 pub(crate) mod level;
+pub(crate) mod links;
 pub(crate) mod members;
 mod mode;
 pub(crate) mod own;
@@ -51,6 +53,7 @@ pub(super) struct ClusterState {
     pub(super) copies: Mutex<BTreeMap<NodeId, RejectedClient>>,
     automatic: automatic::AutomaticState,
     programs: level::MemberVersions,
+    pub(super) round_trips: links::RoundTrips,
     /// The latest verdict of the `isolation` task.
     is_isolated: ordered_watch::Sender<bool>,
     /// Held while this node initializes a cluster from a backup. `true` once that has been
@@ -75,6 +78,7 @@ impl ClusterState {
             copies: Default::default(),
             automatic: Default::default(),
             programs: Default::default(),
+            round_trips: Default::default(),
             is_isolated: ordered_watch::channel(false).0,
             restoring: Default::default(),
             servers,
@@ -97,6 +101,9 @@ impl NodeCluster<'_> {
 
         let raising = level::run(node.clone(), tick / 2);
         node.spawn_essential("the feature level task", raising);
+
+        node.spawn_essential("the link monitoring task", links::track_members(node.clone()));
+        node.spawn_essential("the leader ping task", links::ping_leaders(node.clone()));
 
         let isolating = isolation::run(node.clone());
         node.spawn_essential("the isolation detection task", isolating);

@@ -303,7 +303,7 @@ pub(super) async fn invite(
 ) -> Result<(), Error> {
     let payload = codec::encode::<Invitation>(&(cluster_id, member.node)).into();
     let response = peers
-        .dial(member.node, &member.peer_addr, None)
+        .dial(member.node, &member.peer_addr)
         .call(CallKind::Join, payload, PEER_REQUEST_TIMEOUT)
         .await;
 

@@ -187,6 +187,7 @@ impl NodeMonitoring<'_> {
             webhook_failure: self.node.inner.monitoring.webhook_failure.lock().clone(),
             copies,
             round_trips_ms: BTreeMap::new(),
+            broken_links: self.node.cluster().broken_links(),
         }
     }
 }

@@ -120,6 +120,7 @@ impl NodeMonitoring<'_> {
             ("roost_data_bytes", tree.data_bytes() as f64),
             ("roost_quotas", tree.quotas().count() as f64),
             ("roost_quotas_exceeded", exceeded.count() as f64),
+            ("roost_node_id", self.node.id() as f64),
             ("roost_members", status.members.len() as f64),
             ("roost_voters", status.members.iter().filter(|member| member.voter).count() as f64),
             ("roost_copies_refused", copies_refused as f64),

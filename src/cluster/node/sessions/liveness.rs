@@ -257,7 +257,8 @@ pub(crate) async fn run(node: Node, interval: Duration) {
 
         // With pre-vote, a node keeps remembering a leader that it no longer hears from.
         let silence_ms_max = STALL_MS.max(node.cluster().lease_ms());
-        let hears_leader = consensus.age_ms().is_some_and(|age_ms| age_ms <= silence_ms_max);
+        let hears_leader = consensus.age_ms().is_some_and(|age_ms| age_ms <= silence_ms_max)
+            && node.cluster().leaderless_ms() <= silence_ms_max;
         reports.steadiness.lock().observe(applier.clock.now_ms(), leader.is_some() && hears_leader);
 
         let stall_ms = leader.map_or(0, |_| reports.client_stall_ms.swap(0, Relaxed));

@@ -25,7 +25,7 @@ use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
 use roost_net::overload::{Gate, ReadQueue};
 
-use crate::node::{Consistency, NodeSessions, REQUEST_TIMEOUT};
+use crate::node::{Consistency, NodeCluster, NodeSessions, REQUEST_TIMEOUT};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
 /// CPU.
@@ -102,7 +102,8 @@ impl NodeSessions<'_> {
     ///
     /// Returns `true` once the leader has recorded the renewal, which guarantees the full timeout
     /// counted from this call. Returns `false` if the session has ended, in which case its
-    /// ephemeral znodes are already gone from this node's state.
+    /// ephemeral znodes are already gone from this node's state. Fails with `NoLeader` if the
+    /// client should try another node.
     pub async fn renew(self, session: SessionId) -> Result<bool, Error> {
         // In a reconnect storm, every new client's first renewal would otherwise cost a round of
         // consensus messages.
@@ -135,9 +136,30 @@ impl NodeSessions<'_> {
             }
         };
 
-        match tokio::time::timeout(REQUEST_TIMEOUT, renewing).await {
-            Ok(outcome) => outcome,
-            Err(_) => Err(Error::NoLeader),
+        // Fail while the client still has time to renew the session on another node. Most renewals
+        // are done before this is checked, so box the future to keep theirs small.
+        let failing_over = async {
+            tokio::time::sleep(NodeCluster::FAILOVER_CONFIRMATION).await;
+            let _ =
+                Box::pin(tokio::time::timeout(REQUEST_TIMEOUT, self.wait_for_failover(session)))
+                    .await;
+        };
+
+        tokio::select! {
+            biased;
+            outcome = renewing => outcome,
+            () = failing_over => Err(Error::NoLeader),
+        }
+    }
+
+    /// Waits until the client of `session` should send its heartbeats to another node.
+    async fn wait_for_failover(self, session: SessionId) {
+        let cluster = self.node.cluster();
+        let timeout_ms = self.node.local().session(session).map_or(u32::MAX, |it| it.timeout_ms());
+        tokio::select! {
+            biased;
+            () = cluster.wait_until_isolated() => {}
+            () = cluster.wait_for_session_failover(timeout_ms) => {}
         }
     }
 

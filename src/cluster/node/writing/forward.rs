@@ -44,9 +44,12 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
                     send_to_local_batcher(applier, &batcher).await
                 }
                 Some(leader) => {
+                    let round_trips = &node.inner.cluster.round_trips;
+                    round_trips.record_connecting(node.now_ms());
                     let opening = async { peers.peer(leader)?.open_stream(CallKind::Submit).await };
                     match opening.await {
                         Ok((sender, receiver)) => {
+                            round_trips.record_connected();
                             send_to_remote_leader(applier, sender, receiver).await
                         }
                         Err(why) => {

@@ -457,7 +457,7 @@ impl LiveRegistration {
 
         // A stale read never waits, and reports how long this node has been out of touch.
         let view = node.read(Consistency::Stale, Zxid(0)).await.ok()?;
-        let age_ms = view.age_ms.unwrap_or(0);
+        let age_ms = view.age_ms.unwrap_or(0).max(node.cluster().leaderless_ms());
         if age_ms <= u64::from(self.timeout_ms) / 2 {
             return None;
         }

@@ -44,7 +44,7 @@ pub(super) async fn admit(
 /// Checks that the process at the peer address of `member` is the caller.
 async fn check_is_caller(node: &Node, caller: &Hello, member: &Member) -> Result<(), Error> {
     let addr = &member.peer_addr;
-    let problem = match node.inner.peers.dial(member.node, addr, None).probe_start().await {
+    let problem = match node.inner.peers.dial(member.node, addr).probe_start().await {
         Ok(start) if start == caller.start => return Ok(()),
         Ok(_) => "another node responds there".to_owned(),
         Err(err) => err.to_string(),

@@ -1,0 +1,113 @@
+//! This node's links to the other members, and its round trip to the leader.
+//!
+//! Heartbeats only show that the leader can reach this node. Writes, linearizable reads and session
+//! heartbeats travel on connections that this node opens, so it checks those itself.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+use roost_core::types::{BrokenLink, NodeId};
+
+use super::members::PEER_REQUEST_TIMEOUT;
+use crate::node::{Node, NodeCluster};
+use crate::peer::CallKind;
+
+/// Tracks whether this node's requests get through to the leader.
+#[derive(Default)]
+pub(crate) struct RoundTrips {
+    /// When a leader last responded to a ping, in milliseconds.
+    completed_ms: AtomicU64,
+    /// Since when this node has been trying to open the stream for its writes, if it is.
+    connecting_since_ms: Mutex<Option<u64>>,
+}
+
+impl RoundTrips {
+    /// Returns how long it has been since this node's requests were known to reach a leader.
+    pub(super) fn age_ms(&self, now_ms: u64) -> u64 {
+        let completed_ms = self.completed_ms.load(Relaxed);
+        let since_ms =
+            self.connecting_since_ms.lock().map_or(completed_ms, |ms| ms.min(completed_ms));
+        now_ms.saturating_sub(since_ms)
+    }
+
+    /// Records an attempt to open the stream for writes.
+    pub(crate) fn record_connecting(&self, now_ms: u64) {
+        self.connecting_since_ms.lock().get_or_insert(now_ms);
+    }
+
+    /// Records that the stream for writes is open.
+    pub(crate) fn record_connected(&self) {
+        *self.connecting_since_ms.lock() = None;
+    }
+}
+
+impl NodeCluster<'_> {
+    /// Returns this node's links to the members that it cannot reach directly. That includes the
+    /// members that are down.
+    pub fn broken_links(self) -> Vec<BrokenLink> {
+        self.node.inner.peers.router.broken_links()
+    }
+}
+
+/// Keeps the router informed about the members.
+pub(super) async fn track_members(node: Node) {
+    let router = &node.inner.peers.router;
+    loop {
+        let mut others = node.consensus().peer_addresses();
+        others.remove(&node.id());
+        router.set_members(&others, node.cluster().is_participating());
+        sleep(router.timing().interval).await;
+    }
+}
+
+/// Pings each successive leader, unless it is this node.
+pub(super) async fn ping_leaders(node: Node) {
+    let mut leadership = node.consensus().leadership();
+    loop {
+        let leader = leadership.borrow_and_update().leader;
+        let pinging = async {
+            match leader.filter(|leader| *leader != node.id()) {
+                Some(leader) => ping(&node, leader).await,
+                None => std::future::pending().await,
+            }
+        };
+
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { return },
+            () = pinging => {}
+        }
+    }
+}
+
+/// Pings `leader` on the connection that also carries this node's reads and session heartbeats.
+/// Never returns.
+async fn ping(node: &Node, leader: NodeId) {
+    let peers = &node.inner.peers;
+    let interval = peers.router.timing().interval;
+    let limit = PEER_REQUEST_TIMEOUT.max(node.consensus().lease() * 2);
+
+    loop {
+        let next_ping = Instant::now() + interval;
+        let mut response = pin!(peers.call(leader, CallKind::Ping, Bytes::new(), limit));
+        let response = match timeout(interval, &mut response).await {
+            Ok(response) => response,
+            Err(_) => {
+                peers.router.check_links();
+                response.await
+            }
+        };
+
+        // An older version does not know the call, but its rejection completes the round trip too.
+        if response.err().is_none_or(|err| err.is_unknown_kind()) {
+            node.inner.cluster.round_trips.completed_ms.store(node.now_ms(), Relaxed);
+        } else {
+            peers.router.check_links();
+        }
+        sleep_until(next_ping).await;
+    }
+}

@@ -1,0 +1,232 @@
+//! Routes connections around broken links, so that the rest of the node sees a whole network.
+//!
+//! ```text
+//!            ┌────────── direct ──────────┐
+//! node 1 ────┤                            ├──── node 3
+//!            └── Relay ─ node 2 ─ Relay ──┘
+//! ```
+//!
+//! Each node probes its direct link to every other member. The probes also spread every node's list
+//! of neighbors (`table`), from which a node finds a *detour* to a member that it cannot reach
+//! directly. A connection over a detour is a tunnel, with TLS and the handshake running end to end
+//! inside it. If only one of two nodes can open connections to the other, it opens spare ones for
+//! the other to use, called *callbacks*. Such a link then works in both directions.
+//!
+//! | file | task |
+//! |---|---|
+//! | `state` | what this node knows about each link, and the route that it uses |
+//! | `table` | the neighbors of all members, and the search for a path |
+//! | `probes` | checks the direct links, and exchanges the table |
+//! | `detours` | finds, checks and gives up detours |
+//! | `tunnel` | opens, relays and accepts tunnels, and provides callbacks |
+//!
+//! Rules:
+//!
+//! - A route only changes after a call over the new route has completed. A node that is down or
+//!   paused responds on no route, so its connections are left alone.
+//! - Routes only affect availability. A wrong table can delay a connection, but the handshake still
+//!   decides who is at its other end.
+//! - Versions before 0.8.0 neither relay nor accept tunnels. They are nobody's neighbors, so no
+//!   tunnel is opened to them.
+
+mod detours;
+mod probes;
+mod state;
+mod table;
+mod tunnel;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use roost_core::limits::RELAY_TUNNELS_MAX;
+use roost_core::types::{BrokenLink, NodeId};
+use roost_net::threads::boxed;
+
+use super::client::{IdentityCheck, Peer};
+use super::dialer::{Dialer, Routing};
+use super::handshake::NodeIdentity;
+use super::net::{Acceptor, Net};
+use crate::ordered_watch;
+use state::{LinkState, RoutingState};
+use tunnel::{AcceptedTunnel, TunnelAcceptor};
+
+pub(super) use state::Route;
+pub(super) use tunnel::RELAYED_FROM;
+
+/// How quickly a broken link is detected. Both times follow from the leader's lease, so that a
+/// detour is usually in place before the lease expires.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LinkTiming {
+    /// The interval between probes while any link is broken.
+    pub(crate) interval: Duration,
+    /// How long a probe or a connection attempt may take before its link is in doubt.
+    pub(crate) overdue: Duration,
+}
+
+impl LinkTiming {
+    pub(crate) fn from_lease(lease: Duration) -> LinkTiming {
+        LinkTiming { interval: lease / 4, overdue: lease / 2 }
+    }
+}
+
+/// Chooses the route to each member, and relays connections for the others.
+pub(crate) struct Router {
+    net: Arc<dyn Net>,
+    identity: NodeIdentity,
+    timing: LinkTiming,
+    state: ordered_watch::Sender<RoutingState>,
+
+    /// Limits the tunnels of other nodes that pass through this node or end here.
+    tunnels: Semaphore,
+    /// Hands the tunnels that end here to the peer server.
+    accepted: mpsc::Sender<AcceptedTunnel>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+impl Router {
+    /// Creates a router that knows no members yet. The returned acceptor yields the connections of
+    /// `acceptor`, and the tunnels that end at this node.
+    pub(crate) fn new(
+        net: Arc<dyn Net>,
+        acceptor: Box<dyn Acceptor>,
+        identity: NodeIdentity,
+        timing: LinkTiming,
+        shutdown: CancellationToken,
+    ) -> (Arc<Router>, Box<dyn Acceptor>) {
+        let (accepted, tunnels) = mpsc::channel(RELAY_TUNNELS_MAX);
+        let router = Router {
+            net,
+            state: ordered_watch::channel(RoutingState::new(identity.node(), timing)).0,
+            identity,
+            timing,
+            tunnels: Semaphore::new(RELAY_TUNNELS_MAX),
+            accepted,
+            tasks: TaskTracker::new(),
+            shutdown,
+        };
+        (Arc::new(router), Box::new(TunnelAcceptor { direct: acceptor, tunnels }))
+    }
+
+    pub(crate) fn timing(&self) -> LinkTiming {
+        self.timing
+    }
+
+    /// Sets the other members and their addresses, and starts to monitor the new links. Call this
+    /// once per [`LinkTiming::interval`], because it also expires what was learned from probes.
+    ///
+    /// Until the process `is_participating`, it may be a copy of another one, so it keeps its
+    /// neighbors to itself.
+    pub(crate) fn set_members(
+        self: &Arc<Self>,
+        members: &BTreeMap<NodeId, String>,
+        is_participating: bool,
+    ) {
+        if self.state.borrow().is_at_rest(members, is_participating) {
+            return;
+        }
+
+        let added = self.update(|state| state.set_members(members, is_participating));
+        for (to, removed) in added {
+            let router = self.clone();
+            let addr = members[&to].clone();
+            self.tasks.spawn(boxed(async move {
+                let monitoring = removed.run_until_cancelled(router.monitor_link(to, &addr));
+                router.shutdown.run_until_cancelled(monitoring).await;
+            }));
+        }
+    }
+
+    async fn monitor_link(self: &Arc<Self>, to: NodeId, addr: &str) {
+        tokio::join!(
+            biased;
+            self.run_probes(to, addr),
+            self.run_connection_checks(to, addr),
+            self.run_detours(to, addr),
+            self.run_callbacks(to, addr),
+        );
+    }
+
+    /// Probes all direct links now, rather than when they are next due. Call this when a member is
+    /// late with a response.
+    pub(crate) fn check_links(&self) {
+        self.update(|state| state.request_probes(Instant::now()));
+    }
+
+    /// Returns the members that this node cannot reach directly, including those that are down.
+    pub(crate) fn broken_links(&self) -> Vec<BrokenLink> {
+        self.state.borrow().broken_links(Instant::now())
+    }
+
+    /// Returns the route that new connections to `to` take.
+    pub(super) fn route(&self, to: NodeId) -> Route {
+        let known = self.state.borrow().links.get(&to).map(|link| link.route.clone());
+        known.unwrap_or_else(|| self.update(|state| state.first_route(to)))
+    }
+
+    /// Like [`Peer::new`], for a member whose connections take a detour when they need one.
+    pub(crate) fn peer(
+        self: &Arc<Self>,
+        to: NodeId,
+        addr: &str,
+        check: Option<IdentityCheck>,
+    ) -> Peer {
+        self.new_peer(to, addr, check, Routing::Current(self.clone()))
+    }
+
+    /// Returns a handle whose connections never take a detour.
+    pub(crate) fn direct_peer(&self, to: NodeId, addr: &str) -> Peer {
+        self.new_peer(to, addr, None, Routing::Direct)
+    }
+
+    fn new_peer(
+        &self,
+        to: NodeId,
+        addr: &str,
+        check: Option<IdentityCheck>,
+        routing: Routing,
+    ) -> Peer {
+        let net = self.net.clone();
+        let identity = self.identity.clone();
+        let dialer = Dialer { net, identity, to, addr: addr.to_owned(), check, routing };
+        Peer::with_dialer(dialer, &self.shutdown)
+    }
+
+    /// Changes the state, and wakes the tasks that wait for it.
+    fn update<T>(&self, change: impl FnOnce(&mut RoutingState) -> T) -> T {
+        let mut output = None;
+        self.state.send_if_modified(|state| {
+            output = Some(change(state));
+            state.settle(Instant::now());
+            true
+        });
+        output.expect("the closure has run")
+    }
+
+    /// Like `update`, for the link to `to`. Does nothing if that node is not a member.
+    fn update_link(&self, to: NodeId, change: impl FnOnce(&mut LinkState)) {
+        self.update(|state| state.links.get_mut(&to).map(change));
+    }
+
+    /// Waits until `find` returns a value.
+    async fn wait_for<T>(&self, find: impl Fn(&RoutingState) -> Option<T>) -> T {
+        let mut state = self.state.subscribe();
+        loop {
+            if let Some(found) = find(&state.borrow_and_update()) {
+                return found;
+            }
+            state.changed().await.expect("`self` holds the sender");
+        }
+    }
+
+    /// Waits until the link to `to` satisfies `predicate`.
+    async fn wait_for_link(&self, to: NodeId, predicate: impl Fn(&LinkState) -> bool) {
+        self.wait_for(|state| predicate(state.links.get(&to)?).then_some(())).await;
+    }
+}

@@ -1,0 +1,169 @@
+//! Checks the direct link to each member, and exchanges the table of neighbors over it.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use roost_core::limits::PEER_SILENCE_MS_MAX;
+use roost_core::types::NodeId;
+
+use super::Router;
+use super::state::{LinkState, RoutingState};
+use super::table::Neighborhoods;
+use crate::peer::{CallKind, Hello, Peer, PeerError};
+
+/// The interval between probes while all links work. A late heartbeat starts one sooner.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The shortest pause between two probes, so that several changes share one.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// How often a working link is checked with a new connection.
+const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A probe, or the response to one. It is sent as JSON, so later versions can add fields.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct LinkProbe {
+    table: Neighborhoods,
+    /// Whether the sender's direct link to the receiver is broken.
+    is_link_broken: bool,
+}
+
+impl LinkProbe {
+    fn encode(state: &RoutingState, receiver: NodeId) -> Bytes {
+        let probe = LinkProbe {
+            table: state.table.entries(state.is_participating),
+            is_link_broken: state.links.get(&receiver).is_some_and(LinkState::is_broken),
+        };
+        serde_json::to_vec(&probe).expect("its keys are numbers").into()
+    }
+
+    fn decode(payload: &[u8]) -> Result<LinkProbe, String> {
+        serde_json::from_slice(payload).map_err(|err| format!("cannot decode a probe: {err}"))
+    }
+
+    fn merge_into(self, state: &mut RoutingState, sender: NodeId) {
+        let links = &mut state.links;
+        if state.table.merge(self.table, |node| links.contains_key(&node)) {
+            state.probe_round += 1;
+        }
+        if let Some(link) = links.get_mut(&sender) {
+            link.needs_callbacks = self.is_link_broken;
+        }
+    }
+}
+
+impl Router {
+    /// Probes the direct link to `to`. Never returns.
+    pub(super) async fn run_probes(&self, to: NodeId, addr: &str) {
+        let peer = self.direct_peer(to, addr);
+        loop {
+            let round = self.state.borrow().probe_round;
+            let on_overdue = |link: &mut LinkState| {
+                link.probe_fault.get_or_insert(PeerError::Timeout);
+            };
+            let result = self.report_if_overdue(to, self.probe(to, &peer), on_overdue).await;
+
+            self.update_link(to, |link| {
+                link.supports_tunnels = result.is_ok();
+                // An older version does not know the call, but it has responded.
+                link.probe_fault = result.err().filter(|err| !err.is_unknown_kind());
+            });
+
+            let mut interval = self.timing.interval;
+            if !self.state.borrow().table.has_broken_link() {
+                interval = interval.max(IDLE_INTERVAL);
+            }
+            let next_round = async {
+                self.wait_for(|state| (state.probe_round != round).then_some(())).await;
+                sleep(PAUSE_MIN).await;
+            };
+            let _ = timeout(interval, next_round).await;
+        }
+    }
+
+    /// Sends one probe to `to` through `peer`.
+    pub(super) async fn probe(&self, to: NodeId, peer: &Peer) -> Result<(), PeerError> {
+        let request = LinkProbe::encode(&self.state.borrow(), to);
+        let limit = Duration::from_millis(PEER_SILENCE_MS_MAX);
+        let response = peer.call(CallKind::LinkProbe, request, limit).await?;
+
+        let response = LinkProbe::decode(&response).map_err(PeerError::Failed)?;
+        self.update(|state| response.merge_into(state, to));
+        Ok(())
+    }
+
+    /// Responds to a probe. Its content is ignored unless the caller `is_known` to be the process
+    /// that acts as its node.
+    pub(crate) fn serve_probe(
+        &self,
+        caller: &Hello,
+        is_known: bool,
+        payload: &[u8],
+    ) -> Result<Bytes, String> {
+        let probe = LinkProbe::decode(payload)?;
+        if is_known {
+            self.update(|state| {
+                if let Some(link) = state.links.get_mut(&caller.from)
+                    && !caller.is_relayed()
+                {
+                    link.offered_callbacks_at = (!probe.is_link_broken).then(Instant::now);
+                }
+                probe.merge_into(state, caller.from);
+            });
+        }
+        Ok(LinkProbe::encode(&self.state.borrow(), caller.from))
+    }
+
+    /// Checks that new connections to `to` can be opened, which probes on an open connection do not
+    /// show. Never returns.
+    pub(super) async fn run_connection_checks(&self, to: NodeId, addr: &str) {
+        let peer = self.direct_peer(to, addr);
+        loop {
+            let has_failed = self.wait_for_link(to, |link| link.connect_fault.is_some());
+            let _ = timeout(CONNECTION_CHECK_INTERVAL, has_failed).await;
+
+            // While probes fail, they keep trying to connect anyway.
+            self.wait_for_link(to, |link| link.probe_fault.is_none()).await;
+            if self.observe_connect(to, peer.probe_start()).await.is_err() {
+                sleep(self.timing.interval).await;
+            }
+        }
+    }
+
+    /// Waits for a direct connection to `to`, and records what its outcome says about the link.
+    pub(in crate::peer) async fn observe_connect<T>(
+        &self,
+        to: NodeId,
+        connecting: impl Future<Output = Result<T, PeerError>>,
+    ) -> Result<T, PeerError> {
+        let on_overdue = |link: &mut LinkState| {
+            link.connect_fault.get_or_insert(PeerError::Timeout);
+        };
+        let result = self.report_if_overdue(to, connecting, on_overdue).await;
+
+        // Any other error comes from a process that was reached.
+        let fault = result.as_ref().err().filter(|err| matches!(err, PeerError::Unreachable(_)));
+        self.update_link(to, |link| link.connect_fault = fault.cloned());
+        result
+    }
+
+    /// Waits for `work`, and applies `on_overdue` to the link if that takes too long. It keeps
+    /// waiting, because a late response shows that the member was merely slow.
+    pub(super) async fn report_if_overdue<T>(
+        &self,
+        to: NodeId,
+        work: impl Future<Output = T>,
+        on_overdue: impl FnOnce(&mut LinkState),
+    ) -> T {
+        let mut work = pin!(work);
+        if let Ok(output) = timeout(self.timing.overdue, &mut work).await {
+            return output;
+        }
+
+        self.update_link(to, on_overdue);
+        work.await
+    }
+}
