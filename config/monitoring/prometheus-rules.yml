@@ -88,6 +88,18 @@ groups:
           summary: "{{ $labels.instance }} is running but has lost contact with the leader"
           description: "Run `roost doctor` to find the cause, such as a mismatched `cluster.secret` or an invalid certificate."
           console: *console
+      - alert: RoostLinkBroken
+        # The second clause leaves out the links to a node that is down, which has its own alert.
+        expr: |
+          (roost_broken_link * on (job, instance) group_left (cluster_id) roost_cluster_info)
+            and on (job, cluster_id, to)
+              count_values by (job, cluster_id) ("to", roost_node_id * on (job, instance) group_left (cluster_id) roost_cluster_info)
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Node {{ $labels.from }} cannot reach node {{ $labels.to }} (detour: {{ $labels.detour }})"
+          description: "Both nodes are running. Check the firewall rules and routes between their peer ports. `roost doctor` shows the cause."
+          console: *console
       - alert: RoostNodeRestartsOften
         expr: resets(roost_log_commits[30m]) > 3
         labels: {severity: warning}

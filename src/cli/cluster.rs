@@ -10,10 +10,11 @@ use roost_client::client::Error;
 use roost_client::client::model::{
     Checkup, Cluster, ClusterMode, Finding, Member, NewAddresses, NodeStatus, Urgency,
 };
+use roost_core::checkup::correct_for_running_nodes;
 
 use super::founding::{self, WaitArgs};
 use super::output::{
-    CliError, cell, escape_controls, items, local, status_table, table_with_heading,
+    CliError, cell, escape_controls, items, link_reports, local, status_table, table_with_heading,
 };
 use super::record::RecordPlace;
 use super::{Context, parse};
@@ -29,6 +30,8 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(30);
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
 /// The finding of a node that cannot reach a quorum. Other nodes may still have one.
 const NO_WRITES: &str = "no_writes";
+/// The finding for a member that has not responded to the node that ran the checkup.
+const NODE_DOWN: &str = "node_down";
 
 #[derive(Debug, clap::Args)]
 pub struct InitArgs {
@@ -260,7 +263,11 @@ async fn fetch_node_status(
 
 /// Prints the cluster's problems, most urgent first. Fails if one of them is critical.
 pub(super) async fn doctor(context: &Context) -> Result<(), CliError> {
-    let checkup = prefer_quorum_checkup(context, context.client.checkup().await?).await;
+    let mut checkup = prefer_quorum_checkup(context, context.client.checkup().await?).await;
+    if checkup.findings.iter().any(|finding| finding.code == NODE_DOWN) {
+        ask_members_directly(context, &mut checkup).await;
+    }
+
     context.output.result(&checkup, || format_checkup(&checkup))?;
     let critical = checkup.findings.iter().filter(|finding| finding.urgency == Urgency::Critical);
     match critical.count() {
@@ -287,6 +294,18 @@ async fn prefer_quorum_checkup(context: &Context, checkup: Checkup) -> Checkup {
         Some(Ok(other)) => other.impatient().checkup().await.unwrap_or(checkup),
         _ => checkup,
     }
+}
+
+/// Corrects `checkup` for the members that respond to this command, but not to the other nodes.
+async fn ask_members_directly(context: &Context, checkup: &mut Checkup) {
+    // Unlike the full status, this does not wait for a leader.
+    let known = context.client.ask::<Cluster>("/v1/cluster", &[("known", Some("true"))]);
+    let Ok(cluster) = known.await else { return };
+
+    let members = cluster.members.iter().map(|status| &status.member);
+    let requests = members.map(|member| fetch_node_status(context, member, MEMBER_TIMEOUT));
+    let statuses = join_all(requests).await;
+    correct_for_running_nodes(&mut checkup.findings, &link_reports(statuses.iter().flatten()));
 }
 
 fn format_checkup(checkup: &Checkup) -> String {

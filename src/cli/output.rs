@@ -14,6 +14,7 @@ use roost_client::client::model::{
     Cluster, InstanceCheck, NodeStatus, Payload, Service, Stat, full_name,
 };
 use roost_client::sdk::Instance;
+use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 
 /// The smallest clock offset that `status` reports.
 const CLOCK_OFFSET_WARNING_MS: u64 = 1_000;
@@ -431,8 +432,17 @@ pub(super) fn status_table(
             Some(format!("node {} is not ready: {reason}\n", status.state.node))
         });
 
-    let more: String = serves.chain(unready).collect();
+    let links = link_reports(digests.iter().flatten());
+    let links = between_running_nodes(&links)
+        .map(|(from, link)| format!("{}\n", escape_controls(&describe_link(from, link))));
+
+    let more: String = serves.chain(unready).chain(links).collect();
     out + &table_with_heading(heading, rows) + &more + &status_warnings(cluster)
+}
+
+/// Collects the broken links from the statuses that the members have reported.
+pub(super) fn link_reports<'a>(statuses: impl Iterator<Item = &'a NodeStatus>) -> LinkReports {
+    statuses.map(|status| (status.state.node, status.broken_links.clone())).collect()
 }
 
 /// Returns a warning line for each member that holds back the feature level or whose clock is off.

@@ -28,6 +28,7 @@ mod harness;
 mod hostile;
 mod kv;
 mod ledger;
+mod links;
 mod load;
 mod manual;
 mod members;

@@ -185,6 +185,24 @@ tests:
               summary: The cluster has elected 5 leaders in the last 15 minutes
               description: Check for a slow disk, an overloaded machine or an unreliable network.
               console: http://a/ui/
+  - name: a broken link is an alert only while the node at its other end is running
+    interval: 1m
+    input_series:
+      - {series: 'roost_cluster_info{job="roost", instance="a", cluster_id="one", role="voter"}', values: '1x10'}
+      - {series: 'roost_cluster_info{job="roost", instance="b", cluster_id="one", role="voter"}', values: '1x10'}
+      - {series: 'roost_node_id{job="roost", instance="a"}', values: '1x10'}
+      - {series: 'roost_node_id{job="roost", instance="b"}', values: '2x10'}
+      - {series: 'roost_broken_link{job="roost", instance="a", from="1", to="2", detour="4"}', values: '1x10'}
+      - {series: 'roost_broken_link{job="roost", instance="a", from="1", to="3", detour="none"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: RoostLinkBroken
+        exp_alerts:
+          - exp_labels: {severity: warning, job: roost, instance: a, cluster_id: one, from: "1", to: "2", detour: "4"}
+            exp_annotations:
+              summary: "Node 1 cannot reach node 2 (detour: 4)"
+              description: "Both nodes are running. Check the firewall rules and routes between their peer ports. `roost doctor` shows the cause."
+              console: http://a/ui/nodes
   - name: a copy of a node that two others refuse is one alert, which ends after an hour
     interval: 1m
     input_series:

@@ -7,11 +7,12 @@ use roost_cluster::node::{Addresses, MemberChange, UNASSIGNED_ID};
 use roost_core::api::{
     Checkup, Cluster, DiscoveredNodes, Done, Member, MemberStatus, NewAddresses,
 };
+use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
 use roost_core::types::{ClusterId, ClusterMode, NodeId, Zxid};
 
 use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
-use crate::services::admin::restart::{Voter, check_restart};
+use crate::services::admin::restart::{Voter, check_relaying, check_restart};
 
 fn validate_member(member: &Member) -> Result<(), ServiceError> {
     in_range("node", member.node, 1..=NODE_ID_MAX)?;
@@ -300,6 +301,9 @@ pub(crate) struct NodeMetrics {
     stalled_percent: Option<u64>,
     /// The node's metrics, with the same names as in `/metrics`.
     metrics: BTreeMap<String, f64>,
+    /// For each running member that the node cannot reach directly, a sentence that names the cause
+    /// and the detour.
+    broken_links: Vec<String>,
     /// Whether the node can safely be restarted now.
     restart: NodeRestart,
 }
@@ -340,14 +344,22 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
         })
         .collect();
 
+    let responses = facts.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?)));
+    let links: LinkReports =
+        responses.map(|(node, (facts, _))| (node, facts.broken_links.clone())).collect();
+
     let zxid = server.node().local().zxid();
     let nodes = facts.into_iter().map(|(node, answer)| {
-        let restart = match check_restart(node, &voters, status.obstacle.as_deref()) {
+        let checked = check_restart(node, &voters, status.obstacle.as_deref());
+        let restart = match checked.and_then(|why| check_relaying(node, &links).map(|()| why)) {
             Ok(why) => NodeRestart { safe: true, why, clients: None },
             Err(why) => NodeRestart { safe: false, why, clients: None },
         };
 
-        let mut body = NodeMetrics { node, restart, ..NodeMetrics::default() };
+        let own_links = between_running_nodes(&links).filter(|(from, _)| *from == node);
+        let broken_links = own_links.map(|(from, link)| describe_link(from, link)).collect();
+
+        let mut body = NodeMetrics { node, broken_links, restart, ..NodeMetrics::default() };
         match answer {
             Err(reason) => body.problem = Some(reason),
             Ok((facts, ahead_ms)) => {

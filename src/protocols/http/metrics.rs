@@ -14,6 +14,7 @@ use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, ServiceLoss};
 use roost_core::api::{LinkState, Sites};
 use roost_core::limits::HTTP_REQUESTS_MAX;
+use roost_core::types::{BrokenLink, NodeId};
 
 use crate::metrics::description;
 use crate::services::incidents::Outages;
@@ -66,13 +67,15 @@ impl Meters {
     ///
     /// Besides the request counters, the page has `gauges`, the services that have lost providers
     /// (`losing`) or receive no traffic (`outages`), and the `problems` that have no metric of
-    /// their own. `cluster` is the cluster ID and whether this node is a voter.
+    /// their own. `cluster` is the cluster ID and whether this node is a voter, and
+    /// `links` is this node's ID and its broken links.
     pub(crate) fn render(
         &self,
         gauges: Vec<Gauge>,
         (losing, outages): (&[ServiceLoss], &Outages),
         problems: &BTreeMap<&'static str, u64>,
         cluster: Option<(&str, bool)>,
+        links: (NodeId, &[BrokenLink]),
         sites: &Sites,
     ) -> String {
         let mut page = Page::default();
@@ -114,6 +117,7 @@ impl Meters {
             );
         }
 
+        page.write_broken_links(links);
         page.write_sites(sites);
         self.write_requests(&mut page);
         page.0 + "# EOF\n"
@@ -168,6 +172,21 @@ fn load(counter: &AtomicU64) -> u64 {
 struct Page(String);
 
 impl Page {
+    fn write_broken_links(&mut self, (from, links): (NodeId, &[BrokenLink])) {
+        self.write_header("roost_broken_link", "gauge");
+        for link in links {
+            let detour = match link.relays.as_deref() {
+                None => "none".to_owned(),
+                Some([]) => "reverse".to_owned(),
+                Some(relays) => relays.iter().map(NodeId::to_string).collect::<Vec<_>>().join(","),
+            };
+            let from = from.to_string();
+            let to = link.to.to_string();
+            let labels = [("from", from.as_str()), ("to", &to), ("detour", &detour)];
+            self.write_sample("roost_broken_link", &labels, 1.0);
+        }
+    }
+
     fn write_sites(&mut self, sites: &Sites) {
         let names = [
             "roost_site_reachable",
@@ -286,6 +305,7 @@ mod tests {
                 (&losing, &Outages::new()),
                 &problems,
                 Some(("c0ffee", true)),
+                (1, &[BrokenLink::new(3, String::new(), Some(vec![2, 4]))]),
                 &Sites::default(),
             )
         };
@@ -301,6 +321,7 @@ mod tests {
             "roost_zxid 7.0".to_owned(),
             r#"roost_cluster_info{cluster_id="c0ffee",role="voter"} 1.0"#.to_owned(),
             r#"roost_problems{problem="clocks"} 1.0"#.to_owned(),
+            r#"roost_broken_link{from="1",to="3",detour="2,4"} 1.0"#.to_owned(),
             r#"roost_service_providers_lost{service="a\"b\\\n"} 3.0"#.to_owned(),
             r#"roost_service_providers_left{service="a\"b\\\n"} 1.0"#.to_owned(),
             "roost_http_requests_under_way 0".to_owned(),

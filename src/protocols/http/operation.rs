@@ -27,6 +27,7 @@ pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     let addresses = server.0.extras.addresses.iter();
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
     body.not_ready = node.check_ready().err().map(|err| err.to_string());
+    body.broken_links = node.cluster().broken_links();
     answer::ok(zxid, &body)
 }
 
@@ -59,7 +60,7 @@ pub(crate) struct ReadyParams {
     stale: bool,
 }
 
-/// Readiness check: succeeds if the node knows a leader and has caught up.
+/// Readiness check: succeeds if the node can reach a leader and has caught up.
 #[utoipa::path(get, path = "/readyz", tag = "operation", params(ReadyParams),
     responses((status = 200, description = "The node is ready", body = Health)))]
 pub(crate) async fn readyz(
@@ -96,7 +97,8 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
         Ok(view) => super::sites::describe(node, &view).await,
         Err(_) => Sites::default(),
     };
-    let page = server.0.meters.render(gauges, services, &problems, cluster, &sites);
+    let links = (node.id(), &node.cluster().broken_links()[..]);
+    let page = server.0.meters.render(gauges, services, &problems, cluster, links, &sites);
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(answer::with_content_type(HeaderValue::from_static(content_type), page))
 }

@@ -1,5 +1,8 @@
 //! Decides whether a node can be restarted now without interrupting writes.
 
+use std::collections::BTreeSet;
+
+use roost_core::checkup::{LinkReports, between_running_nodes};
 use roost_core::types::NodeId;
 
 /// A node that lags by more log entries than this does not count towards the quorum.
@@ -62,9 +65,55 @@ pub(crate) fn check_restart(
     Err(problems.into_iter().chain([shortfall]).collect::<Vec<_>>().join(", "))
 }
 
+/// Fails with the reason if `node` relays connections that no other member could relay.
+pub(crate) fn check_relaying(node: NodeId, links: &LinkReports) -> Result<(), String> {
+    for (from, link) in between_running_nodes(links) {
+        let is_relay = link.relays.as_ref().is_some_and(|relays| relays.contains(&node));
+        if is_relay && !reachable_without(node, from, links).contains(&link.to) {
+            let to = link.to;
+            return Err(format!("node {from} can only reach node {to} through this node"));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the running members that `start` could reach if `stopped` were down.
+fn reachable_without(stopped: NodeId, start: NodeId, links: &LinkReports) -> BTreeSet<NodeId> {
+    let mut reached = BTreeSet::from([start]);
+    let mut pending = vec![start];
+
+    while let Some(from) = pending.pop() {
+        for to in links.keys().copied().filter(|to| *to != stopped) {
+            // A broken link still works if the other node opens the connections.
+            let broken = links[&from].iter().find(|link| link.to == to);
+            let works = broken.is_none_or(|link| link.relays.as_ref().is_some_and(Vec::is_empty));
+            if works && reached.insert(to) {
+                pending.push(to);
+            }
+        }
+    }
+    reached
+}
+
 #[cfg(test)]
 mod tests {
+    use roost_core::types::BrokenLink;
+
     use super::*;
+
+    #[test]
+    fn a_relay_can_restart_only_if_another_node_could_take_over() {
+        let through_2 = |to| vec![BrokenLink::new(to, String::new(), Some(vec![2]))];
+        let mut links = LinkReports::from([(1, through_2(3)), (2, vec![]), (3, through_2(1))]);
+        assert_eq!(
+            check_relaying(2, &links).unwrap_err(),
+            "node 1 can only reach node 3 through this node"
+        );
+        assert_eq!((check_relaying(1, &links), check_relaying(3, &links)), (Ok(()), Ok(())));
+
+        links.insert(4, Vec::new());
+        assert_eq!(check_relaying(2, &links), Ok(()));
+    }
 
     fn voter(node: NodeId, lag: u64) -> Voter {
         Voter { node, lag: Some(lag), is_reachable: true }

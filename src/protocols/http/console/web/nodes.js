@@ -85,6 +85,10 @@ const problems = ({ nodes }) =>
     .filter(({ problem }) => problem)
     .map(({ node, problem }) => html`<p><b>${words.node} ${node}:</b> ${linked(sentence(problem))} ${manualLink('OPERATIONS.md#replace-a-dead-machine')}</p>`);
 
+/** Says which nodes cannot reach each other, and which nodes relay their connections. */
+const brokenLinks = ({ nodes }) =>
+  nodes.flatMap((node) => node.broken_links ?? []).map((link) => html`<p>${badge('warn', words.brokenLink)} ${sentence(link)} ${manualLink('OPERATIONS.md#broken-links')}</p>`);
+
 /** Shows the cluster's mode and what it means. Nodes before version 0.7.0 do not report one. */
 export function modeNote(cluster) {
   const mode = cluster?.value?.mode;
@@ -111,6 +115,6 @@ export const nodes = {
   view: ({ known, cluster = known, nodes, samples }) => html`
     <h1>${words.title}</h1>
     ${modeNote(cluster)}
-    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? problems(nodes.value) : ''} ${steps()}</section>
+    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
     <section class="panel">${show(samples, charts)}</section>`,
 };

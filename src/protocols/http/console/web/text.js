@@ -615,6 +615,7 @@ export const text = {
     disk: 'Free disk',
     files: 'Open files',
     silent: 'unreachable',
+    brokenLink: 'broken link',
     unknown: 'unknown',
     restart: 'Safe to restart?',
     safe: 'Yes',
