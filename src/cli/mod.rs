@@ -280,7 +280,7 @@ pub async fn execute(args: Args) -> ExitCode {
         Command::Bench(args) => bench::execute(args, &global).await.map(|()| 0),
         Command::Dev(args) => dev::execute(args, &global).await.map(|()| 0),
         Command::Serve(args) if args.check => check_config(&args.config, &global).map(|()| 0),
-        Command::Serve(args) => serve::execute(&args, &global).await,
+        Command::Serve(args) => Ok(serve::execute(&args, &global).await),
         Command::Recover(args) => recover::execute(args, &global).await.map(|()| 0),
         Command::Prepare(args) => prepare::execute(&args, &global).map(|()| 0),
         Command::PrepareSecret(args) => prepare_secret::execute(&args, &global).await.map(|()| 0),

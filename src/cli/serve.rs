@@ -5,6 +5,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use roost::server::{self, NodeExit};
+use roost_net::log_queue;
 use roost_protocols::config::Config;
 
 use super::args::{GlobalArgs, ServeArgs};
@@ -16,7 +17,7 @@ use super::{manual, recover};
 const EXIT_NO_RESTART: u8 = 78;
 
 /// Runs the node, and returns the exit status.
-pub(super) async fn execute(args: &ServeArgs, global: &GlobalArgs) -> Result<u8, CliError> {
+pub(super) async fn execute(args: &ServeArgs, global: &GlobalArgs) -> u8 {
     let ServeArgs { config, closed, everywhere, stop_on_stdin_eof, .. } = args;
     let adapt = |config: &mut Config| {
         for section in closed {
@@ -32,21 +33,31 @@ pub(super) async fn execute(args: &ServeArgs, global: &GlobalArgs) -> Result<u8,
 
     let running =
         server::run_once(config, adapt, *stop_on_stdin_eof, manual::all(), recover::replay_log);
-    match running.await {
-        Ok(NodeExit::Stopped) => Ok(0),
+    let (error, status) = match running.await {
+        Ok(NodeExit::Stopped) => {
+            log_queue::finish(|| {});
+            return 0;
+        }
         Ok(NodeExit::Restart) => {
+            log_queue::finish(|| {});
+
             // The process keeps its id, so its supervisor sees no failure.
             let error = match program {
                 Ok(program) => Command::new(program).args(env::args_os().skip(1)).exec(),
                 Err(error) => error,
             };
-            Err(local(format!("the node cannot restart itself ({error}): start it again")))
+            (local(format!("the node cannot restart itself ({error}): start it again")), None)
         }
         // Tell systemd that restarting the node would not help.
         Err(exit) if exit.is_final && server::is_notifying() => {
-            CliError::Local(exit.why).report(global.json);
-            Ok(EXIT_NO_RESTART)
+            (CliError::Local(exit.why), Some(EXIT_NO_RESTART))
         }
-        Err(exit) => Err(CliError::Local(exit.why)),
-    }
+        Err(exit) => (CliError::Local(exit.why), None),
+    };
+
+    // Report the error here, so that the process exits even if standard error blocks.
+    let status = status.unwrap_or(error.exit_code());
+    let as_json = global.json;
+    log_queue::finish(move || error.report(as_json));
+    status
 }

@@ -9,6 +9,8 @@ pub mod allocator;
 pub mod clock;
 mod compat;
 #[cfg(feature = "server")]
+pub mod log_queue;
+#[cfg(feature = "server")]
 pub mod log_throttle;
 #[cfg(feature = "server")]
 pub mod overload;

@@ -8,8 +8,11 @@
 
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
+use std::io::{self, Write};
 use std::panic;
 use std::thread;
+
+use crate::log_queue::{self, QueuedStderr};
 
 tokio::task_local! {
     /// Set in tasks where a panic should only close one client's connection.
@@ -25,22 +28,26 @@ pub fn for_one_client<T>(work: impl Future<Output = T>) -> impl Future<Output = 
 /// Installs a panic hook that prints the cause and exits the process, except for panics inside
 /// [`for_one_client`].
 pub fn exit_on_panic() {
-    let default_hook = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
-        if ONE_CLIENT.try_with(|()| ()).is_ok() {
-            return default_hook(panic);
-        }
-
         let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
         let thread = thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
         let reason = panic_message(panic.payload());
-        eprintln!("roost: the node cannot continue: thread {name} panicked{place}: {reason}");
+        let mut report = format!("thread {name} panicked{place}: {reason}\n");
 
         let trace = Backtrace::capture();
         if trace.status() == BacktraceStatus::Captured {
-            eprintln!("{trace}");
+            report += &format!("{trace}\n");
         }
+
+        if ONE_CLIENT.try_with(|()| ()).is_ok() {
+            let _ = QueuedStderr.write_all(report.as_bytes());
+            return;
+        }
+        log_queue::finish(move || {
+            // Unlike `eprint!`, this cannot panic again.
+            let _ = write!(io::stderr(), "roost: the node cannot continue: {report}");
+        });
 
         // Skip the graceful shutdown, which might wait for the very task that panicked. The disk is
         // left in the same state as after a crash.

@@ -33,6 +33,7 @@ use roost_core::checkup::Certificate;
 use roost_core::identity::SuperDigest;
 use roost_core::limits::HTTP_DRAIN_MS_MAX;
 use roost_core::types::{Member, parse_address};
+use roost_net::log_queue::{self, QueuedStderr};
 use roost_net::panics;
 use roost_net::process;
 use roost_net::threads::{PoolSizes, Threads};
@@ -88,7 +89,10 @@ pub async fn run(
 ) -> Result<(), StartError> {
     let replay: ReplayLog =
         |_| Err("a recovery is pending: run `roost serve` once".to_owned().into());
-    match run_once(config, adapt, stop_on_stdin_eof, manual, replay).await? {
+    let outcome = run_once(config, adapt, stop_on_stdin_eof, manual, replay).await;
+    log_queue::finish(|| {});
+
+    match outcome? {
         NodeExit::Stopped => Ok(()),
         NodeExit::Restart => Err("the node's id is changing: start it again".to_owned().into()),
     }
@@ -104,7 +108,8 @@ pub enum NodeExit {
     Restart,
 }
 
-/// Like [`run`], for a caller that can restart the process and recover a cluster.
+/// Like [`run`], for a caller that can restart the process and recover a cluster. The caller has to
+/// write the last lines of the log, with [`log_queue::finish`].
 #[doc(hidden)]
 pub async fn run_once(
     config: &Path,
@@ -122,8 +127,9 @@ pub async fn run_once(
 
     let filter = filter::from_config(&config.log).map_err(StartError::permanent)?;
     let is_terminal = std::io::stderr().is_terminal();
+    log_queue::start().map_err(|err| format!("cannot start the thread for the log: {err}"))?;
     let log_layer =
-        tracing_subscriber::fmt::layer().with_ansi(is_terminal).with_writer(std::io::stderr);
+        tracing_subscriber::fmt::layer().with_ansi(is_terminal).with_writer(|| QueuedStderr);
     // A subscriber is only installed already in tests, so ignore the error.
     let _ = tracing_subscriber::registry()
         .with(log_layer)

@@ -30,6 +30,7 @@ mod kv;
 mod ledger;
 mod links;
 mod load;
+mod logging;
 mod manual;
 mod members;
 mod mirror;

@@ -266,6 +266,13 @@ pub const FOLDER_TXNS_PER_SCAN_MAX: usize = 20;
 /// then writes the time to the log. A leader change can extend a TTL by this much.
 pub const CLOCK_UNWRITTEN_MS_MAX: u64 = 5_000;
 
+/// Maximum size of the log lines that wait for standard error, in bytes. Additional lines are
+/// dropped and counted.
+pub const STDERR_QUEUE_BYTES_MAX: usize = 1 << 20;
+/// How long a node that exits waits for standard error to accept its last lines, in ms. It then
+/// exits without them.
+pub const STDERR_FLUSH_MS_MAX: u64 = 2_000;
+
 /// Maximum size of a frame between nodes, in bytes. Receiving a larger frame closes the connection.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 << 20;
 /// Maximum payload of a message between nodes, in bytes: the frame size minus the header. Larger
@@ -282,6 +289,9 @@ pub const PEER_IN_FLIGHT_MAX: usize = 256;
 /// Maximum size of the send queue of one connection between nodes, in bytes. The sender waits while
 /// the queue is full. A larger message is sent on its own.
 pub const PEER_QUEUE_BYTES_MAX: usize = 4 << 20;
+/// Maximum amount of unsent data that the kernel buffers for a connection between nodes, in bytes.
+/// The sender waits, and thereby sees whether a slow link makes progress.
+pub const PEER_UNSENT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of inbound connections from other nodes. Additional connections are closed
 /// immediately.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
@@ -308,6 +318,9 @@ pub const RELAY_HOPS_MAX: usize = 6;
 /// Maximum number of tunnels of other nodes that a node relays or accepts. Additional tunnels are
 /// closed immediately.
 pub const RELAY_TUNNELS_MAX: usize = 256;
+/// Maximum size of the send queue of each hop of a tunnel, in bytes. The sender waits while the
+/// queue is full.
+pub const RELAY_QUEUE_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of unused connections that a node keeps open for a member that cannot connect to
 /// it. If more arrive, the member closes the oldest.
 pub const RELAY_CALLBACKS_MAX: usize = 4;

@@ -6,6 +6,7 @@ use roost_core::limits::{
     FILTERS_MAX, OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX, SUBSCRIPTIONS_MAX,
 };
 use roost_core::types::{Silence, Zxid};
+use roost_net::log_queue;
 
 use crate::node::apply::applier::{Applier, OperationStats};
 use crate::node::apply::spread;
@@ -151,6 +152,7 @@ impl NodeMonitoring<'_> {
             ("roost_watch_overflows", watches.overflows as f64),
             ("roost_audit_lines", audit_lines.total as f64),
             ("roost_audit_dropped", audit_lines.dropped as f64),
+            ("roost_stderr_dropped", log_queue::dropped_lines() as f64),
             ("roost_policy_denied", denied.load(Ordering::Relaxed) as f64),
             ("roost_policy_observed", observed.load(Ordering::Relaxed) as f64),
             ("roost_backup_last_seconds", backup_s),
