@@ -15,6 +15,7 @@ use tokio_util::task::TaskTracker;
 
 use roost_core::limits::{
     PEER_BACKOFF_MS_MAX, PEER_BACKOFF_MS_MIN, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX,
+    PEER_QUEUE_BYTES_MAX,
 };
 use roost_core::types::{NodeId, opaque};
 use roost_net::threads::boxed;
@@ -25,6 +26,7 @@ use super::handshake::{Established, NodeIdentity, initiate_handshake};
 use super::message::{CallKind, Message, PeerError};
 use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
+use super::progress::TransferProgress;
 use super::stream::{self, StreamReceiver, StreamSender};
 
 /// Checks that the remote process is the intended node, given the start (incarnation) that it
@@ -43,6 +45,7 @@ pub struct Peer {
 struct Shared {
     dialer: Dialer,
     link: Arc<Mutex<Link>>,
+    progress: TransferProgress,
 
     /// Limits the number of calls in flight.
     slots: Arc<Semaphore>,
@@ -79,6 +82,7 @@ impl Peer {
         let shared = Shared {
             dialer,
             link: Arc::default(),
+            progress: TransferProgress::default(),
             slots: Arc::new(Semaphore::new(PEER_IN_FLIGHT_MAX)),
             tasks: TaskTracker::new(),
             calls: shutdown.child_token().drop_guard(),
@@ -105,17 +109,17 @@ impl Peer {
 
     /// Like [`Peer::call`], but returns a future for the response as soon as the request is queued.
     /// Requests are sent in the order in which they were queued. `timeout` applies separately to
-    /// queuing and to waiting for the response.
+    /// queuing and to waiting for the response. It starts again whenever the connection makes
+    /// progress, so that large requests get through a slow link.
     pub async fn begin(
         &self,
         kind: CallKind,
         payload: Bytes,
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
-        let sending = tokio::time::timeout(timeout, self.shared.send(kind, payload));
-        let pending = sending.await.unwrap_or(Err(PeerError::Timeout))?;
-        let response = tokio::time::timeout(timeout, pending.wait_for_response());
-        Ok(async { response.await.unwrap_or(Err(PeerError::Timeout)) })
+        let progress = self.shared.progress.clone();
+        let pending = progress.unless_stalled(timeout, self.shared.send(kind, payload)).await?;
+        Ok(async move { progress.unless_stalled(timeout, pending.wait_for_response()).await })
     }
 
     /// Returns whether the connection for calls is open or being opened.
@@ -172,7 +176,7 @@ impl Peer {
         let Shared { dialer, tasks, shutdown, .. } = &*self.shared;
         let opening = shutdown.run_until_cancelled(dialer.dial(Some(kind)));
         let opened = opening.await.unwrap_or(Err(PeerError::Stopping))?;
-        Ok(stream::start(opened, tasks, shutdown.clone()))
+        Ok(stream::start(kind, opened, tasks, shutdown.clone()))
     }
 
     /// Closes all connections and waits for their tasks to exit.
@@ -254,8 +258,9 @@ impl Shared {
             return Err(error.clone());
         }
 
-        let (outbox, queue) = outbox();
-        let connection = Arc::new(Connection { outbox, calls: Mutex::default() });
+        let (outbox, queue) = outbox(PEER_QUEUE_BYTES_MAX);
+        let progress = self.progress.clone();
+        let connection = Arc::new(Connection { outbox, calls: Mutex::default(), progress });
         link.connection = Some(connection.clone());
 
         let stop = self.calls.token().clone();
@@ -280,6 +285,7 @@ async fn drive(
     let run = async {
         let Established { mut reader, mut writer, start, abandoned } = dialer.dial(None).await?;
         was_open = true;
+        writer.progress = Some(connection.progress.clone());
 
         let read = connection.read_responses(&mut reader, || dialer.check(start));
         let write = async { Ok(writer.drain(&mut queue).await?) };
@@ -303,6 +309,7 @@ async fn drive(
 struct Connection {
     outbox: Outbox,
     calls: Mutex<Calls>,
+    progress: TransferProgress,
 }
 
 #[derive(Default)]
@@ -381,6 +388,8 @@ impl Connection {
                 Some(Message::Ping) => continue,
                 _ => return Err(PeerError::unexpected_message()),
             };
+
+            self.progress.record();
 
             // The caller may have timed out or been dropped.
             if let Some(waiting) = self.calls.lock().waiting.remove(&id) {

@@ -16,7 +16,7 @@
 //!   allocated for bytes that have arrived. A client without the secret can make a node buffer at
 //!   most one handshake frame per connection, until the handshake times out.
 //! - Each connection is driven by one task, which owns the socket. When the task exits, all pending
-//!   calls on the connection fail immediately. No call waits longer than its own timeout.
+//!   calls on the connection fail immediately. Every call has a timeout.
 //! - An idle node sends a ping every second, so a connection whose packets are being dropped is
 //!   replaced within seconds. TCP alone would take minutes. Pings never wait for handlers.
 //! - Every queue is bounded (see `limits.rs`). A full queue applies backpressure to the sender,
@@ -35,6 +35,7 @@ mod handshake;
 mod message;
 mod net;
 mod outbox;
+mod progress;
 mod rejection;
 mod resolver;
 mod routing;

@@ -10,10 +10,11 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
 
-use roost_core::limits::{PEER_PING_MS, PEER_QUEUE_BYTES_MAX};
+use roost_core::limits::PEER_PING_MS;
 
 use super::frame::{FRAME_HEADER_BYTES, frame_header};
 use super::message::Message;
+use super::progress::TransferProgress;
 
 /// The approximate size in bytes of a queued message, excluding its payload.
 const MESSAGE_BYTES: usize = 64;
@@ -28,36 +29,39 @@ const PAYLOAD_BYTES_COPIED_MAX: usize = 16 << 10;
 pub(super) struct Outbox {
     messages: mpsc::UnboundedSender<Message>,
     capacity: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
 /// The receiving end of the queue. Dropping it makes all further pushes fail.
 pub(super) struct Queue {
     messages: mpsc::UnboundedReceiver<Message>,
     capacity: Arc<Semaphore>,
+    bytes_max: usize,
 }
 
-/// Creates a queue that holds at most `PEER_QUEUE_BYTES_MAX` bytes.
-pub(super) fn outbox() -> (Outbox, Queue) {
+/// Creates a queue that holds at most `bytes_max` bytes.
+pub(super) fn outbox(bytes_max: usize) -> (Outbox, Queue) {
     // The channel can be unbounded because the semaphore bounds it.
     let (sender, receiver) = mpsc::unbounded_channel();
-    let capacity = Arc::new(Semaphore::new(PEER_QUEUE_BYTES_MAX));
+    let capacity = Arc::new(Semaphore::new(bytes_max));
     (
-        Outbox { messages: sender, capacity: capacity.clone() },
-        Queue { messages: receiver, capacity },
+        Outbox { messages: sender, capacity: capacity.clone(), bytes_max },
+        Queue { messages: receiver, capacity, bytes_max },
     )
 }
 
 /// Returns the capacity that `message` takes up. It is capped so that any message fits into an
 /// empty queue.
-fn cost(message: &Message) -> usize {
-    (message.payload_bytes() + MESSAGE_BYTES).min(PEER_QUEUE_BYTES_MAX)
+fn cost(message: &Message, bytes_max: usize) -> usize {
+    (message.payload_bytes() + MESSAGE_BYTES).min(bytes_max)
 }
 
 impl Outbox {
     /// Waits for capacity and queues `message`. Returns `None` if the connection is closed. Cancel
     /// safe.
     pub(super) async fn push(&self, message: Message) -> Option<()> {
-        let permit = self.capacity.acquire_many(cost(&message) as u32).await.ok()?;
+        let permit =
+            self.capacity.acquire_many(cost(&message, self.bytes_max) as u32).await.ok()?;
         self.messages.send(message).ok()?;
         // The writer releases the capacity after it has written the message.
         permit.forget();
@@ -75,11 +79,13 @@ impl Drop for Queue {
 pub(super) struct FrameWriter<W> {
     pub(super) io: W,
     buffer: BytesMut,
+    /// Told whenever a part of a large write has been sent.
+    pub(super) progress: Option<TransferProgress>,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub(super) fn new(io: W) -> FrameWriter<W> {
-        FrameWriter { io, buffer: BytesMut::new() }
+        FrameWriter { io, buffer: BytesMut::new(), progress: None }
     }
 
     pub(super) async fn write_body(&mut self, body: &[u8]) -> io::Result<()> {
@@ -132,7 +138,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         let mut spent = 0;
         let mut next = Some(first);
         while let Some(message) = next {
-            spent += cost(&message);
+            spent += cost(&message, queue.bytes_max);
             self.buffer_message(message).await?;
             if self.buffer.len() >= WRITE_BYTES {
                 break;
@@ -166,7 +172,17 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes the buffer followed by `payload` in a single vectored write, because each system call
     /// may wake up the remote node.
     async fn flush(&mut self, payload: Bytes) -> io::Result<()> {
-        self.io.write_all_buf(&mut self.buffer.chunk().chain(payload)).await?;
+        let mut unsent = self.buffer.chunk().chain(payload);
+        let is_large = unsent.remaining() >= PAYLOAD_BYTES_COPIED_MAX;
+        while unsent.has_remaining() {
+            if self.io.write_buf(&mut unsent).await? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            if is_large && let Some(progress) = &self.progress {
+                progress.record();
+            }
+        }
+
         self.buffer.clear();
         self.io.flush().await
     }
@@ -218,7 +234,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_payload_shares_a_write_with_earlier_messages() {
         let writes = WriteCounter::default();
-        let (outbox, mut queue) = outbox();
+        let (outbox, mut queue) = outbox(1 << 20);
         outbox.push(Message::Item(Bytes::from("small"))).await.unwrap();
         let large = Bytes::from(vec![0; PAYLOAD_BYTES_COPIED_MAX]);
         outbox.push(Message::Item(large)).await.unwrap();
@@ -231,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn a_response_is_batched_only_while_other_calls_are_in_flight() {
         let writes = WriteCounter::default();
-        let (outbox, mut queue) = outbox();
+        let (outbox, mut queue) = outbox(1 << 20);
         let mut writer = FrameWriter::new(writes.clone());
         let mut writing = std::pin::pin!(writer.drain(&mut queue));
         let response = |id| Message::Response { id, payload: Bytes::new() };

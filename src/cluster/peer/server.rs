@@ -12,7 +12,9 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use roost_core::limits::{PEER_CONNECTIONS_MAX, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
+use roost_core::limits::{
+    PEER_CONNECTIONS_MAX, PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX, PEER_QUEUE_BYTES_MAX,
+};
 use roost_net::log_throttle::LogThrottle;
 use roost_net::panics::for_one_client;
 use roost_net::threads::boxed;
@@ -163,7 +165,8 @@ impl Server {
                 tracing::debug!(remote, node = hello.from, %error, "the connection from another node was closed");
             }
             Some(kind) => {
-                let (sender, receiver) = stream::start(opened, &self.tasks, self.shutdown.clone());
+                let (sender, receiver) =
+                    stream::start(kind, opened, &self.tasks, self.shutdown.clone());
                 self.handler.stream(&hello, kind, sender, receiver).await;
             }
         }
@@ -172,7 +175,7 @@ impl Server {
     /// Serves calls until the connection is lost, and returns the reason.
     async fn serve_calls(&self, opened: Established, caller: &Hello) -> PeerError {
         let Established { mut reader, mut writer, .. } = opened;
-        let (outbox, mut queue) = outbox();
+        let (outbox, mut queue) = outbox(PEER_QUEUE_BYTES_MAX);
         let write = async { Ok(writer.drain(&mut queue).await?) };
         match tokio::try_join!(self.dispatch_calls(&mut reader, caller, outbox), write) {
             Err(error) => error,

@@ -15,12 +15,14 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use roost_core::limits::{PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS};
+use roost_core::limits::{
+    PEER_PAYLOAD_BYTES_MAX, PEER_PING_MS, PEER_QUEUE_BYTES_MAX, RELAY_QUEUE_BYTES_MAX,
+};
 use roost_net::threads::boxed;
 
 use super::frame::FrameReader;
 use super::handshake::Established;
-use super::message::{Message, PeerError};
+use super::message::{CallKind, Message, PeerError};
 use super::outbox::{FrameWriter, Outbox, Queue, outbox};
 
 /// The number of socket reads that are buffered for the receiver before backpressure reaches the
@@ -86,11 +88,15 @@ fn close_reason(failure: &OnceLock<PeerError>) -> PeerError {
 /// Turns a connection into a stream. The connection's task runs until the stream closes or
 /// `shutdown` is cancelled.
 pub(super) fn start(
+    kind: CallKind,
     opened: Established,
     tasks: &TaskTracker,
     shutdown: CancellationToken,
 ) -> (StreamSender, StreamReceiver) {
-    let (outbox, queue) = outbox();
+    // A tunnel's user has a queue of its own. Large ones on the way would hide its progress.
+    let is_tunnel = matches!(kind, CallKind::Relay | CallKind::Callback);
+    let (outbox, queue) =
+        outbox(if is_tunnel { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
     let sender = StreamSender { outbox, failure: failure.clone() };

@@ -29,7 +29,8 @@ use super::wire::{self, Wire};
 use crate::peer::{CallKind, Peer};
 
 /// How long a follower may take to persist entries. With openraft's default of one heartbeat
-/// interval, a slow disk or link would never acknowledge anything.
+/// interval, a slow disk would never acknowledge anything. The time in which entries are still
+/// moving over a slow link does not count.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;

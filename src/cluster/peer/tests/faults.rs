@@ -58,6 +58,31 @@ async fn a_call_can_outlast_the_idle_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_queued_call_times_out_only_without_progress() {
+    let links = MemoryLinks::default();
+    let node = Node::start(&links.at("b"), "b", 2).await;
+    let peer = memory_peer(&links, &CancellationToken::new());
+    echo(&peer, b"connected").await.unwrap();
+
+    // The link now carries 256 KiB per second, so each request takes longer than its timeout.
+    links.set_delay("a", "b", Duration::from_secs(1));
+    let timeout = Duration::from_secs(10);
+    let large = Bytes::from(vec![0; 4 << 20]);
+    let mut responses = Vec::new();
+    for _ in 0..3 {
+        responses.push(peer.begin(CallKind::Status, large.clone(), timeout).await.unwrap());
+    }
+    for response in responses.into_iter().rev() {
+        assert_eq!(response.await, Ok(Bytes::from("hello 1")));
+    }
+
+    // Pings keep the connection open while the handler hangs, but they are not progress.
+    let hanging = peer.begin(CallKind::Append, large, timeout).await.unwrap();
+    assert_eq!(hanging.await, Err(PeerError::Timeout));
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_delay_is_paid_once_in_each_direction() {
     let links = MemoryLinks::default();
     let node = Node::start(&links.at("b"), "b", 2).await;
