@@ -1,0 +1,1 @@
+"""The parts of topologies.py, which measures clusters on networks that only partly work."""
