@@ -237,6 +237,10 @@ chaos() {
         in_turn 180 $family roost --workload $workload --seed "$seed" --faults $family --duration 14s
     done
     in_turn 180 five roost --workload set --schedule scripts/schedules/five.txt
+    # Partial partitions that last long enough to tell a slow recovery from none.
+    for schedule in partial partial-five ${long:+partial-one-way}; do
+        in_mode strict 180 "$schedule" roost --workload progress --schedule "scripts/schedules/$schedule.txt"
+    done
     in_mode strict 180 replace roost-automatic --workload register --schedule scripts/schedules/replace.txt
     for schedule in namespaces switch; do
         if [ "$(id -u)" != 0 ] || ! command -v nft >/dev/null || ! command -v ip >/dev/null; then

@@ -11,7 +11,7 @@ use crate::check::session::{SessionHistory, check_liveness, ghost_us};
 use crate::check::watch::{Notification, WatchedWrite};
 use crate::check::{
     ActivityRequirement, Verdict, check_activity, listing, lock, lock_state, monotonic, multi,
-    recovery, session, set, steering, watch, wgl, witness,
+    progress, recovery, session, set, steering, watch, wgl, witness,
 };
 use crate::fault::NemesisReport;
 use crate::history::kv::{KvCall, KvOp, KvResponse};
@@ -72,6 +72,8 @@ pub const RECOVERY: &str = "undo and restore bring back data, and only data";
 pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
 /// Verdict name for the check that a run of the mixed workload skipped none of its cases.
 pub const COVERED: &str = "every lock, command and round was covered";
+/// Verdict name for `check::progress`.
+pub const PROGRESS: &str = "a connected majority accepts writes";
 
 impl RunResult {
     fn add_verdict(&mut self, name: &str, verdict: Verdict) {
@@ -91,6 +93,20 @@ impl RunResult {
     /// run. `has_other_activity` is the workload's own additional condition.
     fn check_activity(&mut self, requests: &[Request], has_other_activity: bool) {
         self.judge_activity(requests, has_other_activity);
+        self.count_requests(requests);
+    }
+
+    /// Like `check_activity`, for a workload that measures unanswered requests. If those made a run
+    /// inconclusive, a comparison would omit the worst runs of the least available targets.
+    fn check_activity_despite_timeouts(&mut self, requests: &[Request], has_other_activity: bool) {
+        let as_failed = |request: &Request| match request.result {
+            RequestOutcome::Unknown => Request { result: RequestOutcome::Failed, ..*request },
+            _ => *request,
+        };
+        self.judge_activity(
+            &requests.iter().map(as_failed).collect::<Vec<_>>(),
+            has_other_activity,
+        );
         self.count_requests(requests);
     }
 
@@ -159,14 +175,7 @@ pub fn registry(events: &[TimedEvent], result: &mut RunResult) {
         .collect();
     let measures = measure(events, &result.frame, &result.bands);
 
-    // Unanswered requests are part of what this workload measures. If they made a run
-    // inconclusive, a comparison would omit the worst runs of the least available targets.
-    let as_failed = |request: &Request| match request.result {
-        RequestOutcome::Unknown => Request { result: RequestOutcome::Failed, ..*request },
-        _ => *request,
-    };
-    result.judge_activity(&requests.iter().map(as_failed).collect::<Vec<_>>(), measures.calls > 0);
-    result.count_requests(&requests);
+    result.check_activity_despite_timeouts(&requests, measures.calls > 0);
 
     let lost = measures.lost.iter();
     let lost = lost
@@ -236,6 +245,24 @@ pub fn session(recorded: &sessions::Recorded, result: &mut RunResult) {
 pub fn watch(recorded: &watches::Recorded, result: &mut RunResult) {
     result.check_activity(&requests(&recorded.writes), true);
     judge_streams(recorded, result);
+}
+
+/// Evaluates a run of the progress workload.
+pub fn progress(writes: &[Op<u64, ()>], result: &mut RunResult) {
+    let gaps = progress::find_gaps(writes, &result.bands, result.frame.nodes);
+    let verdict = progress::check(&gaps, GRACE_US);
+
+    // If the cluster has stopped, the lack of responses is the finding, and no reason to doubt it.
+    result.check_activity_despite_timeouts(&requests(writes), true);
+    if verdict.is_violated() {
+        result.add_verdict(ENOUGH, Verdict::Ok);
+    }
+    result.add_verdict(PROGRESS, verdict);
+
+    let longest_us = gaps.iter().map(progress::Gap::duration_us).max().unwrap_or(0);
+    result
+        .figures
+        .insert("longest pause of a connected node, in ms".into(), (longest_us / 1_000) as f64);
 }
 
 /// Evaluates a run of the mixed workload.
@@ -392,6 +419,17 @@ mod tests {
 
         faults(nemesis_report(&[], 0), &mut run);
         assert!(run.verdicts["faults acted"].is_ok(), "no faults were requested");
+    }
+
+    #[test]
+    fn a_cluster_that_stops_is_a_violation_and_not_inconclusive() {
+        let mut run = result("roost", 0, &[]);
+        run.bands.clear();
+        let writes = crate::check::progress::tests::writes(3, &[1, 2, 3], 2..31);
+
+        super::progress(&writes, &mut run);
+        assert!(run.verdicts[super::PROGRESS].is_violated());
+        assert!(!run.is_inconclusive() && !run.is_success());
     }
 
     #[test]

@@ -19,7 +19,9 @@ use crate::judge;
 use crate::net::Links;
 use crate::schedule::Schedule;
 use crate::target::{Cluster, System};
-use crate::workload::{Workload, World, lock, mixed, register, registry, session, set, watch};
+use crate::workload::{
+    Workload, World, lock, mixed, progress, register, registry, session, set, watch,
+};
 
 pub use crate::fault::FaultSpan;
 
@@ -290,6 +292,13 @@ async fn run_workload(
             judge::faults(faults?, result);
             save(history, std::slice::from_ref(&recorded)).map_err(with_path)?;
             judge::mixed(&recorded, result);
+        }
+        Workload::Progress => {
+            let (writes, faults) = tokio::join!(progress::run(world), nemesis);
+            let writes = writes?;
+            judge::faults(faults?, result);
+            save(history, &writes).map_err(with_path)?;
+            judge::progress(&writes, result);
         }
     }
     Ok(())

@@ -2,9 +2,10 @@
 //! nodes had a quorum. Nothing here depends on what a registry did or reported.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use crate::fault::FaultSpan;
-use crate::schedule::{End, Fault, Network};
+use crate::schedule::{End, Family, Fault, Network};
 
 /// A node's situation while links are cut or nodes are down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +22,8 @@ struct Phase {
     with_quorum: BTreeSet<u8>,
     /// Whether any link is cut or any node is down.
     has_outage: bool,
+    /// The nodes through which the clients of their own site are guaranteed to be able to write.
+    must_progress: BTreeSet<u8>,
 }
 
 impl Phase {
@@ -38,8 +41,16 @@ impl Phase {
 
         let with_quorum = network.nodes_with_quorum(&running, nodes);
         let has_outage = running.len() < usize::from(nodes)
-            || network.faulty_links().any(|(_, _, link)| link.is_cut);
-        Phase { from_us: from_ms * 1_000, network, running, with_quorum, has_outage }
+            || network.faulty_links().any(|(_, _, link)| link.is_cut || link.is_blocked);
+
+        let mut must_progress = BTreeSet::new();
+        if faults.iter().all(is_clean_outage) {
+            let voters = &running - &doubtful_voters(from_ms, bands, nodes);
+            must_progress = network.nodes_with_quorum(&voters, nodes);
+            must_progress.retain(|node| network.is_open(End::Site(*node), End::Node(*node)));
+        }
+
+        Phase { from_us: from_ms * 1_000, network, running, with_quorum, has_outage, must_progress }
     }
 
     fn side(&self, node: u8) -> Option<Side> {
@@ -49,6 +60,32 @@ impl Phase {
             if self.with_quorum.contains(&node) { Side::WithQuorum } else { Side::WithoutQuorum };
         (self.has_outage && is_reachable).then_some(side)
     }
+}
+
+/// Returns whether `fault` only stops nodes or links completely, instead of degrading them.
+fn is_clean_outage(fault: &Fault) -> bool {
+    fault.keeps_down()
+        || matches!(
+            fault,
+            Fault::Pause(_)
+                | Fault::Partition(_)
+                | Fault::OneWay { .. }
+                | Fault::Block { .. }
+                | Fault::Bridge(_)
+                | Fault::Ring
+        )
+}
+
+/// Returns the nodes that may have exited or lost their membership because of a fault that started
+/// by `at_ms`. The faults do not show when such a node becomes a working voter again.
+fn doubtful_voters(at_ms: u64, bands: &[FaultSpan], nodes: u8) -> BTreeSet<u8> {
+    let started = bands.iter().filter(|band| band.from_ms <= at_ms);
+    let faults = started.filter_map(|band| band.fault.parse::<Fault>().ok());
+    let lasting = faults.filter(|fault| {
+        fault.family() == Family::Damage
+            || matches!(fault, Fault::Leave(_) | Fault::FsyncFail(_) | Fault::DiskFull(_))
+    });
+    lasting.flat_map(|fault| fault.nodes(nodes)).collect()
 }
 
 /// The state of the network and the nodes over time.
@@ -80,6 +117,18 @@ impl Conditions {
         with_quorum.iter().any(|node| network.is_open(End::Site(site), End::Node(*node)))
     }
 
+    /// Returns the periods, in µs, in which writes through `node` must succeed. No fault starts or
+    /// ends within a period.
+    pub(super) fn periods_of_progress(&self, node: u8) -> Vec<Range<u64>> {
+        let ends = self.phases.iter().skip(1).map(|next| next.from_us).chain([u64::MAX]);
+        self.phases
+            .iter()
+            .zip(ends)
+            .filter(|(phase, _)| phase.must_progress.contains(&node))
+            .map(|(phase, until_us)| phase.from_us..until_us)
+            .collect()
+    }
+
     /// Returns the side that `node` was on from `from_us` until `until_us`. Returns `None` if the
     /// side changed, if there was no outage, or if the node's own site could not reach the node.
     pub(super) fn side_throughout(&self, node: u8, from_us: u64, until_us: u64) -> Option<Side> {
@@ -96,7 +145,7 @@ mod tests {
     use super::Side::{WithQuorum, WithoutQuorum};
 
     #[test]
-    fn a_node_has_a_quorum_if_a_possible_leader_connects_it_to_a_majority() {
+    fn a_node_has_a_quorum_if_working_links_connect_it_to_a_majority() {
         let sides = |fault: &str| {
             let conditions = Conditions::new(&[band(1, 3, fault)], 3);
             [1, 2, 3].map(|node| conditions.side_throughout(node, SECOND, 2 * SECOND))

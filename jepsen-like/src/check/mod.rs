@@ -20,6 +20,7 @@
 //! | `watch` | a subscriber sees the history in order, without gaps or duplicates |
 //! | `multi` | every read sees all writes of a transaction or none |
 //! | `listing` | an instance is listed for as long as its session lasts, and no longer |
+//! | `progress` | every node of a connected majority accepts writes |
 //!
 //! `registry`, `callers` and `views` give no verdicts. They measure the impact on consumers.
 //!
@@ -37,6 +38,7 @@ pub mod lock;
 pub mod lock_state;
 pub mod monotonic;
 pub mod multi;
+pub mod progress;
 pub mod recovery;
 pub mod registry;
 pub mod session;

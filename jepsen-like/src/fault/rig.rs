@@ -11,7 +11,7 @@ use super::trace::Trace;
 use super::volume::Volume;
 use super::{Kit, clock};
 use crate::net::Links;
-use crate::schedule::{Family, Network, Schedule};
+use crate::schedule::{Family, Fault, Network, Schedule};
 use crate::target::{NodeEnv, Placement, System};
 
 /// How the nodes are connected.
@@ -71,6 +71,9 @@ impl Rig {
         if net != Net::Proxies {
             if !system.can_live_elsewhere() {
                 return Err(format!("{} cannot run in network namespaces", system.name()));
+            }
+            if schedule.steps.iter().any(|step| matches!(step.fault, Fault::Block { .. })) {
+                return Err("`block` requires --net proxies".into());
             }
             let switched = (net == Net::Switch).then_some(links);
             rig.namespaces = Some(Namespaces::create(schedule.nodes, switched)?);

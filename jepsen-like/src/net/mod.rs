@@ -13,6 +13,7 @@
 //! - *Cut*: data is held back and delivered when the link heals, as TCP retransmission would do.
 //!   The endpoints see silence, not an error. A new connection is accepted, but reset unless the
 //!   link heals within a second, which mimics a connect timeout.
+//! - *Block*: like a cut in both directions, but only for the connections that one end has opened.
 //! - *Delay, jitter*: data is delayed but stays in order. The link buffers about one TCP window.
 //! - *Low bandwidth*: all connections on the link share one queue.
 //! - *Loss*: a lost segment arrives 200 ms late and holds up everything behind it.

@@ -167,11 +167,11 @@ async fn connect(
     retry_for: Option<Duration>,
 ) {
     let mut state = links.watch();
-    if !state.borrow().is_open(from, to) {
+    if !state.borrow().can_connect(from, to) {
         links.update_stats((from, to), |tally| tally.held += 1);
     }
 
-    let open = wait_until_open(&mut state, |network| network.is_open(from, to));
+    let open = wait_until_open(&mut state, |network| network.can_connect(from, to));
     let is_open = timeout(CONNECT_TIMEOUT, open).await.is_ok_and(|open| open.is_ok());
     let node = if is_open { dial(addr, retry_for).await } else { None };
     let Some(node) = node else {
@@ -184,8 +184,8 @@ async fn connect(
     let _ = node.set_nodelay(true);
     let (client_in, client_out) = client.into_split();
     let (node_in, node_out) = node.into_split();
-    let upstream = pump(client_in, node_out, (from, to), &links);
-    let downstream = pump(node_in, client_out, (to, from), &links);
+    let upstream = pump(client_in, node_out, (from, to), (from, to), &links);
+    let downstream = pump(node_in, client_out, (to, from), (from, to), &links);
     // An EOF in one direction is forwarded, but an error in either one closes both.
     let _ = tokio::try_join!(upstream, downstream);
 }
@@ -212,16 +212,17 @@ async fn dial(addr: SocketAddr, retry_for: Option<Duration>) -> Option<TcpStream
 /// A chunk of a stream with its delivery time. `None` marks the end of the stream.
 type Segment = (Instant, Option<Vec<u8>>);
 
-/// Forwards one direction of a connection.
+/// Forwards the direction `ends` of a connection that was opened in the direction `opened`.
 async fn pump(
     from: OwnedReadHalf,
     to: OwnedWriteHalf,
     ends: (End, End),
+    opened: (End, End),
     links: &Links,
 ) -> Result<(), ()> {
     let (sender, receiver) = mpsc::channel(SEGMENTS_MAX);
     let sending = send(from, sender, ends, links);
-    tokio::try_join!(sending, deliver(to, receiver, ends, links)).map(|_| ())
+    tokio::try_join!(sending, deliver(to, receiver, ends, opened, links)).map(|_| ())
 }
 
 /// Reads segments from `from`, and queues each with a delivery time that reflects the link's
@@ -290,20 +291,26 @@ async fn throttle(
     let _ = timeout(wait, state.wait_for(has_changed)).await;
 }
 
-/// Writes each segment to `to` at its delivery time, holding it back while the link is cut.
+/// Writes each segment to `to` at its delivery time, holding it back while the link is cut or the
+/// connection is blocked.
 async fn deliver(
     mut to: OwnedWriteHalf,
     mut in_flight: mpsc::Receiver<Segment>,
     ends: (End, End),
+    opened: (End, End),
     links: &Links,
 ) -> Result<(), ()> {
+    let passes = |network: &Network| {
+        !network.link(ends.0, ends.1).is_cut && !network.link(opened.0, opened.1).is_blocked
+    };
+
     let mut state = links.watch();
     while let Some((deliver_at, segment)) = in_flight.recv().await {
         sleep_until(deliver_at).await;
-        if state.borrow().link(ends.0, ends.1).is_cut {
+        if !passes(&state.borrow()) {
             links.update_stats(ends, |tally| tally.held += 1);
         }
-        wait_until_open(&mut state, |network| !network.link(ends.0, ends.1).is_cut).await?;
+        wait_until_open(&mut state, passes).await?;
 
         match segment {
             Some(bytes) => to.write_all(&bytes).await.map_err(|_| ())?,
@@ -321,6 +328,10 @@ mod tests {
 
     /// Starts an echo server as node 1, and connects to it from site 1 through a proxy.
     async fn echo() -> (Links, Proxy, TcpStream) {
+        echo_from(Source::Site(1)).await
+    }
+
+    async fn echo_from(source: Source) -> (Links, Proxy, TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -333,7 +344,7 @@ mod tests {
         });
 
         let links = Links::default();
-        let proxy = Proxy::start(&links, Source::Site(1), 1, addr).await.unwrap();
+        let proxy = Proxy::start(&links, source, 1, addr).await.unwrap();
         let stream = TcpStream::connect(proxy.addr()).await.unwrap();
         (links, proxy, stream)
     }
@@ -399,6 +410,23 @@ mod tests {
         drop(stream);
         let (mut accepted, _) = socket.listen(1).unwrap().accept().await.unwrap();
         assert_eq!(read_word(&mut accepted).await, *b"one!");
+    }
+
+    #[tokio::test]
+    async fn a_block_holds_only_the_connections_that_its_source_has_opened() {
+        let (links, proxy, mut stream) = echo_from(Source::Node(2)).await;
+        links.set(network("block n1 -> n2"));
+        write_word(&mut stream, b"one!").await;
+        assert_eq!(read_word(&mut stream).await, *b"one!");
+
+        links.set(network("block n2 -> n1"));
+        write_word(&mut stream, b"two!").await;
+        let mut late = TcpStream::connect(proxy.addr()).await.unwrap();
+        assert_eq!(late.read_u8().await.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+        assert_eq!(links.stats(End::Node(2), End::Node(1)).held, 2, "a segment and a connection");
+
+        links.set(Network::default());
+        assert_eq!(read_word(&mut stream).await, *b"two!");
     }
 
     #[tokio::test]

@@ -332,6 +332,7 @@ fn guarantee(workload: Workload) -> &'static str {
         Workload::Session => "that sessions expire neither early nor late",
         Workload::Watch => "that subscribers receive every change exactly once and in order",
         Workload::Mixed => "that registry features do not weaken locks, leases or watches",
+        Workload::Progress => "that every node of a connected majority accepts writes",
     }
 }
 

@@ -18,6 +18,8 @@ pub enum End {
 pub struct Link {
     /// Whether all traffic is blocked.
     pub is_cut: bool,
+    /// Whether the connections that the source opens are blocked, in both directions.
+    pub is_blocked: bool,
     /// The fixed delay.
     pub delay_ms: u64,
     /// The maximum additional random delay.
@@ -83,6 +85,7 @@ pub fn resolve_roles(fault: &Fault, leader: u8, nodes: u8) -> Fault {
             };
             Fault::OneWay { from, to }
         }
+        Fault::Block { from, to } => Fault::Block { from: number(*from), to: number(*to) },
         Fault::Bridge(who) => Fault::Bridge(number(*who)),
         Fault::Ring => Fault::Ring,
         Fault::Delay { parties: list, ms, jitter_ms } => {
@@ -157,6 +160,7 @@ impl Fault {
             | Fault::Flip { node: who, .. } => numbers(&[*who]),
             Fault::Partition(_)
             | Fault::OneWay { .. }
+            | Fault::Block { .. }
             | Fault::Bridge(_)
             | Fault::Ring
             | Fault::Delay { .. }
@@ -208,23 +212,36 @@ impl Network {
         self.links.iter().map(|((from, to), link)| (*from, *to, *link))
     }
 
-    /// Returns whether traffic passes in both directions between `a` and `b`.
-    pub fn is_open(&self, a: End, b: End) -> bool {
-        !self.link(a, b).is_cut && !self.link(b, a).is_cut
+    /// Returns whether a connection that `from` opens to `to` works.
+    pub fn can_connect(&self, from: End, to: End) -> bool {
+        let forward = self.link(from, to);
+        !forward.is_cut && !forward.is_blocked && !self.link(to, from).is_cut
     }
 
-    /// Returns the nodes that can reach a majority of all `nodes`, directly or through a neighbour
-    /// that could lead them. Only the `running` nodes take part.
+    /// Returns whether `a` and `b` can each connect to the other.
+    pub fn is_open(&self, a: End, b: End) -> bool {
+        self.can_connect(a, b) && self.can_connect(b, a)
+    }
+
+    /// Returns the nodes that open links connect to a majority of all `nodes`. The path may have
+    /// any number of hops, because roost relays connections. Only the `running` nodes take part.
     pub fn nodes_with_quorum(&self, running: &BTreeSet<u8>, nodes: u8) -> BTreeSet<u8> {
-        let mut with_quorum = BTreeSet::new();
-        for &leader in running {
-            let is_connected = |node: &u8| self.is_open(End::Node(leader), End::Node(*node));
-            let connected: Vec<u8> = running.iter().copied().filter(is_connected).collect();
-            if connected.len() * 2 > usize::from(nodes) {
-                with_quorum.extend(connected);
+        let mut components = running.iter().map(|node| self.connected_nodes(*node, running));
+        components.find(|component| component.len() * 2 > usize::from(nodes)).unwrap_or_default()
+    }
+
+    /// Returns `start` and the `running` nodes that a path of open links connects to it.
+    fn connected_nodes(&self, start: u8, running: &BTreeSet<u8>) -> BTreeSet<u8> {
+        let mut connected = BTreeSet::from([start]);
+        let mut unvisited = vec![start];
+        while let Some(node) = unvisited.pop() {
+            for &other in running {
+                if self.is_open(End::Node(node), End::Node(other)) && connected.insert(other) {
+                    unvisited.push(other);
+                }
             }
         }
-        with_quorum
+        connected
     }
 
     fn cut(&mut self, from: End, to: End) {
@@ -257,6 +274,12 @@ impl Network {
             Fault::OneWay { from, to } => {
                 if let (Some(from), Some(to)) = (to_end(*from), to_end(*to)) {
                     self.cut(from, to);
+                }
+            }
+            Fault::Block { from, to } => {
+                if let (NodeRef::Number(from), NodeRef::Number(to)) = (*from, *to) {
+                    self.links.entry((End::Node(from), End::Node(to))).or_default().is_blocked =
+                        true;
                 }
             }
 
@@ -367,6 +390,25 @@ mod tests {
         let network = network_with("one-way n2 -> leader", 3);
         let cut: Vec<_> = network.faulty_links().map(|(from, to, _)| (from, to)).collect();
         assert_eq!(cut, [(End::Node(2), End::Node(3))]);
+    }
+
+    #[test]
+    fn a_block_affects_only_the_connections_that_one_node_opens() {
+        let network = network_with("block follower -> leader", 3);
+        assert!(!network.can_connect(End::Node(3), End::Node(2)));
+        assert!(network.can_connect(End::Node(2), End::Node(3)));
+        assert!(!network.is_open(End::Node(2), End::Node(3)));
+    }
+
+    #[test]
+    fn a_quorum_can_span_several_hops() {
+        let ring = network_with("ring", 7);
+        let with_quorum = |running: &[u8]| {
+            Vec::from_iter(ring.nodes_with_quorum(&running.iter().copied().collect(), 7))
+        };
+
+        assert_eq!(with_quorum(&[1, 2, 3, 4, 6]), [1, 2, 3, 4]);
+        assert!(with_quorum(&[1, 2, 3, 5, 6]).is_empty());
     }
 
     #[test]

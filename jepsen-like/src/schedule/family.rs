@@ -102,6 +102,7 @@ impl Fault {
             Fault::Kill(_) | Fault::KillAll | Fault::Pause(_) => Family::Process,
             Fault::Partition(_)
             | Fault::OneWay { .. }
+            | Fault::Block { .. }
             | Fault::Bridge(_)
             | Fault::Ring
             | Fault::Delay { .. }

@@ -21,6 +21,7 @@
 //! | `pause a b` | SIGSTOP, and SIGCONT at the end, which simulates a long garbage collection pause |
 //! | `partition a b \| c` | blocks all traffic between the groups; parties in no group are unaffected |
 //! | `one-way a -> b` | blocks traffic from a to b, but not from b to a |
+//! | `block a -> b` | blocks the connections that node a opens to node b, including open ones; those that b opens work |
 //! | `bridge a` | all other nodes can reach only a |
 //! | `ring` | each node can reach only its two neighbours by number |
 //! | `delay a 50ms jitter 20ms` | delays all traffic from and to the parties, in each direction |
@@ -114,6 +115,7 @@ pub enum Fault {
     Pause(Vec<NodeRef>),
     Partition(Vec<Group>),
     OneWay { from: Party, to: Party },
+    Block { from: NodeRef, to: NodeRef },
     Bridge(NodeRef),
     Ring,
     Delay { parties: Vec<Party>, ms: u64, jitter_ms: u64 },

@@ -59,6 +59,7 @@ impl Display for Fault {
                 write!(f, "partition {}", groups.join(" | "))
             }
             Fault::OneWay { from, to } => write!(f, "one-way {from} -> {to}"),
+            Fault::Block { from, to } => write!(f, "block {from} -> {to}"),
             Fault::Bridge(node) => write!(f, "bridge {node}"),
             Fault::Ring => f.write_str("ring"),
             Fault::Delay { parties, ms, jitter_ms } => {
@@ -215,6 +216,7 @@ impl FromStr for Fault {
             ["one-way", from, "->", to] => {
                 Ok(Fault::OneWay { from: from.parse()?, to: to.parse()? })
             }
+            ["block", from, "->", to] => Ok(Fault::Block { from: from.parse()?, to: to.parse()? }),
             ["bridge", node] => Ok(Fault::Bridge(node.parse()?)),
             ["ring"] => Ok(Fault::Ring),
             ["delay", parties @ .., ms, "jitter", jitter] => Ok(Fault::Delay {

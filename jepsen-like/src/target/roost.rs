@@ -109,6 +109,8 @@ impl System for Roost {
             Workload::Set => self.access != AccessMode::Etcd,
             // The mixed workload uses all protocols anyway.
             Workload::Mixed => self.access == AccessMode::Http,
+            // The checker must know the voters, and automatic membership changes them in a fault.
+            Workload::Progress => !self.is_automatic,
             _ => true,
         }
     }

@@ -21,12 +21,14 @@
 //! - `watch`: writers update a few znodes, and subscribers at every site must see exactly those
 //!   writes.
 //! - `mixed`: locks, instances, watches and an operator together, over three protocols.
+//! - `progress`: one client per node keeps writing through only that node.
 //!
 //! All workloads use a [`TargetClient`], so they run over any protocol that supports the operations
 //! they need. They deliberately make no judgements: that is up to `check`.
 
 pub mod lock;
 pub mod mixed;
+pub mod progress;
 pub mod register;
 pub mod registry;
 pub mod session;
@@ -85,6 +87,8 @@ pub enum Workload {
     Watch,
     /// Locks, instances, watches and an operator together.
     Mixed,
+    /// Writes through every node of a connected majority.
+    Progress,
 }
 
 impl Workload {
@@ -100,6 +104,7 @@ impl Workload {
             Workload::Session => "session",
             Workload::Watch => "watch",
             Workload::Mixed => "mixed",
+            Workload::Progress => "progress",
         }
     }
 }

@@ -30,12 +30,13 @@ at 23s for 1s transfer n2
 at 24s for 1s duplicate n1 leader 10%
 at 25s for 1s slow n1 c-leader 64kB/s
 at 26s for 1s reorder follower 25% 20ms
+at 27s for 10s block follower -> n1
 ";
 
 #[test]
 fn every_fault_round_trips() {
     let schedule: Schedule = ALL.parse().unwrap();
-    assert_eq!(schedule.steps.len(), 26);
+    assert_eq!(schedule.steps.len(), 27);
     assert_eq!(schedule.to_string(), ALL);
 }
 
@@ -68,6 +69,7 @@ fn a_parse_error_reports_its_line() {
         ("at 1s for 1s flip n1 256", "expected a number"),
         ("at 1s for 1s tear n1 0", "expected a number"),
         ("at 1s for 1s leave n0", "\"n0\" is not a node"),
+        ("at 1s for 1s block c1 -> n1", "\"c1\" is not a node"),
         ("at 1s ring", "expected `at"),
     ] {
         let text = format!("schedule seed 1 nodes 3 duration 9s\n{line}\n");
