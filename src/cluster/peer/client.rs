@@ -285,7 +285,6 @@ async fn drive(
     let run = async {
         let Established { mut reader, mut writer, start, abandoned } = dialer.dial(None).await?;
         was_open = true;
-        writer.progress = Some(connection.progress.clone());
 
         let read = connection.read_responses(&mut reader, || dialer.check(start));
         let write = async { Ok(writer.drain(&mut queue).await?) };

@@ -98,6 +98,11 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(Some(body))
     }
 
+    /// Returns whether a part of the next frame has arrived.
+    pub(super) fn has_partial_frame(&self) -> bool {
+        !self.buffer.is_empty()
+    }
+
     fn length(&self) -> Option<usize> {
         self.buffer.first_chunk::<4>().map(|length| u32::from_le_bytes(*length) as usize)
     }
@@ -109,7 +114,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     /// Reads more bytes into the buffer. The buffer only grows in proportion to the bytes received,
     /// so a header alone cannot force a large allocation.
-    async fn fill(&mut self) -> io::Result<()> {
+    pub(super) async fn fill(&mut self) -> io::Result<()> {
         let chunk = READ_BYTES.min(self.limit + FRAME_HEADER_BYTES);
         let buffered = self.buffer.len();
         let missing = match self.header() {

@@ -247,21 +247,9 @@ impl Net for TcpNet {
 async fn dial(targets: &[SocketAddr]) -> io::Result<TcpStream> {
     let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
     let stream = timeout(connect_timeout, TcpStream::connect(targets)).await??;
-    configure(&stream)?;
-    Ok(stream)
-}
-
-fn configure(socket: &TcpStream) -> io::Result<()> {
-    // Otherwise the kernel would accept megabytes at once, and a slow link would look stalled.
-    #[cfg(target_os = "linux")]
-    if let Err(error) = socket2::SockRef::from(socket)
-        .set_tcp_notsent_lowat(roost_core::limits::PEER_UNSENT_BYTES_MAX as u32)
-    {
-        tracing::debug!(%error, "cannot set TCP_NOTSENT_LOWAT");
-    }
-
     // Frames are already batched, so Nagle's algorithm would only add latency.
-    socket.set_nodelay(true)
+    stream.set_nodelay(true)?;
+    Ok(stream)
 }
 
 struct TcpAcceptor {
@@ -281,7 +269,7 @@ impl TcpAcceptor {
             return Err(io::Error::other(reason));
         }
 
-        configure(&socket)?;
+        socket.set_nodelay(true)?;
         let port = self.port.clone();
         // Over the limit: drop the socket, which closes the connection.
         let Some(permit) = self.limit.take(ClientNetwork::from_ip(remote.ip()), 1) else {

@@ -14,7 +14,6 @@ use roost_core::limits::PEER_PING_MS;
 
 use super::frame::{FRAME_HEADER_BYTES, frame_header};
 use super::message::Message;
-use super::progress::TransferProgress;
 
 /// The approximate size in bytes of a queued message, excluding its payload.
 const MESSAGE_BYTES: usize = 64;
@@ -79,13 +78,11 @@ impl Drop for Queue {
 pub(super) struct FrameWriter<W> {
     pub(super) io: W,
     buffer: BytesMut,
-    /// Told whenever a part of a large write has been sent.
-    pub(super) progress: Option<TransferProgress>,
 }
 
 impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     pub(super) fn new(io: W) -> FrameWriter<W> {
-        FrameWriter { io, buffer: BytesMut::new(), progress: None }
+        FrameWriter { io, buffer: BytesMut::new() }
     }
 
     pub(super) async fn write_body(&mut self, body: &[u8]) -> io::Result<()> {
@@ -172,17 +169,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     /// Writes the buffer followed by `payload` in a single vectored write, because each system call
     /// may wake up the remote node.
     async fn flush(&mut self, payload: Bytes) -> io::Result<()> {
-        let mut unsent = self.buffer.chunk().chain(payload);
-        let is_large = unsent.remaining() >= PAYLOAD_BYTES_COPIED_MAX;
-        while unsent.has_remaining() {
-            if self.io.write_buf(&mut unsent).await? == 0 {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
-            if is_large && let Some(progress) = &self.progress {
-                progress.record();
-            }
-        }
-
+        self.io.write_all_buf(&mut self.buffer.chunk().chain(payload)).await?;
         self.buffer.clear();
         self.io.flush().await
     }

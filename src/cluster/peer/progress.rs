@@ -1,16 +1,49 @@
 //! Timeouts that only count the time in which a connection gets nothing done.
+//!
+//! Only the receiver knows whether a large request is still arriving, because the kernel and any
+//! relays buffer megabytes. It therefore sends a report every second while it reads one. A report
+//! is a response to the call 0, which does not exist, so older versions ignore it.
 
+use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::io::AsyncRead;
 use tokio::time::{Instant, timeout_at};
 
-use super::message::PeerError;
+use super::frame::FrameReader;
+use super::message::{Message, PeerError};
+use super::outbox::Outbox;
 
-/// When a connection last sent a part of a large request, or received a response. Pings do not
-/// count, because a node that hangs still exchanges them. Clones share the time.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Reads the next frame, and reports through `outbox` while it keeps arriving.
+pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
+    reader: &mut FrameReader<R>,
+    outbox: &Outbox,
+) -> io::Result<Bytes> {
+    let mut next_report = None;
+    loop {
+        if let Some(body) = reader.next_buffered()? {
+            return Ok(body);
+        }
+
+        if reader.has_partial_frame() {
+            let now = Instant::now();
+            if now >= *next_report.get_or_insert(now + REPORT_INTERVAL) {
+                next_report = Some(now + REPORT_INTERVAL);
+                outbox.push(Message::Response { id: 0, payload: Bytes::new() }).await;
+            }
+        }
+        reader.fill().await?;
+    }
+}
+
+/// When a connection last received a response or a report. Pings do not count, because a node that
+/// hangs still exchanges them. Clones share the time.
 #[derive(Clone)]
 pub(super) struct TransferProgress(Arc<Mutex<Instant>>);
 

@@ -27,6 +27,7 @@ use super::handshake::{Established, Hello, NodeIdentity, accept_handshake, is_mi
 use super::message::{CallKind, Message, PeerError};
 use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
+use super::progress::read_with_reports;
 use super::rejection::CallRejection;
 use super::stream::{self, StreamReceiver, StreamSender};
 
@@ -192,7 +193,8 @@ impl Server {
     ) -> Result<(), PeerError> {
         let slots = Arc::new(Semaphore::new(PEER_IN_FLIGHT_MAX));
         loop {
-            let (kind, id, payload) = match Message::decode(reader.next().await?) {
+            let body = read_with_reports(reader, &outbox).await?;
+            let (kind, id, payload) = match Message::decode(body) {
                 Some(Message::Call { kind, id, payload }) => (kind, id, payload),
                 Some(Message::Ping) => continue,
                 _ => return Err(PeerError::unexpected_message()),

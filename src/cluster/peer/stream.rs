@@ -93,7 +93,7 @@ pub(super) fn start(
     tasks: &TaskTracker,
     shutdown: CancellationToken,
 ) -> (StreamSender, StreamReceiver) {
-    // A tunnel's user has a queue of its own. Large ones on the way would hide its progress.
+    // A tunnel's user has a queue of its own. Large ones on every hop would only cost memory.
     let is_tunnel = matches!(kind, CallKind::Relay | CallKind::Callback);
     let (outbox, queue) =
         outbox(if is_tunnel { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });

@@ -289,9 +289,6 @@ pub const PEER_IN_FLIGHT_MAX: usize = 256;
 /// Maximum size of the send queue of one connection between nodes, in bytes. The sender waits while
 /// the queue is full. A larger message is sent on its own.
 pub const PEER_QUEUE_BYTES_MAX: usize = 4 << 20;
-/// Maximum amount of unsent data that the kernel buffers for a connection between nodes, in bytes.
-/// The sender waits, and thereby sees whether a slow link makes progress.
-pub const PEER_UNSENT_BYTES_MAX: usize = 256 << 10;
 /// Maximum number of inbound connections from other nodes. Additional connections are closed
 /// immediately.
 pub const PEER_CONNECTIONS_MAX: usize = 1024;
