@@ -1,11 +1,13 @@
 //! The log filter, which decides which messages a node logs.
 
 use std::borrow::Cow;
+use std::io::Write;
 
 use tracing::Metadata;
 use tracing_subscriber::filter::{FilterFn, LevelFilter, ParseError, Targets, filter_fn};
 
 use roost_cluster::raft;
+use roost_net::log_queue::QueuedStderr;
 use roost_protocols::config::LogConfig;
 
 /// Builds the filter from `RUST_LOG` if that is set and valid, and otherwise from `config`. Fails
@@ -13,24 +15,29 @@ use roost_protocols::config::LogConfig;
 pub(super) fn from_config(config: &LogConfig) -> Result<Targets, String> {
     match std::env::var("RUST_LOG").as_deref().map(parse) {
         Ok(Ok(filter)) => return Ok(filter),
-        Ok(Err(err)) => eprintln!(
+        Ok(Err(err)) => print_notice(&format!(
             "roost: ignoring invalid RUST_LOG and using log.filter instead: {err}. A valid \
                  example is info,roost::raft=debug"
-        ),
+        )),
         Err(_) => {}
     }
 
     let text = &config.filter;
     let filter = parse(text).map_err(|err| format!("log.filter: {err}"))?;
     if !enables_roost(text) {
-        eprintln!(
+        print_notice(&format!(
             "roost: log.filter is {text:?}, so this node logs nothing: to enable logging, \
                  start the filter with a level such as info"
-        );
+        ));
     }
 
     let (quiet, level) = raft::QUIET;
     Ok(if *text == LogConfig::default().filter { filter.with_target(quiet, level) } else { filter })
+}
+
+/// Prints a line whatever the filter is.
+fn print_notice(line: &str) {
+    let _ = QueuedStderr.write_all(format!("{line}\n").as_bytes());
 }
 
 /// Parses a filter. Modules are named as in `roost::raft`, whichever of roost's crates they are in.

@@ -118,6 +118,8 @@ pub async fn run_once(
     manual: Manual,
     replay: ReplayLog,
 ) -> Result<NodeExit, StartError> {
+    log_queue::start().map_err(|err| format!("cannot start the thread for the log: {err}"))?;
+
     // A missing file may have appeared by the next restart, but an invalid one will not fix itself.
     let mut config = Config::from_file(config).map_err(|err| StartError {
         why: err.to_string(),
@@ -127,7 +129,6 @@ pub async fn run_once(
 
     let filter = filter::from_config(&config.log).map_err(StartError::permanent)?;
     let is_terminal = std::io::stderr().is_terminal();
-    log_queue::start().map_err(|err| format!("cannot start the thread for the log: {err}"))?;
     let log_layer =
         tracing_subscriber::fmt::layer().with_ansi(is_terminal).with_writer(|| QueuedStderr);
     // A subscriber is only installed already in tests, so ignore the error.
