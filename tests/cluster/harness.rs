@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,10 +12,11 @@ use roost::clock::Clock;
 use roost::limits::CONTAINER_EMPTY_MS;
 use roost::node::testing::MemoryStorage;
 use roost::node::{Node, NodeOptions};
-use roost::peer::{MemoryLinks, Net, Secret};
+use roost::peer::{Acceptor, MemoryLinks, MemoryNet, Net, Secret};
 use roost::probe::Prober;
 use roost::raft;
 use roost::storage::{MemoryDisk, MemoryDisks};
+use roost::tls::Duplex;
 use roost::types::{FEATURE_LEVEL_MAX, Member, NodeId};
 use roost::watch::Bounds;
 use tokio::runtime::{Builder, Runtime};
@@ -26,6 +29,26 @@ pub(crate) const TICK: Duration = Duration::from_millis(50);
 
 /// Wraps a node's network, for example to inject faults.
 pub(crate) type Wrap = fn(Arc<dyn Net>) -> Arc<dyn Net>;
+
+/// A network without detours, so that a test decides exactly what each node hears. The simulation
+/// tests the detours.
+struct DirectNet(MemoryNet);
+
+type Opening<T> = Pin<Box<dyn Future<Output = io::Result<Box<T>>> + Send>>;
+
+impl Net for DirectNet {
+    fn connect(&self, addr: &str) -> Opening<dyn Duplex> {
+        self.0.connect(addr)
+    }
+
+    fn secure_tunnel(&self, _: &str, _: Box<dyn Duplex>) -> Opening<dyn Duplex> {
+        Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into())))
+    }
+
+    fn listen(&self, addr: &str) -> Opening<dyn Acceptor> {
+        self.0.listen(addr)
+    }
+}
 
 /// Returns the prober for a node.
 pub(crate) type ProberFactory = Arc<dyn Fn(NodeId) -> Arc<dyn Prober> + Send + Sync>;
@@ -167,7 +190,8 @@ impl Cluster {
         Member { node: id, peer_addr: self.addr(id), http_addr, zk_addr: None }
     }
 
-    fn addr(&self, id: NodeId) -> String {
+    /// Returns the peer address of a node, which is also its label in `links`.
+    pub(crate) fn addr(&self, id: NodeId) -> String {
         format!("{}-{id}:1", self.setup.name)
     }
 
@@ -201,7 +225,7 @@ impl Cluster {
         let net = self.links.at(&addr);
         let acceptor =
             eventually("the address of a node is free", async || net.listen(&addr).await.ok());
-        let net: Arc<dyn Net> = Arc::new(net.clone());
+        let net: Arc<dyn Net> = Arc::new(DirectNet(net.clone()));
 
         let options = NodeOptions {
             node: id,

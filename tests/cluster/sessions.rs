@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use roost::node::Node;
-use roost::types::{Code, NodeId, Op, Owner, Reply, SessionId, Zxid};
+use roost::types::{Code, Error, NodeId, Op, Owner, Reply, SessionId, Zxid};
 use roost_net::testing::PollDeadline;
 
 use crate::harness::{Cluster, Setup, TICK, eventually, in_time, until};
@@ -143,15 +143,26 @@ async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
 
     cluster.isolate(old);
     let node = cluster.node(old);
-    let mut renewing = tokio::spawn(async move { node.sessions().renew(session).await });
+    let renewing = tokio::spawn(async move { node.sessions().renew(session).await });
     let new = cluster.leader().await;
     wait_until_gone(&cluster.node(new), session).await;
 
     // If the renewal had succeeded, the client would now believe in an expired session.
-    let early = tokio::time::timeout(Duration::from_millis(100), &mut renewing).await;
-    assert!(early.is_err(), "responded without a quorum: {early:?}");
+    assert_eq!(in_time("the renewal", renewing).await.unwrap(), Err(Error::NoLeader));
+
     cluster.rejoin(old);
-    assert_eq!(in_time("the renewal", renewing).await.unwrap(), Ok(false));
+    cluster.settled().await;
+    let node = cluster.node(old);
+    let renewing = async {
+        loop {
+            // The node catches up before its next round trip with the leader completes.
+            match node.sessions().renew(session).await {
+                Err(Error::NoLeader) => tokio::time::sleep(TICK).await,
+                outcome => return outcome,
+            }
+        }
+    };
+    assert_eq!(in_time("the next renewal", renewing).await, Ok(false));
 }
 
 #[tokio::test(flavor = "multi_thread")]

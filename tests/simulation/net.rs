@@ -28,6 +28,8 @@ use tokio::sync::mpsc;
 const PIPE_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of connections waiting to be accepted.
 const BACKLOG_MAX: usize = 64;
+/// The largest write that gets through a link that drops large packets.
+const NARROW_BYTES_MAX: usize = 1_400;
 /// How long a connection attempt over a cut link hangs before it times out.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
@@ -47,6 +49,8 @@ struct State {
     refused: BTreeSet<(NodeId, NodeId)>,
     /// The pairs `(from, to)` where new connections from `from` to `to` hang.
     blocked: BTreeSet<(NodeId, NodeId)>,
+    /// The links `(from, to)` that drop large packets.
+    narrow: BTreeSet<(NodeId, NodeId)>,
     /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// One in this many messages is lost and retransmitted. Zero means no loss.
@@ -126,6 +130,7 @@ impl Links {
             cut: BTreeSet::new(),
             refused: BTreeSet::new(),
             blocked: BTreeSet::new(),
+            narrow: BTreeSet::new(),
             slow: BTreeMap::new(),
             loss: 0,
             pipes: Vec::new(),
@@ -167,6 +172,12 @@ impl Links {
         } else {
             state.blocked.remove(&(from, to))
         };
+    }
+
+    /// Makes the link from `from` to `to` drop large packets, as with a wrong MTU. A connection
+    /// stalls for good when it sends one.
+    pub(crate) fn drop_large_packets(&self, from: NodeId, to: NodeId) {
+        self.state.lock().narrow.insert((from, to));
     }
 
     /// Breaks the connections that `from` has opened to `to`. They are reset, unless they should
@@ -447,6 +458,10 @@ impl AsyncWrite for Stream {
             return Poll::Pending;
         }
 
+        if len > NARROW_BYTES_MAX && self.links.state.lock().narrow.contains(&(pipe.from, pipe.to))
+        {
+            pipe.silent = true;
+        }
         if len > 0 {
             let due_us = self.links.arrival_time(&pipe);
             pipe.last_arrival_us = due_us;

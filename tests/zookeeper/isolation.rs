@@ -68,6 +68,24 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_only_hears_the_leader_lets_its_clients_go_before_their_sessions_expire() {
+    let (cluster, servers) = cluster(3).await;
+    let leader = cluster.leader().await;
+    let follower = leader % 3 + 1;
+    let server_of = |id: NodeId| servers[id as usize - 1];
+    let mut client =
+        Client::connect(server_of(follower), ConnectRequest::new(10_000)).await.unwrap();
+    client.call(create("/lock", 1)).await.unwrap();
+
+    // The connections that the leader opens keep working.
+    cluster.links.set_link(&cluster.addr(follower), &cluster.addr(leader), false);
+    assert_eq!(in_time("the connection is closed", client.read_to_end()).await, []);
+
+    let resumed = Client::connect(server_of(leader), client.reconnect_request(0)).await;
+    assert_eq!(resumed.expect("the leader accepts the client").session, client.session);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;

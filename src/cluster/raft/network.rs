@@ -71,7 +71,8 @@ impl Network {
     }
 }
 
-/// The connection to each member that carries votes and heartbeats, with the member's address.
+/// The connection to each member that carries votes, transfers and heartbeats, with the member's
+/// address.
 ///
 /// openraft creates a new [`Link`] for each vote. Opening a connection takes up to four round
 /// trips, which on a slow network is longer than a candidate waits for a vote, or a voter for the
@@ -152,13 +153,13 @@ impl Link {
         decode_response(&response)
     }
 
-    /// Sends a vote or a pre-vote, on the connection that later carries the heartbeats.
-    async fn request_vote(
+    /// Sends a vote, a pre-vote or a transfer, on the connection that also carries the heartbeats.
+    async fn call_control<A: Wire>(
         &self,
         kind: CallKind,
-        rpc: &VoteRequest<TypeConfig>,
+        rpc: &impl Wire,
         timeout: Duration,
-    ) -> Rpc<VoteResponse<TypeConfig>> {
+    ) -> Rpc<A> {
         let addr = self.peer.lock().1.clone();
         let peer = self.control.get(&self.dial, self.target, &addr);
         let response = peer.call(kind, wire::encode(rpc), timeout).await.map_err(unreachable)?;
@@ -332,7 +333,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(CallKind::Vote, &rpc, option.hard_ttl()).await
+        self.call_control(CallKind::Vote, &rpc, option.hard_ttl()).await
     }
 
     async fn pre_vote(
@@ -340,7 +341,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.request_vote(CallKind::PreVote, &rpc, option.hard_ttl()).await
+        self.call_control(CallKind::PreVote, &rpc, option.hard_ttl()).await
     }
 
     async fn transfer_leader(
@@ -348,7 +349,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
-        self.call(CallKind::TransferLeader, &rpc, option.hard_ttl()).await
+        self.call_control(CallKind::TransferLeader, &rpc, option.hard_ttl()).await
     }
 
     async fn full_snapshot(

@@ -2,7 +2,8 @@
 //! in which the links can break.
 //!
 //! By default, three voters get every topology with a stale log, and five voters get a fixed
-//! sample. `ROOST_SIM_TOPOLOGIES=all` runs all topologies, with and without a stale log. A failure prints the seed with which `ROOST_SIM_SEED` repeats that one topology.
+//! sample. `ROOST_SIM_TOPOLOGIES=all` runs all topologies, with and without a stale log. A failure
+//! prints the seed with which `ROOST_SIM_SEED` repeats that one topology.
 
 mod scenarios;
 mod topology;

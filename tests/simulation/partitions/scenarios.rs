@@ -1,12 +1,14 @@
 //! Broken links that change over time, or that meet another failure.
 
 use roost::node::Node;
+use roost::raft::Options;
 use roost::types::{CreateMode, NodeId};
 
 use super::check_progress;
 use super::topology::{LinkFault, Role, Topology};
 use super::trial::{RECOVERY_MS, Trial};
 use crate::clients::{create_op, set_data_op, submit_ok};
+use crate::world::{Setup, World};
 
 fn topology(voters: usize, fault: LinkFault, broken: &[(Role, Role)]) -> Topology {
     Topology { voters, fault, broken: broken.iter().copied().collect(), has_stale_log: false }
@@ -123,6 +125,34 @@ fn a_restarted_node_catches_up_from_a_snapshot_through_a_relay() {
     assert!(trial.world.is_ready(restarted) && node.local().get("/large").is_some());
     assert!(node.cluster().local_status().purged.is_some());
     assert_eq!(trial.world.leader(), Some(leader));
+}
+
+#[test]
+fn a_link_that_drops_large_packets_gets_a_detour() {
+    for (seed, (from, to)) in [(1, (0, 1)), (2, (1, 0))] {
+        let mut trial = Trial::start(seed, 3);
+        trial.world.links.drop_large_packets(trial.nodes[from], trial.nodes[to]);
+
+        let large = create_op("/large", &[0; 5_000], CreateMode::Persistent);
+        let reply = trial.world.spawn_on(trial.nodes[1], |node| submit_ok(node, large));
+        assert_serves(&mut trial, &[0, 1, 2]);
+        assert!(reply.lock().is_some());
+        assert_eq!(relays(&mut trial, 1, 0), Some(vec![trial.nodes[2]]));
+    }
+}
+
+#[test]
+fn a_long_lease_does_not_make_a_healthy_node_give_up_short_sessions() {
+    let raft = Options { election_ms_min: 4_000, election_ms_max: 8_000, ..Options::default() };
+    let mut world = World::start(1, Setup { raft, work_us: 0, ..Setup::default() });
+    let follower = world.leader().unwrap() % 3 + 1;
+
+    for _ in 0..30 {
+        world.pass(100);
+        let remaining =
+            |node: Node| async move { node.cluster().time_until_session_failover(1_000) };
+        assert!(!world.run_on(follower, remaining).is_zero());
+    }
 }
 
 #[test]

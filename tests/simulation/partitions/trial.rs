@@ -16,8 +16,8 @@ pub(super) const RECOVERY_MS: u64 = 3_000;
 const SESSION_TIMEOUT_MS: u32 = 3_000;
 /// How often clients act.
 const POLL_MS: u64 = 10;
-/// The length of a step, and therefore the latency of a link. There are hundreds of trials, so it is
-/// longer than in other simulations.
+/// The length of a step, and therefore the latency of a link. There are hundreds of trials, so it
+/// is longer than in other simulations.
 const STEP_MS: u64 = 5;
 /// The pause between two writes through one node.
 const WRITE_PAUSE: Duration = Duration::from_millis(250);

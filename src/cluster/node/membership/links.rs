@@ -5,6 +5,7 @@
 
 use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -15,6 +16,10 @@ use roost_core::types::{BrokenLink, NodeId};
 use super::members::PEER_REQUEST_TIMEOUT;
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
+
+/// The longest interval between pings, however long the leader's lease is. The age of the last one
+/// is compared with session timeouts, which can be shorter than the lease.
+const PING_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Tracks whether this node's requests get through to the leader.
 #[derive(Default)]
@@ -88,13 +93,13 @@ pub(super) async fn ping_leaders(node: Node) {
 /// Never returns.
 async fn ping(node: &Node, leader: NodeId) {
     let peers = &node.inner.peers;
-    let interval = peers.router.timing().interval;
+    let late = peers.router.timing().interval;
     let limit = PEER_REQUEST_TIMEOUT.max(node.consensus().lease() * 2);
 
     loop {
-        let next_ping = Instant::now() + interval;
+        let next_ping = Instant::now() + late.min(PING_INTERVAL_MAX);
         let mut response = pin!(peers.call(leader, CallKind::Ping, Bytes::new(), limit));
-        let response = match timeout(interval, &mut response).await {
+        let response = match timeout(late, &mut response).await {
             Ok(response) => response,
             Err(_) => {
                 peers.router.check_links();

@@ -308,7 +308,9 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
             None => {}
         }
 
-        if let Some(their_claim) = &verdict.claim {
+        // A response over a detour does not show that the member is at its own address.
+        let is_relayed = node.inner.peers.peer(member.node).is_ok_and(|peer| peer.is_relayed());
+        if let Some(their_claim) = verdict.claim.as_ref().filter(|_| !is_relayed) {
             claim::accept_responder(node, member.node, their_claim).await;
         }
         term = term.max(verdict.term);

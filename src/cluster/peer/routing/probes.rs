@@ -22,6 +22,10 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// How often a working link is checked with a new connection.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// Fills a probe up to more than an Ethernet frame. A link with a wrong MTU passes small packets,
+/// but stalls every connection that carries a large one.
+const PADDING: [u8; 1_600] = [0; 1_600];
+
 /// A probe, or the response to one. It is sent as JSON, so later versions can add fields.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,16 +36,22 @@ struct LinkProbe {
 }
 
 impl LinkProbe {
-    fn encode(state: &RoutingState, receiver: NodeId) -> Bytes {
+    /// Encodes a probe. `receiver` is `None` for a process that must not open callbacks.
+    fn encode(state: &RoutingState, receiver: Option<NodeId>) -> Bytes {
+        let link = receiver.and_then(|receiver| state.links.get(&receiver));
         let probe = LinkProbe {
             table: state.table.entries(state.is_participating),
-            is_link_broken: state.links.get(&receiver).is_some_and(LinkState::is_broken),
+            is_link_broken: link.is_some_and(LinkState::is_broken),
         };
-        serde_json::to_vec(&probe).expect("its keys are numbers").into()
+
+        let mut payload = serde_json::to_vec(&probe).expect("its keys are numbers");
+        payload.extend_from_slice(PADDING.get(payload.len()..).unwrap_or_default());
+        payload.into()
     }
 
     fn decode(payload: &[u8]) -> Result<LinkProbe, String> {
-        serde_json::from_slice(payload).map_err(|err| format!("cannot decode a probe: {err}"))
+        let json = payload.split(|byte| *byte == 0).next().unwrap_or_default();
+        serde_json::from_slice(json).map_err(|err| format!("cannot decode a probe: {err}"))
     }
 
     fn merge_into(self, state: &mut RoutingState, sender: NodeId) {
@@ -86,7 +96,7 @@ impl Router {
 
     /// Sends one probe to `to` through `peer`.
     pub(super) async fn probe(&self, to: NodeId, peer: &Peer) -> Result<(), PeerError> {
-        let request = LinkProbe::encode(&self.state.borrow(), to);
+        let request = LinkProbe::encode(&self.state.borrow(), Some(to));
         let limit = Duration::from_millis(PEER_SILENCE_MS_MAX);
         let response = peer.call(CallKind::LinkProbe, request, limit).await?;
 
@@ -114,7 +124,7 @@ impl Router {
                 probe.merge_into(state, caller.from);
             });
         }
-        Ok(LinkProbe::encode(&self.state.borrow(), caller.from))
+        Ok(LinkProbe::encode(&self.state.borrow(), is_known.then_some(caller.from)))
     }
 
     /// Checks that new connections to `to` can be opened, which probes on an open connection do not
