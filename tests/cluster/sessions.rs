@@ -155,8 +155,8 @@ async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
     let node = cluster.node(old);
     let renewing = async {
         loop {
-            // The node catches up before its next round trip with the leader completes.
             match node.sessions().renew(session).await {
+                // The node catches up before its next round trip with the leader completes.
                 Err(Error::NoLeader) => tokio::time::sleep(TICK).await,
                 outcome => return outcome,
             }
