@@ -22,7 +22,7 @@ const STEP_MS: u64 = 5;
 /// The pause between two writes through one node.
 const WRITE_PAUSE: Duration = Duration::from_millis(250);
 
-/// A client that knows all nodes. Like the clients of ZooKeeper and etcd, it sends three heartbeats
+/// A client that knows all nodes. Like ZooKeeper and etcd clients, it sends three heartbeats
 /// per timeout, and only moves to the next node after an error.
 struct SessionClient {
     session: SessionId,
