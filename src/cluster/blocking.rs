@@ -70,9 +70,9 @@ fn start(work: Box<dyn FnOnce() + Send>) -> Either<Ready<Result<(), JoinError>>,
 /// Runs `work` on the current task. On the multi-threaded runtime, this thread's other tasks move
 /// to another thread in the meantime.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
-    match Handle::current().runtime_flavor() {
-        RuntimeFlavor::CurrentThread => work(),
-        _ => block_in_place(work),
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::CurrentThread) | Err(_) => work(),
+        Ok(_) => block_in_place(work),
     }
 }
 

@@ -11,3 +11,4 @@ pub mod ordered_watch;
 pub mod peer;
 pub mod raft;
 pub mod storage;
+pub mod watchdog;

@@ -26,6 +26,7 @@ use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use roost_cluster::blocking;
 use roost_cluster::file_access::{self, BACKUP_CREDENTIAL, CREDENTIAL, METRICS_CREDENTIAL};
 use roost_cluster::node::{AuditFile, Node, NodeOptions, Purpose, StartError};
 use roost_cluster::peer::{Net, TcpNet};
@@ -400,7 +401,7 @@ async fn watch_addresses(node: Node, tls: Option<Arc<Tls>>, is_for_nodes: bool, 
                 tls.set_hosts(advertised_hosts(&member, is_for_nodes));
             }
             let text = serde_json::to_string(&member).expect("its fields are plain");
-            if let Err(err) = file_access::write(&file, &text) {
+            if let Err(err) = blocking::in_place(|| file_access::write(&file, &text)) {
                 tracing::warn!(%err, "cannot write the addresses of this node to the data directory");
             }
             last_seen = Some(member);

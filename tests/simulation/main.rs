@@ -8,7 +8,8 @@
 //! clocks jump. `check` contains the properties that every run must satisfy. In the `mixed`
 //! workload, sessions hold locks and instances while an operator intervenes. `strict` checks that
 //! strict mode changes nothing on its own. `automatic` covers nodes that join and are replaced.
-//! `partitions` enumerates the ways in which links between nodes can break.
+//! `partitions` enumerates the ways in which links between nodes can break, and nodes can hang.
+//! `expiry` checks the bounds of session timeouts.
 //!
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
 //! `ROOST_SIM_FROM=5000` sets the first one. `ROOST_SIM_SEED=17` runs only that seed and prints
@@ -21,6 +22,7 @@ mod automatic;
 mod check;
 mod clients;
 mod copies;
+mod expiry;
 mod failover;
 mod faults;
 mod mixed;

@@ -93,6 +93,8 @@ struct NodeSlot {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
     starts: u64,
+    /// How long the next commit hangs, in milliseconds.
+    hang_ms: Arc<AtomicU64>,
     running: Option<Running>,
 }
 
@@ -237,6 +239,7 @@ impl World {
             disk: MemoryDisk::new(),
             snapshots: MemoryDisks::new(),
             starts: 0,
+            hang_ms: Arc::default(),
             running: None,
         });
         assert!(place.running.is_none(), "node {id} is already running");
@@ -256,7 +259,13 @@ impl World {
     pub(crate) fn boot_copy_with(&mut self, id: NodeId, (disk, snapshots): Disks) {
         self.end_copy(id);
         self.copies_started += 1;
-        let mut copy = NodeSlot { disk, snapshots, starts: self.copies_started, running: None };
+        let mut copy = NodeSlot {
+            disk,
+            snapshots,
+            starts: self.copies_started,
+            hang_ms: Arc::default(),
+            running: None,
+        };
         copy.running = Some(self.spawn_process(id, id + COPY_ADDRESS_OFFSET, &copy));
         self.copies.insert(id, copy);
     }
@@ -322,6 +331,7 @@ impl World {
             clock: clock.clone(),
             disk: place.disk.clone(),
             snapshots: place.snapshots.clone(),
+            hang_ms: place.hang_ms.clone(),
         });
 
         let result_slot = started.clone();
@@ -404,6 +414,11 @@ impl World {
     /// speed.
     pub(crate) fn make_sluggish(&self, id: Option<NodeId>) {
         self.scheduling.sluggish.store(id.unwrap_or(NodeId::MAX), Relaxed);
+    }
+
+    /// Makes a node's next commit hang for `ms`.
+    pub(crate) fn hang_disk(&self, id: NodeId, ms: u64) {
+        self.slots[&id].hang_ms.store(ms, Relaxed);
     }
 
     /// Returns whether a node is paused.
@@ -530,6 +545,7 @@ struct StartParams {
     clock: Clock,
     disk: MemoryDisk,
     snapshots: MemoryDisks,
+    hang_ms: Arc<AtomicU64>,
 }
 
 async fn start(params: StartParams) -> Result<Node, String> {
@@ -542,7 +558,7 @@ async fn start(params: StartParams) -> Result<Node, String> {
         let mut random = random.lock();
         let is_slow = random.random_range(0..50) == 0;
         let us = random.random_range(min_us..=max_us) * if is_slow { 10 } else { 1 };
-        Duration::from_micros(us)
+        Duration::from_micros(us + params.hang_ms.swap(0, Relaxed) * 1_000)
     });
 
     let options = NodeOptions {

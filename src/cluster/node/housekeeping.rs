@@ -25,6 +25,7 @@ use super::instances::overrides::drain;
 use super::sessions::{expiry, protection};
 use super::writing::propose::{Concern, Proposer, leading_term};
 use crate::raft::Consensus;
+use crate::watchdog::Stage;
 
 /// How often the leader checks suspect sessions, in milliseconds.
 const SUSPECTS_INTERVAL_MS: u64 = 500;
@@ -46,6 +47,7 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
     // when they pass.
     let next_tick = || Duration::from_millis(tick_ms - node.now_ms() % tick_ms);
     loop {
+        let _work = node.inner.watchdog.work(Stage::Expiring).begin();
         tokio::time::sleep(next_tick()).await;
         let now_ms = node.now_ms();
         let observation = Observation {

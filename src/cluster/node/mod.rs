@@ -15,8 +15,8 @@
 //!
 //! A node consists of a shared core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`,
 //! `time`) and six parts, each in its own folder. A part owns its state and its tasks, and may use
-//! only the core and the parts listed before it in `parts!`. `start`, `serve`, `capacity` and
-//! `housekeeping` tie the parts together.
+//! only the core and the parts listed before it in `parts!`. `start`, `serve`, `capacity`,
+//! `progress` and `housekeeping` tie the parts together.
 
 mod access;
 mod apply;
@@ -29,6 +29,7 @@ mod journal;
 mod membership;
 mod monitoring;
 mod peers;
+mod progress;
 mod serve;
 mod sessions;
 mod start;
@@ -69,7 +70,9 @@ use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, 
 use crate::blocking;
 use crate::raft::{Consensus, Leadership, Snapshots};
 use crate::storage::WalHandle;
+use crate::watchdog::Watchdog;
 
+pub use crate::watchdog::{Stage, StuckStage};
 pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
     AccessChange, AllAnonymousClients, AnonymousClient, ClientStream,
@@ -105,6 +108,7 @@ pub use monitoring::gauges::NodeStats;
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
 pub use roost_core::overrides::preview as planned_effects;
 pub use roost_core::tree::FINGERPRINT_SEPARATOR;
+pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use sessions::shares::ResponseMemory;
@@ -137,6 +141,10 @@ pub enum ReadinessError {
     /// The node has not had the current state since it started.
     #[error("this node has not caught up with the leader yet")]
     CatchingUp,
+
+    /// The node has stopped making progress.
+    #[error("this node is {0}")]
+    Stuck(StuckStage),
 }
 
 /// Defines a borrowed handle type for each part of the node, and a `Node` method that returns it.
@@ -224,6 +232,8 @@ struct Inner {
     peers: Arc<Peers>,
     barrier: Barrier,
     capacity: CapacityState,
+    watchdog: Arc<Watchdog>,
+    progress: progress::ProgressState,
     /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
     proposals: Mutex<writing::propose::PendingProposals>,
@@ -441,13 +451,16 @@ impl Node {
     }
 
     /// Checks that this node is ready to serve clients: it belongs to a cluster, can reach the
-    /// leader and has caught up.
+    /// leader, has caught up and is making progress.
     pub fn check_ready(&self) -> Result<(), ReadinessError> {
         if self.cluster_id().is_none() {
             return Err(ReadinessError::NotInitialized);
         }
         if let Some(reason) = self.fatal() {
             return Err(ReadinessError::Failed(reason));
+        }
+        if let Some(stuck) = self.stuck() {
+            return Err(ReadinessError::Stuck(stuck));
         }
         if self.leadership().leader.is_none() {
             return Err(ReadinessError::NoLeader);

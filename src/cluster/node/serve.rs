@@ -1,5 +1,7 @@
 //! Handles incoming calls and streams from other nodes.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -16,7 +18,8 @@ use super::capacity::voters;
 use super::journal::{deletions, edits};
 use super::membership::{automatic, claim, level, members};
 use super::monitoring::checkup;
-use super::sessions::{expiry, liveness, protection};
+use super::progress::reports;
+use super::sessions::{expiry, liveness, overdue, protection, stalls};
 use super::writing::batcher::Chunk;
 use super::writing::forward;
 use crate::peer::{
@@ -104,6 +107,10 @@ impl Handler for PeerDispatcher {
         }
     }
 
+    fn receiving(&self) {
+        self.node.inner.progress.transfer_steps.fetch_add(1, Relaxed);
+    }
+
     fn call(
         &self,
         caller: &Hello,
@@ -139,10 +146,19 @@ impl Handler for PeerDispatcher {
             }
             .boxed(),
             CallKind::Touch => {
-                async move { liveness::serve_report(&member?, &payload).await }.boxed()
+                async move { liveness::serve_report(&member?, from, &payload).await }.boxed()
             }
             CallKind::Lost => respond_now(member, &payload, liveness::handle_disconnects),
-            CallKind::Deaf => respond_now(member, &payload, liveness::handle_client_stall),
+            CallKind::Deaf => respond_now(member, &payload, stalls::handle_overload),
+            CallKind::Paused => respond_now(member, &payload, |node, paused_ms| {
+                stalls::handle_pause(node, from, paused_ms)
+            }),
+            CallKind::Overdue => {
+                respond_now(self.require_known_process(caller), &payload, overdue::serve)
+            }
+            CallKind::Progress => {
+                std::future::ready(member.and_then(|node| reports::serve(&node, &payload))).boxed()
+            }
             CallKind::Gone => respond_now(member, &payload, liveness::handle_closed_connections),
             CallKind::Silent => respond_now(member, &payload, |node, sessions: Vec<SessionId>| {
                 protection::local_still_silent(node, &sessions)

@@ -44,13 +44,14 @@ use super::sessions::SessionsState;
 use super::watching::staleness::Staleness;
 use super::writing::batcher;
 use super::writing::forward;
-use super::{Inner, Node, barrier, compaction, housekeeping};
+use super::{Inner, Node, barrier, compaction, housekeeping, progress};
 use crate::blocking;
 use crate::peer::{self, Acceptor, LinkTiming, Net, Router};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
 use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
 };
+use crate::watchdog::Watchdog;
 
 /// The folder of the log in the data directory.
 pub(super) const LOG_STORE: &str = "raft";
@@ -240,6 +241,9 @@ impl Node {
         let participation = ParticipationState::new(acknowledged, clock.now_ms());
         let start_ms = clock.now_ms().saturating_sub(started_ms);
         let directory = options.storage.directory();
+        let tick_ms = tick.as_millis() as u64;
+        let watchdog =
+            Watchdog::new(wal.work(), applier.work.clone(), raft.election_ms_max, tick_ms);
 
         let node = Node {
             inner: Arc::new(Inner {
@@ -248,6 +252,8 @@ impl Node {
                 peers,
                 barrier,
                 capacity: CapacityState::new(directory, options.surroundings.state_bytes_max),
+                watchdog: Arc::new(watchdog),
+                progress: Default::default(),
                 anchor: Mutex::default(),
                 proposals: Mutex::default(),
                 wal,
@@ -263,7 +269,7 @@ impl Node {
                 watching: Default::default(),
                 staleness: Staleness::new(clock.now_ms(), restarted_ms.is_some()),
                 polls: Mutex::default(),
-                monitoring: MonitoringState::new(directory, options.surroundings, start_ms),
+                monitoring: MonitoringState::new(options.surroundings, start_ms),
                 #[cfg(any(test, feature = "testing"))]
                 rivals: Mutex::default(),
             }),
@@ -291,6 +297,10 @@ impl Node {
         node.sessions().start(tick);
         node.watching().start();
         node.monitoring().start();
+        if let Err(err) = progress::start(&node) {
+            node.stop().await;
+            return Err(format!("cannot start the thread for the watchdog: {err}").into());
+        }
 
         // The node participates only after the other members have confirmed its membership.
         if let Err(reason) = node.cluster().start(tick).await {

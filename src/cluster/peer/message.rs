@@ -92,6 +92,12 @@ table! {
         Relay = 38,
         /// A spare connection for a member that cannot open one itself.
         Callback = 39,
+        /// Asks a member whether it makes progress, and how fast it would be as the leader.
+        Progress = 40,
+        /// Reports for how long a node's process was paused.
+        Paused = 41,
+        /// Stores, withdraws or collects what the leader knows about overdue sessions.
+        Overdue = 42,
     }
 
     /// Returns the byte that identifies this kind on the wire.

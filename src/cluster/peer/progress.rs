@@ -20,10 +20,11 @@ use super::outbox::Outbox;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Reads the next frame, and reports through `outbox` while it keeps arriving.
+/// Reads the next frame. While it keeps arriving, reports that through `outbox` and `on_progress`.
 pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
     reader: &mut FrameReader<R>,
     outbox: &Outbox,
+    on_progress: impl Fn(),
 ) -> io::Result<Bytes> {
     let mut next_report = None;
     loop {
@@ -35,6 +36,7 @@ pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
             let now = Instant::now();
             if now >= *next_report.get_or_insert(now + REPORT_INTERVAL) {
                 next_report = Some(now + REPORT_INTERVAL);
+                on_progress();
                 outbox.push(Message::Response { id: 0, payload: Bytes::new() }).await;
             }
         }

@@ -49,6 +49,9 @@ pub trait Handler: Send + Sync + 'static {
     /// Called when a caller has completed its handshake.
     fn connected(&self, _caller: &Hello) {}
 
+    /// Called about once per second while a large call keeps arriving.
+    fn receiving(&self) {}
+
     /// Handles a call. An error message is sent to the caller.
     ///
     /// The calls on a connection start in order, and at most `PEER_IN_FLIGHT_MAX` of them run
@@ -193,7 +196,7 @@ impl Server {
     ) -> Result<(), PeerError> {
         let slots = Arc::new(Semaphore::new(PEER_IN_FLIGHT_MAX));
         loop {
-            let body = read_with_reports(reader, &outbox).await?;
+            let body = read_with_reports(reader, &outbox, || self.handler.receiving()).await?;
             let (kind, id, payload) = match Message::decode(body) {
                 Some(Message::Call { kind, id, payload }) => (kind, id, payload),
                 Some(Message::Ping) => continue,

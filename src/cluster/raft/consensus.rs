@@ -27,7 +27,7 @@ use roost_net::threads::spawn;
 use super::failover::{self, LeaderWatch};
 use super::heartbeat;
 use super::log_store::LogStore;
-use super::network::{Dial, Network};
+use super::network::{ControlConnections, Dial, Network};
 use super::roster::describe_pending_change;
 use super::state_machine::StateMachine;
 use super::typ::{EncodedBatch, LogId, Raft, TypeConfig};
@@ -118,6 +118,7 @@ pub struct Consensus {
     pub(super) raft: Raft,
     pub(super) leader_watch: Arc<LeaderWatch>,
     pub(super) clock: Clock,
+    pub(super) control: Arc<ControlConnections>,
     leadership: ordered_watch::Receiver<Leadership>,
     contact: Arc<Mutex<LeaderContact>>,
 }
@@ -158,6 +159,7 @@ impl Consensus {
             heartbeat_interval,
             Arc::clone(&is_quiet),
         );
+        let control = network.control();
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
             .await
             .map_err(start_error)?;
@@ -172,7 +174,7 @@ impl Consensus {
         let leadership = watch_leadership(&raft);
         let leader_watch = Arc::new(LeaderWatch::new(options, clock.clone()));
         let contact = Arc::default();
-        let consensus = Consensus { raft, leader_watch, clock, leadership, contact };
+        let consensus = Consensus { raft, leader_watch, clock, control, leadership, contact };
         spawn(failover::run(consensus.clone(), dial));
         spawn(heartbeat::run(consensus.clone(), heartbeat_interval, is_quiet));
         Ok(consensus)
@@ -216,6 +218,11 @@ impl Consensus {
     /// linearizable on any node that has applied the log up to this index. See section 6.4 of the
     /// Raft thesis.
     pub async fn read_index(&self) -> Result<u64, Error> {
+        // Followers ask for a read index to find out whether a silent leader is still there.
+        if self.has_resigned() {
+            return Err(Error::NoLeader);
+        }
+
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok((read, _)) => Ok(read.index()),
             Err(RaftError::APIError(_)) => Err(Error::NoLeader),
@@ -300,6 +307,36 @@ impl Consensus {
         self.raft.data_metrics().borrow_watched().last_applied
     }
 
+    /// Returns the index of the last entry in this node's log, whether or not it is on disk.
+    pub(crate) fn last_log_index(&self) -> Option<u64> {
+        self.raft.data_metrics().borrow_watched().last_log.map(|id| id.index)
+    }
+
+    /// Returns the index of the last entry that this node knows to be committed.
+    pub(crate) fn committed_index(&self) -> Option<u64> {
+        self.raft.data_metrics().borrow_watched().local_committed.map(|id| id.index)
+    }
+
+    /// Returns the index of the last entry that is on this node's disk.
+    fn synced_index(&self) -> Option<u64> {
+        Some(self.raft.watch_log_progress().get()?.last_log_id?.index)
+    }
+
+    /// Returns whether this node, as the leader, has entries that are not committed yet, or else
+    /// whether it lacks entries that are.
+    pub(crate) fn awaits_replication(&self) -> bool {
+        if self.raft.is_leader() {
+            return self.last_log_index() > self.committed_index();
+        }
+        let leader_commit = self.contact.lock().pending.map(|pending| pending.commit);
+        leader_commit > self.last_log_index()
+    }
+
+    /// Returns the voters of the latest membership in this node's log.
+    pub(crate) fn voters(&self) -> BTreeSet<NodeId> {
+        self.raft.voter_ids().collect()
+    }
+
     /// Returns the term of the last entry that this node applied.
     pub fn applied_term(&self) -> Option<u64> {
         self.last_applied().map(|id| id.committed_leader_id().term)
@@ -330,7 +367,8 @@ impl Consensus {
             .nodes()
             .map(|(node, member)| {
                 let matched = match &metrics.replication {
-                    Some(_) if *node == metrics.id => metrics.last_log_index,
+                    // The followers can commit entries that the leader's own disk does not have.
+                    Some(_) if *node == metrics.id => self.synced_index(),
                     Some(replication) => replication.get(node).and_then(|id| id.map(|id| id.index)),
                     None => None,
                 };

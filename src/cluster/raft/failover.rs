@@ -5,6 +5,8 @@
 //! something is:
 //!
 //! - *A leader that shuts down* transfers leadership first ([`Consensus::hand_over`]).
+//! - *A leader that is stuck or slow* does the same, and then falls silent in case the transfer
+//!   fails ([`Consensus::resign`]).
 //! - *A dead leader* sends no heartbeats, and its port refuses connections. A follower that
 //!   observes both expires the lease locally and campaigns. The same happens if a process responds
 //!   at that address but is not the leader, which means that the leader was restarted. Only a
@@ -19,8 +21,8 @@
 //!
 //! No guarantee depends on the lease, so deposing a live leader does no harm. Linearizable reads
 //! and session renewals are confirmed by a quorum that is contacted after they start. A session
-//! expiry must be committed and is only valid in its own term, and the next leader gives every
-//! session its full timeout again.
+//! expiry must be committed and is only valid in its own term, and the next leader never shortens a
+//! session's deadline.
 //!
 //! A live leader is only deposed if a quorum agrees. Every election starts with a pre-vote, and a
 //! voter that still receives heartbeats never probes the leader, so it keeps the lease and rejects
@@ -60,6 +62,9 @@ pub(super) struct LeaderWatch {
     /// The latest term whose leader this node has found dead.
     dead_term: ordered_watch::Sender<Option<u64>>,
 
+    /// The latest term in which this node has given up the leadership.
+    resigned_term: AtomicU64,
+
     /// Whether this node is allowed to campaign.
     pub(super) may_campaign: AtomicBool,
 }
@@ -82,6 +87,7 @@ impl LeaderWatch {
             lease: Duration::from_millis(options.election_ms_max),
             last_heartbeat_ms: AtomicU64::new(clock.now_ms()),
             dead_term: ordered_watch::channel(None).0,
+            resigned_term: AtomicU64::new(u64::MAX),
             may_campaign: AtomicBool::new(true),
             clock,
         }
@@ -182,6 +188,30 @@ impl Consensus {
                 "leadership was not transferred in time: the other nodes will elect a leader after this node has stopped"
             );
         }
+    }
+
+    /// Gives up the leadership of `term` for good, and offers it to `successor`.
+    ///
+    /// The transfer fails if the last entries cannot reach the successor. This node therefore also
+    /// stops its heartbeats and stops confirming reads, so that the followers elect a leader as
+    /// they would after a crash. It keeps replicating and voting.
+    pub(crate) async fn resign(&self, term: u64, successor: NodeId) {
+        self.leader_watch.resigned_term.store(term, Ordering::Relaxed);
+
+        // The successor ignores the request until it has the last writes, so keep repeating it.
+        let offering = async {
+            while self.has_resigned()
+                && self.raft.trigger().transfer_leader(successor).await.is_ok()
+            {
+                sleep(self.leader_watch.heartbeat).await;
+            }
+        };
+        drop(timeout(self.leader_watch.lease, offering).await);
+    }
+
+    /// Returns whether this node has given up the leadership of the current term.
+    pub(super) fn has_resigned(&self) -> bool {
+        self.leader_watch.resigned_term.load(Ordering::Relaxed) == self.current_leadership().term
     }
 
     /// Returns the responsive voter with the longest replicated log, or `None` if this node is not

@@ -74,7 +74,8 @@ pub(super) async fn run(consensus: Consensus, interval: Duration, is_quiet: Arc<
     loop {
         let is_leader = leadership.borrow_and_update().leader == Some(*consensus.raft.node_id());
         let ack_age = consensus.quorum_ack_age_ms().map(Duration::from_millis);
-        is_quiet.store(is_leader && quorum_loss.tick(ack_age.map(|age| age <= lease)), Relaxed);
+        let lacks_quorum = is_leader && quorum_loss.tick(ack_age.map(|age| age <= lease));
+        is_quiet.store(lacks_quorum || consensus.has_resigned(), Relaxed);
 
         let changed = if is_leader {
             if consensus.raft.trigger().heartbeat().await.is_err() {

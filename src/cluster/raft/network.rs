@@ -43,7 +43,7 @@ pub(super) struct Network {
     /// The local Raft node, set once it has started.
     raft: Arc<OnceLock<Raft>>,
     heartbeat_interval: Duration,
-    /// Whether this node, as a leader without a quorum, sends no heartbeats. See `heartbeat`.
+    /// Whether this node, as a leader that gives way, sends no heartbeats. See `heartbeat`.
     is_quiet: Arc<AtomicBool>,
     control: Arc<ControlConnections>,
 }
@@ -55,7 +55,12 @@ impl Network {
         heartbeat_interval: Duration,
         is_quiet: Arc<AtomicBool>,
     ) -> Network {
-        Network { dial, raft, heartbeat_interval, is_quiet, control: Arc::default() }
+        let control = Arc::new(ControlConnections { dial: dial.clone(), peers: Mutex::default() });
+        Network { dial, raft, heartbeat_interval, is_quiet, control }
+    }
+
+    pub(super) fn control(&self) -> Arc<ControlConnections> {
+        self.control.clone()
     }
 
     fn link(&self, target: NodeId, peer: Peer, member: &Member) -> Link {
@@ -77,14 +82,16 @@ impl Network {
 /// openraft creates a new [`Link`] for each vote. Opening a connection takes up to four round
 /// trips, which on a slow network is longer than a candidate waits for a vote, or a voter for the
 /// winner's first heartbeat. These connections therefore outlive their links.
-#[derive(Default)]
-struct ControlConnections(Mutex<BTreeMap<NodeId, (Peer, String)>>);
+pub(super) struct ControlConnections {
+    dial: Dial,
+    peers: Mutex<BTreeMap<NodeId, (Peer, String)>>,
+}
 
 impl ControlConnections {
     /// Returns the connection to `target` at `addr`. One that has failed is replaced, so that its
     /// backoff does not delay an election.
-    fn get(&self, dial: &Dial, target: NodeId, addr: &str) -> Peer {
-        let mut peers = self.0.lock();
+    fn get(&self, target: NodeId, addr: &str) -> Peer {
+        let mut peers = self.peers.lock();
         if let Some((peer, known_addr)) = peers.get(&target)
             && known_addr == addr
             && peer.has_connection()
@@ -92,7 +99,7 @@ impl ControlConnections {
             return peer.clone();
         }
 
-        let peer = dial(target, addr);
+        let peer = (self.dial)(target, addr);
         peers.insert(target, (peer.clone(), addr.to_owned()));
         peer
     }
@@ -110,7 +117,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 
     async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> Link {
-        let peer = self.control.get(&self.dial, target, &member.peer_addr);
+        let peer = self.control.get(target, &member.peer_addr);
         Link { repeat_interval: Some(self.heartbeat_interval), ..self.link(target, peer, member) }
     }
 }
@@ -161,7 +168,7 @@ impl Link {
         timeout: Duration,
     ) -> Rpc<A> {
         let addr = self.peer.lock().1.clone();
-        let peer = self.control.get(&self.dial, self.target, &addr);
+        let peer = self.control.get(self.target, &addr);
         let response = peer.call(kind, wire::encode(rpc), timeout).await.map_err(unreachable)?;
         decode_response(&response)
     }
@@ -196,7 +203,7 @@ impl Link {
 
     fn check_not_quiet(&self) -> Rpc<()> {
         if self.is_quiet.load(Relaxed) {
-            return Err(Unreachable::from_string("this leader has no quorum, and gives way").into());
+            return Err(Unreachable::from_string("this leader is giving way").into());
         }
         Ok(())
     }
@@ -372,6 +379,18 @@ impl RaftNetworkV2<TypeConfig> for Link {
 }
 
 impl Consensus {
+    /// Calls `member` on the connection that carries the heartbeats, and waits for up to a lease.
+    /// Both the request and the response must fit into one small packet.
+    pub(crate) async fn call_beside_heartbeats(
+        &self,
+        member: NodeId,
+        kind: CallKind,
+        request: Bytes,
+    ) -> Option<Bytes> {
+        let peer = self.control.get(member, &self.member(member)?.peer_addr);
+        peer.call(kind, request, self.lease()).await.ok()
+    }
+
     /// Handles an `AppendMessage` call from the leader.
     ///
     /// The request has been handed to Raft by the time this returns, so pipelined requests stay in

@@ -24,6 +24,7 @@ use crate::peer::{CallKind, Peer, StreamReceiver, StreamSender};
 use crate::storage::{
     GenerationWriter, LogRecord, SnapshotPointer, SnapshotStore, StoredSnapshot, WalHandle, Write,
 };
+use crate::watchdog::WorkTracker;
 
 /// The stream item that marks the end of a snapshot. Real chunks are never empty.
 const END: Bytes = Bytes::new();
@@ -101,6 +102,8 @@ pub struct Snapshots {
     /// The feature level that a binary must support to open the store.
     required_level: AtomicU32,
     stats: parking_lot::Mutex<SnapshotStats>,
+    /// The snapshots that are arriving from the leader. Each chunk counts as progress.
+    receiving: Arc<WorkTracker>,
 }
 
 impl Snapshots {
@@ -127,6 +130,7 @@ impl Snapshots {
             clock,
             required_level: AtomicU32::new(0),
             stats: Default::default(),
+            receiving: Arc::default(),
         }))
     }
 
@@ -139,6 +143,10 @@ impl Snapshots {
     pub fn missing_file(&self) -> Option<String> {
         let current = self.current.lock().clone();
         current.and_then(|current| current.missing())
+    }
+
+    pub(crate) fn receiving(&self) -> &WorkTracker {
+        &self.receiving
     }
 
     pub(crate) fn current_generation(&self) -> Option<u64> {
@@ -400,16 +408,23 @@ pub(crate) async fn receive(
     let (vote, meta): (Vote, Meta) = wire::decode(&header)?;
 
     // The sender does not announce the size.
-    let mut writer = snapshots.begin(0).map_err(|err| err.to_string())?;
+    let store = snapshots.clone();
+    let mut writer =
+        run_blocking_io(move || store.begin(0)).await.map_err(|err| err.to_string())?;
     let mut loader = Loader::default();
+    let mut work = None;
     loop {
-        let chunk = next_item(&mut receiver).await?;
-        if chunk.is_empty() {
-            break;
-        }
-        if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(roost_core::limits::TXN_BYTES_MAX) {
-            return Err("a snapshot chunk is too large".into());
-        }
+        let chunk = match next_chunk(&mut receiver).await {
+            Ok(chunk) if chunk.is_empty() => break,
+            Ok(chunk) => chunk,
+            Err(reason) => {
+                // Dropping the writer deletes its files.
+                drop(crate::blocking::run(move || drop(writer)).await);
+                return Err(reason);
+            }
+        };
+        work.get_or_insert_with(|| snapshots.receiving.begin());
+        snapshots.receiving.record_progress();
 
         let pushed = run_blocking_io(move || {
             writer.push(&chunk)?;
@@ -431,6 +446,14 @@ pub(crate) async fn receive(
     // Raft ignores an outdated snapshot, which then has to be deleted.
     snapshots.remove_unused().await.map_err(|err| err.to_string())?;
     Ok(sender.send(response?).await?)
+}
+
+async fn next_chunk(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
+    let chunk = next_item(receiver).await?;
+    if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(roost_core::limits::TXN_BYTES_MAX) {
+        return Err("a snapshot chunk is too large".into());
+    }
+    Ok(chunk)
 }
 
 async fn next_item(receiver: &mut StreamReceiver) -> Result<Bytes, String> {

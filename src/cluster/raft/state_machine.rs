@@ -28,6 +28,9 @@ pub trait ApplySink: Send + Sync + 'static {
     /// Called before the entry at `index` is applied to `tree`, if it has transactions.
     fn will_apply(&self, _index: u64, _tree: &Tree, _txns: &[Txn]) {}
 
+    /// Called before the first entry of a term is applied, with the term of the entry before it.
+    fn term_began(&self, _previous_term: u64) {}
+
     /// Called after the entry at `index`, which is `bytes` long, was applied. `txns` are its
     /// transactions with their outcomes, and `tree` is the resulting state.
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>);
@@ -172,6 +175,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let index = entry.log_id.index;
+            let last_term = self.last_applied.map_or(0, |id| id.committed_leader_id().term);
+            if last_term != entry.log_id.committed_leader_id().term {
+                self.sink.term_began(last_term);
+            }
+
             match entry.payload {
                 EntryPayload::Normal(encoded) => {
                     self.apply_batch(entry.log_id, &encoded.0)?;

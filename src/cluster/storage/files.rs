@@ -76,6 +76,11 @@ pub trait Disk: Send + Sync {
     /// have been created first.
     fn mark(&self, mark: &[u8]) -> io::Result<()>;
 
+    /// Syncs the mark. An idle log does this to find out whether the disk still responds.
+    fn sync_mark(&self) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Reads the mark, which may be followed by leftover bytes. Empty if there is no mark.
     fn marked(&self) -> io::Result<Bytes>;
 
@@ -105,7 +110,7 @@ struct OpenLogFiles {
     newest: (u64, Arc<File>),
     /// The offset up to which every byte of that file has been written at least once.
     written: u64,
-    mark: File,
+    mark: Arc<File>,
 }
 
 impl LogFiles {
@@ -153,6 +158,10 @@ impl LogFiles {
         self.dir.join(file.to_string())
     }
 
+    fn mark_file(&self) -> Arc<File> {
+        self.open.lock().as_ref().expect("a file was created").mark.clone()
+    }
+
     fn free_bytes(&self) -> u64 {
         process::disk_bytes(&self.dir).map_or(u64::MAX, |(free, _)| free)
     }
@@ -163,6 +172,7 @@ impl LogFiles {
 
         let mut options = File::options();
         let mark = options.write(true).create(true).truncate(false).open(self.dir.join(MARK))?;
+        let mark = Arc::new(mark);
         *self.open.lock() = Some(OpenLogFiles { newest: (file, Arc::new(new)), written, mark });
         self.known.lock().insert(file);
         Ok(())
@@ -284,8 +294,11 @@ impl Disk for LogFiles {
     }
 
     fn mark(&self, mark: &[u8]) -> io::Result<()> {
-        let open = self.open.lock();
-        open.as_ref().expect("a file was created").mark.write_all_at(mark, 0)
+        self.mark_file().write_all_at(mark, 0)
+    }
+
+    fn sync_mark(&self) -> io::Result<()> {
+        self.mark_file().sync_data()
     }
 
     fn marked(&self) -> io::Result<Bytes> {

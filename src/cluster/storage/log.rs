@@ -304,6 +304,15 @@ impl Log {
         self.tend_failed = result.is_err();
     }
 
+    /// Rewrites the mark and syncs it, which takes the same way to the device as a commit, but does
+    /// not grow the log. Only a disk that hangs matters here. The next commit reports any error.
+    pub(super) fn probe_disk(&mut self) {
+        if self.failed.is_none() && !self.mark.is_empty() {
+            let disk = &self.shared.disk;
+            let _ = disk.mark(&self.mark).and_then(|()| disk.sync_mark());
+        }
+    }
+
     /// Durably removes the entries up to `upto`, and deletes their files right away.
     pub(crate) fn purge_now(&mut self, upto: u64, marker: Bytes) -> io::Result<()> {
         self.write_now(vec![Write::Purge { upto, marker }])?;

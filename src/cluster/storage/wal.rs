@@ -15,12 +15,17 @@ use roost_core::limits::{WAL_COMMIT_BYTES_MAX, WAL_QUEUE_BYTES_MAX, WAL_QUEUE_JO
 
 use super::log::{Log, LogRecord, Write};
 use super::reader::{LogReader, LogState};
+use crate::blocking;
+use crate::watchdog::{PendingWork, WorkTracker};
 
 /// Each commit has a weight of one over this number in the moving average of commit durations.
 const MOVING_AVERAGE_WINDOW: u64 = 32;
 
 /// How often an idle writer calls [`WalWriter::tend`].
 pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long a writer may be idle before it checks that the disk still responds, in microseconds.
+const PROBE_INTERVAL_US: u64 = 1_000_000;
 
 /// A callback that runs once, when the writes are durable or have failed. It runs on the writer, so
 /// it must not block or submit writes.
@@ -86,6 +91,8 @@ pub struct WalWriter {
     clock: Clock,
     /// The jobs in the commit that is in progress.
     current: Vec<Job>,
+    /// When the writer last synced the disk, in microseconds.
+    synced_us: u64,
 }
 
 /// The part that all handles share. Dropping it closes the queue.
@@ -103,6 +110,8 @@ struct Wal {
     /// Why all further commits fail: the error of the first failed commit, or the reason given to
     /// [`WalHandle::fail`].
     broken: OnceLock<String>,
+    /// The queued jobs, and the writer's own work on the disk.
+    work: Arc<WorkTracker>,
 }
 
 #[derive(Default)]
@@ -118,6 +127,7 @@ struct Job {
     writes: Vec<Write>,
     cost: usize,
     done: Done,
+    _work: PendingWork,
 }
 
 /// Puts a queue in front of `log`. `wake` is called for each new job and when the queue closes, and
@@ -129,9 +139,11 @@ pub fn wal(log: Log, clock: Clock, wake: Box<dyn Fn() + Send + Sync>) -> (WalHan
         wake,
         shared: log.shared.clone(),
         broken: OnceLock::new(),
+        work: Arc::default(),
     });
     let inner = HandleInner { wal: wal.clone(), thread: Mutex::new(None) };
-    (WalHandle { inner: Arc::new(inner) }, WalWriter { wal, log, clock, current: Vec::new() })
+    let writer = WalWriter { wal, log, synced_us: clock(), clock, current: Vec::new() };
+    (WalHandle { inner: Arc::new(inner) }, writer)
 }
 
 /// Spawns the writer thread for `log`. It exits on [`WalHandle::close`], or when the last handle is
@@ -154,6 +166,8 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
             if closed {
                 return;
             }
+
+            writer.probe_disk_if_due();
 
             // Keep removing obsolete files, because writes may be waiting for their space.
             if writer.log.file_count() == file_count {
@@ -179,7 +193,11 @@ impl WalHandle {
         let cost = writes.iter().map(Write::cost).sum();
         let wal = &self.inner.wal;
         let mut queue = wal.queue.lock();
-        wal.not_full.wait_while(&mut queue, |queue| !queue.closed && !queue.has_capacity(cost));
+        let is_full = |queue: &mut Queue| !queue.closed && !queue.has_capacity(cost);
+        if is_full(&mut queue) {
+            // If the disk hangs, the node's other tasks must still be able to say so.
+            blocking::in_place(|| wal.not_full.wait_while(&mut queue, is_full));
+        }
         if queue.closed {
             drop(queue);
             return done(Err(closed_error()));
@@ -189,7 +207,7 @@ impl WalHandle {
         // Do this under the queue's lock, so that readers and the disk see the same order.
         wal.shared.submit(&writes);
         queue.bytes += cost;
-        queue.jobs.push_back(Job { writes, cost, done });
+        queue.jobs.push_back(Job { writes, cost, done, _work: wal.work.begin() });
 
         drop(queue);
         (wal.wake)();
@@ -215,6 +233,11 @@ impl WalHandle {
     /// Returns the path of a log file that has disappeared, if any.
     pub fn missing_file(&self) -> Option<String> {
         self.inner.wal.shared.disk.missing()
+    }
+
+    /// Returns the tracker of the work on the disk.
+    pub(crate) fn work(&self) -> Arc<WorkTracker> {
+        self.inner.wal.work.clone()
     }
 
     /// Returns a reader for the log.
@@ -305,7 +328,8 @@ impl WalWriter {
         let result = self.log.persist(&writes).and_then(|()| self.wal.check());
         match &result {
             Ok(()) => {
-                let elapsed = (self.clock)().saturating_sub(started);
+                self.synced_us = (self.clock)();
+                let elapsed = self.synced_us.saturating_sub(started);
                 self.wal.shared.stats.lock().record_duration(elapsed);
             }
 
@@ -331,7 +355,17 @@ impl WalWriter {
             // yet.
             queue.committed.clone().filter(|_| queue.jobs.is_empty())
         };
+        let _work = self.wal.work.begin();
         self.log.tend(committed);
+    }
+
+    /// Syncs the disk if nothing else has for a while, so that a quiet node notices when it hangs.
+    fn probe_disk_if_due(&mut self) {
+        if (self.clock)().saturating_sub(self.synced_us) >= PROBE_INTERVAL_US {
+            let _work = self.wal.work.begin();
+            self.log.probe_disk();
+            self.synced_us = (self.clock)();
+        }
     }
 
     /// Returns whether the queue is closed to new jobs. Some jobs may still be queued.

@@ -60,6 +60,7 @@ mod tests {
         ("no_traffic", Ok("RoostServiceWithoutTraffic")),
         ("no_writes", Ok("RoostNoLeader")),
         ("node_down", Ok("RoostNodeDown")),
+        ("node_stuck", Ok("RoostNodeStuck")),
         ("open", Err("it is a decision, and nothing has changed")),
         ("quota", Ok("RoostQuotaExceeded")),
         ("renewals_waiting", Ok("RoostNearLimit")),

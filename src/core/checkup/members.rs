@@ -15,6 +15,9 @@ const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 /// under load lags by a few hundred.
 const LAG_ENTRIES: u64 = 10_000;
 
+const STUCK_REMEDY: &str = "restart no other node until this one works again. What to do depends on \
+    the stage: docs/TROUBLESHOOTING.md#a-node-is-stuck";
+
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let slow_network = check_round_trips(cluster);
@@ -22,6 +25,8 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         // An obstacle that quotes a command already includes its own instructions.
         let remedy = if obstacle.contains('`') {
             "follow the steps in the message"
+        } else if cluster.reported_facts().any(|(_, facts)| facts.stuck.is_some()) {
+            STUCK_REMEDY
         } else if slow_network.is_some() && is_majority_running(&cluster.members) {
             "a majority of the nodes is running, but the network between them is too slow for \
                  raft.election_ms_min and raft.election_ms_max: raise both"
@@ -64,6 +69,11 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
                  its machine or disk is lost, replace the node: \
                  docs/OPERATIONS.md#replace-a-dead-machine",
         }),
+        FactsResponse::Facts(facts, _) if facts.failure.is_none() => Some(Unavailability {
+            code: "node_stuck",
+            description: format!("is {}", facts.stuck.as_ref()?),
+            remedy: STUCK_REMEDY,
+        }),
         FactsResponse::Facts(facts, _) => Some(Unavailability {
             code: "node_failed",
             description: format!("has failed: {}", facts.failure.as_ref()?),
@@ -79,7 +89,7 @@ fn is_majority_running(members: &[CheckedMember]) -> bool {
     voters().filter(|member| unavailability(member).is_none()).count() > voters().count() / 2
 }
 
-/// Reports each member that is unreachable or has failed.
+/// Reports each member that is unreachable, has failed or is stuck.
 fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
     let members = &cluster.members;
     let voters = members.iter().filter(|member| member.is_voter).count();

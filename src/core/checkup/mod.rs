@@ -55,6 +55,9 @@ pub struct Facts {
     pub certificate: Option<Certificate>,
     /// A description of the fatal error that stopped the node, if any.
     pub failure: Option<String>,
+    /// The stage at which the node has stopped making progress, if it has, as the rest of a
+    /// sentence such as "node 2 is".
+    pub stuck: Option<String>,
     /// A description of the error that caused the last snapshot to fail, if any.
     pub snapshot_failure: Option<String>,
     /// Why the last call to the incident webhook failed, if it did. Only the leader calls it.

@@ -245,6 +245,12 @@ pub const AUDIT_WHO_MAX: usize = 16;
 /// Maximum number of sessions in one liveness report to the leader. The rest go into the next
 /// report.
 pub const TOUCHES_PER_REPORT_MAX: usize = 100_000;
+/// Maximum number of overdue sessions that the leader tells the voters about. If it fails, the less
+/// urgent ones get their full timeout again.
+pub const OVERDUE_SESSIONS_MAX: usize = 4_096;
+/// Maximum number of deadlines that a leader hands over to its successor. The less urgent sessions
+/// get their full timeout again.
+pub const HANDED_OVER_SESSIONS_MAX: usize = 100_000;
 /// Maximum number of sessions that the leader expires in one tick. The next tick handles the rest.
 pub const CLOSES_PER_TICK_MAX: usize = 4_096;
 /// Maximum number of container and TTL znodes that the leader deletes in one tick. The next tick

@@ -14,17 +14,18 @@
 //!    rounded *up* to a multiple of the tick, so that thousands of sessions share a bucket and
 //!    expire in one batch.
 //! 3. A new leader does not know which heartbeats its predecessor received, so every session gets
-//!    its full timeout again.
+//!    its full timeout again. The leader then takes back what its predecessor is known to have
+//!    counted ([`ExpiryQueue::inherit`]), so that a dead session expires however often it changes.
 //! 4. A leader that was paused (its ticks are too far apart) has missed the reports from that time.
 //!    The pause therefore does not count, and nothing expires until the other nodes have repeated
 //!    their reports ([`ExpiryQueue::resume`]).
-//! 5. Rule 3 also applies to a leader that lost its quorum, because it may have been cut off from
-//!    the reporting nodes. Nothing expires without a quorum, and the timeouts restart when the
-//!    quorum returns. A session that has been unresponsive for three timeouts by then gets only a
-//!    quarter of a timeout, so that it still expires if the quorum is lost repeatedly.
-//! 6. Most of the time during which a node could not hear all of its clients does not count
-//!    ([`ExpiryQueue::discount`]). That is the case when its process was paused, or when
-//!    connections were rejected or had to wait for a long time. The remainder does count, so this
+//! 5. A leader that lost its quorum may have been cut off from the reporting nodes. Nothing expires
+//!    without a quorum, and the timeouts restart when it returns, except for sessions that were
+//!    already overdue. They continue where they were.
+//! 6. Most of the time during which a node could not hear its clients does not count, as far as it
+//!    follows a session's last heartbeat. Connections that are rejected or have to wait for a long
+//!    time excuse all sessions ([`ExpiryQueue::discount`]), and a pause of the process only those
+//!    of that node's clients ([`ExpiryQueue::discount_pause`]). The remainder does count, so this
 //!    rule never stretches a timeout more than tenfold.
 //!
 //! Rule 1 has one exception. Under a `disconnect` policy, a session whose client has closed its
@@ -54,6 +55,6 @@ mod renewal;
 #[cfg(test)]
 mod tests;
 
-pub use expiry::ExpiryQueue;
+pub use expiry::{ExpiryQueue, HeartbeatSource, OUTAGE_ALLOWANCE_MS, RemainingTime};
 pub use gate::{Decision, ExpiryGate, NodeStability, Observation};
 pub use renewal::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::expiry::suspension_after_pause;
-use super::{Decision, ExpiryGate, ExpiryQueue, Observation};
+use super::{Decision, ExpiryGate, ExpiryQueue, OUTAGE_ALLOWANCE_MS, Observation};
 use crate::types::SessionId;
 
 const TICK_MS: u64 = 100;
@@ -59,8 +59,8 @@ struct SessionModel {
     /// The total discounted time at the moment when `full_until_ms` was set. Time that is
     /// discounted later extends the deadline.
     skipped_ms: u64,
-    /// The time of the last heartbeat or of the start of the term, excluding pauses.
-    heard_ms: u64,
+    /// Whether it has sent a heartbeat since the deadlines were restarted.
+    is_heard: bool,
 
     /// The session must not expire before this time.
     full_until_ms: u64,
@@ -89,8 +89,6 @@ struct World {
     /// The term of the last restart.
     good_in_term: u64,
 
-    /// The total time that does not count towards a session's silence.
-    paused_ms: u64,
     /// The total duration of all pauses.
     unheard_ms: u64,
 
@@ -116,7 +114,6 @@ impl World {
             truth: BTreeMap::new(),
             good_ms: 0,
             good_in_term: 0,
-            paused_ms: 0,
             unheard_ms: 0,
             skipped_ms: 0,
             waits_until_ms: 0,
@@ -126,10 +123,9 @@ impl World {
 
     fn heartbeat(&mut self, session: SessionId, timeout_ms: Option<u32>) {
         let now_ms = self.now_ms;
-        let heard_ms = self.now_ms.saturating_sub(self.paused_ms);
         let Some(truth) = self.truth.get_mut(&session) else { return };
 
-        (truth.heard_ms, truth.skipped_ms) = (heard_ms, self.skipped_ms);
+        (truth.is_heard, truth.skipped_ms) = (true, self.skipped_ms);
         truth.timeout_ms = timeout_ms.map_or(truth.timeout_ms, u64::from);
         truth.full_until_ms = truth.full_until_ms.max(now_ms + truth.timeout_ms);
         (truth.returned_ms, truth.ending_in) = (None, None);
@@ -149,7 +145,7 @@ impl World {
                 let truth = SessionModel {
                     timeout_ms: timeout_ms.into(),
                     skipped_ms: self.skipped_ms,
-                    heard_ms: self.now_ms.saturating_sub(self.paused_ms),
+                    is_heard: true,
                     full_until_ms,
                     returned_ms: None,
                     ending_in: None,
@@ -213,17 +209,24 @@ impl World {
                 assert!(leads && self.is_disturbed, "restarted unnecessarily at {}", self.now_ms);
                 self.is_disturbed = false;
 
-                self.paused_ms += self.now_ms - self.good_ms;
-                let running_ms = self.now_ms.saturating_sub(self.paused_ms);
                 let is_new_term = std::mem::replace(&mut self.good_in_term, self.term) != self.term;
-                self.good_ms = self.now_ms;
+                let counted_until_ms = std::mem::replace(&mut self.good_ms, self.now_ms);
 
                 self.queue.restart_all(self.now_ms, self.term);
                 for (session, truth) in &mut self.truth {
-                    truth.heard_ms =
-                        if is_new_term { running_ms } else { truth.heard_ms.min(running_ms) };
-                    let is_silent = running_ms - truth.heard_ms >= 3 * truth.timeout_ms;
-                    let rest_ms = if is_silent { truth.timeout_ms / 4 } else { truth.timeout_ms };
+                    // Deadlines are rounded up to the tick.
+                    let deadline_ms = truth.full_until_ms.next_multiple_of(TICK_MS);
+                    let deadline_ms = deadline_ms + self.skipped_ms - truth.skipped_ms;
+                    let left_ms = deadline_ms.saturating_sub(counted_until_ms);
+                    let left_ms = if truth.ending_in.is_some() { 0 } else { left_ms };
+
+                    let is_late = 8 * left_ms < 3 * truth.timeout_ms;
+                    let is_overdue = !std::mem::take(&mut truth.is_heard) || is_late;
+                    let rest_ms = if is_overdue && !is_new_term {
+                        truth.timeout_ms.min(left_ms + u64::from(OUTAGE_ALLOWANCE_MS))
+                    } else {
+                        truth.timeout_ms
+                    };
                     let full_until_ms = self.now_ms + rest_ms;
                     truth.full_until_ms = truth.full_until_ms.max(full_until_ms);
                     truth.skipped_ms = self.skipped_ms;
@@ -244,7 +247,6 @@ impl World {
 
                 self.unheard_ms += paused_ms;
                 let skipped_ms = (self.unheard_ms * 9 / 10).next_multiple_of(TICK_MS);
-                self.paused_ms += skipped_ms - self.skipped_ms;
                 self.skipped_ms = skipped_ms;
                 self.queue.resume(self.now_ms, paused_ms);
             }

@@ -257,7 +257,11 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
             }
         }
 
-        let read = credentials.files.read();
+        // The files may be on a volume that hangs, which must not block a thread that serves clients.
+        let owner = credentials.clone();
+        let Ok(read) = tokio::task::spawn_blocking(move || owner.files.read()).await else {
+            return;
+        };
         // A file may be missing briefly while it is being replaced.
         unreadable = if read.is_err() { unreadable + 1 } else { 0 };
         let missing = read

@@ -335,12 +335,16 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
     let facts = facts.collect::<Vec<_>>();
     let status = status?;
 
-    let is_responsive = |node| facts.iter().any(|(id, answer)| *id == node && answer.is_ok());
+    let facts_of = |node| {
+        let (_, answer) = facts.iter().find(|(id, _)| *id == node)?;
+        answer.as_ref().ok().map(|(facts, _)| facts)
+    };
     let voters = status.members.iter().filter(|member| member.voter);
     let voters: Vec<Voter> = voters
         .map(|member| {
             let node = member.member.node;
-            Voter { node, lag: member.lag, is_reachable: is_responsive(node) }
+            let stuck = facts_of(node).and_then(|facts| facts.stuck.clone());
+            Voter { node, lag: member.lag, is_reachable: facts_of(node).is_some(), stuck }
         })
         .collect();
 

@@ -11,7 +11,7 @@ use axum::http::{Method, StatusCode};
 use parking_lot::Mutex;
 
 use roost_cluster::fair_limit::FairLimit;
-use roost_cluster::node::{Gauge, ServiceLoss};
+use roost_cluster::node::{Gauge, ServiceLoss, Stage};
 use roost_core::api::{LinkState, Sites};
 use roost_core::limits::HTTP_REQUESTS_MAX;
 use roost_core::types::{BrokenLink, NodeId};
@@ -26,6 +26,13 @@ const FIRST_BUCKET_US: u64 = 128;
 const BUCKETS: usize = 16;
 const METHODS: [&str; 6] = ["GET", "HEAD", "POST", "PUT", "DELETE", "other"];
 const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+
+/// What a node knows about its links and its progress.
+pub(crate) struct NodeVitals<'a> {
+    pub(crate) id: NodeId,
+    pub(crate) broken_links: &'a [BrokenLink],
+    pub(crate) stage_waits_ms: &'a [(Stage, u64)],
+}
 
 pub(crate) struct Meters {
     /// One permit per in-flight request.
@@ -67,15 +74,14 @@ impl Meters {
     ///
     /// Besides the request counters, the page has `gauges`, the services that have lost providers
     /// (`losing`) or receive no traffic (`outages`), and the `problems` that have no metric of
-    /// their own. `cluster` is the cluster ID and whether this node is a voter, and
-    /// `links` is this node's ID and its broken links.
+    /// their own. `cluster` is the cluster ID and whether this node is a voter.
     pub(crate) fn render(
         &self,
         gauges: Vec<Gauge>,
         (losing, outages): (&[ServiceLoss], &Outages),
         problems: &BTreeMap<&'static str, u64>,
         cluster: Option<(&str, bool)>,
-        links: (NodeId, &[BrokenLink]),
+        vitals: NodeVitals<'_>,
         sites: &Sites,
     ) -> String {
         let mut page = Page::default();
@@ -117,7 +123,8 @@ impl Meters {
             );
         }
 
-        page.write_broken_links(links);
+        page.write_broken_links(vitals.id, vitals.broken_links);
+        page.write_stage_waits(vitals.stage_waits_ms);
         page.write_sites(sites);
         self.write_requests(&mut page);
         page.0 + "# EOF\n"
@@ -172,7 +179,15 @@ fn load(counter: &AtomicU64) -> u64 {
 struct Page(String);
 
 impl Page {
-    fn write_broken_links(&mut self, (from, links): (NodeId, &[BrokenLink])) {
+    fn write_stage_waits(&mut self, waits_ms: &[(Stage, u64)]) {
+        self.write_header("roost_stage_waiting_seconds", "gauge");
+        for (stage, waiting_ms) in waits_ms {
+            let labels = [("stage", stage.name())];
+            self.write_sample("roost_stage_waiting_seconds", &labels, *waiting_ms as f64 / 1e3);
+        }
+    }
+
+    fn write_broken_links(&mut self, from: NodeId, links: &[BrokenLink]) {
         self.write_header("roost_broken_link", "gauge");
         for link in links {
             let detour = match link.relays.as_deref() {
@@ -305,7 +320,11 @@ mod tests {
                 (&losing, &Outages::new()),
                 &problems,
                 Some(("c0ffee", true)),
-                (1, &[BrokenLink::new(3, String::new(), Some(vec![2, 4]))]),
+                NodeVitals {
+                    id: 1,
+                    broken_links: &[BrokenLink::new(3, String::new(), Some(vec![2, 4]))],
+                    stage_waits_ms: &[(Stage::Syncing, 3_500)],
+                },
                 &Sites::default(),
             )
         };

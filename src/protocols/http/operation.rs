@@ -9,6 +9,7 @@ use roost_core::types::{AclId, Error, map_of};
 
 use super::cluster::format_cluster_id;
 use super::console::is_browser;
+use super::metrics::NodeVitals;
 use super::{Caller, HttpResult, HttpServer, PathParam, QueryRequest, ServiceError, answer};
 
 /// Returns the digest of this node's state.
@@ -44,10 +45,13 @@ fn healthy_response(server: &HttpServer) -> HttpResult {
     answer::ok(zxid, &Health { status: "ok", zxid: zxid.0 })
 }
 
-/// Liveness check: succeeds if the process is running.
+/// Liveness check: succeeds unless the node has been stuck for two minutes, for a cause on its own
+/// machine. It never fails for lack of a quorum.
 #[utoipa::path(get, path = "/healthz", tag = "operation",
     responses((status = 200, description = "The process is alive", body = Health)))]
 pub(crate) async fn healthz(server: HttpServer) -> HttpResult {
+    let health = server.node().check_health();
+    health.map_err(|stuck| ServiceError::not_ready(format!("this node is {stuck}")))?;
     healthy_response(&server)
 }
 
@@ -97,8 +101,12 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
         Ok(view) => super::sites::describe(node, &view).await,
         Err(_) => Sites::default(),
     };
-    let links = (node.id(), &node.cluster().broken_links()[..]);
-    let page = server.0.meters.render(gauges, services, &problems, cluster, links, &sites);
+    let vitals = NodeVitals {
+        id: node.id(),
+        broken_links: &node.cluster().broken_links(),
+        stage_waits_ms: &node.stage_waits_ms(),
+    };
+    let page = server.0.meters.render(gauges, services, &problems, cluster, vitals, &sites);
     let content_type = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     Ok(answer::with_content_type(HeaderValue::from_static(content_type), page))
 }

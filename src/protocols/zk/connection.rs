@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use roost_cluster::node::{Node, NodeCluster};
+use roost_cluster::node::{ConnectionHeartbeats, Node, NodeCluster};
 use roost_core::identity::{address_identity, guest};
 use roost_core::jute::{ConnectRequest, Reader, split_frame};
 use roost_core::types::{AclId, SessionId};
@@ -48,6 +48,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const MEMORY_BACKOFF: Duration = Duration::from_millis(200);
 /// The capacity to which the output buffer shrinks after a burst.
 const BUFFER_BYTES_KEPT: usize = 64 << 10;
+/// The size of the reply to a ping: the frame's length and the reply header.
+const PING_REPLY_BYTES: usize = 20;
 /// The reasons for closing a connection that are also logged as warnings.
 const NOT_ZOOKEEPER: &str = "the first message is not a ZooKeeper request";
 const BAD_LENGTH: &str = "invalid request length";
@@ -108,10 +110,15 @@ pub(super) async fn serve_connection(
         // Box the future, or every connection would keep the memory of its handshake.
         outcome = Box::pin(perform_handshake(&server.node, peer, connect)) => outcome,
     };
-    let (mut channel, timeout_ms, reply, told, turn) = match outcome {
-        Ok(HandshakeOutcome::Connected { channel, timeout_ms, reply, zxid: told, turn }) => {
-            (channel, timeout_ms, reply, told, turn)
-        }
+    let (mut channel, timeout_ms, requested_us, reply, told, turn) = match outcome {
+        Ok(HandshakeOutcome::Connected {
+            channel,
+            timeout_ms,
+            requested_us,
+            reply,
+            zxid,
+            turn,
+        }) => (channel, timeout_ms, requested_us, reply, zxid, turn),
         Ok(HandshakeOutcome::Expired(reply)) => {
             flush_and_close(&mut stream, &reply).await;
             return "the session has expired";
@@ -123,11 +130,14 @@ pub(super) async fn serve_connection(
         channel.add_identity(AclId { scheme: "x509".to_owned(), id });
     }
     slot.stats.set_session(channel.session(), timeout_ms, server.node.wall_ms());
+    let heartbeats =
+        server.node.sessions().track_heartbeats(channel.session(), timeout_ms, requested_us);
     let mut state = ConnectionState::new(server.clone(), channel, slot.stats.clone(), told);
     state.output().extend_from_slice(&reply);
 
     let mut socket = ClientSocket {
         stream,
+        heartbeats,
         input,
         has_reserved_memory: false,
         partial_request_since: None,
@@ -246,6 +256,7 @@ async fn flush_and_close(stream: &mut Stream<TcpStream>, bytes: &[u8]) {
 /// The socket of a connection that has a session, with its buffering and flow control state.
 struct ClientSocket {
     stream: Stream<TcpStream>,
+    heartbeats: ConnectionHeartbeats,
     input: BytesMut,
     /// Whether the next request is large and memory has been reserved for all of it, so that it can
     /// be read to the end.
@@ -308,7 +319,7 @@ impl ClientSocket {
                 let is_touch_due = now_us - last_activity_us >= touch_interval.as_micros() as u64;
                 if is_touch_due && state.pending_len() < waiting {
                     last_activity_us = now_us;
-                    node.sessions().touch(state.channel().session());
+                    self.heartbeats.touch();
                 }
             }
 
@@ -318,7 +329,13 @@ impl ClientSocket {
 
             // Send what is ready before failing on a bad frame, so that earlier requests still get
             // their replies.
-            self.send(state.output()).and(parsed)?;
+            let is_held = !state.output().is_empty() && !self.heartbeats.may_send();
+            if is_held {
+                self.write_stalled_since = None;
+            } else {
+                self.send(state.output())?;
+            }
+            parsed?;
 
             // Account for memory. A large request reserves its whole length, so that it can
             // complete.
@@ -359,21 +376,24 @@ impl ClientSocket {
             let since =
                 self.write_stalled_since.into_iter().chain(self.partial_request_since).min();
             let stall_timer = since.map(|since| sleep_until(since + stall_timeout));
-            let interest = match (is_reading, state.output().is_empty()) {
+            let interest = match (is_reading, state.output().is_empty() || is_held) {
                 (true, true) => Some(Interest::READABLE),
                 (true, false) => Some(Interest::READABLE | Interest::WRITABLE),
                 (false, false) => Some(Interest::WRITABLE),
                 (false, true) => None,
             };
 
+            let is_routine = state.output().len() <= PING_REPLY_BYTES;
+
             tokio::select! {
                 ready = self.stream.ready(interest) => {
                     if ready.map_err(|err| self.on_socket_error(&err))?.is_readable() && is_reading {
                         self.receive(state.is_memory_short())?;
                         last_activity_us = now_us;
-                        node.sessions().touch(state.channel().session());
+                        self.heartbeats.touch();
                     }
                 }
+                () = self.heartbeats.wait_for_confirmation(is_routine), if is_held => {}
                 () = state.channel().notified() => is_notified = true,
                 Some(completion) = OptionFuture::from(task.as_mut()) => {
                     task = None;
@@ -400,7 +420,7 @@ impl ClientSocket {
                     // client accepts no replies and so may be hung.
                     let accepts_output = std::mem::take(&mut self.has_sent) || state.has_output_capacity();
                     if !is_reading && accepts_output {
-                        node.sessions().touch(state.channel().session());
+                        self.heartbeats.touch();
                     }
                 }
             }

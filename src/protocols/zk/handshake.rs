@@ -35,6 +35,8 @@ pub(super) enum HandshakeOutcome {
 
         /// The negotiated session timeout.
         timeout_ms: u32,
+        /// When the session was requested, which counts as its first heartbeat.
+        requested_us: u64,
 
         /// The encoded `ConnectResponse`.
         reply: Vec<u8>,
@@ -134,6 +136,7 @@ async fn attach(
         (Op::AttachSession { session, password, owner, timeout_ms }, password)
     };
 
+    let requested_us = node.now_micros();
     let TxnResult { zxid, result } = submit(&mut channel, Box::new(op)).await?;
     match result {
         Ok(Reply::Session { session, timeout_ms }) => {
@@ -146,7 +149,7 @@ async fn attach(
                 read_only: request.read_only.map(|_| false),
             });
             let turn = if request.session.is_none() { turn.until_registered() } else { None };
-            Ok(HandshakeOutcome::Connected { channel, timeout_ms, reply, zxid, turn })
+            Ok(HandshakeOutcome::Connected { channel, timeout_ms, requested_us, reply, zxid, turn })
         }
         Err(failure) if failure.code == Code::SessionExpired => expired(),
         _ => Err(TOO_MANY_SESSIONS),

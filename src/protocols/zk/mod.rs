@@ -99,6 +99,7 @@ pub struct ZkServer {
     memory: FairLimit,
     address: SocketAddr,
     opened_us: u64,
+    dir_sizes: report::DirSizeCache,
 }
 
 impl ZkServer {
@@ -121,6 +122,7 @@ impl ZkServer {
             memory,
             address,
             opened_us,
+            dir_sizes: Default::default(),
         })
     }
 

@@ -6,6 +6,9 @@ use std::fmt::Write;
 use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 
+use parking_lot::Mutex;
+
+use roost_cluster::blocking;
 use roost_core::jute::opcodes;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, SessionId, ZnodePath};
@@ -193,15 +196,30 @@ pub(super) fn settings(server: &ZkServer) -> String {
 }
 
 /// The disk space that a node uses, in bytes.
+#[derive(Clone, Copy, Default)]
 pub(super) struct DirSizes {
     pub(super) snapshots: u64,
     pub(super) log: u64,
 }
 
+/// Lets one request at a time measure the data directory. If the disk hangs, the others get the
+/// last result instead of tying up a thread each.
+#[derive(Default)]
+pub(super) struct DirSizeCache {
+    measuring: Mutex<()>,
+    latest: Mutex<DirSizes>,
+}
+
 /// Returns the total size of the snapshot files and of the log files. This visits every file.
 pub(super) fn dir_bytes(server: &ZkServer) -> DirSizes {
-    let dir = Path::new(&server.common.data_dir);
-    DirSizes { snapshots: file_bytes(&dir.join("snap")), log: file_bytes(&dir.join("raft")) }
+    let cache = &server.dir_sizes;
+    if let Some(_measuring) = cache.measuring.try_lock() {
+        let dir = Path::new(&server.common.data_dir);
+        let measure = |name| blocking::in_place(|| file_bytes(&dir.join(name)));
+        let sizes = DirSizes { snapshots: measure("snap"), log: measure("raft") };
+        *cache.latest.lock() = sizes;
+    }
+    *cache.latest.lock()
 }
 
 pub(super) fn dirs(server: &ZkServer, _: &[AclId]) -> String {

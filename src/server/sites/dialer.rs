@@ -116,7 +116,7 @@ pub(super) fn describe_failure(error: &Error) -> String {
 fn store_ca(site: &SiteAddress, path: PathBuf) -> Result<TlsFiles, String> {
     let mut files = TlsFiles::default();
     if let Some(ca) = &site.ca {
-        file_access::write(&path, ca)
+        roost_cluster::blocking::in_place(|| file_access::write(&path, ca))
             .map_err(|err| format!("cannot write {}: {err}", path.display()))?;
         files.ca = Some(path);
     }

@@ -59,6 +59,38 @@ fn the_next_leader_finishes_a_replacement_that_was_interrupted_at_any_step() {
 }
 
 #[test]
+fn a_voter_whose_disk_hangs_is_replaced() {
+    for (seed, is_leader) in [(7, true), (8, false)] {
+        let mut group = MachineGroup::form(seed, 3, POLICY);
+        group.start(4..=4);
+        group.settle(3);
+
+        let (leader, _) = group.leader().unwrap();
+        let hung = if is_leader { leader } else { leader % 3 + 1 };
+        group.world.hang_disk(hung, 3_600_000);
+        group.until("the spare has taken its vote", |group| {
+            voters(group).len() == 3 && !voters(group).contains(&hung)
+        });
+    }
+}
+
+#[test]
+fn a_voter_that_keeps_crashing_is_replaced() {
+    let mut group = MachineGroup::form(9, 3, VoterPolicy { remove_after_ms: u64::MAX, ..POLICY });
+    group.start(4..=4);
+    group.settle(3);
+
+    // It is never down for long enough to count as lost.
+    let crashing = group.leader().unwrap().0 % 3 + 1;
+    for _ in 0..6 {
+        group.world.crash(crashing, 0, false);
+        group.start(crashing..=crashing);
+        group.pass(POLICY.demote_after_ms * 3 / 5);
+    }
+    assert!(voters(&group).len() == 3 && !voters(&group).contains(&crashing));
+}
+
+#[test]
 fn voters_follow_the_number_of_machines() {
     let mut group = MachineGroup::form(2, 3, POLICY);
     group.start(4..=5);

@@ -5,6 +5,7 @@
 //! sample. `ROOST_SIM_TOPOLOGIES=all` runs all topologies, with and without a stale log. A failure
 //! prints the seed with which `ROOST_SIM_SEED` repeats that one topology.
 
+mod hangs;
 mod scenarios;
 mod topology;
 mod trial;

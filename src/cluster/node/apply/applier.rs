@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 
 use roost_core::policy::Kind;
 use roost_core::registry::{Health, HealthRecord, health_record_target, is_health_path};
-use roost_core::session::ExpiryQueue;
+use roost_core::session::{ExpiryQueue, HeartbeatSource};
 use roost_core::system::{SUSPECTS, Suspect};
 use roost_core::tree::Tree;
 use roost_core::types::{
@@ -35,6 +35,7 @@ use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
 use crate::ordered_watch;
 use crate::raft::ApplySink;
+use crate::watchdog::WorkTracker;
 
 /// The count, duration and size of one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -119,6 +120,9 @@ pub(crate) struct Applier {
     progress: ordered_watch::Sender<Progress>,
     pub(crate) counters: Counters,
     pub(crate) state_limit: Mutex<StateLimit>,
+    /// The entry that is being applied, for the watchdog.
+    pub(crate) work: Arc<WorkTracker>,
+    previous_term: AtomicU64,
 }
 
 impl Applier {
@@ -158,6 +162,8 @@ impl Applier {
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
             state_limit: Mutex::new(StateLimit::NONE),
+            work: Arc::default(),
+            previous_term: AtomicU64::new(0),
         })
     }
 
@@ -167,6 +173,11 @@ impl Applier {
 
     pub(crate) fn progress(&self) -> ordered_watch::Receiver<Progress> {
         self.progress.subscribe()
+    }
+
+    /// Returns the term of the last entry before the first one of the latest applied term.
+    pub(crate) fn previous_term(&self) -> u64 {
+        self.previous_term.load(Ordering::Relaxed)
     }
 
     /// Waits until this node has applied the log up to `index`.
@@ -268,11 +279,12 @@ impl Applier {
     fn update_expiry_for_session(
         &self,
         tree: &Tree,
-        expiry: &mut ExpiryQueue,
+        origin: NodeId,
         op: &Op,
         reply: &Reply,
         now_ms: u64,
     ) {
+        let mut expiry = self.expiry.lock();
         match (op, reply) {
             // A retried request gets the stored response, even if the session has been closed
             // since.
@@ -285,7 +297,8 @@ impl Applier {
                 | Op::OpenTiedConsulSession { .. },
                 Reply::Session { session, timeout_ms },
             ) => {
-                expiry.insert(*session, *timeout_ms, now_ms);
+                let source = HeartbeatSource { node: origin, term: 0, zxid: tree.zxid() };
+                expiry.insert_from(source, *session, *timeout_ms, now_ms);
             }
             (Op::CloseSession { session, .. }, Reply::Removed { .. }) => {
                 expiry.remove(*session);
@@ -334,8 +347,10 @@ impl Applier {
         let now_ms = self.clock.now_ms();
         let mut expiry = self.expiry.lock();
         expiry.clear();
+
+        let source = HeartbeatSource { zxid: tree.zxid(), ..HeartbeatSource::default() };
         for (session, record) in tree.sessions() {
-            expiry.insert(session, record.timeout_ms(), now_ms);
+            expiry.insert_from(source, session, record.timeout_ms(), now_ms);
         }
 
         // A session that removal protection holds stays until the hold ends.
@@ -368,7 +383,12 @@ fn session_part<'a>(op: &'a Op, reply: &'a Reply) -> (&'a Op, &'a Reply) {
 }
 
 impl ApplySink for Applier {
+    fn term_began(&self, previous_term: u64) {
+        self.previous_term.store(previous_term, Ordering::Relaxed);
+    }
+
     fn will_apply(&self, index: u64, tree: &Tree, txns: &[Txn]) {
+        self.work.set_pending(true);
         if self.replay.needs_root_before(index, txns) {
             self.root.store(Arc::new(tree.clone()));
         }
@@ -419,7 +439,7 @@ impl ApplySink for Applier {
                             }
                             self.update_expiry_for_session(
                                 tree,
-                                &mut self.expiry.lock(),
+                                txn.origin.node,
                                 op,
                                 reply,
                                 now_ms,
@@ -469,6 +489,8 @@ impl ApplySink for Applier {
 
         // Wake waiting reads last, when the root that they will load is already published.
         self.progress.set(Progress { index: Some(index), zxid: tree.zxid() });
+        self.work.record_progress();
+        self.work.set_pending(false);
     }
 
     fn restored(&self, index: Option<u64>, tree: &Tree) {

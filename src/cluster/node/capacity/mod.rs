@@ -83,6 +83,13 @@ impl Node {
             StateLimit { bytes_max, baseline_bytes, node: self.id(), ..StateLimit::NONE };
     }
 
+    /// Returns the free and the total bytes of the disk, as last measured. Asking the file system
+    /// here could block.
+    pub(super) fn disk_bytes(&self) -> Option<(u64, u64)> {
+        let usage = self.inner.capacity.disk.condition()?.usage;
+        Some((usage.free_bytes, usage.size_bytes))
+    }
+
     pub(super) fn capacity_gauges(&self) -> [Gauge; 4] {
         let capacity = &self.inner.capacity;
         [

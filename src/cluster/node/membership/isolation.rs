@@ -2,6 +2,9 @@
 //! election takes. The other nodes may have a leader, so an isolated node closes its client
 //! connections and rejects requests that could only time out.
 //!
+//! The same goes for a node that has been [stuck](Node::stuck) for that long, if its clients would
+//! be better off elsewhere.
+//!
 //! A node cannot tell whether it is partitioned or the whole cluster has lost its quorum. Either
 //! way, its clients need to know that they may have lost their locks, and reads that need no leader
 //! still work.
@@ -11,7 +14,7 @@ use std::time::Duration;
 use roost_core::types::NodeId;
 
 use crate::node::apply::channels::CloseReason;
-use crate::node::{Node, NodeCluster};
+use crate::node::{Node, NodeCluster, StuckStage};
 
 /// The minimum time without a leader before a node counts as isolated, in milliseconds.
 const ISOLATION_THRESHOLD_MS: u64 = 3_000;
@@ -54,6 +57,18 @@ impl NodeCluster<'_> {
         unchanged_ms.min(age_ms)
     }
 
+    /// Returns how long this node has been of no use to its clients, because it has no leader or is
+    /// stuck, in milliseconds.
+    fn unavailable_ms(self) -> u64 {
+        // The followers are no better off than a leader that cannot replicate.
+        let is_worse_than_others = |stuck: &StuckStage| {
+            let has_others = self.node.consensus().peer_addresses().len() > 1;
+            has_others && (stuck.stage.is_local() || !self.node.is_leading())
+        };
+        let stuck = self.node.stuck().filter(is_worse_than_others);
+        self.leaderless_ms().max(stuck.map_or(0, |stuck| stuck.for_ms))
+    }
+
     /// Returns whether a leader with a quorum reaches this node, but not the other way around.
     pub(super) fn only_hears_leader(self) -> bool {
         let heard_ms = self.node.consensus().leader_age_ms();
@@ -69,7 +84,7 @@ impl NodeCluster<'_> {
     pub fn time_until_session_failover(self, timeout_ms: u32) -> Duration {
         let timeout_ms = u64::from(timeout_ms);
         let limit_ms = (timeout_ms / 4).max(self.lease_ms()).min(timeout_ms);
-        Duration::from_millis(limit_ms.saturating_sub(self.leaderless_ms()))
+        Duration::from_millis(limit_ms.saturating_sub(self.unavailable_ms()))
     }
 
     /// Waits until the client of a session with `timeout_ms` has to move to another node.
@@ -88,7 +103,7 @@ impl NodeCluster<'_> {
     pub fn is_isolated(self) -> bool {
         // A leader may have appeared since the last check.
         *self.node.inner.cluster.is_isolated.borrow()
-            && self.leaderless_ms() > self.isolation_threshold_ms()
+            && self.unavailable_ms() > self.isolation_threshold_ms()
     }
 
     fn isolation_threshold_ms(self) -> u64 {
@@ -110,7 +125,7 @@ impl NodeCluster<'_> {
     /// After a while they are served again, since no other server appears to be better.
     pub fn rejects_readers(self) -> bool {
         self.is_isolated()
-            && self.leaderless_ms() < self.isolation_threshold_ms() + REJECT_READERS_MS
+            && self.unavailable_ms() < self.isolation_threshold_ms() + REJECT_READERS_MS
     }
 
     /// Waits until this node [is isolated](NodeCluster::is_isolated).
@@ -142,15 +157,17 @@ pub(crate) async fn run(node: Node) {
 
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_leaderless =
-            node.cluster_id().is_some() && node.cluster().leaderless_ms() > threshold_ms;
-        checks = if is_leaderless { checks + 1 } else { 0 };
+        let is_unavailable =
+            node.cluster_id().is_some() && node.cluster().unavailable_ms() > threshold_ms;
+        checks = if is_unavailable { checks + 1 } else { 0 };
         let is_isolated = checks >= CONSECUTIVE_CHECKS;
 
         let has_changed = sender
             .send_if_modified(|previous| std::mem::replace(previous, is_isolated) != is_isolated);
         if has_changed {
-            if is_isolated {
+            if is_isolated && node.stuck().is_some() {
+                tracing::warn!("this node is stuck: sending its clients to other nodes")
+            } else if is_isolated {
                 tracing::warn!(
                     "this node has no leader: sending its clients to other nodes. Run `roost \
                          status` to find the cause"

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
 
 use roost_core::batch;
 use roost_core::codec;
@@ -319,36 +320,18 @@ impl NodeCluster<'_> {
             let warning = || self.node.inner.cluster.membership.survivors_warning();
             return Some(self.join_obstacle().or_else(warning).unwrap_or(UNINITIALIZED.into()));
         }
+        if let Some(stuck) = self.node.stuck() {
+            return Some(format!("node {} is {stuck}", self.node.id()));
+        }
         let Some(leader) = self.node.leadership().leader else {
             return Some("there is no leader".to_owned() + &self.empty_members_advice().await);
         };
 
-        // Confirm that everything the leader has replicated so far gets committed and applied here.
         if let Ok(members) = members
             && self.node.check_ready().is_ok()
+            && self.confirm_commits(members).await.is_some()
         {
-            let last_matched = members.iter().filter_map(|status| status.matched).max();
-            let committing = async {
-                let index = loop {
-                    match self.node.inner.barrier.read_index().await.ok() {
-                        index if index >= last_matched => break index,
-                        _ => tokio::time::sleep(POLL_INTERVAL).await,
-                    }
-                };
-                // A new leader may return an index that is not committed yet.
-                self.node
-                    .inner
-                    .applier
-                    .progress()
-                    .wait_for(|applied| applied.index >= index)
-                    .await
-                    .is_ok()
-            };
-            // On a follower, this takes up to three round trips.
-            let timeout = CONFIRM_TIMEOUT_MIN.max(self.node.consensus().lease() * 3 / 2);
-            if matches!(tokio::time::timeout(timeout, committing).await, Ok(true)) {
-                return None;
-            }
+            return None;
         }
 
         if self.only_hears_leader() {
@@ -360,6 +343,29 @@ impl NodeCluster<'_> {
 
         let empty = self.empty_members_advice().await;
         Some(format!("the last leader, node {leader}, cannot reach a quorum{empty}"))
+    }
+
+    /// Confirms that everything the leader has replicated to `members` gets committed, and is
+    /// applied on this node.
+    async fn confirm_commits(self, members: &[MemberStatus]) -> Option<()> {
+        let last_matched = members.iter().filter_map(|status| status.matched).max();
+        let barrier = &self.node.inner.barrier;
+
+        // On a follower, each step takes up to two round trips. It has a timeout of its own, so
+        // that a slow cluster is not mistaken for one that has stopped.
+        let limit = CONFIRM_TIMEOUT_MIN.max(self.node.consensus().lease() * 3 / 2);
+        let mut index = timeout(limit, barrier.read_index()).await.ok()?.ok()?;
+        let committing = async {
+            while Some(index) < last_matched {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                index = barrier.read_index().await.ok()?;
+            }
+            Some(())
+        };
+        timeout(limit, committing).await.ok()??;
+
+        // A new leader may return an index that is not committed yet.
+        timeout(limit, self.node.inner.applier.wait_until_applied(index)).await.ok()?.ok()
     }
 
     /// Returns a suffix for a status message that names the members with empty disks and says what

@@ -183,6 +183,7 @@ impl NodeMonitoring<'_> {
             busy: self.busy_clients(),
             lost: self.lost_providers(),
             failure: self.node.fatal(),
+            stuck: self.node.stuck().map(|stuck| stuck.to_string()),
             snapshot_failure: self.node.inner.snapshots.stats().failure,
             webhook_failure: self.node.inner.monitoring.webhook_failure.lock().clone(),
             copies,

@@ -15,7 +15,6 @@ pub(crate) mod samples;
 pub(crate) mod vitals;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::path::Path;
 
 use parking_lot::Mutex;
 
@@ -43,13 +42,8 @@ pub(super) struct MonitoringState {
 }
 
 impl MonitoringState {
-    pub(super) fn new(
-        data_dir: Option<&Path>,
-        surroundings: checkup::ProcessInfo,
-        start_ms: u64,
-    ) -> MonitoringState {
-        let vitals = vitals::Vitals::new(data_dir);
-        MonitoringState { vitals, surroundings, start_ms, ..MonitoringState::default() }
+    pub(super) fn new(surroundings: checkup::ProcessInfo, start_ms: u64) -> MonitoringState {
+        MonitoringState { surroundings, start_ms, ..MonitoringState::default() }
     }
 }
 

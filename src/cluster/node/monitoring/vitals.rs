@@ -1,6 +1,5 @@
 //! Monitors the node's own health: fatal errors, process stalls, and missing data files.
 
-use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -25,8 +24,6 @@ const STALL_WARNING_MS: u64 = 1_000;
 
 #[derive(Default)]
 pub(crate) struct Vitals {
-    /// The directory that holds the node's log, if it is on disk.
-    data_dir: Option<PathBuf>,
     /// A description of the loss, set once the node's files have disappeared.
     lost_data: OnceLock<String>,
     stalls: Mutex<LastMinute>,
@@ -36,10 +33,6 @@ pub(crate) struct Vitals {
 }
 
 impl Vitals {
-    pub(crate) fn new(data_dir: Option<&Path>) -> Vitals {
-        Vitals { data_dir: data_dir.map(Path::to_path_buf), ..Vitals::default() }
-    }
-
     /// Fails if the node's files have disappeared, in which case it must reject consensus messages.
     pub(crate) fn check_data(&self) -> Result<(), String> {
         match self.lost_data.get() {
@@ -93,10 +86,10 @@ pub(crate) async fn watch_process(node: Node) {
             vitals.stalls.lock().record(now_ms, late_ms);
         }
 
-        node.inner
-            .sessions
-            .reports
-            .record_client_stall(vitals.client_stall_ms(now_ms).max(late_ms));
+        // The threads that serve clients were paused together with this one.
+        let stalls = &node.inner.sessions.stalls;
+        stalls.record_pause(late_ms);
+        stalls.record_overload(vitals.client_stall_ms(now_ms).saturating_sub(late_ms));
         if late_ms >= STALL_WARNING_MS {
             tracing::warn!(
                 late_ms,
@@ -160,7 +153,7 @@ impl NodeMonitoring<'_> {
     pub(super) fn vital_gauges(self) -> Vec<Gauge> {
         let vitals = &self.node.inner.monitoring.vitals;
         let stalled_ms = vitals.stalls.lock().total_ms();
-        let disk = vitals.data_dir.as_deref().and_then(process::disk_bytes);
+        let disk = self.node.disk_bytes();
         let resources = [
             ("process_open_fds", process::descriptors()),
             ("process_max_fds", process::descriptors_max()),

@@ -95,7 +95,7 @@ impl NodeSessions<'_> {
     /// against their sessions.
     pub fn record_backlog(self, behind_ms: u64) {
         let state = &self.node.inner.sessions;
-        state.reports.record_client_stall(behind_ms);
+        state.stalls.record_overload(behind_ms);
         if behind_ms >= STORM_MS {
             state.storm_until_ms.fetch_max(self.node.now_ms() + STORM_MS, Relaxed);
         }

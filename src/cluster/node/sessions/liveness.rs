@@ -1,8 +1,7 @@
 //! Session heartbeats: each node reports to the leader which sessions it has heard from.
 //!
 //! None of this goes through the log. Only the `Expire` of a timed-out session does. A lost report
-//! is harmless, because the next one follows within half a tick, and a leader change resets every
-//! session to its full timeout.
+//! is harmless, because its heartbeats are repeated until a leader has confirmed them.
 //!
 //! A *touch* is reported without the client waiting for it. If it is not urgent it is batched with
 //! others, because a report of many sessions costs little more than a report of one.
@@ -30,13 +29,17 @@ use roost_core::limits::{
     EPHEMERALS_SEEN_MAX, LOST_CONNECTIONS_MAX, PEER_PAYLOAD_BYTES_MAX, RENEWALS_MAX,
     TOUCHES_PER_REPORT_MAX,
 };
-use roost_core::session::NodeStability;
+use roost_core::session::{HeartbeatSource, NodeStability};
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
+use super::confirmation::ConfirmedReport;
+use super::{overdue, stalls};
 use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::{Inner, Node};
+use crate::ordered_watch;
 use crate::peer::CallKind;
+use crate::watchdog::Stage;
 
 /// The timeout for a report that the leader handles without its quorum, and the interval at which
 /// heartbeats are repeated while a quorum has not confirmed them.
@@ -50,16 +53,22 @@ const URGENT_DISCONNECTS_PER_S_MAX: u64 = 32;
 /// A gap of this many milliseconds means that the process was stalled, and clients may have left
 /// because of that.
 const STALL_MS: u64 = 1_000;
-/// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
-const CLIENT_STALL_MS_MIN: u64 = 500;
 
 /// The heartbeats that have not been reported yet.
 #[derive(Default)]
 struct PendingHeartbeats {
+    /// The number of the report that was taken before these heartbeats.
+    previous_report: u64,
     touched: BTreeSet<SessionId>,
     /// When the touches must be reported at the latest, or `None` if there are none.
     due_ms: Option<u64>,
     renewals: Vec<(SessionId, oneshot::Sender<bool>)>,
+}
+
+impl PendingHeartbeats {
+    fn is_empty(&self) -> bool {
+        self.touched.is_empty() && self.renewals.is_empty()
+    }
 }
 
 /// Stands in for the owner of a session that is not tied to a connection.
@@ -74,6 +83,7 @@ pub(crate) struct Reports {
     pending: Mutex<PendingHeartbeats>,
     /// Held while a report is in flight.
     in_flight: tokio::sync::Mutex<()>,
+    pub(super) confirmed: ordered_watch::Sender<ConfirmedReport>,
 
     /// Wakes the reporting task before its interval has elapsed.
     urgent: Notify,
@@ -84,8 +94,6 @@ pub(crate) struct Reports {
     disconnect_second: AtomicU64,
     disconnects_this_second: AtomicU64,
     steadiness: Mutex<NodeStability>,
-    /// How long this node was unable to serve its clients, in milliseconds.
-    client_stall_ms: AtomicU64,
     /// Whether regular reports are so frequent that a renewal can wait for the next one.
     is_frequent: AtomicBool,
 }
@@ -95,24 +103,39 @@ impl Default for Reports {
         Reports {
             pending: Mutex::default(),
             in_flight: Default::default(),
+            confirmed: ordered_watch::channel(ConfirmedReport::default()).0,
             urgent: Notify::new(),
             disconnects: Mutex::default(),
             closed_connections: Mutex::default(),
             disconnect_second: AtomicU64::new(0),
             disconnects_this_second: AtomicU64::new(0),
             steadiness: Mutex::new(NodeStability::new(STALL_MS)),
-            client_stall_ms: AtomicU64::new(0),
             is_frequent: AtomicBool::new(false),
         }
     }
 }
 
 impl Reports {
-    /// Records a heartbeat for `session` that must be reported by `due_ms`.
-    pub(crate) fn touch(&self, session: SessionId, due_ms: u64) {
+    /// Records a heartbeat for `session` that must be reported by `due_ms`. Returns the number of
+    /// the report that will carry it.
+    pub(crate) fn touch(&self, session: SessionId, due_ms: u64) -> u64 {
         let mut pending = self.pending.lock();
         pending.touched.insert(session);
         pending.due_ms = Some(pending.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
+        pending.previous_report + 1
+    }
+
+    /// Starts a report right away if it `is_urgent`, or if the next regular one is far off.
+    pub(super) fn request_report(&self, is_urgent: bool) {
+        if is_urgent || !self.is_frequent.load(Relaxed) {
+            self.urgent.notify_one();
+        }
+    }
+
+    /// Returns whether there are heartbeats that the leader has not confirmed yet.
+    pub(crate) fn is_awaiting_leader(&self) -> bool {
+        let pending = self.pending.lock();
+        !pending.is_empty() || pending.previous_report > self.confirmed.borrow().number
     }
 
     /// Takes all pending heartbeats if any of them is due or `is_urgent` is set, and otherwise
@@ -121,8 +144,12 @@ impl Reports {
         let mut pending = self.pending.lock();
         let is_due =
             !pending.renewals.is_empty() || pending.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
-        if is_due || is_urgent {
-            std::mem::take(&mut *pending)
+        if (is_due || is_urgent) && !pending.is_empty() {
+            let previous_report = pending.previous_report + 1;
+            std::mem::replace(
+                &mut pending,
+                PendingHeartbeats { previous_report, ..Default::default() },
+            )
         } else {
             PendingHeartbeats::default()
         }
@@ -164,13 +191,6 @@ impl Reports {
         let earlier = self.disconnects_this_second.fetch_add(1, Relaxed);
         if earlier < URGENT_DISCONNECTS_PER_S_MAX || !self.is_frequent.load(Relaxed) {
             self.urgent.notify_one();
-        }
-    }
-
-    /// Records that clients were kept waiting for `ms`.
-    pub(crate) fn record_client_stall(&self, ms: u64) {
-        if ms >= CLIENT_STALL_MS_MIN {
-            self.client_stall_ms.fetch_max(ms, Relaxed);
         }
     }
 
@@ -217,26 +237,25 @@ impl Reports {
             pending.renewals.push((session, waiter));
         }
 
-        if is_urgent || !self.is_frequent.load(Relaxed) {
-            self.urgent.notify_one();
-        }
+        self.request_report(is_urgent);
         is_known.await.map_err(|_| Error::Stopping)
     }
 }
 
 /// Resets the timeout of each of `sessions` on the leader. Returns those that are unknown or
 /// already closing, since an `Expire` in the log would break the promise that a renewal makes.
-fn apply_heartbeats(node: &Node, sessions: &[SessionId]) -> Vec<SessionId> {
+fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<SessionId> {
     let applier = &node.inner.applier;
     let now_ms = applier.clock.now_ms();
     let root = applier.root();
+    let source = HeartbeatSource { node: from, term: node.leadership().term, zxid: root.zxid() };
     let mut expiry = applier.expiry.lock();
 
     let mut unknown = Vec::new();
     for session in sessions {
         let timeout_ms = root.session(*session).map(|record| record.timeout_ms());
         let is_alive = !expiry.is_closing(*session)
-            && timeout_ms.is_some_and(|timeout_ms| expiry.touch(*session, timeout_ms, now_ms));
+            && timeout_ms.is_some_and(|ms| expiry.touch_from(source, *session, ms, now_ms));
         if !is_alive {
             unknown.push(*session);
         }
@@ -261,10 +280,8 @@ pub(crate) async fn run(node: Node, interval: Duration) {
             && node.cluster().leaderless_ms() <= silence_ms_max;
         reports.steadiness.lock().observe(applier.clock.now_ms(), leader.is_some() && hears_leader);
 
-        let stall_ms = leader.map_or(0, |_| reports.client_stall_ms.swap(0, Relaxed));
-        if stall_ms > 0 {
-            // Sessions must not expire because this node was unable to hear their clients.
-            send_to_leader(&node, leader, CallKind::Deaf, handle_client_stall, &stall_ms).await;
+        if let Some(leader) = leader {
+            stalls::report(&node, leader).await;
         }
 
         // Send both reports concurrently, because an unresponsive leader would delay each of them.
@@ -283,7 +300,8 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
     let _guard = reports.in_flight.lock().await;
     let disconnects = std::mem::take(&mut *reports.disconnects.lock());
     let is_urgent = is_last || !disconnects.is_empty();
-    let PendingHeartbeats { touched, renewals, .. } = reports.take(node.now_ms(), is_urgent);
+    let PendingHeartbeats { previous_report, touched, renewals, .. } =
+        reports.take(node.now_ms(), is_urgent);
 
     let mut sessions = touched.clone();
     sessions.extend(renewals.iter().map(|(session, _)| *session));
@@ -307,6 +325,17 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
             // The client may have stopped waiting.
             let _ = waiter.send(unknown.binary_search(&session).is_err());
         }
+
+        // The leader may not have applied a new session yet, or may still decide to hold one that it
+        // was closing. Repeat such a heartbeat, because its connection is waiting for the outcome.
+        let root = node.local();
+        let repeated = unknown.iter().filter(|session| touched.contains(session));
+        for session in repeated.filter(|session| root.session(**session).is_some()) {
+            reports.touch(*session, 0);
+        }
+
+        reports.confirmed.set(ConfirmedReport { number: previous_report + 1, rejected: unknown });
+        node.inner.watchdog.work(Stage::Reporting).record_progress();
     }
 
     if !disconnects.is_empty() {
@@ -339,7 +368,7 @@ async fn repeat_heartbeats(node: &Node, unconfirmed: &[SessionId]) -> Infallible
 /// Sends `report` to the leader, or passes it to `handle_locally` if this node is the leader.
 /// Returns whether it was delivered. Leaders that run older versions do not understand every kind
 /// of report.
-async fn send_to_leader<T: Serialize + Clone + Sync>(
+pub(super) async fn send_to_leader<T: Serialize + Clone + Sync>(
     node: &Node,
     leader: Option<NodeId>,
     kind: CallKind,
@@ -376,12 +405,6 @@ async fn report_closed_connections(node: &Node, leader: Option<NodeId>) {
     }
 }
 
-/// Handles a report, on the leader, that a node could not serve its clients for `stall_ms`.
-pub(crate) fn handle_client_stall(node: &Node, stall_ms: u64) {
-    let applier = &node.inner.applier;
-    applier.expiry.lock().discount(applier.clock.now_ms(), stall_ms);
-}
-
 /// Handles a report of closed connections on the leader, by requesting liveness checks.
 pub(crate) fn handle_closed_connections(node: &Node, closed: BTreeSet<(IpAddr, SessionId)>) {
     let checks = closed.into_iter().flat_map(|(host, session)| {
@@ -396,7 +419,7 @@ pub(crate) fn handle_closed_connections(node: &Node, closed: BTreeSet<(IpAddr, S
 async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<SessionId>> {
     let leader = node.leadership().leader?;
     if leader == node.id() {
-        return apply_and_confirm(node, sessions).await.ok();
+        return apply_and_confirm(node, leader, sessions).await.ok();
     }
 
     let mut unknown = Vec::new();
@@ -445,21 +468,34 @@ fn neighbours(tree: &Tree, session: SessionId, others: &[SessionId]) -> Vec<(Ses
     neighbours
 }
 
-/// Handles heartbeats from another node on the leader, and responds with the unknown sessions.
-pub(crate) async fn serve_report(node: &Node, payload: &[u8]) -> Result<Bytes, String> {
+/// Handles heartbeats from the node `from` on the leader, and responds with the unknown sessions.
+pub(crate) async fn serve_report(
+    node: &Node,
+    from: NodeId,
+    payload: &[u8],
+) -> Result<Bytes, String> {
     let sessions: Vec<SessionId> = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
-    let unknown = apply_and_confirm(node, &sessions).await?;
+    let unknown = apply_and_confirm(node, from, &sessions).await?;
     Ok(codec::encode(&unknown).into())
 }
 
 /// Applies heartbeats, and then has a quorum confirm that this node was the leader when it did.
 /// Returns the sessions that were not renewed.
-async fn apply_and_confirm(node: &Node, sessions: &[SessionId]) -> Result<Vec<SessionId>, String> {
-    let unknown = apply_heartbeats(node, sessions);
+async fn apply_and_confirm(
+    node: &Node,
+    from: NodeId,
+    sessions: &[SessionId],
+) -> Result<Vec<SessionId>, String> {
+    let leadership = node.leadership();
+    let unknown = apply_heartbeats(node, from, sessions);
 
     let confirming = async {
-        let index = node.consensus().read_index().await?;
-        node.inner.applier.wait_until_applied(index).await
+        let (index, is_withdrawn) =
+            tokio::join!(biased; node.consensus().read_index(), overdue::withdraw(node, sessions));
+        node.inner.applier.wait_until_applied(index?).await?;
+
+        // Heartbeats that were recorded in an earlier term do not stop this one from inheriting.
+        if is_withdrawn && node.leadership() == leadership { Ok(()) } else { Err(Error::NoLeader) }
     };
     let timeout = REPORT_TIMEOUT.max(node.consensus().lease());
     match tokio::time::timeout(timeout, confirming).await {

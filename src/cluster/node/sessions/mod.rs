@@ -4,17 +4,23 @@
 //! |---|---|
 //! | `arrivals` | limits how many clients may open a session concurrently |
 //! | `liveness` | reports session heartbeats to the leader |
+//! | `confirmation` | tells a connection whether the leader has confirmed its client's heartbeats |
+//! | `stalls` | reports the time in which this node could not hear its clients |
 //! | `disconnect` | reports closed connections |
 //! | `expiry` | expires timed-out sessions on the leader |
+//! | `overdue` | carries the remaining time of sessions over to the next leader |
 //! | `protection` | keeps providers listed when a service would lose too many at once |
 //! | `shares` | fairly divides the resources that the clients of all protocols share |
 
 pub(crate) mod arrivals;
+pub(crate) mod confirmation;
 pub(crate) mod disconnect;
 pub(crate) mod expiry;
 pub(crate) mod liveness;
+pub(crate) mod overdue;
 pub(crate) mod protection;
 pub(crate) mod shares;
+pub(crate) mod stalls;
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -33,6 +39,8 @@ const MANY_SESSIONS: usize = 1_000;
 
 pub(super) struct SessionsState {
     pub(super) reports: liveness::Reports,
+    pub(super) stalls: stalls::Stalls,
+    overdue: overdue::OverdueState,
     /// The minimum and maximum session timeout.
     timeouts_ms: (u32, u32),
     /// The queue of ZooKeeper clients that are waiting for a session.
@@ -54,6 +62,8 @@ impl SessionsState {
             read_queue: ReadQueue::default(),
             storm_until_ms: AtomicU64::new(0),
             reports: liveness::Reports::default(),
+            stalls: stalls::Stalls::default(),
+            overdue: overdue::OverdueState::default(),
             shares: shares::ClientShares::default(),
             timeouts_ms,
         }
@@ -64,6 +74,7 @@ impl NodeSessions<'_> {
     pub(super) fn start(self, tick: Duration) {
         let reporting = liveness::run(self.node.clone(), tick / 2);
         self.node.spawn_essential("the heartbeat reporting task", reporting);
+        self.node.spawn_essential("the overdue session task", overdue::run(self.node.clone()));
     }
 
     /// Generates the password for a new session.

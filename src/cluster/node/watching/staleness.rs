@@ -5,7 +5,11 @@
 //! before the node counts as [isolated](crate::node::NodeCluster::is_isolated), so subscribers
 //! learn the reason before they are disconnected. Unlike isolation, it also covers a node that
 //! hears from the leader but cannot keep up with it.
+//!
+//! That task may hang together with the rest of the node, so the watchdog can also mark the state
+//! as stale, from its own thread.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -31,12 +35,13 @@ enum Verdict {
     /// The state is stale, but a linearizable read may succeed: the node hears from a quorum, or
     /// has only just started.
     Behind,
+    /// The node hears from no quorum, or is stuck.
     NoQuorum,
 }
 
 pub(crate) struct Staleness {
-    /// Only changed while `history` is locked.
-    verdict: ordered_watch::Sender<Verdict>,
+    /// Only changed while `history` is locked, except by [`Staleness::marker`].
+    verdict: Arc<ordered_watch::Sender<Verdict>>,
     history: Mutex<History>,
 }
 
@@ -65,8 +70,18 @@ impl Staleness {
             recovered_at_ms: None,
         };
         Staleness {
-            verdict: ordered_watch::channel(Verdict::Behind).0,
+            verdict: Arc::new(ordered_watch::channel(Verdict::Behind).0),
             history: Mutex::new(history),
+        }
+    }
+
+    /// Returns a function that marks the state as stale, without waiting for the node's tasks.
+    pub(crate) fn marker(&self) -> impl Fn() + Send + use<> {
+        let verdict = self.verdict.clone();
+        move || {
+            verdict.send_if_modified(|previous| {
+                std::mem::replace(previous, Verdict::NoQuorum) != Verdict::NoQuorum
+            });
         }
     }
 
@@ -104,7 +119,9 @@ impl History {
         // Replacing an unresponsive leader takes one lease, and a failed election up to another.
         let age_ms_max = STALE_AGE_MS.max(node.cluster().lease_ms() * 5 / 2);
         let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) <= age_ms_max;
-        if self.current_at_ms.is_some_and(is_recent) {
+        if node.stuck().is_some() {
+            Verdict::NoQuorum
+        } else if self.current_at_ms.is_some_and(is_recent) {
             Verdict::Current
         } else if is_recent(self.quorum_at_ms) {
             Verdict::Behind

@@ -164,6 +164,14 @@ impl Router {
         self.state.borrow().broken_links(Instant::now())
     }
 
+    /// Returns the members that probes currently reach, each with the round trip of its direct link
+    /// in milliseconds, if that is known.
+    pub(crate) fn round_trips_ms(&self) -> BTreeMap<NodeId, Option<u64>> {
+        let state = self.state.borrow();
+        let working = state.links.iter().filter(|(_, link)| link.passes_probes());
+        working.map(|(to, link)| (*to, link.round_trip_ms())).collect()
+    }
+
     /// Returns the route that new connections to `to` take.
     pub(super) fn route(&self, to: NodeId) -> Route {
         let known = self.state.borrow().links.get(&to).map(|link| link.route.clone());

@@ -22,9 +22,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// How often a working link is checked with a new connection.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Fills a probe up to more than an Ethernet frame. A link with a wrong MTU passes small packets,
-/// but stalls every connection that carries a large one.
-const PADDING: [u8; 1_600] = [0; 1_600];
+/// The size of a probe, which is more than an Ethernet frame. A link with a wrong MTU passes small
+/// packets, but stalls every connection that carries a large one.
+const PROBE_BYTES: usize = 1_600;
+/// The size of a probe that is more than a jumbo frame.
+const JUMBO_PROBE_BYTES: usize = 9_300;
+/// How often a working link gets a probe of that size.
+const JUMBO_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A probe, or the response to one. It is sent as JSON, so later versions can add fields.
 #[derive(Default, Serialize, Deserialize)]
@@ -36,8 +40,9 @@ struct LinkProbe {
 }
 
 impl LinkProbe {
-    /// Encodes a probe. `receiver` is `None` for a process that must not open callbacks.
-    fn encode(state: &RoutingState, receiver: Option<NodeId>) -> Bytes {
+    /// Encodes a probe of at least `bytes`. `receiver` is `None` for a process that must not open
+    /// callbacks.
+    fn encode(state: &RoutingState, receiver: Option<NodeId>, bytes: usize) -> Bytes {
         let link = receiver.and_then(|receiver| state.links.get(&receiver));
         let probe = LinkProbe {
             table: state.table.entries(state.is_participating),
@@ -45,7 +50,7 @@ impl LinkProbe {
         };
 
         let mut payload = serde_json::to_vec(&probe).expect("its keys are numbers");
-        payload.extend_from_slice(PADDING.get(payload.len()..).unwrap_or_default());
+        payload.resize(payload.len().max(bytes), 0);
         payload.into()
     }
 
@@ -69,17 +74,33 @@ impl Router {
     /// Probes the direct link to `to`. Never returns.
     pub(super) async fn run_probes(&self, to: NodeId, addr: &str) {
         let peer = self.direct_peer(to, addr);
+        let mut next_jumbo = Instant::now();
         loop {
             let round = self.state.borrow().probe_round;
+            let started = Instant::now();
+            let is_jumbo = started >= next_jumbo;
+            let probing =
+                self.send_probe(to, &peer, if is_jumbo { JUMBO_PROBE_BYTES } else { PROBE_BYTES });
             let on_overdue = |link: &mut LinkState| {
                 link.probe_fault.get_or_insert(PeerError::Timeout);
             };
-            let result = self.report_if_overdue(to, self.probe(to, &peer), on_overdue).await;
+            let result = self.report_if_overdue(to, probing, on_overdue).await;
+
+            // An older version does not know the call, but it has responded.
+            let supports_tunnels = result.is_ok();
+            let fault = result.err().filter(|err| !err.is_unknown_kind());
+
+            // Once a jumbo probe has failed, a smaller one must not make the link look repaired.
+            if is_jumbo && fault.is_none() {
+                next_jumbo = Instant::now() + JUMBO_INTERVAL;
+            }
 
             self.update_link(to, |link| {
-                link.supports_tunnels = result.is_ok();
-                // An older version does not know the call, but it has responded.
-                link.probe_fault = result.err().filter(|err| !err.is_unknown_kind());
+                if fault.is_none() {
+                    link.record_round_trip(started.elapsed());
+                }
+                link.supports_tunnels = supports_tunnels;
+                link.probe_fault = fault;
             });
 
             let mut interval = self.timing.interval;
@@ -96,7 +117,11 @@ impl Router {
 
     /// Sends one probe to `to` through `peer`.
     pub(super) async fn probe(&self, to: NodeId, peer: &Peer) -> Result<(), PeerError> {
-        let request = LinkProbe::encode(&self.state.borrow(), Some(to));
+        self.send_probe(to, peer, PROBE_BYTES).await
+    }
+
+    async fn send_probe(&self, to: NodeId, peer: &Peer, bytes: usize) -> Result<(), PeerError> {
+        let request = LinkProbe::encode(&self.state.borrow(), Some(to), bytes);
         let limit = Duration::from_millis(PEER_SILENCE_MS_MAX);
         let response = peer.call(CallKind::LinkProbe, request, limit).await?;
 
@@ -124,7 +149,10 @@ impl Router {
                 probe.merge_into(state, caller.from);
             });
         }
-        Ok(LinkProbe::encode(&self.state.borrow(), is_known.then_some(caller.from)))
+
+        // The response is as large as the probe, so that it checks the other direction.
+        let bytes = payload.len().min(JUMBO_PROBE_BYTES);
+        Ok(LinkProbe::encode(&self.state.borrow(), is_known.then_some(caller.from), bytes))
     }
 
     /// Checks that new connections to `to` can be opened, which probes on an open connection do not

@@ -17,6 +17,11 @@ use crate::peer::PeerError;
 /// opening a connection puts a working link in doubt for a moment.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
+/// How many probes the round trip of a link is averaged over.
+const ROUND_TRIP_SAMPLES_MAX: usize = 8;
+/// The most that one probe counts for, so that a pause of either process does not dominate.
+const ROUND_TRIP_SAMPLE_MAX: Duration = Duration::from_secs(1);
+
 /// The way that new connections to a member take.
 #[derive(Clone, Default)]
 pub(in crate::peer) struct Route {
@@ -46,6 +51,8 @@ pub(super) struct LinkState {
     /// firewall blocks new connections while the open ones keep working.
     pub(super) connect_fault: Option<PeerError>,
     broken_since: Option<Instant>,
+    /// The durations of the latest successful probes on the direct link, oldest first.
+    round_trips: VecDeque<Duration>,
     /// Whether the member runs a version that supports tunnels.
     pub(super) supports_tunnels: bool,
 
@@ -71,6 +78,7 @@ impl LinkState {
             probe_fault: None,
             connect_fault: None,
             broken_since: None,
+            round_trips: VecDeque::new(),
             supports_tunnels: false,
             needs_callbacks: false,
             offered_callbacks_at: None,
@@ -88,6 +96,26 @@ impl LinkState {
     /// Returns whether the direct link has failed, or is in doubt.
     pub(super) fn is_broken(&self) -> bool {
         self.fault().is_some()
+    }
+
+    pub(super) fn record_round_trip(&mut self, duration: Duration) {
+        if self.round_trips.len() == ROUND_TRIP_SAMPLES_MAX {
+            self.round_trips.pop_front();
+        }
+        self.round_trips.push_back(duration.min(ROUND_TRIP_SAMPLE_MAX));
+    }
+
+    /// Returns whether probes get through, directly or over a detour.
+    pub(super) fn passes_probes(&self) -> bool {
+        self.probe_fault.is_none() || self.route.is_detour() && !self.is_detour_overdue
+    }
+
+    /// Returns the mean round trip of the direct link, once there have been enough probes. Unlike
+    /// the median, it shows packet loss.
+    pub(super) fn round_trip_ms(&self) -> Option<u64> {
+        let total: Duration = self.round_trips.iter().sum();
+        let is_known = self.round_trips.len() == ROUND_TRIP_SAMPLES_MAX;
+        is_known.then(|| total.as_millis() as u64 / ROUND_TRIP_SAMPLES_MAX as u64)
     }
 
     /// Sends new connections over `hops`, or over the direct link if `hops` is empty.

@@ -339,9 +339,10 @@ pub(super) fn own_address(
     }
 
     let ca = tls.ca.as_ref().filter(|_| tls.is_enabled).map(|path| {
-        let text = roost_net::text::read(path).map_err(|err| {
-            ServiceError::not_ready(format!("cannot read {}: {err}", path.display()))
-        })?;
+        let text =
+            roost_cluster::blocking::in_place(|| roost_net::text::read(path)).map_err(|err| {
+                ServiceError::not_ready(format!("cannot read {}: {err}", path.display()))
+            })?;
         Ok::<String, ServiceError>(certificates_in(&text))
     });
 

@@ -15,14 +15,19 @@ pub(crate) struct Voter {
     /// The number of log entries by which the voter lags behind the leader.
     pub(crate) lag: Option<u64>,
     pub(crate) is_reachable: bool,
+    /// The stage at which the voter has stopped making progress, if it has.
+    pub(crate) stuck: Option<String>,
 }
 
 impl Voter {
     /// Returns the reason that the voter cannot be counted on, if there is one.
     fn problem(&self) -> Option<String> {
-        let Voter { node, lag, is_reachable: answers } = self;
-        if !answers {
+        let Voter { node, lag, is_reachable, stuck } = self;
+        if !is_reachable {
             return Some(format!("node {node} is not responding"));
+        }
+        if let Some(stuck) = stuck {
+            return Some(format!("node {node} is {stuck}"));
         }
 
         match lag {
@@ -116,7 +121,7 @@ mod tests {
     }
 
     fn voter(node: NodeId, lag: u64) -> Voter {
-        Voter { node, lag: Some(lag), is_reachable: true }
+        Voter { node, lag: Some(lag), is_reachable: true, stuck: None }
     }
 
     #[test]
@@ -128,6 +133,15 @@ mod tests {
 
         let short = "0 of 1 voters would remain, but a quorum requires 1";
         assert_eq!(check_restart(1, &all[..1], None).unwrap_err(), short);
+    }
+
+    #[test]
+    fn a_stuck_voter_does_not_count_although_it_has_no_lag() {
+        let stuck = Voter { stuck: Some("stuck syncing".to_owned()), ..voter(2, 0) };
+        let all = [voter(1, 0), stuck, voter(3, 0)];
+
+        assert!(check_restart(1, &all, None).unwrap_err().starts_with("node 2 is stuck syncing, "));
+        assert_eq!(check_restart(2, &all, None).unwrap(), "2 of 3 voters remain");
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub(super) struct NodeDescription {
     /// How long the node has been without a leader, in milliseconds.
     pub(super) leaderless_ms: u64,
     pub(super) is_participating: bool,
+    /// Whether the node has stopped making progress.
+    pub(super) is_stuck: bool,
     /// The leader's peer address, if the node has caught up with a leader.
     pub(super) leader_addr: Option<String>,
     /// The members of which the node has stored a start.
@@ -75,6 +77,7 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         last_log_term: node.consensus().last_log_term().max(node.consensus().applied_term()),
         leaderless_ms: node.cluster().leaderless_ms(),
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
+        is_stuck: node.stuck().is_some(),
         leader_addr: leader.map(|leader| leader.peer_addr),
         known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),
     }

@@ -5,6 +5,7 @@
 //! | `discovery` | asks the nodes behind the join addresses what they are |
 //! | `joining` | asks the leader for an id, or whether this node has been removed |
 //! | `admission` | answers those requests on the leader |
+//! | `history` | works out how long a member has been working or failing |
 //! | `plan` | decides on the next change of the voters, as a pure function |
 //! | `upkeep` | watches the members from the leader, and carries out the plan |
 //! | `founding` | numbers the first nodes, and recovers a cluster, on an operator's command |
@@ -20,6 +21,7 @@ mod admission;
 mod advice;
 mod discovery;
 mod founding;
+mod history;
 mod joining;
 mod plan;
 mod upkeep;

@@ -29,6 +29,10 @@ pub(super) enum MemberCondition {
     /// It responds, but must not be promoted.
     Responding,
     Silent,
+    /// It responds, but makes no progress.
+    Stuck,
+    /// It has failed for a moment, and not for the first time.
+    Unstable,
     /// It is silent, and a newer member responds at its address.
     Superseded,
 }
@@ -40,7 +44,8 @@ pub(super) struct ObservedMember {
     pub(super) is_voter: bool,
     pub(super) zone: String,
     pub(super) condition: MemberCondition,
-    /// How long the member has been in this condition, in milliseconds.
+    /// How long the member has been in this condition, in milliseconds. Failures that follow each
+    /// other closely count as one.
     pub(super) unchanged_ms: u64,
 }
 
@@ -53,8 +58,11 @@ impl ObservedMember {
     fn loss(&self, limit_ms: u64) -> Option<&'static str> {
         match self.condition {
             MemberCondition::Superseded => Some("a new node has taken over its address"),
-            MemberCondition::Silent if self.unchanged_ms >= limit_ms => Some("it does not respond"),
-            _ => None,
+            _ if self.unchanged_ms < limit_ms => None,
+            MemberCondition::Silent => Some("it does not respond"),
+            MemberCondition::Stuck => Some("it is stuck"),
+            MemberCondition::Unstable => Some("it keeps failing"),
+            MemberCondition::Ready | MemberCondition::Responding => None,
         }
     }
 }

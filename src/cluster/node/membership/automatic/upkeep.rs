@@ -8,6 +8,7 @@ use futures::future::join_all;
 use roost_core::types::{Feature, MemberStatus, NodeId};
 
 use super::discovery::{NodeDescription, describe, fetch_description};
+use super::history::MemberHistory;
 use super::plan::{
     MemberCondition, ObservedMember, PlannedRoleChange, RoleChange, VoterPolicy, next_change,
 };
@@ -19,12 +20,9 @@ use crate::raft::MembershipChange;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Each member's condition, and when the leader first saw it, in milliseconds.
-type ConditionHistory = BTreeMap<NodeId, (MemberCondition, u64)>;
-
 /// Runs until the node stops.
 pub(super) async fn run(node: Node, policy: VoterPolicy) {
-    let mut history = ConditionHistory::new();
+    let mut history = BTreeMap::new();
     let mut last_term = None;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -38,7 +36,7 @@ pub(super) async fn run(node: Node, policy: VoterPolicy) {
             continue;
         }
 
-        let members = observe(&node, &mut history).await;
+        let members = observe(&node, &policy, &mut history).await;
         if confirmed_term(&node) == term
             && let Some(change) = next_change(&policy, node.id(), &members)
         {
@@ -48,7 +46,11 @@ pub(super) async fn run(node: Node, policy: VoterPolicy) {
 }
 
 /// Polls all members, and updates `history`.
-async fn observe(node: &Node, history: &mut ConditionHistory) -> Vec<ObservedMember> {
+async fn observe(
+    node: &Node,
+    policy: &VoterPolicy,
+    history: &mut BTreeMap<NodeId, MemberHistory>,
+) -> Vec<ObservedMember> {
     let members = node.cluster().local_status().members;
     let responses = join_all(members.iter().map(|status| poll(node, status.member.node))).await;
     let polled = || members.iter().zip(&responses);
@@ -56,20 +58,22 @@ async fn observe(node: &Node, history: &mut ConditionHistory) -> Vec<ObservedMem
         polled().filter(|(_, response)| response.is_some()).map(|(status, _)| status).collect();
 
     let now_ms = node.now_ms();
-    let previous = std::mem::take(history);
+    let mut previous = std::mem::take(history);
     let observed = polled().map(|(status, response)| {
         let id = status.member.node;
         let condition = condition_of(status, response.as_ref(), &responding);
-        let unchanged = previous.get(&id).filter(|(before, _)| *before == condition);
-        let since_ms = unchanged.map_or(now_ms, |(_, since_ms)| *since_ms);
-        history.insert(id, (condition, since_ms));
+        let start = response.as_ref().map(|response| response.start);
+        let mut known = previous.remove(&id).unwrap_or_default();
+        let (condition, unchanged_ms) =
+            known.record(condition, start, now_ms, policy.demote_after_ms);
+        history.insert(id, known);
 
         ObservedMember {
             id,
             is_voter: status.voter,
             zone: response.as_ref().map(|response| response.zone.clone()).unwrap_or_default(),
             condition,
-            unchanged_ms: now_ms.saturating_sub(since_ms),
+            unchanged_ms,
         }
     });
     observed.collect()
@@ -78,7 +82,8 @@ async fn observe(node: &Node, history: &mut ConditionHistory) -> Vec<ObservedMem
 /// Returns the description of the member `id`, unless it cannot take part in consensus.
 async fn poll(node: &Node, id: NodeId) -> Option<NodeDescription> {
     if id == node.id() {
-        return Some(describe(node));
+        // A leader that is stuck gives way instead.
+        return Some(NodeDescription { is_stuck: false, ..describe(node) });
     }
 
     let peer = node.inner.peers.peer(id).ok()?;
@@ -99,6 +104,9 @@ fn condition_of(
         });
         return if has_successor { MemberCondition::Superseded } else { MemberCondition::Silent };
     };
+    if response.is_stuck {
+        return MemberCondition::Stuck;
+    }
 
     // A voter that knew no start of another voter would accept a copy of it. See `claim`.
     let knows_voters = responding.iter().filter(|other| other.voter).all(|voter| {

@@ -1,12 +1,21 @@
+//! The queue of session deadlines.
+
+mod restart;
+mod stalls;
+#[cfg(test)]
+mod tests;
+
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
 
 use crate::limits::DISCONNECTS_SEEN_MAX;
-use crate::types::{SessionId, Zxid};
+use crate::types::{NodeId, SessionId, Zxid};
+use restart::LastRun;
 
-/// A session that has been unresponsive for this many timeouts gets only a quarter of a timeout
-/// when the deadlines restart. Otherwise, a leader that pauses often would never expire it.
-const SILENT_TIMEOUTS_MAX: u64 = 3;
+pub use restart::{OUTAGE_ALLOWANCE_MS, RemainingTime};
+#[cfg(test)]
+pub(super) use stalls::suspension_after_pause;
 
 /// A heartbeat counts as late after `LATE_NUMERATOR / LATE_DENOMINATOR` of the session's timeout.
 const LATE_NUMERATOR: u64 = 5;
@@ -18,10 +27,15 @@ const REPORT_DELAY_MS_MAX: u64 = 2_000;
 /// Providers of one service that disconnect within this interval are assumed to share a cause.
 const DISCONNECT_WINDOW_MS: u64 = 10_000;
 
-/// Returns how long expiry is suspended after the leader was paused for `paused_ms`. Reports queue
-/// up during a short pause, and have to be repeated after a long one.
-pub(super) fn suspension_after_pause(paused_ms: u64) -> u64 {
-    REPORT_DELAY_MS_MAX.min(4 * paused_ms)
+/// Where a session's latest heartbeat came from. Opening or resuming a session counts as one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct HeartbeatSource {
+    /// The node that the client contacted.
+    pub node: NodeId,
+    /// The term in which it was reported, or 0 if it came through the log.
+    pub term: u64,
+    /// The tree's zxid at that time.
+    pub zxid: Zxid,
 }
 
 /// Records that a client has closed its connection.
@@ -41,6 +55,11 @@ struct Deadline {
     /// The time of the last heartbeat, or the time at which this node became leader, excluding the
     /// leader's pauses.
     heard_ms: u64,
+    /// Whether there has been a heartbeat since all deadlines were last restarted.
+    is_heard: bool,
+    source: HeartbeatSource,
+    /// Stalls before this time either preceded the last heartbeat, or have been accounted for.
+    excused_until_ms: u64,
     /// When the session expires or, if it is closing, when `expired` returns it again. Excludes
     /// discounted time.
     due_ms: u64,
@@ -127,9 +146,7 @@ pub struct ExpiryQueue {
     unheard_until_ms: u64,
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
-    /// The running time at which sessions were last able to expire. See
-    /// [`ExpiryQueue::running_time`].
-    last_run_ms: u64,
+    last_run: LastRun,
     /// No session expires before this time.
     suspended_until_ms: u64,
     /// Sessions that sent a heartbeat after their provider was marked as gone.
@@ -163,39 +180,6 @@ impl ExpiryQueue {
             .map(move |(due_ms, session)| (due_ms.saturating_add(left_out_ms), *session))
     }
 
-    /// Discounts most of the `ms` milliseconds before `now_ms` from the timeouts of all sessions.
-    /// See rule 6 in the [module documentation](super).
-    ///
-    /// The remainder still counts, so that sessions expire even if the nodes are permanently
-    /// overloaded. An interval that several nodes report is discounted only once.
-    pub fn discount(&mut self, now_ms: u64, ms: u64) {
-        let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
-        self.unheard_ms += now_ms.saturating_sub(from_ms);
-        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
-    }
-
-    /// Resumes after the process was paused for `paused_ms`. See rule 4 in the [module
-    /// documentation](super).
-    ///
-    /// Further pauses do not extend the wait for reports, so an unresponsive session expires even
-    /// if the leader is paused repeatedly.
-    pub fn resume(&mut self, now_ms: u64, paused_ms: u64) {
-        self.discount(now_ms, paused_ms);
-        self.last_run_ms = self.running_time(now_ms);
-
-        // If the pause interrupted an earlier wait, finish that one instead of starting over.
-        let remaining_ms = self.suspended_until_ms.saturating_sub(now_ms.saturating_sub(paused_ms));
-        let wait_ms =
-            if remaining_ms > 0 { remaining_ms } else { suspension_after_pause(paused_ms) };
-        self.suspended_until_ms = now_ms + wait_ms;
-    }
-
-    /// Returns the total discounted time, as a multiple of the tick. Only the sum is rounded,
-    /// because nodes report every few milliseconds.
-    fn total_discount(&self) -> u64 {
-        self.round_up(self.unheard_ms * 9 / 10)
-    }
-
     /// Subtracts the discounted time from `time_ms`.
     fn counted_time(&self, time_ms: u64) -> u64 {
         time_ms.saturating_sub(self.total_discount())
@@ -210,25 +194,33 @@ impl ExpiryQueue {
     ///
     /// If the session is already known, it has moved to a new owner, which counts as a heartbeat.
     pub fn insert(&mut self, session: SessionId, timeout_ms: u32, now_ms: u64) {
-        if self.touch(session, timeout_ms, now_ms) {
-            return;
-        }
+        self.insert_from(HeartbeatSource::default(), session, timeout_ms, now_ms);
+    }
 
-        let due_ms = self.deadline(timeout_ms, now_ms);
-        let entry = Deadline {
-            timeout_ms,
-            heard_ms: self.running_time(now_ms),
-            due_ms,
-            discounted_ms: self.total_discount(),
-            ..Deadline::default()
-        };
-        self.sessions.insert(session, entry);
-        self.by_time.insert((due_ms, session));
+    /// Like [`ExpiryQueue::insert`], for a request whose source is known.
+    pub fn insert_from(
+        &mut self,
+        source: HeartbeatSource,
+        session: SessionId,
+        timeout_ms: u32,
+        now_ms: u64,
+    ) {
+        if let Entry::Vacant(vacant) = self.sessions.entry(session) {
+            self.by_time.insert((vacant.insert(Deadline::default()).due_ms, session));
+        }
+        self.touch_from(source, session, timeout_ms, now_ms);
+
         debug_assert_eq!(
             self.sessions.len(),
             self.by_time.len(),
             "each session must have one deadline"
         );
+    }
+
+    /// Rebuilds `by_time` after a change to many deadlines.
+    fn rebuild_index(&mut self) {
+        let by_time = self.sessions.iter().map(|(session, entry)| (entry.due_ms, *session));
+        self.by_time = by_time.collect();
     }
 
     /// Applies `change` to a session and updates its position in `by_time`. Returns the result of
@@ -251,6 +243,17 @@ impl ExpiryQueue {
     ///
     /// The deadline never moves earlier, even if the new timeout is shorter.
     pub fn touch(&mut self, session: SessionId, timeout_ms: u32, now_ms: u64) -> bool {
+        self.touch_from(HeartbeatSource::default(), session, timeout_ms, now_ms)
+    }
+
+    /// Like [`ExpiryQueue::touch`], for a heartbeat whose source is known.
+    pub fn touch_from(
+        &mut self,
+        source: HeartbeatSource,
+        session: SessionId,
+        timeout_ms: u32,
+        now_ms: u64,
+    ) -> bool {
         let deadline_ms = self.deadline(timeout_ms, now_ms);
         let left_out_ms = self.total_discount();
         let heard_ms = self.running_time(now_ms);
@@ -263,7 +266,8 @@ impl ExpiryQueue {
             is_back = entry.gone_ms.take_if(is_newer).is_some();
 
             let renewed = entry.rebased(left_out_ms).after_heartbeat(timeout_ms, deadline_ms);
-            *entry = Deadline { heard_ms, ..renewed };
+            let excused_until_ms = now_ms;
+            *entry = Deadline { heard_ms, is_heard: true, source, excused_until_ms, ..renewed };
             debug_assert!(entry.due_ms >= deadline_ms, "a heartbeat must grant the full timeout");
             true
         });
@@ -484,7 +488,7 @@ impl ExpiryQueue {
     /// The sessions stay in the queue, marked as closing, until they are removed or touched. They
     /// are not returned again for `retry_after_ms`.
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
-        self.last_run_ms = self.running_time(now_ms);
+        self.record_run(now_ms);
         if now_ms < self.suspended_until_ms {
             return Vec::new();
         }
@@ -526,43 +530,6 @@ impl ExpiryQueue {
         self.sessions.clear();
     }
 
-    /// Restarts the timeouts of all sessions for `term`. See rules 3 and 5 in the [module
-    /// documentation](super). Takes O(sessions · log sessions).
-    ///
-    /// If the term is unchanged, closing sessions remain closing, because their expiry may already
-    /// have been proposed. In a new term they do not, because earlier proposals have no effect. A
-    /// held session stays held, and its deadline does not move earlier.
-    pub fn restart_all(&mut self, now_ms: u64, term: u64) {
-        let is_same_term = self.term.replace(term) == Some(term);
-
-        // All timeouts restart now, so reports about earlier time must not be discounted.
-        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
-
-        // Part of the pause may already have been discounted.
-        self.paused_ms = self.counted_time(now_ms).saturating_sub(self.last_run_ms);
-        let running_ms = self.running_time(now_ms);
-        let now_ms = self.counted_time(now_ms);
-        let left_out_ms = self.total_discount();
-
-        for entry in self.sessions.values_mut() {
-            // A new leader does not know about earlier heartbeats, and a heartbeat may also have
-            // been recorded during the pause.
-            entry.heard_ms = if is_same_term { entry.heard_ms.min(running_ms) } else { running_ms };
-            let silent_ms = running_ms - entry.heard_ms;
-            let is_long_silent = silent_ms >= SILENT_TIMEOUTS_MAX * u64::from(entry.timeout_ms);
-            let granted_ms = if is_long_silent { entry.timeout_ms / 4 } else { entry.timeout_ms };
-            let deadline_ms = round_up(self.tick_ms, now_ms.saturating_add(u64::from(granted_ms)));
-
-            let is_ending = entry.is_expiring() && is_same_term;
-            let renewed = entry.rebased(left_out_ms).renewed(entry.timeout_ms, deadline_ms);
-            *entry = Deadline { is_ending, disconnect: None, probe_result: None, ..renewed };
-            entry.floor_ms = deadline_ms.saturating_add(left_out_ms);
-        }
-
-        let by_time = self.sessions.iter().map(|(session, entry)| (entry.due_ms, *session));
-        self.by_time = by_time.collect();
-    }
-
     /// Returns the deadline for a timeout that starts at `now_ms`, excluding discounted time.
     fn deadline(&self, timeout_ms: u32, now_ms: u64) -> u64 {
         self.round_up(self.counted_time(now_ms).saturating_add(u64::from(timeout_ms)))
@@ -570,361 +537,5 @@ impl ExpiryQueue {
 
     fn round_up(&self, time_ms: u64) -> u64 {
         round_up(self.tick_ms, time_ms)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const S1: SessionId = SessionId(1);
-    const S2: SessionId = SessionId(2);
-    const S3: SessionId = SessionId(3);
-
-    impl ExpiryQueue {
-        /// Returns when the next session is due. [`ExpiryQueue::expired`] returns nothing before
-        /// that.
-        pub(in crate::session) fn next_deadline(&self) -> Option<u64> {
-            self.deadlines().next().map(|(due_ms, _)| due_ms)
-        }
-    }
-
-    /// Returns the first time in `times` at which a session expires.
-    fn first_expiry(queue: &mut ExpiryQueue, times: std::ops::Range<u64>) -> Option<u64> {
-        times.into_iter().find(|now_ms| !queue.expired(*now_ms, 1).is_empty())
-    }
-
-    #[test]
-    fn never_early_and_late_by_at_most_one_tick() {
-        for heard_ms in 0..250 {
-            let mut queue = ExpiryQueue::new(100, 1_000);
-            queue.insert(S1, 1_030, heard_ms);
-            let expired_ms = first_expiry(&mut queue, 0..3_000).unwrap();
-            let due_ms = heard_ms + 1_030;
-            assert!(
-                (due_ms..due_ms + 100).contains(&expired_ms),
-                "last heartbeat at {heard_ms}, expired at {expired_ms}"
-            );
-        }
-    }
-
-    #[test]
-    fn time_during_which_clients_could_not_be_heard_is_discounted() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-
-        // Two nodes report overlapping intervals in which they could not hear their clients.
-        queue.discount(600, 500);
-        queue.discount(800, 500);
-        assert_eq!(queue.next_deadline(), Some(1_700));
-
-        queue.insert(S2, 1_000, 850);
-        assert_eq!(first_expiry(&mut queue, 0..3_000), Some(1_700));
-        assert!(queue.remove(S1));
-        assert_eq!(
-            first_expiry(&mut queue, 1_700..3_000),
-            Some(1_900),
-            "the session expires, but not early"
-        );
-    }
-
-    #[test]
-    fn a_session_expires_after_ten_timeouts_under_permanent_overload() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-        let ended_ms = (1..20_000).find(|now_ms| {
-            queue.discount(*now_ms, *now_ms);
-            !queue.expired(*now_ms, 1).is_empty()
-        });
-        assert_eq!(ended_ms, Some(10_000));
-    }
-
-    #[test]
-    fn a_heartbeat_after_a_long_pause_grants_only_the_normal_timeout() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 10_000, 60_000);
-        queue.discount(60_000, 60_000);
-        queue.touch(S1, 10_000, 61_000);
-        assert_eq!(queue.next_deadline(), Some(71_000));
-        assert_eq!(first_expiry(&mut queue, 61_000..90_000), Some(71_000));
-
-        // A late report about the time before a restart does not affect the restarted deadlines.
-        queue.restart_all(200_000, 1);
-        queue.discount(200_000, 100_000);
-        assert_eq!(queue.next_deadline(), Some(210_000));
-    }
-
-    #[test]
-    fn a_touch_gives_the_full_timeout_again() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-        assert!(queue.touch(S1, 1_000, 999));
-        assert_eq!(queue.next_deadline(), Some(2_000));
-        assert_eq!(first_expiry(&mut queue, 0..3_000), Some(2_000));
-        assert!(!queue.touch(S2, 1_000, 0), "an unknown session stays unknown");
-        assert_eq!(queue.count(), 1);
-    }
-
-    #[test]
-    fn a_deadline_never_becomes_earlier() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 9_000, 0);
-        queue.touch(S1, 1_000, 500);
-        queue.insert(S1, 1_000, 600);
-        queue.restart_all(700, 1);
-        assert_eq!(queue.next_deadline(), Some(9_000));
-
-        queue.restart_all(8_950, 1);
-        assert_eq!(queue.next_deadline(), Some(10_000), "the new timeout applies from then on");
-    }
-
-    #[test]
-    fn a_grace_period_applies_until_the_next_heartbeat() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 9_000, 0);
-        queue.insert(S2, 500, 0);
-        assert!(
-            queue.start_grace_period(S1, 1_000, 50)
-                && queue.start_grace_period(S2, 1_000, 50)
-                && !queue.start_grace_period(S3, 1, 0)
-        );
-
-        assert_eq!(queue.expired(600, 9), [S2], "a grace period never extends a timeout");
-        assert!(!queue.start_grace_period(S2, 1, 600), "the session is being closed");
-        assert_eq!(first_expiry(&mut queue, 600..3_000), Some(1_100));
-        assert!(queue.remove(S1) && queue.remove(S2));
-
-        queue.insert(S3, 5_000, 0);
-        queue.start_grace_period(S3, 1_000, 2_000);
-        queue.touch(S3, 5_000, 2_500);
-        assert_eq!(first_expiry(&mut queue, 7_400..9_000), Some(7_500), "heartbeats have resumed");
-    }
-
-    #[test]
-    fn sessions_expire_in_deadline_order_up_to_the_limit() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S3, 1_000, 0);
-        queue.insert(S2, 1_000, 200);
-        queue.insert(S1, 1_000, 190);
-        assert_eq!(queue.expired(1_199, 9), [S3]);
-
-        queue.insert(SessionId(4), 1_000, 0);
-        assert_eq!(queue.expired(1_200, 2), [SessionId(4), S1]);
-        assert_eq!(queue.expired(1_200, 2), [S2]);
-        assert_eq!(queue.expired(1_200, 2), []);
-    }
-
-    #[test]
-    fn a_closing_session_is_returned_again_after_the_retry_delay() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 5_000, 0);
-        assert_eq!(queue.expired(5_000, 9), [S1]);
-        assert_eq!(first_expiry(&mut queue, 5_000..9_000), Some(6_000));
-        assert!(queue.remove(S1) && !queue.remove(S1));
-        assert_eq!((queue.next_deadline(), queue.count()), (None, 0));
-    }
-
-    #[test]
-    fn a_heartbeat_gives_a_closing_session_its_normal_timeout() {
-        let mut queue = ExpiryQueue::new(100, 60_000);
-        queue.insert(S1, 1_000, 0);
-        assert_eq!(queue.expired(1_000, 9), [S1]);
-        queue.touch(S1, 1_000, 1_050);
-        assert_eq!(queue.next_deadline(), Some(2_100), "not the minute until the next attempt");
-    }
-
-    #[test]
-    fn a_held_session_is_due_after_the_hold_unless_heartbeats_resume() {
-        let mut queue = ExpiryQueue::new(100, 60_000);
-        queue.insert(S1, 1_000, 0);
-        queue.insert(S2, 1_000, 0);
-        assert!(!queue.is_postponed(S1) && !queue.make_due(S1, 0) && !queue.postpone(S3, 9_000));
-
-        assert_eq!(queue.expired(1_000, 9), [S1, S2]);
-        assert!(queue.postpone(S1, 9_000) && queue.postpone(S2, 9_000));
-        assert!(queue.is_postponed(S1) && !queue.is_closing(S1));
-
-        assert!(queue.touch(S1, 1_000, 2_000));
-        assert!(
-            !queue.is_postponed(S1) && !queue.make_due(S1, 2_000),
-            "the session is treated like any other again"
-        );
-
-        // A new leader does not treat the restart as a heartbeat.
-        queue.restart_all(2_500, 1);
-        assert!(queue.is_postponed(S2));
-        assert_eq!((queue.expired(3_500, 9), queue.expired(8_999, 9)), (vec![S1], vec![]));
-        assert_eq!(queue.expired(9_000, 9), [S2]);
-
-        assert!(queue.postpone(S2, 20_000) && queue.make_due(S2, 9_050));
-        assert_eq!((queue.expired(9_099, 9), queue.expired(9_100, 9)), (vec![], vec![S2]));
-    }
-
-    #[test]
-    fn polling_terminates_even_without_a_retry_delay() {
-        let mut queue = ExpiryQueue::new(100, 0);
-        queue.insert(S1, 1_000, 0);
-        assert_eq!(queue.expired(1_000, 9), [S1]);
-        assert_eq!(queue.expired(1_000, 9), []);
-    }
-
-    #[test]
-    fn after_a_restart_every_session_has_its_full_timeout() {
-        let mut queue = ExpiryQueue::new(100, 60_000);
-        queue.insert(S1, 1_000, 0);
-        queue.insert(S2, 4_000, 0);
-        assert_eq!(queue.expired(1_000, 9), [S1]);
-
-        queue.restart_all(3_950, 1);
-        assert_eq!(queue.next_deadline(), Some(5_000));
-        assert_eq!((queue.expired(4_999, 9), queue.expired(5_000, 9)), (vec![], vec![S1]));
-        assert_eq!((queue.expired(7_999, 9), queue.expired(8_000, 9)), (vec![], vec![S2]));
-    }
-
-    #[test]
-    fn an_unresponsive_session_expires_despite_repeated_restarts() {
-        for is_reported in [false, true] {
-            let mut queue = ExpiryQueue::new(100, 1_000);
-            queue.insert(S1, 4_000, 0);
-            queue.restart_all(0, 1);
-
-            // The leader runs for 3.5 s between pauses of 2 s, which its own node may report first.
-            for pause in 0..4 {
-                let since_ms = 3_500 + pause * 5_500;
-                assert_eq!(queue.expired(since_ms, 9), [], "pause {pause}");
-                if is_reported {
-                    queue.discount(since_ms + 2_000, 2_000);
-                }
-                queue.restart_all(since_ms + 2_000, 1);
-            }
-            assert_eq!(first_expiry(&mut queue, 22_000..30_000), Some(23_000), "a quarter is left");
-
-            // After a heartbeat, the session gets its full timeout again, however long the pause.
-            queue.touch(S1, 4_000, 23_000);
-            queue.restart_all(90_000, 1);
-            assert_eq!(first_expiry(&mut queue, 90_000..99_000), Some(94_000));
-        }
-    }
-
-    #[test]
-    fn a_leader_that_pauses_once_per_timeout_still_expires_sessions() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.restart_all(0, 1);
-        queue.insert(S1, 4_000, 0);
-
-        // The leader runs for 3 s between pauses of 1 s.
-        let mut ended_ms = None;
-        for pause in 0..4 {
-            let since_ms = pause * 4_000;
-            ended_ms = ended_ms.or(first_expiry(&mut queue, since_ms..since_ms + 3_000));
-            queue.resume(since_ms + 4_000, 1_000);
-        }
-        assert_eq!(ended_ms, Some(6_000), "4 s without pauses, and 2 s for late reports");
-
-        assert!(queue.remove(S1));
-        queue.insert(S2, 4_000, 16_000);
-        assert_eq!(first_expiry(&mut queue, 16_000..30_000), Some(20_000));
-    }
-
-    #[test]
-    fn a_closing_session_stays_closing_until_the_next_term() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-        queue.insert(S2, 9_000, 0);
-        queue.restart_all(0, 1);
-        assert_eq!(queue.expired(1_000, 9), [S1]);
-
-        queue.restart_all(1_500, 1);
-        assert!(queue.is_closing(S1) && !queue.is_closing(S2));
-        assert_eq!((queue.expired(2_499, 9), queue.expired(2_500, 9)), (vec![], vec![S1]));
-
-        queue.restart_all(2_600, 2);
-        assert!(!queue.is_closing(S1), "proposals from another term do not count");
-    }
-
-    #[test]
-    fn releasing_a_hold_respects_the_full_timeout_since_the_restart() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-        queue.postpone(S1, 60_000);
-        queue.restart_all(5_000, 1);
-        assert!(queue.make_due(S1, 5_100));
-        assert_eq!(first_expiry(&mut queue, 5_100..9_000), Some(6_000));
-
-        // If the same leader holds and releases the session again, it is due immediately.
-        queue.postpone(S1, 60_000);
-        assert!(queue.make_due(S1, 7_000));
-        assert_eq!(queue.expired(7_000, 9), [S1]);
-    }
-
-    #[test]
-    fn ending_a_hold_restores_the_normal_timeout() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        queue.insert(S1, 1_000, 0);
-        assert!(!queue.end_hold(S1, 500), "the session is not held");
-
-        queue.postpone(S1, 60_000);
-        assert!(queue.end_hold(S1, 2_000) && !queue.is_postponed(S1) && !queue.end_hold(S2, 0));
-        assert_eq!(queue.next_deadline(), Some(3_000));
-
-        // The hold runs out and the expiry is proposed. The deletion of the suspect record may be
-        // applied after that.
-        queue.postpone(S1, 5_000);
-        assert_eq!(queue.expired(5_000, 9), [S1]);
-        assert!(queue.end_hold(S1, 5_100) && queue.is_closing(S1) && !queue.is_postponed(S1));
-    }
-
-    #[test]
-    fn disconnects_within_seconds_of_each_other_are_not_isolated() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        let sessions = [S1, S2, S3];
-        for session in sessions {
-            queue.insert(session, 60_000, 0);
-        }
-
-        // All sessions provide the same service.
-        let lose = |queue: &mut ExpiryQueue, session, registered, (now_ms, zxid)| {
-            let recent = queue.recently_disconnected(now_ms);
-            let neighbours = recent.into_iter().map(|other| (other, Zxid(registered)));
-            queue.disconnect(session, neighbours, now_ms, Zxid(zxid));
-            sessions.map(|session| queue.is_disconnected(session))
-        };
-        assert_eq!(lose(&mut queue, S1, 10, (1_000, 50)), [true, false, false]);
-        assert_eq!(
-            lose(&mut queue, S2, 10, (1_001 + DISCONNECT_WINDOW_MS, 51)),
-            [true, true, false]
-        );
-
-        // S3 registered only after S2 had disconnected.
-        assert_eq!(
-            lose(&mut queue, S3, 60, (1_002 + DISCONNECT_WINDOW_MS, 61)),
-            [true, true, true]
-        );
-
-        queue.touch(S1, 60_000, 12_000);
-        assert_eq!(lose(&mut queue, S1, 10, (12_000, 62)), [false, false, false]);
-    }
-
-    #[test]
-    fn no_disconnect_is_isolated_during_a_mass_disconnect() {
-        let mut queue = ExpiryQueue::new(100, 1_000);
-        for id in 1..=DISCONNECTS_SEEN_MAX as u64 + 1 {
-            queue.insert(SessionId(id), 60_000, 0);
-            assert!(queue.recently_disconnected(5).len() < DISCONNECTS_SEEN_MAX);
-            queue.disconnect(SessionId(id), [], 5, Zxid(1));
-            assert_eq!(queue.is_disconnected(SessionId(id)), id <= DISCONNECTS_SEEN_MAX as u64);
-        }
-
-        queue.recently_disconnected(6 + DISCONNECT_WINDOW_MS);
-        queue.disconnect(S1, [], 6 + DISCONNECT_WINDOW_MS, Zxid(1));
-        assert!(queue.is_disconnected(S1));
-    }
-
-    #[test]
-    fn times_at_the_end_of_the_range_do_not_overflow() {
-        let mut queue = ExpiryQueue::new(100, u64::MAX);
-        queue.insert(S1, u32::MAX, u64::MAX - 1);
-        assert_eq!(queue.next_deadline(), Some(u64::MAX));
-        assert_eq!(queue.expired(u64::MAX - 1, 9), []);
     }
 }

@@ -1,0 +1,109 @@
+//! Turns the leader's polls of one member into how long it has been working or failing.
+
+use super::plan::MemberCondition;
+
+/// A member that has failed this many times in close succession is not promoted. A new node fails
+/// once or twice by design, when it restarts under its new id.
+const UNSTABLE_FAILURES: u32 = 3;
+
+#[derive(Default)]
+pub(super) struct MemberHistory {
+    /// The last condition, and when the leader first saw it, in milliseconds.
+    last: Option<(MemberCondition, u64)>,
+    /// The mark of the process that responded last.
+    start: Option<u64>,
+    failures: Option<Failures>,
+}
+
+/// Failures that follow each other closely.
+#[derive(Clone, Copy)]
+struct Failures {
+    first_ms: u64,
+    last_ms: u64,
+    count: u32,
+}
+
+fn is_failure(condition: MemberCondition) -> bool {
+    !matches!(condition, MemberCondition::Ready | MemberCondition::Responding)
+}
+
+impl MemberHistory {
+    /// Records a poll, to which the process `start` has responded, if any. Returns the condition that
+    /// the plan should assume, and for how many milliseconds it has held.
+    ///
+    /// A member has only recovered once it has not failed for `recovery_ms`. One that crashes every
+    /// few seconds therefore counts as failing all along.
+    pub(super) fn record(
+        &mut self,
+        polled: MemberCondition,
+        start: Option<u64>,
+        now_ms: u64,
+        recovery_ms: u64,
+    ) -> (MemberCondition, u64) {
+        let was_failing = self.last.is_some_and(|(condition, _)| is_failure(condition));
+        self.failures.take_if(|failures| !was_failing && now_ms - failures.last_ms >= recovery_ms);
+
+        // A quick restart can fall between two polls.
+        let has_restarted = start.zip(self.start).is_some_and(|(now, before)| now != before);
+        let has_missed_failure = has_restarted && !was_failing && !is_failure(polled);
+        self.start = start.or(self.start);
+
+        let mut condition = if has_missed_failure { MemberCondition::Unstable } else { polled };
+        if is_failure(condition) {
+            let none = Failures { first_ms: now_ms, last_ms: now_ms, count: 0 };
+            let failures = self.failures.get_or_insert(none);
+            failures.last_ms = now_ms;
+            failures.count += u32::from(!was_failing);
+        }
+
+        let is_unstable = self.failures.is_some_and(|failures| failures.count >= UNSTABLE_FAILURES);
+        match condition {
+            MemberCondition::Ready if is_unstable => condition = MemberCondition::Responding,
+            MemberCondition::Silent if is_unstable => condition = MemberCondition::Unstable,
+            _ => {}
+        }
+
+        let unchanged = self.last.filter(|(last, _)| *last == condition);
+        let since_ms = unchanged.map_or(now_ms, |(_, since_ms)| since_ms);
+        self.last = Some((condition, since_ms));
+
+        let failures = self.failures.filter(|_| is_failure(condition));
+        (condition, now_ms - failures.map_or(since_ms, |failures| failures.first_ms))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::MemberCondition::{Ready, Responding, Silent, Stuck, Unstable};
+    use super::*;
+
+    /// Plays one poll per millisecond: a digit is the process that responds, `.` is silence, and `s`
+    /// is a stuck process. Returns the verdict after the last one.
+    fn play(polls: &str) -> (MemberCondition, u64) {
+        let mut history = MemberHistory::default();
+        let verdicts = (0..).zip(polls.chars()).map(|(now_ms, poll)| {
+            let (condition, start) = match poll {
+                '.' => (Silent, None),
+                's' => (Stuck, None),
+                digit => (Ready, digit.to_digit(10).map(u64::from)),
+            };
+            history.record(condition, start, now_ms, 5)
+        });
+        verdicts.fold((Ready, 0), |_, verdict| verdict)
+    }
+
+    #[test]
+    fn failures_in_close_succession_count_as_one() {
+        assert_eq!(play("1..ss"), (Stuck, 3));
+        assert_eq!(play("1.22.33.44."), (Unstable, 9));
+        assert_eq!(play("1223344"), (Responding, 0), "restarts between two polls count too");
+        assert_eq!(play("12233445"), (Unstable, 6));
+    }
+
+    #[test]
+    fn a_single_restart_is_forgotten() {
+        assert_eq!(play("1....22"), (Ready, 1));
+        assert_eq!(play("1....22222."), (Silent, 0));
+        assert_eq!(play("1.2.3.444444"), (Ready, 1));
+    }
+}

@@ -1,0 +1,123 @@
+//! Keeps a node from looking alive to a client whose heartbeats the leader has not confirmed.
+//!
+//! A ZooKeeper client treats anything that it receives as proof that its session, and with it its
+//! locks, will last for another two thirds of the timeout. The leader only promises a full timeout
+//! from the last heartbeat that it has confirmed. So once that heartbeat is a third of a timeout old,
+//! the node must stay silent until a later one has been confirmed.
+
+use roost_core::types::SessionId;
+
+use super::MANY_SESSIONS;
+use crate::node::{Node, NodeSessions};
+
+/// A connection may send for this fraction of the timeout after its last confirmed heartbeat. The
+/// difference from a third is the client's head start on the expiry.
+const TRUSTED_FRACTION: u64 = 4;
+/// A client with a shorter timeout cannot wait for the next regular report, in milliseconds.
+const PATIENT_TIMEOUT_MS_MIN: u64 = 3_000;
+
+/// The latest report that the leader has confirmed. It includes the heartbeats of all earlier ones.
+#[derive(Default)]
+pub(super) struct ConfirmedReport {
+    pub(super) number: u64,
+    /// The sessions that the leader did not renew, sorted. The next report repeats them.
+    pub(super) rejected: Vec<SessionId>,
+}
+
+#[derive(Clone, Copy)]
+struct Heartbeat {
+    /// The number of the report that carries it.
+    report: u64,
+    received_ms: u64,
+}
+
+/// The heartbeats of a session that is tied to a connection.
+pub struct ConnectionHeartbeats {
+    node: Node,
+    session: SessionId,
+    timeout_ms: u64,
+    /// When the latest heartbeat that the leader has confirmed was received.
+    confirmed_ms: u64,
+    /// The first and the last heartbeat since then, if there has been one.
+    unconfirmed: Option<(Heartbeat, Heartbeat)>,
+}
+
+impl NodeSessions<'_> {
+    /// Starts to track the heartbeats of `session`. `requested_us` is a [time](Node::now_micros)
+    /// before the transaction that opened or resumed the session was submitted.
+    pub fn track_heartbeats(
+        self,
+        session: SessionId,
+        timeout_ms: u32,
+        requested_us: u64,
+    ) -> ConnectionHeartbeats {
+        ConnectionHeartbeats {
+            node: self.node.clone(),
+            session,
+            timeout_ms: timeout_ms.into(),
+            confirmed_ms: requested_us / 1_000,
+            unconfirmed: None,
+        }
+    }
+}
+
+impl ConnectionHeartbeats {
+    /// Records a heartbeat. It is reported to the leader within half a tick.
+    pub fn touch(&mut self) {
+        let received_ms = self.node.now_ms();
+        self.update(received_ms);
+
+        let report = self.node.inner.sessions.reports.touch(self.session, 0);
+        let last = Heartbeat { report, received_ms };
+        self.unconfirmed = Some((self.unconfirmed.map_or(last, |(first, _)| first), last));
+    }
+
+    /// Returns whether the connection may send anything to its client now.
+    pub fn may_send(&mut self) -> bool {
+        let now_ms = self.node.now_ms();
+        self.update(now_ms);
+        self.unconfirmed.is_none() || now_ms <= self.confirmed_ms + self.trusted_ms()
+    }
+
+    /// Waits until [`may_send`](Self::may_send) is worth calling again. This method is cancel safe.
+    ///
+    /// If the client is only waiting for a routine reply to its heartbeat, a large cluster lets it
+    /// share the next regular report, because each report costs a round of consensus messages.
+    pub async fn wait_for_confirmation(&self, is_routine: bool) {
+        let Some((first, _)) = self.unconfirmed else { return };
+        let reports = &self.node.inner.sessions.reports;
+
+        let is_large = self.node.local().session_count() >= MANY_SESSIONS;
+        let can_wait = is_routine && is_large && self.timeout_ms >= PATIENT_TIMEOUT_MS_MIN;
+        reports.request_report(!can_wait && !self.node.sessions().is_in_storm());
+
+        let mut confirmed = reports.confirmed.subscribe();
+        let waiting = confirmed.wait_for(|confirmed| confirmed.number >= first.report);
+        waiting.await.expect("the node holds the sender");
+    }
+
+    fn trusted_ms(&self) -> u64 {
+        self.timeout_ms / TRUSTED_FRACTION
+    }
+
+    /// Takes note of the reports that have been confirmed.
+    fn update(&mut self, now_ms: u64) {
+        // All connections share the lock below, so avoid it for as long as there is time.
+        let Some((first, last)) = self.unconfirmed else { return };
+        if now_ms < self.confirmed_ms + self.trusted_ms() / 2 {
+            return;
+        }
+
+        let confirmed = self.node.inner.sessions.reports.confirmed.borrow();
+        if confirmed.rejected.binary_search(&self.session).is_ok() {
+            let repeat = |heartbeat| Heartbeat { report: confirmed.number + 1, ..heartbeat };
+            self.unconfirmed = Some((repeat(first), repeat(last)));
+        } else if last.report <= confirmed.number {
+            self.confirmed_ms = last.received_ms;
+            self.unconfirmed = None;
+        } else if first.report <= confirmed.number {
+            self.confirmed_ms = first.received_ms;
+            self.unconfirmed = Some((last, last));
+        }
+    }
+}

@@ -1,0 +1,344 @@
+//! The watchdog, which decides whether a node is making progress.
+//!
+//! A node that hangs usually keeps exchanging heartbeats, so only completed work counts. Each
+//! [`Stage`] records its work in a [`WorkTracker`]. A stage is *stuck* once it has had work for a
+//! while without completing any.
+//!
+//! The watchdog has its own thread, and reads nothing but atomics, so whatever blocks a stage cannot
+//! block the verdict. It does not count the time in which it was not running itself. After a pause
+//! of the whole process, no stage has had a chance to make progress either.
+
+use std::fmt;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio_util::sync::CancellationToken;
+
+use roost_net::clock::Clock;
+use roost_net::threads::spawn;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// The most time that one check may count, in milliseconds. The rest was a pause of the watchdog.
+const COUNTED_MS_MAX: u64 = 200;
+/// The shortest time without progress after which a stage is stuck, in milliseconds. It leaves a
+/// stuck leader enough time to give way within five seconds.
+const STUCK_MS_MIN: u64 = 2_500;
+/// The same time as a multiple of the leader's lease, which operators raise on slow hardware.
+const STUCK_LEASES: u64 = 3;
+
+/// A kind of work that a node has to keep completing. A stage that is stuck can hold up the later
+/// ones, so the first one is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Stage {
+    /// Writing the log to disk.
+    Syncing,
+    /// Applying committed entries to the tree.
+    Applying,
+    /// The periodic task that expires sessions. It runs on followers too.
+    Expiring,
+    /// Exchanging log entries with the other members.
+    Replicating,
+    /// Having the leader confirm the heartbeats of this node's clients.
+    Reporting,
+}
+
+impl Stage {
+    /// All stages, in the order in which they are reported.
+    pub const ALL: [Stage; 5] =
+        [Stage::Syncing, Stage::Applying, Stage::Expiring, Stage::Replicating, Stage::Reporting];
+
+    /// Returns the name of the stage in messages and metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::Syncing => "syncing",
+            Stage::Applying => "applying",
+            Stage::Expiring => "expiring",
+            Stage::Replicating => "replicating",
+            Stage::Reporting => "reporting",
+        }
+    }
+
+    /// Returns whether the stage depends on this node alone. The others can also be held up by the
+    /// network or by another node.
+    pub fn is_local(self) -> bool {
+        matches!(self, Stage::Syncing | Stage::Applying | Stage::Expiring)
+    }
+
+    fn symptom(self) -> &'static str {
+        match self {
+            Stage::Syncing => "its disk has not completed a write",
+            Stage::Applying => "it has been applying one log entry",
+            Stage::Expiring => "its session expiry task has not run",
+            Stage::Replicating => "heartbeats get through, but no larger message has",
+            Stage::Reporting => "no heartbeat of its clients has been confirmed",
+        }
+    }
+}
+
+/// A stage that is stuck. It is displayed as the rest of a sentence such as "node 2 is".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StuckStage {
+    /// The stage.
+    pub stage: Stage,
+    /// How long it has made no progress, in milliseconds.
+    pub for_ms: u64,
+}
+
+impl fmt::Display for StuckStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let StuckStage { stage, for_ms } = self;
+        write!(f, "stuck {}: {} for {} s", stage.name(), stage.symptom(), for_ms / 1_000)
+    }
+}
+
+/// Records whether a stage has unfinished work, and whether it completes any.
+#[derive(Debug, Default)]
+pub(crate) struct WorkTracker {
+    pending: AtomicU64,
+    /// Changes whenever the stage makes progress.
+    completed: AtomicU64,
+}
+
+/// One piece of unfinished work. Dropping it completes the work.
+pub(crate) struct PendingWork(Arc<WorkTracker>);
+
+impl WorkTracker {
+    pub(crate) fn begin(self: &Arc<Self>) -> PendingWork {
+        self.pending.fetch_add(1, Relaxed);
+        PendingWork(self.clone())
+    }
+
+    /// Sets whether there is unfinished work, for a stage that does not use [`Self::begin`].
+    pub(crate) fn set_pending(&self, is_pending: bool) {
+        self.pending.store(is_pending.into(), Relaxed);
+    }
+
+    pub(crate) fn record_progress(&self) {
+        self.completed.fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn is_pending(&self) -> bool {
+        self.pending.load(Relaxed) > 0
+    }
+
+    pub(crate) fn completed(&self) -> u64 {
+        self.completed.load(Relaxed)
+    }
+}
+
+impl Drop for PendingWork {
+    fn drop(&mut self) {
+        self.0.record_progress();
+        self.0.pending.fetch_sub(1, Relaxed);
+    }
+}
+
+#[derive(Default)]
+struct WatchedStage {
+    work: Arc<WorkTracker>,
+    /// The tracker's count of completed work at the last check.
+    completed: AtomicU64,
+    /// How long the stage has had work without completing any, in milliseconds.
+    waiting_ms: AtomicU64,
+}
+
+/// Measures how long each stage of a node has been without progress.
+pub(crate) struct Watchdog {
+    stages: [WatchedStage; Stage::ALL.len()],
+    stuck_ms: u64,
+    /// The interval of the periodic stages, which complete nothing in between.
+    tick_ms: u64,
+}
+
+impl Watchdog {
+    /// Creates the watchdog of a node whose log records its work in `syncing`, and whose state
+    /// machine does so in `applying`.
+    pub(crate) fn new(
+        syncing: Arc<WorkTracker>,
+        applying: Arc<WorkTracker>,
+        lease_ms: u64,
+        tick_ms: u64,
+    ) -> Watchdog {
+        let mut stages: [WatchedStage; Stage::ALL.len()] = Default::default();
+        stages[Stage::Syncing as usize].work = syncing;
+        stages[Stage::Applying as usize].work = applying;
+        Watchdog { stages, stuck_ms: STUCK_MS_MIN.max(STUCK_LEASES * lease_ms), tick_ms }
+    }
+
+    pub(crate) fn work(&self, stage: Stage) -> &Arc<WorkTracker> {
+        &self.stages[stage as usize].work
+    }
+
+    /// Returns after how many milliseconds without progress a stage is stuck.
+    pub(crate) fn stuck_ms(&self) -> u64 {
+        self.stuck_ms
+    }
+
+    /// Returns how long `stage` has had work without completing any, in milliseconds.
+    pub(crate) fn waiting_ms(&self, stage: Stage) -> u64 {
+        let waiting_ms = self.stages[stage as usize].waiting_ms.load(Relaxed);
+        let is_periodic = matches!(stage, Stage::Expiring | Stage::Reporting);
+        waiting_ms.saturating_sub(if is_periodic { self.tick_ms } else { 0 })
+    }
+
+    /// Returns the first stage that is stuck, if any.
+    pub(crate) fn stuck(&self) -> Option<StuckStage> {
+        let stages = Stage::ALL.map(|stage| StuckStage { stage, for_ms: self.waiting_ms(stage) });
+        stages.into_iter().find(|stage| stage.for_ms >= self.stuck_ms)
+    }
+
+    /// Accounts for the `elapsed_ms` since the last check.
+    fn check(&self, elapsed_ms: u64) {
+        for stage in &self.stages {
+            let completed = stage.work.completed();
+            let has_progressed = stage.completed.swap(completed, Relaxed) != completed;
+            if has_progressed || !stage.work.is_pending() {
+                stage.waiting_ms.store(0, Relaxed);
+            } else {
+                stage.waiting_ms.fetch_add(elapsed_ms.min(COUNTED_MS_MAX), Relaxed);
+            }
+        }
+    }
+
+    /// Checks the stages until `stop` is cancelled. Calls `on_stuck`, which must not block, after
+    /// each check that finds one of them stuck.
+    ///
+    /// On a single-threaded runtime the watchdog is a task, so that a simulation can be replayed
+    /// from its seed.
+    pub(crate) fn start(
+        self: Arc<Self>,
+        clock: Clock,
+        stop: CancellationToken,
+        on_stuck: impl Fn() + Send + 'static,
+    ) -> io::Result<()> {
+        let mut checked_ms = clock.now_ms();
+        let mut logged = None;
+        let mut check = move || {
+            let now_ms = clock.now_ms();
+            self.check(now_ms.saturating_sub(std::mem::replace(&mut checked_ms, now_ms)));
+
+            let stuck = self.stuck();
+            if stuck.is_some() {
+                on_stuck();
+            }
+            log_change(&mut logged, stuck);
+        };
+
+        if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
+            spawn(async move {
+                while stop.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL)).await.is_some() {
+                    check();
+                }
+            });
+            return Ok(());
+        }
+
+        let thread = std::thread::Builder::new().name("watchdog".into());
+        let started = thread.spawn(move || {
+            while !stop.is_cancelled() {
+                check();
+                std::thread::sleep(CHECK_INTERVAL);
+            }
+        });
+        started.map(drop)
+    }
+}
+
+/// Logs the verdict if it names another stage than the one that was `logged` last.
+fn log_change(logged: &mut Option<Stage>, stuck: Option<StuckStage>) {
+    let stage = stuck.map(|stuck| stuck.stage);
+    if std::mem::replace(logged, stage) == stage {
+        return;
+    }
+
+    match stuck {
+        Some(stuck) => {
+            tracing::warn!("this node is {stuck}. See docs/TROUBLESHOOTING.md#a-node-is-stuck")
+        }
+        None => tracing::info!("this node is making progress again"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+
+    use super::*;
+
+    fn watchdog() -> Watchdog {
+        Watchdog::new(Arc::default(), Arc::default(), 800, 200)
+    }
+
+    /// Runs the checks of `ms` milliseconds, and returns the stage that is stuck afterwards.
+    fn pass(watchdog: &Watchdog, ms: u64) -> Option<Stage> {
+        (0..ms / 100).for_each(|_| watchdog.check(100));
+        watchdog.stuck().map(|stuck| stuck.stage)
+    }
+
+    #[test]
+    fn only_unfinished_work_without_progress_is_stuck() {
+        let watchdog = watchdog();
+        assert_eq!(pass(&watchdog, 10_000), None, "an idle node is not stuck");
+
+        let syncing = watchdog.work(Stage::Syncing);
+        let oldest = syncing.begin();
+        for _ in 0..10 {
+            drop(syncing.begin());
+            assert_eq!(pass(&watchdog, 2_000), None, "a busy stage is not stuck");
+        }
+
+        assert_eq!(pass(&watchdog, 1_100), Some(Stage::Syncing));
+        assert_eq!(
+            watchdog.stuck().unwrap().to_string(),
+            "stuck syncing: its disk has not completed a write for 3 s"
+        );
+
+        drop(oldest);
+        assert_eq!(pass(&watchdog, 100), None);
+    }
+
+    #[test]
+    fn a_pause_of_the_watchdog_neither_counts_nor_hides_a_stuck_stage() {
+        let watchdog = watchdog();
+        let _work = watchdog.work(Stage::Applying).begin();
+        watchdog.check(60_000);
+        assert_eq!(pass(&watchdog, 1_000), None);
+
+        assert_eq!(pass(&watchdog, 2_000), Some(Stage::Applying));
+        watchdog.check(60_000);
+        assert_eq!(pass(&watchdog, 0), Some(Stage::Applying));
+    }
+
+    #[test]
+    fn the_expiry_task_may_rest_for_its_interval() {
+        let watchdog = Watchdog::new(Arc::default(), Arc::default(), 800, 10_000);
+        let _work = watchdog.work(Stage::Expiring).begin();
+
+        assert_eq!(pass(&watchdog, 12_000), None);
+        assert_eq!(pass(&watchdog, 500), Some(Stage::Expiring));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_verdict_arrives_while_the_runtime_is_blocked() {
+        let watchdog = Arc::new(Watchdog { stuck_ms: 100, ..watchdog() });
+        let stop = CancellationToken::new();
+        let (sender, verdicts) = mpsc::channel();
+        let on_stuck = move || sender.send(()).unwrap_or_default();
+        watchdog.clone().start(Clock::system(), stop.clone(), on_stuck).unwrap();
+
+        // This blocks the only worker until the watchdog has noticed.
+        let blocked = tokio::spawn(async move {
+            let _work = watchdog.work(Stage::Applying).begin();
+            verdicts.recv().unwrap();
+            watchdog.stuck().map(|stuck| stuck.stage)
+        });
+
+        assert_eq!(blocked.await.unwrap(), Some(Stage::Applying));
+        stop.cancel();
+    }
+}
