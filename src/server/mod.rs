@@ -276,6 +276,9 @@ pub async fn run_once(
         // Hand over leadership first, while everything still works, so that in-flight requests go
         // to the next leader.
         node.cluster().hand_over().await;
+        if outcome == Ok(NodeExit::Stopped) {
+            node.cluster().hand_over_vote().await;
+        }
 
         closing.cancel();
         if tokio::time::timeout(HTTP_SHUTDOWN_TIMEOUT, join(&mut serving)).await.is_err() {

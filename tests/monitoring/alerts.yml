@@ -203,6 +203,35 @@ tests:
               summary: "Node 1 cannot reach node 2 (detour: 4)"
               description: "Both nodes are running. Check the firewall rules and routes between their peer ports. `roost doctor` shows the cause."
               console: http://a/ui/nodes
+  - name: a stage that makes no progress is an alert, and a short wait is not
+    interval: 1m
+    input_series:
+      - {series: 'roost_cluster_info{job="roost", instance="a", cluster_id="one", role="voter"}', values: '1x3'}
+      - {series: 'roost_stage_waiting_seconds{job="roost", instance="a", stage="syncing"}', values: '0 0 30 90'}
+      - {series: 'roost_stage_waiting_seconds{job="roost", instance="b", stage="applying"}', values: '0 2 0 3'}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: RoostNodeStuck
+        exp_alerts:
+          - exp_labels: {severity: critical, job: roost, instance: a, stage: syncing}
+            exp_annotations:
+              summary: "a is stuck syncing"
+              description: "The node is running but makes no progress. Restart no other node, and see docs/TROUBLESHOOTING.md#a-node-is-stuck."
+              console: http://a/ui/nodes
+  - name: two leaders with one cluster id are a critical alert without delay
+    interval: 1m
+    input_series:
+      - {series: 'roost_cluster_info{job="roost", instance="a", cluster_id="one", role="voter"}', values: '1x3'}
+      - {series: 'roost_problems{job="roost", instance="a", problem="two_leaders"}', values: '_ _ 1 1'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: RoostTwoLeaders
+        exp_alerts:
+          - exp_labels: {severity: critical, job: roost, cluster_id: one}
+            exp_annotations:
+              summary: "Two clusters with the same id accept writes"
+              description: "One of them was started from old copies of the disks. `roost doctor` names both leaders."
+              console: http://a/ui/
   - name: a copy of a node that two others refuse is one alert, which ends after an hour
     interval: 1m
     input_series:

@@ -2,11 +2,14 @@
 //! ends early, and once its client is silent, it ends in time.
 
 use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use rand::Rng;
 use roost::node::Node;
 use roost::raft;
-use roost::types::{ClusterMode, Error, NodeId, Op, Reply, SessionId};
+use roost::types::{ClusterMode, Error, NodeId, Op, Reply, SessionId, Zxid};
 
 use crate::choose_seeds;
 use crate::clients::submit_ok;
@@ -20,17 +23,26 @@ const LATENESS_MS: u64 = 300;
 
 struct Client {
     session: SessionId,
+    /// A zxid at which the session existed.
+    opened: Zxid,
     timeout_ms: u64,
     /// The session must exist until then, because a renewal has been confirmed.
     promised_until_ms: u64,
     /// When the next heartbeat is due, or `None` once the client is silent for good.
     due_ms: Option<u64>,
     heartbeats_left: u32,
-    /// The time of the request, the node and its number of starts, and the response.
-    pending: Option<(u64, NodeId, u64, Slot<Result<bool, Error>>)>,
+    pending: Option<Renewal>,
     /// The undisturbed time since the client fell silent.
     silent_ms: u64,
     ended_ms: Option<u64>,
+}
+
+struct Renewal {
+    requested_ms: u64,
+    id: NodeId,
+    /// How often that node had been started.
+    starts: u64,
+    response: Slot<Result<bool, Error>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -94,11 +106,13 @@ impl Cluster {
     fn open(&mut self, timeout_ms: u32, heartbeats: u32) {
         let now_ms = self.now_ms();
         let open = Op::OpenSession { timeout_ms, password: [0; 16], owner: None };
-        let reply = self.world.run_on(self.leader(), |node| submit_ok(node, open));
+        let leader = self.leader();
+        let reply = self.world.run_on(leader, |node| submit_ok(node, open));
         let Reply::Session { session, .. } = reply else { panic!("expected a session") };
 
         self.clients.push(Client {
             session,
+            opened: self.world.node(leader).unwrap().local().zxid(),
             timeout_ms: timeout_ms.into(),
             promised_until_ms: now_ms + u64::from(timeout_ms),
             due_ms: (heartbeats > 0).then_some(now_ms),
@@ -126,7 +140,7 @@ impl Cluster {
         let world = &mut self.world;
         let client = &mut self.clients[index];
 
-        if let Some((requested_ms, id, starts, response)) = &client.pending {
+        if let Some(Renewal { requested_ms, id, starts, response }) = &client.pending {
             let is_lost = !world.is_up(*id) || world.starts(*id) != *starts;
             let response = response.lock().take();
             if response == Some(Ok(true)) {
@@ -151,7 +165,9 @@ impl Cluster {
             let session = client.session;
             let renew = |node: Node| async move { node.sessions().renew(session).await };
             if world.node(id).is_some() && !world.is_paused(id) {
-                client.pending = Some((now_ms, id, world.starts(id), world.spawn_on(id, renew)));
+                let response = world.spawn_on(id, renew);
+                client.pending =
+                    Some(Renewal { requested_ms: now_ms, id, starts: world.starts(id), response });
             }
         }
     }
@@ -162,10 +178,9 @@ impl Cluster {
         let client = &mut self.clients[index];
         let session = client.session;
 
-        // Only the leader is sure to have applied the opening of the session.
-        let leader = self.world.leader().and_then(|id| self.world.node(id));
-        let is_current = |leader: &Node| self.world.is_ready(leader.id());
-        if leader.filter(is_current).is_some_and(|it| it.local().session(session).is_none()) {
+        let nodes = self.world.ids().into_iter().filter_map(|id| self.world.node(id));
+        let mut trees = nodes.map(|node| node.local());
+        if trees.any(|tree| tree.zxid() >= client.opened && tree.session(session).is_none()) {
             let early_ms = client.promised_until_ms.saturating_sub(now_ms);
             assert_eq!(early_ms, 0, "seed {seed}: {session} has ended early");
             client.ended_ms = Some(now_ms);
@@ -253,6 +268,39 @@ fn the_pause_of_a_follower_does_not_extend_the_sessions_of_other_nodes() {
     cluster.world.resume(follower, true);
     cluster.pass(1_500 + LATENESS_MS);
     assert!(cluster.clients[0].ended_ms.is_some());
+}
+
+#[test]
+fn a_connection_falls_silent_while_the_leader_does_not_confirm_its_heartbeats() {
+    let mut cluster = Cluster::start(3, 3);
+    cluster.open(3_000, 0);
+    let session = cluster.clients.remove(0).session;
+    let follower = cluster.leader() % 3 + 1;
+
+    // The client sends a request every 100 ms. This records when it could have had a reply.
+    let replied_ms = Arc::new(AtomicU64::new(0));
+    let recorded_ms = replied_ms.clone();
+    cluster.world.spawn_on(follower, |node| async move {
+        let mut heartbeats = node.sessions().track_heartbeats(session, 3_000, node.now_micros());
+        for elapsed_ms in (0..).step_by(100) {
+            heartbeats.touch();
+            if heartbeats.may_send() {
+                recorded_ms.store(elapsed_ms, Relaxed);
+            }
+            // This sleeps in simulated time.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    });
+
+    cluster.pass(5_000);
+    assert!(replied_ms.load(Relaxed) >= 4_800);
+
+    // The client trusts a reply for 2 s, and the session expires 3 s after the cut.
+    for other in cluster.world.ids() {
+        cluster.world.links.set_cut(follower, other, true);
+    }
+    cluster.pass(3_000);
+    assert!(replied_ms.load(Relaxed) <= 5_750, "{replied_ms:?}");
 }
 
 #[test]

@@ -16,7 +16,7 @@ use roost_core::types::SessionId;
 use super::Node;
 use super::capacity::voters;
 use super::journal::{deletions, edits};
-use super::membership::{automatic, claim, level, members};
+use super::membership::{automatic, claim, level, members, newer_members};
 use super::monitoring::checkup;
 use super::progress::reports;
 use super::sessions::{expiry, liveness, overdue, protection, stalls};
@@ -214,6 +214,7 @@ impl Handler for PeerDispatcher {
                 let caller = caller.clone();
                 async move { claim::serve(member?, caller, payload).await }.boxed()
             }
+            CallKind::MemberList => respond_now(member, &payload, newer_members::serve),
             CallKind::Status => async move { members::serve(&member?, &payload).await }.boxed(),
             CallKind::About => std::future::ready(level::serve_about(&self.node)).boxed(),
             CallKind::Facts => {

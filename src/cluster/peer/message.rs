@@ -98,6 +98,8 @@ table! {
         Paused = 41,
         /// Stores, withdraws or collects what the leader knows about overdue sessions.
         Overdue = 42,
+        /// Exchanges the latest membership with a node that is starting.
+        MemberList = 43,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -8,7 +8,7 @@
 //!   responded to this leader and has its entire log.
 //! - Each log entry adds or removes a single voter. Every quorum before the change overlaps every
 //!   quorum after it, so there is no joint configuration for the cluster to get stuck in. See
-//!   section 4.1 of the Raft thesis.
+//!   section 4.1 of the Raft thesis. The only exception is [`Consensus::promote_together`].
 //! - A node only becomes a voter, or the leader, once it has caught up. Until then it could not
 //!   acknowledge anything.
 
@@ -109,6 +109,19 @@ impl Consensus {
         Ok(())
     }
 
+    /// Promotes `learners` in one change, through a joint configuration, once they have caught up.
+    /// This is how a single voter grows without ever depending on one new node.
+    pub(crate) async fn promote_together(&self, learners: &[NodeId]) -> Result<(), Error> {
+        self.wait_for_stable_membership().await?;
+        for learner in learners {
+            self.catch_up(*learner).await?;
+        }
+
+        let change = ChangeMembers::AddVoterIds(learners.iter().copied().collect());
+        let changed = self.raft.change_membership(change, true).await;
+        changed.map(drop).map_err(|err| from_raft_error(&err))
+    }
+
     /// Checks whether [`Consensus::change`] would succeed, without changing anything.
     pub async fn check(&self, change: &MembershipChange) -> Result<(), Error> {
         let (current, _) = self.wait_for_stable_membership().await?;
@@ -184,8 +197,8 @@ impl Consensus {
         }
     }
 
-    /// Completes joint configurations that leaders running earlier versions left behind, whenever
-    /// this node is the leader. Runs until Raft stops.
+    /// Completes joint configurations that earlier leaders left behind, whenever this node is the
+    /// leader. Runs until Raft stops.
     pub async fn finish_changes(self) {
         let mut metrics = self.raft.server_metrics();
         loop {

@@ -12,7 +12,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use roost_core::batch::{self, BatchError};
 use roost_core::tree::Tree;
-use roost_core::types::{KeyRequest, Op, Outcome, Txn, TxnTime};
+use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime};
 
 use super::snapshot::{SnapshotData, Snapshots};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -30,6 +30,9 @@ pub trait ApplySink: Send + Sync + 'static {
 
     /// Called before the first entry of a term is applied, with the term of the entry before it.
     fn term_began(&self, _previous_term: u64) {}
+
+    /// Called before a membership entry or a snapshot is applied, with its members.
+    fn will_have_members(&self, _members: &[NodeId]) {}
 
     /// Called after the entry at `index`, which is `bytes` long, was applied. `txns` are its
     /// transactions with their outcomes, and `tree` is the resulting state.
@@ -137,6 +140,11 @@ impl StateMachine {
         Ok(())
     }
 
+    fn announce_members(&self) {
+        let members: Vec<NodeId> = self.membership.nodes().map(|(node, _)| *node).collect();
+        self.sink.will_have_members(&members);
+    }
+
     /// Counts the ephemeral znodes of the sessions that `txns` close or expire.
     fn count_closing_ephemerals(&self, txns: &[Txn]) -> usize {
         let ended = |txn: &Txn| match txn.op {
@@ -188,6 +196,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 EntryPayload::Blank => self.sink.applied(index, 0, &self.tree, Vec::new()),
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    self.announce_members();
                     self.sink.applied(index, 0, &self.tree, Vec::new());
                 }
             }
@@ -221,6 +230,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         self.membership = meta.last_membership.clone();
 
         let index = meta.last_log_id.map(|id| id.index);
+        self.announce_members();
         blocking::in_place(|| self.sink.restored(index, &self.tree));
 
         // Dropping a large tree is slow, so do it on another thread.

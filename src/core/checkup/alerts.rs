@@ -12,6 +12,7 @@ pub const COUNTED: &[&str] = &[
     "many_children",
     "many_registrations",
     "node_failed",
+    "other_cluster",
     "overloaded",
     "refused_clients",
     "settings",
@@ -19,8 +20,11 @@ pub const COUNTED: &[&str] = &[
     "site_omissions",
     "site_overlap",
     "slow_network",
+    "small_node",
     "tokens",
+    "two_leaders",
     "webhook",
+    "zone_majority",
 ];
 
 #[cfg(test)]
@@ -30,7 +34,8 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 9] = [
+    const SOURCES: [&str; 10] = [
+        include_str!("../../cluster/node/membership/automatic/advice.rs"),
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),

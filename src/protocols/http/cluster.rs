@@ -329,6 +329,52 @@ fn is_connection_gauge(metric: &str) -> bool {
 #[utoipa::path(get, path = "/v1/cluster/nodes", tag = "cluster",
     responses((status = 200, description = "The metrics of all nodes", body = NodesMetrics)))]
 pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
+    let metrics = collect_nodes(&server).await?;
+    answer::ok(Zxid(metrics.zxid), &metrics)
+}
+
+/// The latest verdict on restarting this node, and when its check began, in microseconds.
+pub(super) type RestartVerdict = Option<(u64, Result<String, String>)>;
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct SafeRestart {
+    /// How many voters would remain.
+    why: String,
+    zxid: u64,
+}
+
+/// Succeeds if the cluster would keep accepting writes without this node, like `roost
+/// restart-check`.
+#[utoipa::path(get, path = "/v1/cluster/restart-check", tag = "cluster",
+    responses((status = 200, description = "This node can be stopped now", body = SafeRestart)))]
+pub(crate) async fn check_own_restart(server: HttpServer) -> HttpResult {
+    let node = server.node();
+    let arrived_us = node.now_micros();
+
+    // Anyone may ask, and each check calls all members. Requests that wait here share the next one.
+    let mut latest = server.0.restart_verdict.lock().await;
+    let verdict = match latest.as_ref().filter(|(began_us, _)| *began_us > arrived_us) {
+        Some((_, verdict)) => verdict.clone(),
+        None => {
+            let began_us = node.now_micros();
+            let mut nodes = collect_nodes(&server).await?.nodes.into_iter();
+            let verdict = match nodes.find(|member| member.node == node.id()).map(|own| own.restart)
+            {
+                Some(NodeRestart { safe: false, why, .. }) => Err(why),
+                Some(NodeRestart { why, .. }) => Ok(why),
+                None => Ok("it is not a member".to_owned()),
+            };
+            *latest = Some((began_us, verdict.clone()));
+            verdict
+        }
+    };
+
+    let refuse = |why| ServiceError::not_ready(format!("do not stop this node now: {why}"));
+    let zxid = node.local().zxid();
+    answer::ok(zxid, &SafeRestart { why: verdict.map_err(refuse)?, zxid: zxid.0 })
+}
+
+async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError> {
     let (members, status) =
         futures::join!(server.node().monitoring().members(), server.node().cluster().status());
     let facts = members.into_iter().map(|member| (member.node, member.answer.into_facts()));
@@ -377,7 +423,7 @@ pub(crate) async fn get_nodes(server: HttpServer) -> HttpResult {
         }
         body
     });
-    answer::ok(zxid, &NodesMetrics { nodes: nodes.collect(), zxid: zxid.0 })
+    Ok(NodesMetrics { nodes: nodes.collect(), zxid: zxid.0 })
 }
 
 #[cfg(test)]

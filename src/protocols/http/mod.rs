@@ -168,6 +168,7 @@ struct Inner {
     /// One permit per concurrent backup, up to [`BACKUPS_AT_ONCE_MAX`].
     backups: Arc<Semaphore>,
     overviews: OverviewCache,
+    restart_verdict: tokio::sync::Mutex<cluster::RestartVerdict>,
     /// Encoded instance lists, shared by the streams that send them.
     lists: ResponseCache<Bytes>,
 }
@@ -187,6 +188,7 @@ impl HttpServer {
             connections: FairLimit::new(HTTP_CONNECTIONS_MAX),
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),
             overviews,
+            restart_verdict: Default::default(),
             lists: ResponseCache::default(),
         }))
     }

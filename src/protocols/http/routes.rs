@@ -149,6 +149,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .for_operators(routes!(mode::set_mode), true, ADMINISTRATORS)
         .for_operators(routes!(cluster::get_checkup), false, OPERATORS)
         .for_operators(routes!(cluster::get_nodes), false, READERS)
+        .for_operators(routes!(cluster::check_own_restart), false, Gate::Open)
         .for_operators(routes!(history::get_samples), false, READERS)
         .for_operators(routes!(backup::get_backup, backup::record_backup), false, ADMINISTRATORS)
         .for_operators(routes!(cluster::discover_nodes), true, ADMINISTRATORS)

@@ -124,6 +124,38 @@ impl MachineGroup {
         self.world.boot(machine);
     }
 
+    /// Starts the disk of the stopped machine `from` in the new machine `to`.
+    pub(super) fn move_disk(&mut self, from: Machine, to: Machine) {
+        let disks = self.world.disk_of(from);
+        self.world.boot(to);
+        self.world.crash(to, 0, true);
+        self.world.replace_disk(to, disks);
+        self.world.boot(to);
+
+        let wipes = self.wipes.get(&to).copied().unwrap_or(0);
+        for owner in self.owners.values_mut().filter(|(machine, _)| *machine == from) {
+            *owner = (to, wipes);
+        }
+    }
+
+    /// Stops a machine in the way that SIGTERM does.
+    pub(super) fn shut_down(&mut self, machine: Machine) {
+        let done = self.world.spawn_on(machine, |node| async move {
+            node.cluster().hand_over().await;
+            node.cluster().hand_over_vote().await;
+        });
+        self.until("the node has shut down", |_| done.lock().is_some());
+        self.stop(machine..=machine);
+    }
+
+    /// Waits until a write that starts from now on has succeeded.
+    pub(super) fn expect_write(&mut self, what: &str) {
+        let first = self.writes.len();
+        self.until(what, |group| {
+            group.writes[first..].iter().any(|(_, outcome)| *outcome.lock() == Some(true))
+        });
+    }
+
     /// Cuts `side` off from the other machines, and restores all other links.
     pub(super) fn partition(&self, side: &[Machine]) {
         for from in JOIN_ADDRESSES {

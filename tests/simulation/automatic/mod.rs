@@ -1,6 +1,7 @@
 //! Tests of automatic membership: one for each kind of failure, and random combinations of them.
 
 mod group;
+mod safety;
 
 use std::ops::Range;
 
@@ -40,7 +41,7 @@ fn every_disk_can_be_replaced_in_turn() {
 
 #[test]
 fn the_next_leader_finishes_a_replacement_that_was_interrupted_at_any_step() {
-    // The steps are the admission, the promotion, the demotion and the removal.
+    // The steps are the admission, the demotion, the promotion and the removal.
     for steps in 1..=4 {
         let mut group = MachineGroup::form(steps, 3, POLICY);
         let (leader, _) = group.leader().unwrap();
@@ -161,7 +162,20 @@ fn nobody_is_admitted_after_a_majority_of_the_disks_are_lost() {
 }
 
 #[test]
-fn a_copy_cannot_take_over_from_a_node_that_was_demoted_after_the_copy_was_made() {
+fn a_node_that_was_demoted_while_it_moved_takes_part_again() {
+    let policy = VoterPolicy { remove_after_ms: u64::MAX, ..POLICY };
+    let mut group = MachineGroup::form(6, 5, policy);
+    group.stop(5..=5);
+    group.until("the node is demoted", |group| voters(group) == [1, 2, 3, 4]);
+
+    group.move_disk(5, 6);
+    group.pass(TAKEOVER_DELAY_MS - 1_000);
+    group.settle(5);
+    assert_eq!(group.id_of(6), Some(5));
+}
+
+#[test]
+fn a_copy_does_not_take_over_from_a_demoted_node_that_still_responds() {
     let policy = VoterPolicy { remove_after_ms: u64::MAX, ..POLICY };
     let mut group = MachineGroup::form(6, 5, policy);
     group.partition(&[5]);
@@ -170,7 +184,7 @@ fn a_copy_cannot_take_over_from_a_node_that_was_demoted_after_the_copy_was_made(
     // The copy lacks nothing that the node has acknowledged, and reaches everybody but the node.
     group.world.cut_copy_from_original(5);
     group.world.boot_copy(5);
-    group.world.pass(TAKEOVER_DELAY_MS + 5_000);
+    group.world.pass(TAKEOVER_DELAY_MS / 2);
     let copy = group.world.copies().remove(&5).unwrap().unwrap();
     assert!(copy.fatal().is_none() && !copy.cluster().is_participating());
 
@@ -198,7 +212,7 @@ fn the_cluster_heals_after_random_faults_without_losing_a_write() {
             let interrupts = group.world.random.random_bool(0.5);
             group.pass_until(pause_ms, |group| interrupts && is_changing(group));
 
-            assert!(group.roles().is_none_or(|(voters, _)| voters.len() >= 3), "seed {seed}");
+            assert!(group.roles().is_none_or(|(voters, _)| voters.len() >= 2), "seed {seed}");
             let mut copies = group.world.copies().into_values().flatten();
             assert!(!copies.any(|copy| copy.cluster().is_participating()), "seed {seed}");
         }

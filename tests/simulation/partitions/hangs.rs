@@ -1,6 +1,6 @@
 //! Nodes that keep exchanging heartbeats, but make no progress or are slow.
 
-use roost::node::Stage;
+use roost::node::{Node, Stage};
 use roost::types::{CreateMode, NodeId};
 
 use super::topology::Role;
@@ -178,13 +178,14 @@ fn a_distant_leader_gives_way_once() {
 
         trial.pass(8_000);
         assert_eq!(trial.world.leader(), Some(distant), "it must not react to a short delay");
-        for id in trial.world.ids() {
-            let status =
-                trial.world.run_on(id, |node| async move { node.cluster().status().await });
-            assert_eq!(status.unwrap().obstacle, None, "slow writes are still writes");
-        }
+        let status = |node: Node| async move { node.cluster().status().await.unwrap().obstacle };
+        let obstacles: Vec<_> =
+            trial.nodes.iter().map(|id| trial.world.spawn_on(*id, status)).collect();
 
         trial.pass(15_000);
+        for obstacle in obstacles {
+            assert_eq!(*obstacle.lock(), Some(None), "slow writes are still writes");
+        }
         assert!(trial.world.leader().is_some_and(|leader| leader != distant), "seed {seed}");
         assert_settled(&mut trial, &[1, 2]);
     }

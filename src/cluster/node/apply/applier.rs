@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -123,6 +123,10 @@ pub(crate) struct Applier {
     /// The entry that is being applied, for the watchdog.
     pub(crate) work: Arc<WorkTracker>,
     previous_term: AtomicU64,
+    /// Whether the latest membership to be applied includes this node.
+    is_member: AtomicBool,
+    /// Whether a state with such a membership has been published.
+    has_joined: AtomicBool,
 }
 
 impl Applier {
@@ -164,6 +168,8 @@ impl Applier {
             state_limit: Mutex::new(StateLimit::NONE),
             work: Arc::default(),
             previous_term: AtomicU64::new(0),
+            is_member: AtomicBool::new(false),
+            has_joined: AtomicBool::new(false),
         })
     }
 
@@ -178,6 +184,20 @@ impl Applier {
     /// Returns the term of the last entry before the first one of the latest applied term.
     pub(crate) fn previous_term(&self) -> u64 {
         self.previous_term.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether this node has applied the entry that added it to the cluster. Any earlier
+    /// state may be one that the cluster had long ago.
+    pub(crate) fn has_joined(&self) -> bool {
+        self.has_joined.load(Ordering::Acquire)
+    }
+
+    /// Records that the state after `index` has been published, and wakes the waiting reads.
+    fn set_progress(&self, index: Option<u64>, zxid: Zxid) {
+        if self.is_member.load(Ordering::Relaxed) {
+            self.has_joined.store(true, Ordering::Release);
+        }
+        self.progress.set(Progress { index, zxid });
     }
 
     /// Waits until this node has applied the log up to `index`.
@@ -387,6 +407,10 @@ impl ApplySink for Applier {
         self.previous_term.store(previous_term, Ordering::Relaxed);
     }
 
+    fn will_have_members(&self, members: &[NodeId]) {
+        self.is_member.store(members.contains(&self.node), Ordering::Relaxed);
+    }
+
     fn will_apply(&self, index: u64, tree: &Tree, txns: &[Txn]) {
         self.work.set_pending(true);
         if self.replay.needs_root_before(index, txns) {
@@ -488,7 +512,7 @@ impl ApplySink for Applier {
         });
 
         // Wake waiting reads last, when the root that they will load is already published.
-        self.progress.set(Progress { index: Some(index), zxid: tree.zxid() });
+        self.set_progress(Some(index), tree.zxid());
         self.work.record_progress();
         self.work.set_pending(false);
     }
@@ -519,7 +543,7 @@ impl ApplySink for Applier {
         });
 
         self.rebuild_expiry(tree);
-        self.progress.set(Progress { index, zxid: tree.zxid() });
+        self.set_progress(index, tree.zxid());
     }
 }
 

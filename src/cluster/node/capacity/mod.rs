@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use parking_lot::Mutex;
 
-use roost_core::limits::DATA_BYTES_MAX;
+use roost_core::limits::{DATA_BYTES_MAX, STATE_LIMIT_BYTES_MIN};
 
 use super::{Gauge, Node};
 use disk::DiskMonitor;
@@ -63,6 +63,12 @@ impl Node {
     /// Returns the size of the state at which the cluster rejects new data, if there is a limit.
     pub fn state_bytes_max(&self) -> Option<u64> {
         Some(self.inner.applier.state_limit.lock().bytes_max).filter(|bytes| *bytes < u64::MAX)
+    }
+
+    /// Returns the limit on the state that this node's own resources allow, once it is known.
+    pub(super) fn own_state_bytes_max(&self) -> Option<u64> {
+        let report = (*self.inner.capacity.report.lock())?;
+        Some(report.bytes_max.min(report.available_bytes).max(STATE_LIMIT_BYTES_MIN))
     }
 
     /// Returns whether the cluster is out of space. The write that would cross the limit is

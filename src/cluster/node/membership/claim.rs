@@ -25,11 +25,11 @@
 //! knows the term of the decision, and ignores the earlier process from now on. No member ever
 //! accepts two different copies, because neither directory descends from the other's start.
 //!
-//! The argument counts the voters in the claimant's own log, so three rules extend it to a changing
-//! membership. A learner that moves counts itself as a voter, because its predecessor may have been
-//! promoted. A process does not move at all if a member has committed a later membership than it
-//! knows. And the leader automatically promotes only a learner that knows the starts of the running
-//! voters.
+//! The argument counts the voters of the newest membership that the claimant knows, so three rules
+//! extend it to a changing membership. A learner that moves counts itself as a voter, because its
+//! predecessor may have been promoted. A process does not move until it has fetched the latest
+//! membership that any member has committed (`newer_members`). And the leader automatically promotes
+//! only a learner that knows the starts of the running voters.
 //!
 //! One case remains indistinguishable from a restart: an operator stops a node and starts an old
 //! copy at the same address while all members that know better are down, or have joined since the
@@ -101,11 +101,6 @@ impl Claim {
         let starts = node.inner.cluster.membership.starts();
         Claim { step, starts, was_member, membership, last_log }
     }
-
-    /// Returns whether a member has committed a later membership than the claimant knows.
-    pub(super) fn has_older_membership_than(&self, known: &NodeRecord) -> bool {
-        self.membership < known.membership
-    }
 }
 
 /// What a member knows about a node. Versions before 0.4.0 receive only this, and draw their own
@@ -113,7 +108,7 @@ impl Claim {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct NodeRecord {
     /// The log index of the last committed membership.
-    membership: Option<u64>,
+    pub(super) membership: Option<u64>,
     is_member: bool,
     /// The log index that each member has acknowledged.
     pub(super) acknowledged: Vec<(NodeId, u64)>,

@@ -10,6 +10,7 @@
 //! | `addresses` | verifies the addresses of members |
 //! | `identity` | the stored record of this node's cluster and of its starts |
 //! | `participation` | asks the other members whether this node is still a member and still has everything that it acknowledged |
+//! | `newer_members` | tells a starting node whom to ask, if the members have changed while it was down |
 //! | `claim` | distinguishes a node's real process from one that runs on a copy of its data directory |
 //! | `level` | raises the feature level once all members support it |
 //! | `mode` | gives a new cluster its mode, and changes it |
@@ -27,6 +28,7 @@ pub(crate) mod level;
 pub(crate) mod links;
 pub(crate) mod members;
 mod mode;
+pub(crate) mod newer_members;
 pub(crate) mod own;
 pub(crate) mod participation;
 
@@ -52,6 +54,7 @@ pub(super) struct ClusterState {
     /// number of such rejections since this node started.
     pub(super) copies: Mutex<BTreeMap<NodeId, RejectedClient>>,
     automatic: automatic::AutomaticState,
+    newer_members: newer_members::NewerMembers,
     programs: level::MemberVersions,
     pub(super) round_trips: links::RoundTrips,
     /// The latest verdict of the `isolation` task.
@@ -77,6 +80,7 @@ impl ClusterState {
             participation,
             copies: Default::default(),
             automatic: Default::default(),
+            newer_members: Default::default(),
             programs: Default::default(),
             round_trips: Default::default(),
             is_isolated: ordered_watch::channel(false).0,

@@ -43,8 +43,11 @@ impl NodeCluster<'_> {
 
     /// Returns whether this node belongs to a new cluster, and has not applied the cluster's
     /// feature level and mode yet. Until then it would follow the rules of the first release.
+    ///
+    /// The same goes for a new member that is still replaying what happened before it joined.
     pub(crate) fn is_initializing(self) -> bool {
-        self.pending_mode(&self.node.local()).is_some()
+        let is_joining = !self.node.inner.applier.has_joined() && self.node.cluster_id().is_some();
+        is_joining || self.pending_mode(&self.node.local()).is_some()
     }
 
     /// Waits until this node is no longer [initializing](Self::is_initializing). Fails with

@@ -31,15 +31,16 @@ use parking_lot::Mutex;
 
 use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
-use roost_core::types::{MemberStatus, NodeId};
+use roost_core::types::{Member, NodeId};
 
 use super::claim::{
     self, AddressOccupant, Claim, ClaimStep, ClaimVerdict, MOVE_DELAY_MS, NodeRecord,
 };
+use super::newer_members::{self, MemberList};
 use crate::blocking;
 use crate::node::{Node, NodeCluster};
 use crate::ordered_watch;
-use crate::peer::{CallKind, PeerError};
+use crate::peer::{CallKind, Peer, PeerError};
 
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval between rounds of claims.
@@ -244,10 +245,10 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
     let participation = &node.inner.cluster.participation;
     let claim = Claim::new(node, step);
     let payload = Bytes::from(codec::encode(&claim));
-    let members = node.cluster().local_status().members;
-    let voters = members.iter().filter(|status| status.voter).count();
+    let MemberList { index: membership, members } = newer_members::newest(node);
+    let voters = members.iter().filter(|(_, voter)| *voter).count();
     let others =
-        members.iter().filter(|status| status.voter && status.member.node != node.id()).count();
+        members.iter().filter(|(member, voter)| *voter && member.node != node.id()).count();
 
     // Until this start is registered, each member probes this node's address before it responds.
     let timeout = match step {
@@ -257,16 +258,12 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
 
     // The first step also calls this node's own address, where a copy would find the original.
     let recipients =
-        members.iter().filter(|status| status.member.node != node.id() || step == ClaimStep::Asks);
+        members.iter().filter(|(member, _)| member.node != node.id() || step == ClaimStep::Asks);
     let mut responses: FuturesUnordered<_> = recipients
-        .map(|status| {
-            let response = node.inner.peers.call(
-                status.member.node,
-                CallKind::Standing,
-                payload.clone(),
-                timeout,
-            );
-            async move { (status, response.await) }
+        .map(async |(member, voter)| {
+            let peer = connect(node, member);
+            let response = peer.call(CallKind::Standing, payload.clone(), timeout).await;
+            (member, voter, peer, response)
         })
         .collect();
 
@@ -284,7 +281,7 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
     };
     let mut legacy_objection = None;
 
-    while let Some((MemberStatus { member, voter, .. }, response)) = responses.next().await {
+    while let Some((member, voter, peer, response)) = responses.next().await {
         let is_own = member.node == node.id();
         let Some((verdict, is_older)) = decode_verdict(node.id(), &claim, response) else {
             continue;
@@ -309,12 +306,22 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         }
 
         // A response over a detour does not show that the member is at its own address.
-        let is_relayed = node.inner.peers.peer(member.node).is_ok_and(|peer| peer.is_relayed());
-        if let Some(their_claim) = verdict.claim.as_ref().filter(|_| !is_relayed) {
+        if let Some(their_claim) = verdict.claim.as_ref().filter(|_| !peer.is_relayed()) {
             claim::accept_responder(node, member.node, their_claim).await;
         }
         term = term.max(verdict.term);
-        agreed.is_membership_outdated |= claim.has_older_membership_than(&verdict.known);
+
+        // Whichever of the two is still starting may be asking voters that no longer exist.
+        let is_outdated = membership < verdict.known.membership;
+        let is_theirs_outdated = verdict.claim.is_none() && verdict.known.membership < membership;
+        if (is_outdated && step == ClaimStep::Asks)
+            || (is_theirs_outdated && step == ClaimStep::Acts)
+        {
+            let exchanging = node.clone();
+            node.spawn(async move { newer_members::exchange(&exchanging, &peer).await });
+        }
+
+        agreed.is_membership_outdated |= is_outdated;
         if *voter {
             agreed.add(verdict.found);
         }
@@ -346,6 +353,17 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         None => Participation::Unknown,
     };
     (standing, term)
+}
+
+/// Returns a connection to `member`, which this node's own log may not know yet.
+fn connect(node: &Node, member: &Member) -> Peer {
+    let peers = &node.inner.peers;
+    let is_known = node
+        .consensus()
+        .member(member.node)
+        .is_some_and(|known| known.peer_addr == member.peer_addr);
+    let shared = peers.peer(member.node).ok().filter(|_| is_known);
+    shared.unwrap_or_else(|| peers.dial(member.node, &member.peer_addr))
 }
 
 /// Counts the voters that consent to a process participating, by what they found at its node's

@@ -1,6 +1,7 @@
 //! The leader's task that collects the voters' reports, and gives way if `succession` says so.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,7 +12,6 @@ use super::reports::{ProgressReport, fetch_report, local_report};
 use super::succession::{Cause, Resignation, Voters};
 use crate::node::Node;
 use crate::raft::Leadership;
-use crate::watchdog::Stage;
 
 /// How often the leader checks whether it is stuck.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -64,7 +64,7 @@ async fn wait_until_unfit(node: &Node) -> (Resignation, NodeId) {
         // A large entry on a slow link is not committed for a long time, but it is moving.
         for (voter, report) in voters.reports.iter().filter(|(voter, _)| **voter != node.id()) {
             if positions.insert(*voter, report.position).is_some_and(|old| old != report.position) {
-                watchdog.work(Stage::Replicating).record_progress();
+                node.inner.progress.follower_steps.fetch_add(1, Relaxed);
             }
         }
 

@@ -26,6 +26,8 @@ const UNHEALTHY_AFTER_MS: u64 = 120_000;
 pub(super) struct ProgressState {
     /// Increases while a large call from another node is arriving.
     pub(super) transfer_steps: AtomicU64,
+    /// Increases whenever a follower of this node reports that it has received something.
+    follower_steps: AtomicU64,
     backoff: Mutex<succession::Backoff>,
 }
 

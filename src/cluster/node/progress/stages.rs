@@ -23,9 +23,12 @@ pub(super) async fn run(node: Node) {
         let has_leader = node.leadership().leader.is_some()
             && node.cluster().leaderless_ms() <= node.cluster().lease_ms();
 
-        // A leader can append without end, so only its commits count.
-        let position = if node.is_leading() {
-            node.consensus().committed_index().unwrap_or(0)
+        // Small entries still get through a link that loses the probes, so they prove nothing then.
+        let are_probes_failing = are_probes_failing(&node);
+        let position = if are_probes_failing {
+            transfer_position(&node)
+        } else if node.is_leading() {
+            commit_position(&node)
         } else {
             receiving_position(&node)
         };
@@ -33,16 +36,27 @@ pub(super) async fn run(node: Node) {
             replicating.record_progress();
         }
 
-        replicating.set_pending(has_leader && (is_behind(&node) || are_probes_failing(&node)));
+        replicating.set_pending(has_leader && (are_probes_failing || is_behind(&node)));
         reporting.set_pending(has_leader && node.inner.sessions.reports.is_awaiting_leader());
     }
 }
 
-/// Returns a number that changes whenever a part of the log or of a snapshot arrives.
-pub(super) fn receiving_position(node: &Node) -> u64 {
-    let last_log = node.consensus().last_log_index().unwrap_or(0);
+/// Returns a number that changes whenever a part of a large message or of a snapshot arrives.
+fn transfer_position(node: &Node) -> u64 {
     let snapshot_chunks = node.inner.snapshots.receiving().completed();
-    last_log + snapshot_chunks + node.inner.progress.transfer_steps.load(Relaxed)
+    snapshot_chunks + node.inner.progress.transfer_steps.load(Relaxed)
+}
+
+/// Like [`transfer_position`], and also for every log entry.
+pub(super) fn receiving_position(node: &Node) -> u64 {
+    transfer_position(node) + node.consensus().last_log_index().unwrap_or(0)
+}
+
+/// Returns a number that changes whenever the leader gets closer to a commit. Its own appends do not
+/// count, because it can append without end.
+fn commit_position(node: &Node) -> u64 {
+    let follower_steps = node.inner.progress.follower_steps.load(Relaxed);
+    follower_steps + node.consensus().committed_index().unwrap_or(0)
 }
 
 /// Returns whether entries are waiting to be replicated.

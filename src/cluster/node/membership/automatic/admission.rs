@@ -54,12 +54,17 @@ async fn check_is_caller(node: &Node, caller: &Hello, member: &Member) -> Result
     )))
 }
 
-/// Returns an id that is higher than that of any current or former member.
-fn next_id(node: &Node) -> Result<NodeId, Error> {
+/// Returns the highest id of any current or former member.
+pub(super) fn highest_id(node: &Node) -> NodeId {
     // An id is marked in the tree before its member is removed, so read the members first.
+    let ids = node.consensus().peer_addresses().into_keys();
+    ids.fold(node.local().highest_origin(), NodeId::max)
+}
+
+/// Returns an id that has never been used.
+fn next_id(node: &Node) -> Result<NodeId, Error> {
     let members = node.cluster().local_status().members;
-    let ids = members.iter().map(|status| status.member.node);
-    let highest = ids.fold(node.local().highest_origin(), NodeId::max);
+    let highest = highest_id(node);
 
     if members.len() >= AUTOMATIC_MEMBERS_MAX {
         return Err(Error::Refused(format!(

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -11,6 +12,7 @@ use roost_core::api::{DiscoveredNode, DiscoveredNodes};
 use roost_core::types::{ClusterId, Member, NodeId};
 
 use super::DiscoveryCall;
+use super::admission::highest_id;
 use crate::node::{Node, NodeCluster};
 use crate::peer::Peer;
 
@@ -32,11 +34,24 @@ pub(super) struct NodeDescription {
     /// The last log index on the node's disk, or `None` if it has no data.
     pub(super) last_log: Option<u64>,
     pub(super) last_log_term: Option<u64>,
+    /// The last log index that the node knows to be committed.
+    pub(super) committed: Option<u64>,
+    /// The log index of its latest membership, and of the latest one that it knows to be committed.
+    pub(super) membership: Option<u64>,
+    pub(super) committed_membership: Option<u64>,
+    /// The highest id of any current or former member.
+    pub(super) highest_id: Option<NodeId>,
+    /// How large a state the node can hold, in bytes, if there is a limit.
+    pub(super) state_bytes_max: Option<u64>,
     /// How long the node has been without a leader, in milliseconds.
     pub(super) leaderless_ms: u64,
     pub(super) is_participating: bool,
     /// Whether the node has stopped making progress.
     pub(super) is_stuck: bool,
+    /// Whether the node is shutting down.
+    pub(super) is_leaving: bool,
+    /// The leader's id, if the node has caught up with a leader.
+    pub(super) leader: Option<NodeId>,
     /// The leader's peer address, if the node has caught up with a leader.
     pub(super) leader_addr: Option<String>,
     /// The members of which the node has stored a start.
@@ -47,8 +62,20 @@ impl NodeDescription {
     /// Orders the survivors of a cluster as an election would, by the term of their last entry
     /// before its index. The lowest id breaks a tie, so that only one of them ranks highest.
     pub(super) fn survivor_rank(&self) -> (Option<u64>, Option<u64>, Reverse<NodeId>) {
-        let id = self.advertised.as_ref().map_or(NodeId::MAX, |member| member.node);
-        (self.last_log_term, self.last_log, Reverse(id))
+        (self.last_log_term, self.last_log, Reverse(self.id().unwrap_or(NodeId::MAX)))
+    }
+
+    pub(super) fn id(&self) -> Option<NodeId> {
+        self.advertised.as_ref().map(|member| member.node)
+    }
+
+    /// Returns whether the node, as a voter, would lower the limit on the state of `node`'s cluster
+    /// to less than a quarter above its current size.
+    pub(super) fn is_too_small_for(&self, node: &Node) -> bool {
+        let state_bytes = node.local().state_bytes();
+        let needed =
+            (state_bytes + state_bytes / 4).min(node.state_bytes_max().unwrap_or(u64::MAX));
+        self.state_bytes_max.is_some_and(|bytes_max| bytes_max < needed)
     }
 
     pub(super) fn peer_addr(&self) -> &str {
@@ -75,9 +102,16 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         cluster: node.cluster_id(),
         last_log: status.last_log.max(status.snapshot),
         last_log_term: node.consensus().last_log_term().max(node.consensus().applied_term()),
+        committed: status.committed,
+        membership: node.consensus().own_membership().0,
+        committed_membership: node.consensus().membership_of(node.id()).0,
+        highest_id: Some(highest_id(node)),
+        state_bytes_max: node.own_state_bytes_max(),
         leaderless_ms: node.cluster().leaderless_ms(),
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
         is_stuck: node.stuck().is_some(),
+        is_leaving: state.automatic.is_leaving.load(Relaxed),
+        leader: leader.as_ref().map(|leader| leader.node),
         leader_addr: leader.map(|leader| leader.peer_addr),
         known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),
     }

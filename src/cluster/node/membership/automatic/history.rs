@@ -23,8 +23,9 @@ struct Failures {
     count: u32,
 }
 
+/// A shutdown counts once the node has stopped, so that it can still hand over its vote.
 fn is_failure(condition: MemberCondition) -> bool {
-    !matches!(condition, MemberCondition::Ready | MemberCondition::Responding)
+    !condition.is_working() && condition != MemberCondition::Leaving
 }
 
 impl MemberHistory {

@@ -3,11 +3,13 @@
 //! An empty node asks the leader for an id. A member without a leader asks whether it has been
 //! removed, because all the members that it remembers may have been replaced.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use roost_core::types::{ClusterId, Member, NodeId};
 
 use super::discovery::{JoinSurvey, NodeDescription, survey};
+use super::removal::was_removed;
 use super::{DiscoveryCall, RestartCause};
 use crate::node::Node;
 
@@ -98,6 +100,17 @@ fn leader_to_join(found: &JoinSurvey) -> Result<&str, String> {
         ));
     }
 
+    // Joining the wrong one of two histories would make it the stronger one.
+    let mut leaders = with_data.iter().filter_map(|other| other.leader_addr.as_deref());
+    if let Some(first) = leaders.next()
+        && let Some(second) = leaders.find(|addr| *addr != first)
+    {
+        return Err(format!(
+            "the nodes at membership.join disagree on whether the leader is at {first} or at \
+             {second}. If that lasts, see docs/MEMBERSHIP.md#two-clusters-with-one-id"
+        ));
+    }
+
     with_data.iter().copied().find_map(|other| other.leader_addr.as_deref()).ok_or_else(|| {
         format!(
             "this node is empty and cannot join, because the cluster has no leader. The node at \
@@ -120,22 +133,36 @@ async fn check_membership(node: &Node, cluster: ClusterId, own: &Member) -> Resu
     }
 
     let found = survey(node).await;
-    let mut fellows = found.nodes.iter().filter(|other| other.cluster == Some(cluster));
-    let Some(leader_addr) = fellows.find_map(|other| other.leader_addr.clone()) else {
-        return Err(explain_missing_leader(node, &found, own));
-    };
+    let fellows = found.nodes.iter().filter(|other| other.cluster == Some(cluster));
+    let leaders: BTreeSet<&str> =
+        fellows.filter_map(|other| other.leader_addr.as_deref()).collect();
 
-    let leader = node.inner.peers.dial_as_stranger(&leader_addr);
-    let answer = DiscoveryCall::IsMember(cluster, own.node).send(&leader, LEADER_TIMEOUT).await;
-    let is_member: bool =
-        answer.map_err(|reason| format!("cannot query the leader at {leader_addr}: {reason}"))?;
-    if !is_member {
-        node.cluster().request_restart(RestartCause::Removed);
-        return Ok(());
+    // There is normally one leader. If there are more, one that still has this node is enough.
+    let mut own_leader = None;
+    let mut doubt = None;
+    for leader_addr in &leaders {
+        match was_removed(node, cluster, leader_addr, &found).await {
+            Ok(true) => {}
+            Ok(false) => own_leader = Some(*leader_addr),
+            Err(reason) => doubt = Some(reason),
+        }
     }
+
+    let leader_addr = match (own_leader, doubt) {
+        (Some(leader_addr), _) => leader_addr,
+        (None, Some(reason)) => return Err(reason),
+        (None, None) if leaders.is_empty() => {
+            return Err(explain_missing_leader(node, &found, own));
+        }
+        (None, None) => {
+            node.cluster().request_restart(RestartCause::Removed);
+            return Ok(());
+        }
+    };
 
     // Until its claim succeeds, this process could be running on a copy of the data directory.
     if has_moved && node.cluster().is_participating() {
+        let leader = node.inner.peers.dial_as_stranger(leader_addr);
         let moved = DiscoveryCall::Move(cluster, own.clone()).send(&leader, LEADER_TIMEOUT).await;
         return moved.map_err(|reason| format!("cannot update this node's addresses: {reason}"));
     }
@@ -213,6 +240,7 @@ mod tests {
             (vec![empty(), empty(), empty()], "roost init --wait"),
             (vec![empty(), member_of(7, None)], "roost recover"),
             (vec![member_of(7, Some("a:1")), member_of(8, None)], "two clusters"),
+            (vec![member_of(7, Some("a:1")), member_of(7, Some("b:1"))], "disagree"),
         ] {
             let reason = choose(nodes).unwrap_err();
             assert!(reason.contains(expected), "{reason}");

@@ -4,10 +4,12 @@
 //! |---|---|
 //! | `discovery` | asks the nodes behind the join addresses what they are |
 //! | `joining` | asks the leader for an id, or whether this node has been removed |
+//! | `removal` | checks that a leader has really removed this node |
 //! | `admission` | answers those requests on the leader |
 //! | `history` | works out how long a member has been working or failing |
 //! | `plan` | decides on the next change of the voters, as a pure function |
 //! | `upkeep` | watches the members from the leader, and carries out the plan |
+//! | `departure` | hands over the vote of a node that shuts down |
 //! | `founding` | numbers the first nodes, and recovers a cluster, on an operator's command |
 //! | `advice` | adapts the findings of `roost doctor` |
 //!
@@ -19,14 +21,17 @@
 
 mod admission;
 mod advice;
+mod departure;
 mod discovery;
 mod founding;
 mod history;
 mod joining;
 mod plan;
+mod removal;
 mod upkeep;
 
 use std::sync::OnceLock;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -46,6 +51,9 @@ pub use plan::VoterPolicy;
 /// The id of a node that has not been given one. A node that is started with it takes the id that
 /// is in its data directory.
 pub const UNASSIGNED_ID: NodeId = 0;
+
+/// How the response to a [`DiscoveryCall`] of a later version begins.
+const UNKNOWN_REQUEST: &str = "unknown request";
 
 /// The settings for automatic membership.
 #[derive(Clone, Debug)]
@@ -75,6 +83,8 @@ pub(super) struct AutomaticState {
     restart: OnceLock<RestartCause>,
     /// Why the latest attempt to join or to find the leader failed.
     obstacle: Mutex<Option<String>>,
+    /// Whether the node is shutting down.
+    is_leaving: AtomicBool,
 }
 
 /// The payload of [`CallKind::Discovery`]. Requests and responses are JSON, because nodes exchange
@@ -91,6 +101,8 @@ enum DiscoveryCall {
     IsMember(ClusterId, NodeId),
     /// Asks the leader to update the caller's addresses.
     Move(ClusterId, Member),
+    /// Asks for the checksum of the log entry with this index.
+    EntryChecksum(u64),
 }
 
 impl DiscoveryCall {
@@ -110,7 +122,8 @@ fn to_json(value: &impl Serialize) -> Bytes {
 
 /// Handles a [`DiscoveryCall`]. The caller knows the cluster's secret, but need not be a member.
 pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<Bytes, String> {
-    let call = serde_json::from_slice(&payload).map_err(|err| format!("unknown request: {err}"))?;
+    let call =
+        serde_json::from_slice(&payload).map_err(|err| format!("{UNKNOWN_REQUEST}: {err}"))?;
     match call {
         DiscoveryCall::Describe => Ok(to_json(&discovery::describe(&node))),
         DiscoveryCall::Assign { disk, id } => {
@@ -123,6 +136,9 @@ pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<B
         DiscoveryCall::IsMember(cluster, id) => {
             let answer = admission::is_member(&node, cluster, id).await;
             answer.map(|is_member| to_json(&is_member)).map_err(|err| err.to_string())
+        }
+        DiscoveryCall::EntryChecksum(index) => {
+            removal::entry_checksum(&node, index).await.map(|checksum| to_json(&checksum))
         }
         DiscoveryCall::Move(cluster, member) => {
             let moved = admission::update_addresses(&node, &caller, cluster, member).await;

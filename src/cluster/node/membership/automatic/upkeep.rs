@@ -5,13 +5,11 @@ use std::time::Duration;
 
 use futures::future::join_all;
 
-use roost_core::types::{Feature, MemberStatus, NodeId};
+use roost_core::types::{Error, Feature, MemberStatus, NodeId};
 
 use super::discovery::{NodeDescription, describe, fetch_description};
 use super::history::MemberHistory;
-use super::plan::{
-    MemberCondition, ObservedMember, PlannedRoleChange, RoleChange, VoterPolicy, next_change,
-};
+use super::plan::{MemberCondition, ObservedMember, RoleChange, VoterPolicy, next_change};
 use crate::node::Node;
 use crate::node::journal::member_lines::MemberAction;
 use crate::node::membership::members;
@@ -36,11 +34,16 @@ pub(super) async fn run(node: Node, policy: VoterPolicy) {
             continue;
         }
 
-        let members = observe(&node, &policy, &mut history).await;
-        if confirmed_term(&node) == term
-            && let Some(change) = next_change(&policy, node.id(), &members)
+        // Take all steps at once. A poll can take seconds, and half a replacement leaves no margin.
+        let mut members = observe(&node, &policy, &mut history).await;
+        while confirmed_term(&node) == term
+            && let Some((change, reason)) = next_change(&policy, node.id(), &members)
         {
-            execute(&node, change).await;
+            if let Err(error) = execute(&node, change, reason).await {
+                tracing::warn!(?change, %error, "cannot change the membership");
+                break;
+            }
+            change.apply(&mut members);
         }
     }
 }
@@ -61,7 +64,7 @@ async fn observe(
     let mut previous = std::mem::take(history);
     let observed = polled().map(|(status, response)| {
         let id = status.member.node;
-        let condition = condition_of(status, response.as_ref(), &responding);
+        let condition = condition_of(node, status, response.as_ref(), &responding);
         let start = response.as_ref().map(|response| response.start);
         let mut known = previous.remove(&id).unwrap_or_default();
         let (condition, unchanged_ms) =
@@ -82,8 +85,8 @@ async fn observe(
 /// Returns the description of the member `id`, unless it cannot take part in consensus.
 async fn poll(node: &Node, id: NodeId) -> Option<NodeDescription> {
     if id == node.id() {
-        // A leader that is stuck gives way instead.
-        return Some(NodeDescription { is_stuck: false, ..describe(node) });
+        // A leader that is stuck or shutting down gives way instead.
+        return Some(NodeDescription { is_stuck: false, is_leaving: false, ..describe(node) });
     }
 
     let peer = node.inner.peers.peer(id).ok()?;
@@ -93,6 +96,7 @@ async fn poll(node: &Node, id: NodeId) -> Option<NodeDescription> {
 }
 
 fn condition_of(
+    node: &Node,
     status: &MemberStatus,
     response: Option<&NodeDescription>,
     responding: &[&MemberStatus],
@@ -107,13 +111,17 @@ fn condition_of(
     if response.is_stuck {
         return MemberCondition::Stuck;
     }
+    if response.is_leaving {
+        return MemberCondition::Leaving;
+    }
 
     // A voter that knew no start of another voter would accept a copy of it. See `claim`.
     let knows_voters = responding.iter().filter(|other| other.voter).all(|voter| {
         voter.member.node == member.node || response.known_starts.contains(&voter.member.node)
     });
     // A learner with manual membership is one because an operator wants it to be.
-    let may_vote = status.voter || (knows_voters && response.advertised.is_some());
+    let is_eligible = knows_voters && response.advertised.is_some();
+    let may_vote = status.voter || (is_eligible && !response.is_too_small_for(node));
 
     if may_vote && response.leader_addr.is_some() {
         MemberCondition::Ready
@@ -122,22 +130,25 @@ fn condition_of(
     }
 }
 
-async fn execute(node: &Node, (change, id, reason): PlannedRoleChange) {
+async fn execute(node: &Node, change: RoleChange, reason: &'static str) -> Result<(), Error> {
     let consensus = node.consensus();
-    let Some(member) = consensus.member(id) else { return };
-
-    let (action, outcome) = match change {
-        RoleChange::Promote => {
-            (MemberAction::Promote, consensus.change(&MembershipChange::Promote(id)).await)
-        }
-        RoleChange::Demote => {
-            (MemberAction::Demote, consensus.change(&MembershipChange::Demote(id)).await)
-        }
-        RoleChange::Remove => (MemberAction::Remove, members::remove(node, id).await),
+    let (action, ids) = match change {
+        RoleChange::Promote(id) => (MemberAction::Promote, vec![id]),
+        RoleChange::PromotePair(first, second) => (MemberAction::Promote, vec![first, second]),
+        RoleChange::Demote(id) => (MemberAction::Demote, vec![id]),
+        RoleChange::Remove(id) => (MemberAction::Remove, vec![id]),
     };
+    let affected: Vec<_> = ids.iter().filter_map(|id| consensus.member(*id)).collect();
 
-    match outcome {
-        Ok(()) => node.cluster().record_automatic_change(action, &member, reason),
-        Err(error) => tracing::warn!(node = id, ?change, %error, "cannot change the membership"),
+    match change {
+        RoleChange::Promote(id) => consensus.change(&MembershipChange::Promote(id)).await?,
+        RoleChange::PromotePair(..) => consensus.promote_together(&ids).await?,
+        RoleChange::Demote(id) => consensus.change(&MembershipChange::Demote(id)).await?,
+        RoleChange::Remove(id) => members::remove(node, id).await?,
     }
+
+    for member in &affected {
+        node.cluster().record_automatic_change(action, member, reason);
+    }
+    Ok(())
 }
