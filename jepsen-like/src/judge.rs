@@ -50,6 +50,8 @@ pub const MONOTONIC: &str = "no client's view goes back";
 pub const SET: &str = "sequential names are unique and none is lost";
 /// Verdict name for `check::lock`.
 pub const LOCK: &str = "never two holders that may believe it";
+/// Verdict name for [`lock::check_warned`].
+pub const LOCK_WARNED: &str = "a holder is warned before its lock is given away";
 /// Verdict name for the safety check in `check::session`.
 pub const NEVER_EARLY: &str = "no session ends early, or after its end was said";
 /// Verdict name for the liveness check in `check::session`.
@@ -217,15 +219,32 @@ pub fn set(recorded: &sets::Recorded, result: &mut RunResult) {
 /// Evaluates a run of the lock workload.
 pub fn lock(recorded: &locks::Recorded, result: &mut RunResult) {
     // Fewer than one acquisition every two seconds is too little contention to prove anything.
-    result.check_activity(&recorded.requests, recorded.held.len() * 2 >= result.duration_secs());
+    let contended = recorded.held.iter().filter(|held| !held.is_kept()).count();
+    result.check_activity(&recorded.requests, contended * 2 >= result.duration_secs());
 
-    let mut by_lock: BTreeMap<&str, Vec<lock::Acquisition>> = BTreeMap::new();
+    let mut by_lock: BTreeMap<&str, Vec<_>> = BTreeMap::new();
     for held in &recorded.held {
-        by_lock.entry(&held.lock).or_default().push(held.holding.clone());
+        by_lock.entry(&held.lock).or_default().push((held.holding.clone(), held.belief));
     }
-    let verdicts = by_lock.values().map(|holdings| lock::check(holdings));
-    result.add_verdict(LOCK, verdicts.fold(Verdict::Ok, Verdict::and));
 
+    let mut exclusive = Verdict::Ok;
+    let mut warned = Verdict::Ok;
+    for holders in by_lock.values() {
+        let holdings: Vec<_> = holders.iter().map(|(holding, _)| holding.clone()).collect();
+        exclusive = exclusive.and(lock::check(&holdings));
+        warned = warned.and(lock::check_warned(holders));
+    }
+    result.add_verdict(LOCK, exclusive);
+    result.add_verdict(LOCK_WARNED, warned);
+    if result.frame.timeout_us < lock::WARNED_TIMEOUT_US_MIN {
+        result.unpromised.insert(LOCK_WARNED.into());
+    }
+
+    // A holder that had a belief, but never released its lock, was told that its session expired.
+    let is_lost =
+        |held: &&locks::LockRecord| held.belief.is_some() && held.holding.release_sent_us.is_none();
+    let lost = recorded.held.iter().filter(is_lost).count();
+    result.figures.insert("times that a live holder lost its lock".into(), lost as f64);
     result.figures.insert("times that a lock was held".into(), recorded.held.len() as f64);
 }
 
@@ -371,9 +390,9 @@ fn possible_write(op: &KvOp) -> Option<WatchedWrite> {
 
 #[cfg(test)]
 mod tests {
-    use super::{ENOUGH, LOCK, faults, lock};
+    use super::{ENOUGH, LOCK, LOCK_WARNED, faults, lock};
     use crate::check::Verdict;
-    use crate::check::lock::Acquisition;
+    use crate::check::lock::{Acquisition, Belief, Library};
     use crate::fault::NemesisReport;
     use crate::history::Request;
     use crate::history::registry::RequestOutcome;
@@ -391,7 +410,7 @@ mod tests {
             release_sent_us: None,
             released_zxid: None,
         };
-        LockRecord { lock: lock.to_owned(), holding }
+        LockRecord { lock: lock.to_owned(), holding, belief: None }
     }
 
     fn nemesis_report(bands: &[(u64, u64)], seen: usize) -> NemesisReport {
@@ -430,6 +449,22 @@ mod tests {
         super::progress(&writes, &mut run);
         assert!(run.verdicts[super::PROGRESS].is_violated());
         assert!(!run.is_inconclusive() && !run.is_success());
+    }
+
+    #[test]
+    fn a_holder_must_be_warned_at_timeouts_of_three_seconds_or_more() {
+        let belief = Belief { library: Library::ZooKeeper, heard_us: 900, warned_us: None };
+        let pinged = LockRecord { belief: Some(belief), ..held("a", 1, 0) };
+        let recorded = Recorded { held: vec![pinged, held("a", 2, 1_200)], requests: Vec::new() };
+
+        for (timeout_us, is_promised) in [(2_000_000, false), (3_000_000, true)] {
+            let mut run = result("roost-zk", 0, &[]);
+            run.frame.timeout_us = timeout_us;
+            lock(&recorded, &mut run);
+
+            assert!(run.verdicts[LOCK].is_ok() && run.verdicts[LOCK_WARNED].is_violated());
+            assert_eq!(!run.unpromised.contains(LOCK_WARNED), is_promised);
+        }
     }
 
     #[test]

@@ -12,7 +12,7 @@
 //! | `witness` | all keys form a single history in zxid order, consistent with real time |
 //! | `monotonic` | a client's view never goes backwards, and it reads its own writes |
 //! | `set` | sequential znodes are unique and ordered, and no acknowledged one is lost |
-//! | `lock` | two holders never rely on a lock at the same time, and fencing tokens increase |
+//! | `lock` | two holders never rely on a lock at the same time, a holder is warned before it loses the lock, and fencing tokens increase |
 //! | `lock_state` | a lock exists while it is held, is freed on time, and never comes back |
 //! | `steering` | drains, overrides and deregistrations decide which instances get traffic |
 //! | `recovery` | undo and restore bring back all data and sequence counters, but no released lock |

@@ -23,6 +23,7 @@ use super::{
     ChildList, Providers, Reply, RequestError, Session, Subscription, TargetClient, Update,
     base_name, parse_value, unsupported,
 };
+use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::history::kv::{KvCall, KvResponse, Rejection, Seen};
 
@@ -270,6 +271,10 @@ fn session_operation(verb: &str, path: &str, session: &Session) -> Value {
 impl TargetClient for ConsulClient {
     fn node(&self) -> u8 {
         self.node
+    }
+
+    fn library(&self) -> Library {
+        Library::Consul
     }
 
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>> {

@@ -48,6 +48,7 @@ use serde::Deserialize;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::history::Outcome;
 use crate::history::kv::{KvCall, KvResponse, Rejection};
@@ -212,6 +213,11 @@ pub trait TargetClient: Send + Sync {
     /// Returns the node's number, starting at 1.
     fn node(&self) -> u8;
 
+    /// Returns the library that applications use for this protocol.
+    fn library(&self) -> Library {
+        Library::Http
+    }
+
     /// Creates a persistent znode and its ancestors, unless it already exists.
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>>;
 
@@ -229,6 +235,12 @@ pub trait TargetClient: Send + Sync {
     /// guarantees nothing.
     fn only_pings<'a>(&'a self, _session: &'a Session) -> BoxFuture<'a, bool> {
         async { false }.boxed()
+    }
+
+    /// Waits until the server closes the current connection of `session`. Never returns if sessions
+    /// are not tied to connections, or if this client gives the connection up first.
+    fn disconnected<'a>(&'a self, _session: &'a Session) -> BoxFuture<'a, ()> {
+        std::future::pending().boxed()
     }
 
     /// Closes a session.

@@ -119,8 +119,14 @@ impl System for ZooKeeper {
     fn unpromised(&self) -> &'static [&'static str] {
         // `sync` does not consult a quorum, so the read after it may be stale. There is no separate
         // check for writes alone. A leader that has lost its quorum still renews sessions. A
-        // follower needs a direct link to the leader.
-        &[judge::WITNESS, judge::LINEARIZABLE, judge::NEVER_HIDDEN, judge::PROGRESS]
+        // follower needs a direct link to the leader, and responds to pings for a while without it.
+        &[
+            judge::WITNESS,
+            judge::LINEARIZABLE,
+            judge::NEVER_HIDDEN,
+            judge::PROGRESS,
+            judge::LOCK_WARNED,
+        ]
     }
 
     fn client(&self, node: u8, addr: &str) -> Result<Arc<dyn TargetClient>, String> {

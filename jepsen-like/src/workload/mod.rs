@@ -15,7 +15,7 @@
 //! - `multi`: only transactions over three znodes, and snapshot reads of all three.
 //! - `monotonic`: clients switch nodes on almost every request, and pass along their last zxid.
 //! - `set`: all clients add sequential znodes under one parent, which is listed at the end.
-//! - `lock`: two locks built on ephemeral znodes, which holders renew, release or abandon.
+//! - `lock`: locks built on ephemeral znodes, which holders renew, release or abandon.
 //! - `session`: sessions are renewed, moved, closed or abandoned, while other clients check their
 //!   znodes.
 //! - `watch`: writers update a few znodes, and subscribers at every site must see exactly those

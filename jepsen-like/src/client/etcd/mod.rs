@@ -20,6 +20,7 @@ use super::{
     ChildList, ClaimMode, Providers, Reply, RequestError, Session, Subscription, TargetClient,
     Update, base_name, providers_path, unsupported,
 };
+use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::history::kv::{KvCall, KvResponse, Rejection};
 use json::{
@@ -313,6 +314,10 @@ fn lease_id(session: &Session) -> i64 {
 impl TargetClient for EtcdClient {
     fn node(&self) -> u8 {
         self.node
+    }
+
+    fn library(&self) -> Library {
+        Library::Etcd
     }
 
     fn ensure<'a>(&'a self, _: &'a str) -> BoxFuture<'a, Reply<()>> {

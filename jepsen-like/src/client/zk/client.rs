@@ -11,6 +11,7 @@ use super::connection::{Connection, SessionRequest};
 use super::{
     EPHEMERAL, SEQUENTIAL, ZkClient, encode_value, forward_watch, read_children, unexpected,
 };
+use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::client::{
     ChildList, ClaimMode, Providers, Reply, RequestError, Session, Subscription, TargetClient,
@@ -21,6 +22,10 @@ use crate::history::kv::{KvCall, KvResponse, Rejection};
 impl TargetClient for ZkClient {
     fn node(&self) -> u8 {
         self.node
+    }
+
+    fn library(&self) -> Library {
+        Library::ZooKeeper
     }
 
     fn ensure<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Reply<()>> {
@@ -62,6 +67,16 @@ impl TargetClient for ZkClient {
                 .attached
                 .get(&session.id)
                 .is_some_and(|connection| connection.shared.is_open())
+        }
+        .boxed()
+    }
+
+    fn disconnected<'a>(&'a self, session: &'a Session) -> BoxFuture<'a, ()> {
+        async move {
+            let connection = self.connections.lock().await.attached.get(&session.id).cloned();
+            if let Some(connection) = connection {
+                connection.closed_by_server().await;
+            }
         }
         .boxed()
     }

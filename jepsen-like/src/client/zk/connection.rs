@@ -12,6 +12,9 @@ use tokio::time::timeout;
 use crate::client::{Reply, RequestError, Session};
 use crate::history::kv::Rejection;
 
+/// The reason with which the client closes a connection after a failed request.
+const GIVEN_UP: &str = "it failed before";
+
 /// The zxid and the body of a response.
 pub(super) type ZxidResponse = (u64, Response);
 
@@ -115,9 +118,23 @@ impl Connection {
         };
 
         if reply.as_ref().is_err_and(|error| !error.is_response()) {
-            self.shared.close("it failed before");
+            self.shared.close(GIVEN_UP);
         }
         reply
+    }
+
+    /// Waits until the server closes the connection, and discards watch events meanwhile.
+    ///
+    /// Never returns if the client gives up first. Its request timeout is shorter than that of a
+    /// real library, which would still consider itself connected.
+    pub(super) async fn closed_by_server(&self) {
+        loop {
+            match self.shared.event().await {
+                Ok(_) => {}
+                Err(reason) if reason == GIVEN_UP => return std::future::pending().await,
+                Err(_) => return,
+            }
+        }
     }
 }
 
