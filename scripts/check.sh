@@ -178,8 +178,10 @@ documents() {
 
 out="${ROOST_JEPSEN_OUT:-$target/jepsen}"
 # Begins a run of the suite that has to end within so many seconds: one that does not end is a failure like others.
+# Sessions time out after 2 s, unless the caller sets `session_timeout`.
 jepsen() { # jepsen SECONDS DIRECTORY WHAT...
-    beside timeout --kill-after=30 "$1" "$target/debug/roost-jepsen" "${@:3}" --timeout 2s --out "$2"
+    beside timeout --kill-after=30 "$1" "$target/debug/roost-jepsen" "${@:3}" \
+        --timeout "${session_timeout:-2s}" --out "$2"
 }
 
 # The page of the comparison as a browser draws it, to be looked at: the path is in the last lines of the gate.
@@ -195,7 +197,7 @@ picture() {
 # The comparison of registries; each other workload and each family of faults on roost; five nodes in a ring; nodes in
 # namespaces, on a bridge and on a switch of the suite. What this machine cannot do is left out with a line.
 chaos() {
-    local workload family schedule
+    local workload family schedule seconds
 
     # A run is inconclusive if its clients get too few responses, so each needs about a core.
     await_all
@@ -240,6 +242,20 @@ chaos() {
     # Partial partitions that last long enough to tell a slow recovery from none.
     for schedule in partial partial-five ${long:+partial-one-way}; do
         in_mode strict 180 "$schedule" roost --workload progress --schedule "scripts/schedules/$schedule.txt"
+    done
+    # Lock holders at a node that is cut off. roost warns them in time if their timeout is 3 s or more.
+    for seconds in 3 ${long:+4}; do
+        session_timeout=${seconds}s in_mode strict 180 "lock-cut-$seconds" roost-zk --workload lock \
+            --schedule scripts/schedules/lock-cut.txt
+    done
+    # Nodes that keep sending heartbeats, but are stuck or slow.
+    for schedule in stuck ${long:+slow-leader}; do
+        if [ "$(id -u)" != 0 ] || ! command -v strace >/dev/null || ! command -v ip >/dev/null; then
+            echo "check: no root, strace or ip: the schedule $schedule is skipped"
+            continue
+        fi
+        session_timeout=3s in_mode strict 240 "$schedule" roost --workload progress --net switch \
+            --schedule "scripts/schedules/$schedule.txt"
     done
     in_mode strict 180 replace roost-automatic --workload register --schedule scripts/schedules/replace.txt
     for schedule in namespaces switch; do

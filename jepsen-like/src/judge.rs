@@ -11,7 +11,7 @@ use crate::check::session::{SessionHistory, check_liveness, ghost_us};
 use crate::check::watch::{Notification, WatchedWrite};
 use crate::check::{
     ActivityRequirement, Verdict, check_activity, listing, lock, lock_state, monotonic, multi,
-    progress, recovery, session, set, steering, watch, wgl, witness,
+    progress, recovery, session, set, steering, stuck, watch, wgl, witness,
 };
 use crate::fault::NemesisReport;
 use crate::history::kv::{KvCall, KvOp, KvResponse};
@@ -19,7 +19,8 @@ use crate::history::registry::{Event, RequestOutcome, TimedEvent};
 use crate::history::{Op, Outcome, Request};
 use crate::run::RunResult;
 use crate::workload::{
-    lock as locks, mixed, register, session as sessions, set as sets, watch as watches,
+    lock as locks, mixed, progress as writers, register, session as sessions, set as sets,
+    watch as watches,
 };
 
 /// A run with fewer responses per second than this is inconclusive.
@@ -76,10 +77,26 @@ pub const SERVICE_WATCH: &str = "etcd watches of a service resume and catch up";
 pub const COVERED: &str = "every lock, command and round was covered";
 /// Verdict name for `check::progress`.
 pub const PROGRESS: &str = "a connected majority accepts writes";
+/// Verdict name for [`stuck::check_readiness`].
+pub const STUCK_UNREADY: &str = "a stuck node is not ready";
+/// Verdict name for [`stuck::check_latency`].
+pub const SLOW_LEADER: &str = "a slow leader gives way";
+/// Verdict name for [`stuck::check_leaders`].
+pub const STABLE_LEADER: &str = "the leader does not flap";
+/// Verdict name for [`stuck::check_sessions`].
+pub const SESSIONS_KEPT: &str = "no live session is lost";
 
 impl RunResult {
     fn add_verdict(&mut self, name: &str, verdict: Verdict) {
         self.verdicts.insert(name.into(), verdict);
+    }
+
+    /// Records a verdict and its figure, in multiples of `unit`, unless the rule did not apply.
+    fn add_measured(&mut self, name: &str, figure: &str, unit: u64, measured: stuck::Measured) {
+        if let Some(worst) = measured.worst {
+            self.add_verdict(name, measured.verdict);
+            self.figures.insert(figure.into(), (worst / unit) as f64);
+        }
     }
 
     fn duration_secs(&self) -> usize {
@@ -267,7 +284,8 @@ pub fn watch(recorded: &watches::Recorded, result: &mut RunResult) {
 }
 
 /// Evaluates a run of the progress workload.
-pub fn progress(writes: &[Op<u64, ()>], result: &mut RunResult) {
+pub fn progress(recorded: &writers::Recorded, result: &mut RunResult) {
+    let writes = &recorded.writes;
     let gaps = progress::find_gaps(writes, &result.bands, result.frame.nodes);
     let verdict = progress::check(&gaps, GRACE_US);
 
@@ -282,6 +300,37 @@ pub fn progress(writes: &[Op<u64, ()>], result: &mut RunResult) {
     result
         .figures
         .insert("longest pause of a connected node, in ms".into(), (longest_us / 1_000) as f64);
+
+    judge_impairments(recorded, result);
+}
+
+/// Evaluates how the cluster treated its stuck and slow nodes, if it had any.
+fn judge_impairments(recorded: &writers::Recorded, result: &mut RunResult) {
+    let writers::Recorded { writes, samples, lost_sessions } = recorded;
+    let nodes = result.frame.nodes;
+    let impairments = stuck::find_impairments(&result.bands, nodes);
+    // Only roost makes these guarantees, and only its nodes are sampled.
+    if impairments.is_empty() || samples.is_empty() {
+        return;
+    }
+
+    // A stuck node gets as long to say so as the other nodes get to resume writes.
+    let readiness = stuck::check_readiness(&impairments, samples, progress::RESUME_US + GRACE_US);
+    let figure = "longest time that a stuck node was ready, in ms";
+    result.add_measured(STUCK_UNREADY, figure, 1_000, readiness);
+
+    let latency = stuck::check_latency(&impairments, &result.bands, writes, nodes);
+    let figure = "longest time that a slow node slowed down the others, in ms";
+    result.add_measured(SLOW_LEADER, figure, 1_000, latency);
+
+    let leaders = stuck::check_leaders(&impairments, samples);
+    result.add_measured(STABLE_LEADER, "most leader changes during one fault", 1, leaders);
+
+    let sessions = stuck::check_sessions(&impairments, &result.bands, lost_sessions);
+    result.add_verdict(SESSIONS_KEPT, sessions);
+    if result.frame.timeout_us < stuck::SESSION_TIMEOUT_US_MIN {
+        result.unpromised.insert(SESSIONS_KEPT.into());
+    }
 }
 
 /// Evaluates a run of the mixed workload.
@@ -446,7 +495,7 @@ mod tests {
         run.bands.clear();
         let writes = crate::check::progress::tests::writes(3, &[1, 2, 3], 2..31);
 
-        super::progress(&writes, &mut run);
+        super::progress(&super::writers::Recorded { writes, ..Default::default() }, &mut run);
         assert!(run.verdicts[super::PROGRESS].is_violated());
         assert!(!run.is_inconclusive() && !run.is_success());
     }

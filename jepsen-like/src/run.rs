@@ -294,11 +294,12 @@ async fn run_workload(
             judge::mixed(&recorded, result);
         }
         Workload::Progress => {
-            let (writes, faults) = tokio::join!(progress::run(world), nemesis);
-            let writes = writes?;
+            let (recorded, faults) = tokio::join!(progress::run(world), nemesis);
+            let recorded = recorded?;
             judge::faults(faults?, result);
-            save(history, &writes).map_err(with_path)?;
-            judge::progress(&writes, result);
+            save(history, &recorded.writes).map_err(with_path)?;
+            save(&history.with_extension("nodes.jsonl"), &recorded.samples).map_err(with_path)?;
+            judge::progress(&recorded, result);
         }
     }
     Ok(())

@@ -44,8 +44,9 @@ impl Phase {
             || network.faulty_links().any(|(_, _, link)| link.is_cut || link.is_blocked);
 
         let mut must_progress = BTreeSet::new();
-        if faults.iter().all(is_clean_outage) {
-            let voters = &running - &doubtful_voters(from_ms, bands, nodes);
+        if faults.iter().all(allows_progress) {
+            let stuck: BTreeSet<u8> = faults.iter().filter_map(Fault::stuck_node).collect();
+            let voters = &(&running - &stuck) - &doubtful_voters(from_ms, bands, nodes);
             must_progress = network.nodes_with_quorum(&voters, nodes);
             must_progress.retain(|node| network.is_open(End::Site(*node), End::Node(*node)));
         }
@@ -62,9 +63,11 @@ impl Phase {
     }
 }
 
-/// Returns whether `fault` only stops nodes or links completely, instead of degrading them.
-fn is_clean_outage(fault: &Fault) -> bool {
+/// Returns whether progress is guaranteed during `fault`. That is so if it leaves each node and
+/// link either fully working or unusable, instead of degrading it.
+fn allows_progress(fault: &Fault) -> bool {
     fault.keeps_down()
+        || fault.stuck_node().is_some()
         || matches!(
             fault,
             Fault::Pause(_)
@@ -73,6 +76,8 @@ fn is_clean_outage(fault: &Fault) -> bool {
                 | Fault::Block { .. }
                 | Fault::Bridge(_)
                 | Fault::Ring
+                | Fault::StderrBlock(_)
+                | Fault::Transfer(_)
         )
 }
 

@@ -21,6 +21,7 @@
 //! | `multi` | every read sees all writes of a transaction or none |
 //! | `listing` | an instance is listed for as long as its session lasts, and no longer |
 //! | `progress` | every node of a connected majority accepts writes |
+//! | `stuck` | a stuck or slow node says so and gives way, without flapping and without costing a session |
 //!
 //! `registry`, `callers` and `views` give no verdicts. They measure the impact on consumers.
 //!
@@ -44,6 +45,7 @@ pub mod registry;
 pub mod session;
 pub mod set;
 pub mod steering;
+pub mod stuck;
 mod truth;
 pub mod views;
 pub mod watch;

@@ -4,8 +4,9 @@
 //! a node of the connected majority must never pause for longer than [`RESUME_US`] plus a
 //! tolerance. This also catches a cluster that recovers and then stops again.
 //!
-//! The guarantee is about links and processes that either work or do not. Periods with other
-//! faults, such as packet loss or a slow disk, are therefore not judged.
+//! The guarantee is about links and processes that either work or do not. A node that cannot sync
+//! or replicate counts as down, and one that cannot log counts as working. Periods with other
+//! faults, such as packet loss or a slow disk, are not judged.
 
 use std::collections::BTreeSet;
 
@@ -169,6 +170,24 @@ pub(crate) mod tests {
 
         let no_majority = [band(5, 20, "kill n3"), band(5, 20, "one-way n1 -> n2")];
         assert!(verdict(&no_majority, 3, &[1, 2, 3], 5..21).is_ok());
+    }
+
+    #[test]
+    fn the_other_nodes_must_accept_writes_while_one_is_stuck() {
+        for fault in ["fsync-hang n1", "mtu n1 1200"] {
+            let mut bands = vec![band(5, 20, fault)];
+            assert!(verdict(&bands, 3, &[1], 5..21).is_ok(), "{fault}");
+            assert!(verdict(&bands, 3, &[1, 2, 3], 5..21).is_violated(), "{fault}");
+
+            bands.push(band(5, 20, "kill n3"));
+            assert!(verdict(&bands, 3, &[1, 2, 3], 5..21).is_ok(), "{fault}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_cannot_log_must_accept_writes() {
+        let bands = [band(5, 20, "stderr-block n1"), band(6, 20, "transfer n1")];
+        assert!(verdict(&bands, 3, &[1], 6..21).is_violated());
     }
 
     #[test]

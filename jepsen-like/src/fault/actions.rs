@@ -3,7 +3,7 @@
 use super::evidence::Evidence;
 use super::freeze::wait_until_stopped;
 use super::nemesis::{Nemesis, RecoveryState};
-use super::{member, store};
+use super::{member, store, trace};
 use crate::schedule::{Family, Fault};
 
 impl Nemesis<'_> {
@@ -20,9 +20,16 @@ impl Nemesis<'_> {
                     .filter_map(|node| self.cluster.pid(node));
                 Evidence::Known(wait_until_stopped(&pids.collect::<Vec<_>>()))
             }
-            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => {
+            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } | Fault::FsyncHang(_) => {
                 self.apply_fsync_fault(node);
                 Evidence::Traced(node)
+            }
+            Fault::StderrBlock(_) => {
+                let mut is_blocked = true;
+                for node in fault.nodes(self.schedule.nodes) {
+                    is_blocked &= self.rig.log_collector(node)?.block();
+                }
+                Evidence::Known(is_blocked)
             }
             Fault::DiskFull(_) => Evidence::Known(self.rig.volume(node)?.fill()?),
             Fault::Leave(_) => {
@@ -52,6 +59,7 @@ impl Nemesis<'_> {
     pub(super) fn apply_fsync_fault(&mut self, node: u8) {
         let injection = |fault: &Fault| match fault {
             Fault::FsyncSlow { ms, .. } => Some(format!("delay_enter={}", ms * 1_000)),
+            Fault::FsyncHang(_) => Some(trace::HANG.to_owned()),
             Fault::FsyncFail(_) => Some("error=EIO".to_owned()),
             _ => None,
         };
@@ -111,16 +119,31 @@ impl Nemesis<'_> {
         })
     }
 
+    fn is_stderr_blocked(&self, node: u8) -> bool {
+        self.active.values().any(|active| {
+            matches!(active.fault, Fault::StderrBlock(_))
+                && active.fault.nodes(self.schedule.nodes).contains(&node)
+        })
+    }
+
     /// Reverts the parts of the fault of `step` that [`Nemesis::reconcile`] does not handle.
     /// Returns whether doing so produced evidence that the fault took effect.
     pub(super) fn revert(&mut self, step: usize, fault: &Fault) -> Result<bool, String> {
         let node = target_node(fault);
         match fault {
-            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => {
+            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } | Fault::FsyncHang(_) => {
                 self.rig.untrace(node);
 
                 // Another fsync fault may still be active on this node.
                 self.apply_fsync_fault(node);
+            }
+            Fault::StderrBlock(_) => {
+                for node in fault.nodes(self.schedule.nodes) {
+                    // An overlapping fault may still block this node's standard error.
+                    if !self.is_stderr_blocked(node) {
+                        self.rig.log_collector(node)?.unblock();
+                    }
+                }
             }
             Fault::DiskFull(_) => self.rig.volume(node)?.free(),
             Fault::Copy(_) => self.cluster.stop_copy(),

@@ -101,6 +101,11 @@ impl Evidence {
             Fault::Slow { .. } => random(&100, |tally| tally.queued),
             Fault::Duplicate { percent, .. } => random(percent, |tally| tally.duplicated),
             Fault::Reorder { percent, .. } => random(percent, |tally| tally.reordered),
+            // Small packets still pass, so there is nothing to probe.
+            Fault::Mtu { .. } => {
+                let held = total_held(&links, cluster);
+                Evidence::Cut { links, held, probe: None, dial: None }
+            }
             // All other link faults cut links.
             _ => {
                 let held = total_held(&links, cluster);

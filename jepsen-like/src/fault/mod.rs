@@ -9,9 +9,9 @@
 //! |---|---|---|
 //! | network, slow | the proxies in `net`; between nodes also namespaces with packet filters or a switch | nothing; or root and nft |
 //! | packet | the switch in `net`, between nodes in namespaces | root |
-//! | process | SIGKILL, SIGSTOP, SIGCONT | nothing |
+//! | process | SIGKILL, SIGSTOP, SIGCONT; a full pipe as standard error | nothing |
 //! | clock, rate | libfaketime, preloaded into every node, and one time file per node | libfaketime |
-//! | fsync | strace, which attaches to the node and fails its syncs with EIO or delays them | strace, and permission to trace |
+//! | fsync | strace, which attaches to the node and fails its syncs with EIO, delays them or holds them up | strace, and permission to trace |
 //! | full, power | an ext4 image per node, which is filled, or shut down while the process is frozen | root, loop devices |
 //! | damage | modifying the node's store while it is down | a target that exposes its store |
 //! | copy | `cp` and a second process | a target that can tell a copy from the original |
@@ -47,6 +47,7 @@ mod member;
 mod namespaces;
 mod nemesis;
 mod rig;
+mod stderr;
 mod store;
 mod trace;
 mod volume;

@@ -1,4 +1,5 @@
-//! Sets up what faults need before the nodes start: namespaces, file systems and fake clocks.
+//! Sets up what faults need before the nodes start: namespaces, file systems, fake clocks and
+//! log collectors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -7,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use super::namespaces::Namespaces;
+use super::stderr::LogCollector;
 use super::trace::Trace;
 use super::volume::Volume;
 use super::{Kit, clock};
@@ -34,6 +36,7 @@ pub struct Rig {
     volumes: BTreeMap<u8, Volume>,
     /// Each node's libfaketime file.
     clocks: BTreeMap<u8, PathBuf>,
+    log_collectors: BTreeMap<u8, LogCollector>,
     surroundings: BTreeMap<u8, NodeEnv>,
     traces: BTreeMap<u8, Trace>,
     /// Nodes for which a finished trace had intercepted a sync.
@@ -62,6 +65,7 @@ impl Rig {
             dir: rig_dir,
             volumes: BTreeMap::new(),
             clocks: BTreeMap::new(),
+            log_collectors: BTreeMap::new(),
             surroundings: BTreeMap::new(),
             traces: BTreeMap::new(),
             traced: BTreeSet::new(),
@@ -100,6 +104,9 @@ impl Rig {
                 // monotonic clock.
                 rig.add_clock(node, needed.contains(&Family::Clock))?;
             }
+            if schedule.steps.iter().any(|step| matches!(step.fault, Fault::StderrBlock(_))) {
+                rig.add_log_collector(&place)?;
+            }
         }
 
         Ok(rig)
@@ -118,6 +125,20 @@ impl Rig {
     /// Returns whether the nodes are on a switch, which supports every link fault.
     pub(super) fn has_switch(&self) -> bool {
         self.namespaces.as_ref().is_some_and(Namespaces::has_switch)
+    }
+
+    /// Makes the standard error of the node at `place` reach its log through a collector.
+    fn add_log_collector(&mut self, place: &Placement) -> Result<(), String> {
+        create_dir(&place.dir)?;
+        let pipe = self.dir.join(format!("n{}.stderr", place.node));
+        self.log_collectors.insert(place.node, LogCollector::start(&pipe, &place.log())?);
+        self.surroundings.entry(place.node).or_default().stderr = Some(pipe);
+        Ok(())
+    }
+
+    /// Returns the collector of the standard error of `node`.
+    pub(super) fn log_collector(&self, node: u8) -> Result<&LogCollector, String> {
+        self.log_collectors.get(&node).ok_or_else(|| format!("node {node} has no log collector"))
     }
 
     /// Makes `node` start with libfaketime. If `is_monotonic_real` is set, only its wall clock is

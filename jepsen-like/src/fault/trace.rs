@@ -14,6 +14,9 @@ use nix::unistd::Pid;
 /// The system calls that make files durable.
 const SYNCS: &str = "fsync,fdatasync,sync_file_range";
 
+/// The injection that holds up a sync until strace detaches: a delay of an hour, in µs.
+pub(super) const HANG: &str = "delay_enter=3600000000";
+
 /// How long strace may take to report that it has attached.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many times to poll for strace to detach after SIGTERM. After that it is killed, which also
@@ -52,10 +55,12 @@ impl Trace {
         if line.contains("attached") { Ok(trace) } else { Err(format!("strace: {line}")) }
     }
 
-    /// Returns whether strace has failed or delayed a sync.
+    /// Returns whether strace has failed or delayed a sync, or is holding one up.
     pub(super) fn has_injected(&self) -> bool {
         let text = fs::read_to_string(&self.output).unwrap_or_default();
-        text.contains("(INJECTED)") || text.contains("(DELAYED)")
+        // strace marks a call only when it returns, which a hung one has not done yet.
+        let is_hung = text.contains("sync(") && !text.contains(" = ");
+        is_hung || text.contains("(INJECTED)") || text.contains("(DELAYED)")
     }
 }
 
@@ -117,7 +122,8 @@ mod tests {
     use nix::sys::signal::{Signal, kill};
     use nix::unistd::Pid;
 
-    use super::{Trace, unsupported_reason};
+    use super::{DETACH_POLL_INTERVAL, HANG, Trace, unsupported_reason};
+    use crate::clock::Clock;
 
     /// A process that syncs a file for each line of input and prints the result. For the line
     /// `fork`, it forks a child first.
@@ -182,6 +188,25 @@ mod tests {
 
         drop(trace);
         assert_eq!(syncing.sync("sync"), "ok");
+        syncing.finish();
+    }
+
+    #[test]
+    fn a_hung_sync_is_evidence_and_succeeds_after_the_trace() {
+        let dir = tempfile::tempdir().unwrap();
+        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
+
+        let trace =
+            Trace::attach(syncing.process.id(), Some(HANG), dir.path().join("trace")).unwrap();
+        writeln!(syncing.stdin, "sync").unwrap();
+        let clock = Clock::start();
+        while !trace.has_injected() {
+            assert!(clock.now_ms() < 10_000, "the sync was not intercepted");
+            std::thread::sleep(DETACH_POLL_INTERVAL);
+        }
+
+        drop(trace);
+        assert_eq!(syncing.stdout.next().unwrap().unwrap(), "ok");
         syncing.finish();
     }
 

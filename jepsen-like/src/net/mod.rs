@@ -75,7 +75,7 @@ pub struct Links {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LinkStats {
     /// Connections and segments that were held back, and frames that were dropped, because the link
-    /// was cut.
+    /// was cut or they exceeded its MTU.
     pub held: u64,
     /// Segments that were lost.
     pub lost: u64,

@@ -34,6 +34,8 @@ pub struct Link {
     pub reorder_percent: u8,
     /// How long those frames are held back.
     pub reorder_ms: u64,
+    /// The size in bytes above which IP packets are dropped, if there is one.
+    pub mtu: Option<u32>,
 }
 
 /// The state of all directed links. Healthy links are not stored.
@@ -103,10 +105,13 @@ pub fn resolve_roles(fault: &Fault, leader: u8, nodes: u8) -> Fault {
         Fault::Reorder { nodes, percent, ms } => {
             Fault::Reorder { nodes: numbers(nodes), percent: *percent, ms: *ms }
         }
+        Fault::Mtu { node, bytes } => Fault::Mtu { node: number(*node), bytes: *bytes },
         Fault::Clock { node, ms } => Fault::Clock { node: number(*node), ms: *ms },
         Fault::Rate { node, percent } => Fault::Rate { node: number(*node), percent: *percent },
         Fault::FsyncFail(who) => Fault::FsyncFail(number(*who)),
         Fault::FsyncSlow { node, ms } => Fault::FsyncSlow { node: number(*node), ms: *ms },
+        Fault::FsyncHang(who) => Fault::FsyncHang(number(*who)),
+        Fault::StderrBlock(nodes) => Fault::StderrBlock(numbers(nodes)),
         Fault::DiskFull(who) => Fault::DiskFull(number(*who)),
         Fault::PowerCut(nodes) => Fault::PowerCut(numbers(nodes)),
         Fault::PowerCutAll => Fault::PowerCutAll,
@@ -133,6 +138,16 @@ impl Fault {
         )
     }
 
+    /// Returns the node that keeps running during this fault, but cannot store or replicate writes.
+    /// The fault must be resolved.
+    pub fn stuck_node(&self) -> Option<u8> {
+        match self {
+            Fault::FsyncHang(NodeRef::Number(node))
+            | Fault::Mtu { node: NodeRef::Number(node), .. } => Some(*node),
+            _ => None,
+        }
+    }
+
     /// Returns the nodes whose processes, disks or clocks this fault affects, in a cluster of
     /// `nodes` nodes. The fault must be resolved. Link faults return an empty set.
     pub fn nodes(&self, nodes: u8) -> BTreeSet<u8> {
@@ -145,10 +160,14 @@ impl Fault {
         };
 
         match self {
-            Fault::Kill(list) | Fault::Pause(list) | Fault::PowerCut(list) => numbers(list),
+            Fault::Kill(list)
+            | Fault::Pause(list)
+            | Fault::PowerCut(list)
+            | Fault::StderrBlock(list) => numbers(list),
             Fault::KillAll | Fault::PowerCutAll => (1..=nodes).collect(),
             Fault::Wipe(who)
             | Fault::FsyncFail(who)
+            | Fault::FsyncHang(who)
             | Fault::DiskFull(who)
             | Fault::Leave(who)
             | Fault::Transfer(who)
@@ -167,7 +186,8 @@ impl Fault {
             | Fault::Loss { .. }
             | Fault::Slow { .. }
             | Fault::Duplicate { .. }
-            | Fault::Reorder { .. } => BTreeSet::new(),
+            | Fault::Reorder { .. }
+            | Fault::Mtu { .. } => BTreeSet::new(),
         }
     }
 }
@@ -315,6 +335,9 @@ impl Network {
             Fault::Reorder { nodes, percent, ms } => self.degrade_node_links(nodes, ends, |link| {
                 link.reorder_percent = link.reorder_percent.max(*percent);
                 link.reorder_ms = link.reorder_ms.max(*ms);
+            }),
+            Fault::Mtu { node, bytes } => self.degrade_node_links(&[*node], ends, |link| {
+                link.mtu = Some(link.mtu.map_or(*bytes, |other| other.min(*bytes)));
             }),
             // Process, disk and clock faults do not affect links.
             _ => {}

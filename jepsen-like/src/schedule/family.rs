@@ -14,15 +14,15 @@ pub enum Family {
     Network,
     /// Links with low bandwidth.
     Slow,
-    /// Duplicated or reordered packets.
+    /// Duplicated or reordered packets, and a wrong MTU.
     Packet,
-    /// Killed or paused processes.
+    /// Killed or paused processes, and blocked logs.
     Process,
     /// Wall clock jumps.
     Clock,
     /// Clocks that run too fast or too slow, including the monotonic clock.
     Rate,
-    /// Failing or slow syncs.
+    /// Failing, slow or hung syncs.
     Fsync,
     /// Full disks.
     Full,
@@ -99,7 +99,9 @@ impl Fault {
     /// Returns the family that this fault belongs to.
     pub fn family(&self) -> Family {
         match self {
-            Fault::Kill(_) | Fault::KillAll | Fault::Pause(_) => Family::Process,
+            Fault::Kill(_) | Fault::KillAll | Fault::Pause(_) | Fault::StderrBlock(_) => {
+                Family::Process
+            }
             Fault::Partition(_)
             | Fault::OneWay { .. }
             | Fault::Block { .. }
@@ -108,10 +110,10 @@ impl Fault {
             | Fault::Delay { .. }
             | Fault::Loss { .. } => Family::Network,
             Fault::Slow { .. } => Family::Slow,
-            Fault::Duplicate { .. } | Fault::Reorder { .. } => Family::Packet,
+            Fault::Duplicate { .. } | Fault::Reorder { .. } | Fault::Mtu { .. } => Family::Packet,
             Fault::Clock { .. } => Family::Clock,
             Fault::Rate { .. } => Family::Rate,
-            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } => Family::Fsync,
+            Fault::FsyncFail(_) | Fault::FsyncSlow { .. } | Fault::FsyncHang(_) => Family::Fsync,
             Fault::DiskFull(_) => Family::Full,
             Fault::PowerCut(_) | Fault::PowerCutAll => Family::Power,
             Fault::Wipe(_) | Fault::Tear { .. } | Fault::Flip { .. } => Family::Damage,

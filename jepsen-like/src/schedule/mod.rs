@@ -29,10 +29,13 @@
 //! | `slow a 64kB/s` | limits the bandwidth of each link from and to the parties, in each direction; 1 kB is 1,000 bytes |
 //! | `duplicate a b 10%` | duplicates this share of the packets between these and other nodes |
 //! | `reorder a b 25% 20ms` | holds back this share of those packets, so that later ones overtake them |
+//! | `mtu a 1200` | drops the packets of more than this many bytes between the node and other nodes |
 //! | `clock a +3600s` | sets the wall clock ahead, or back with `-`; the monotonic clock is unaffected |
 //! | `rate a 150%` | restarts the node with all its clocks running at this speed, and restarts it again at the end |
 //! | `fsync-fail a` | fails the node's syncs with EIO |
 //! | `fsync-slow a 50ms` | delays the node's syncs |
+//! | `fsync-hang a` | holds up the node's syncs until the end |
+//! | `stderr-block a b` | blocks every write to the nodes' standard error |
 //! | `disk-full a` | fills the file system that holds the node's data |
 //! | `power-cut a b` | discards all data that has not reached the disk, and restarts the nodes at the end |
 //! | `power-cut-all` | cuts the power of all nodes simultaneously |
@@ -123,10 +126,13 @@ pub enum Fault {
     Slow { parties: Vec<Party>, kb_per_second: u32 },
     Duplicate { nodes: Vec<NodeRef>, percent: u8 },
     Reorder { nodes: Vec<NodeRef>, percent: u8, ms: u64 },
+    Mtu { node: NodeRef, bytes: u32 },
     Clock { node: NodeRef, ms: i64 },
     Rate { node: NodeRef, percent: u16 },
     FsyncFail(NodeRef),
     FsyncSlow { node: NodeRef, ms: u64 },
+    FsyncHang(NodeRef),
+    StderrBlock(Vec<NodeRef>),
     DiskFull(NodeRef),
     PowerCut(Vec<NodeRef>),
     PowerCutAll,

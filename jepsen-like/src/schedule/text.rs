@@ -77,6 +77,7 @@ impl Display for Fault {
             Fault::Reorder { nodes, percent, ms } => {
                 write!(f, "reorder {} {percent}% {ms}ms", join_words(nodes))
             }
+            Fault::Mtu { node, bytes } => write!(f, "mtu {node} {bytes}"),
             Fault::Clock { node, ms } => {
                 let sign = if *ms < 0 { '-' } else { '+' };
                 write!(f, "clock {node} {sign}{}", format_secs(ms.unsigned_abs()))
@@ -84,6 +85,8 @@ impl Display for Fault {
             Fault::Rate { node, percent } => write!(f, "rate {node} {percent}%"),
             Fault::FsyncFail(node) => write!(f, "fsync-fail {node}"),
             Fault::FsyncSlow { node, ms } => write!(f, "fsync-slow {node} {ms}ms"),
+            Fault::FsyncHang(node) => write!(f, "fsync-hang {node}"),
+            Fault::StderrBlock(nodes) => write!(f, "stderr-block {}", join_words(nodes)),
             Fault::DiskFull(node) => write!(f, "disk-full {node}"),
             Fault::PowerCut(nodes) => write!(f, "power-cut {}", join_words(nodes)),
             Fault::PowerCutAll => f.write_str("power-cut-all"),
@@ -242,6 +245,7 @@ impl FromStr for Fault {
                 percent: parse_percent(percent)?,
                 ms: parse_ms(ms)?,
             }),
+            ["stderr-block", nodes @ ..] => Ok(Fault::StderrBlock(parse_list(nodes)?)),
             ["power-cut", nodes @ ..] => Ok(Fault::PowerCut(parse_list(nodes)?)),
             ["power-cut-all"] => Ok(Fault::PowerCutAll),
             [word, node] => parse_node_fault(word, node.parse(), text),
@@ -271,6 +275,7 @@ fn parse_node_fault(
 ) -> Result<Fault, String> {
     let fault = match word {
         "fsync-fail" => Fault::FsyncFail,
+        "fsync-hang" => Fault::FsyncHang,
         "disk-full" => Fault::DiskFull,
         "leave" => Fault::Leave,
         "transfer" => Fault::Transfer,
@@ -304,6 +309,7 @@ fn parse_node_fault_with_amount(
             Ok(Fault::Rate { node: node?, percent: percent.ok_or_else(invalid)? })
         }
         "fsync-slow" => Ok(Fault::FsyncSlow { node: node?, ms: parse_ms(amount)? }),
+        "mtu" => Ok(Fault::Mtu { node: node?, bytes: number().ok_or_else(invalid)? }),
         "tear" => Ok(Fault::Tear { node: node?, bytes: number().ok_or_else(invalid)? }),
         "flip" => {
             let bits = number().and_then(|bits| u8::try_from(bits).ok()).ok_or_else(invalid)?;

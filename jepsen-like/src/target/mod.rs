@@ -134,6 +134,11 @@ pub trait System: Send + Sync {
         async { None }.boxed()
     }
 
+    /// Returns whether the nodes report their readiness and their role through roost's HTTP API.
+    fn has_readiness(&self) -> bool {
+        false
+    }
+
     /// Returns the zxid and state digest of each node that responds, or `None` if the system has no
     /// digests.
     fn digests<'a>(&'a self, _: &'a [Placement]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
@@ -367,7 +372,8 @@ impl Cluster {
             None => command,
         };
 
-        let process = Process::spawn(command, &place.dir.join("log"))?;
+        let stderr = self.surroundings.get(&node).and_then(|env| env.stderr.as_deref());
+        let process = Process::spawn(command, &place.log(), stderr)?;
         self.pids.lock().unwrap_or_else(PoisonError::into_inner).insert(node, process.pid());
         self.processes.insert(node, process);
         Ok(())
@@ -400,7 +406,7 @@ impl Cluster {
             Some(surroundings) => surroundings.wrap(command),
             None => command,
         };
-        let process = Process::spawn(command, &place.dir.join("log"))?;
+        let process = Process::spawn(command, &place.log(), None)?;
 
         let number = COPY_NODE_OFFSET + node;
         self.pids.lock().unwrap_or_else(PoisonError::into_inner).insert(number, process.pid());

@@ -57,6 +57,11 @@ impl Placement {
         }
     }
 
+    /// Returns the file that receives the node's output.
+    pub fn log(&self) -> PathBuf {
+        self.dir.join("log")
+    }
+
     /// Describes the node as a cluster member for roost's HTTP API.
     pub fn member(&self) -> Member {
         Member {
@@ -89,6 +94,8 @@ pub struct NodeEnv {
     /// The node's own address, at which peers reach it directly. If `None`, the node is on the
     /// loopback interface, behind proxies.
     pub host: Option<Ipv4Addr>,
+    /// A named pipe that receives the node's standard error instead of its log file.
+    pub stderr: Option<PathBuf>,
 }
 
 impl NodeEnv {

@@ -18,12 +18,18 @@ pub struct Process {
 }
 
 impl Process {
-    /// Spawns `command`, appending its output to the file `log`.
-    pub fn spawn(mut command: Command, log: &Path) -> Result<Process, String> {
-        let file = OpenOptions::new().create(true).append(true).open(log);
-        let file = file.map_err(|err| format!("{}: {err}", log.display()))?;
-        let copy = file.try_clone().map_err(|err| format!("{}: {err}", log.display()))?;
-        command.stdin(Stdio::null()).stdout(copy).stderr(file);
+    /// Spawns `command`, appending its output to the file `log`. Its standard error goes to
+    /// `stderr` instead, if that is given.
+    pub fn spawn(
+        mut command: Command,
+        log: &Path,
+        stderr: Option<&Path>,
+    ) -> Result<Process, String> {
+        let open = |path: &Path| {
+            let file = OpenOptions::new().create(true).append(true).open(path);
+            file.map_err(|err| format!("{}: {err}", path.display()))
+        };
+        command.stdin(Stdio::null()).stdout(open(log)?).stderr(open(stderr.unwrap_or(log))?);
 
         let program = command.get_program().to_string_lossy().into_owned();
         let child = command.spawn().map_err(|err| format!("cannot run {program}: {err}"))?;

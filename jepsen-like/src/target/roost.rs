@@ -280,6 +280,10 @@ impl System for Roost {
         .boxed()
     }
 
+    fn has_readiness(&self) -> bool {
+        true
+    }
+
     fn digests<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Option<Vec<(u64, String)>>> {
         async move {
             let mut digests = Vec::new();

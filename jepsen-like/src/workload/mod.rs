@@ -53,7 +53,7 @@ use tokio::time::sleep;
 use crate::client::{Reply, RequestError, TargetClient};
 use crate::clock::Clock;
 use crate::net::Links;
-use crate::target::{Cluster, System};
+use crate::target::{Cluster, Placement, System};
 
 /// How long a client waits for a response.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
@@ -125,6 +125,7 @@ pub struct World {
     /// The session timeout.
     pub timeout_ms: u64,
     system: Arc<dyn System>,
+    places: Vec<Placement>,
     addrs: BTreeMap<(u8, u8), String>,
 }
 
@@ -137,7 +138,8 @@ impl World {
             pairs.map(|(site, node)| ((site, node), cluster.client_addr(site, node))).collect();
         let links = cluster.links().clone();
         let system = Arc::clone(cluster.system());
-        World { clock, seed, links, nodes, end_ms, timeout_ms, system, addrs }
+        let places = cluster.places().to_vec();
+        World { clock, seed, links, nodes, end_ms, timeout_ms, system, places, addrs }
     }
 
     /// Creates connections from `site` to all nodes, starting with the site's own node.

@@ -18,6 +18,9 @@ const FRAMES_MAX: usize = 16_384;
 /// router with a full buffer.
 const QUEUE_US_MAX: u64 = 1_000_000;
 
+/// The size of an Ethernet header, which does not count towards the MTU.
+const HEADER_BYTES: usize = 14;
+
 /// The frames that are in flight through the switch.
 #[derive(Debug)]
 pub(super) struct Exchange {
@@ -60,7 +63,8 @@ impl Exchange {
         self.received += 1;
         let link = self.link(from, to);
         let ends = (End::Node(from), End::Node(to));
-        if link.is_cut {
+        let is_too_large = link.mtu.is_some_and(|mtu| bytes.len() > HEADER_BYTES + mtu as usize);
+        if link.is_cut || is_too_large {
             self.links.update_stats(ends, |tally| tally.held += 1);
             return;
         }
@@ -153,7 +157,7 @@ impl Exchange {
 
 #[cfg(test)]
 mod tests {
-    use super::{Exchange, FRAMES_MAX, HOST};
+    use super::{Exchange, FRAMES_MAX, HEADER_BYTES, HOST};
     use crate::net::{LinkStats, Links};
     use crate::schedule::{End, Fault, Network};
 
@@ -205,6 +209,22 @@ mod tests {
         exchange.push(0, 1, 2, &[1]);
         links.set(network_with(&["partition n1 | rest"]));
         assert_eq!(exchange.pop_due(5_000), None);
+        assert_eq!(links.stats(End::Node(1), End::Node(2)).held, 1);
+    }
+
+    #[test]
+    fn a_wrong_mtu_drops_only_large_packets_on_all_links_of_the_node() {
+        let links = Links::default();
+        links.set(network_with(&["mtu n1 1200"]));
+        let mut exchange = Exchange::new(links.clone());
+        let mut passes = |from, to, packet_bytes: usize| {
+            exchange.push(0, from, to, &vec![0; HEADER_BYTES + packet_bytes]);
+            exchange.pop_due(0).is_some()
+        };
+
+        assert!(passes(1, 2, 1_200) && passes(3, 1, 1_200));
+        assert!(!passes(1, 2, 1_201) && !passes(3, 1, 1_201));
+        assert!(passes(2, 3, 1_500) && passes(1, HOST, 1_500));
         assert_eq!(links.stats(End::Node(1), End::Node(2)).held, 1);
     }
 

@@ -14,6 +14,7 @@
 //!
 //! - *Cut*, *loss*: the frame is dropped. A cut also drops frames that are already in flight.
 //!   Recovery is left to the kernels' TCP.
+//! - *MTU*: a larger frame is dropped without an ICMP message, so the sender never adapts.
 //! - *Low bandwidth*: the frame queues behind earlier ones, and is dropped if the queue is too
 //!   long.
 //! - *Delay, jitter*: the frame is delayed, and later frames wait for it, so the order is kept.

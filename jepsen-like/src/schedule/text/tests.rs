@@ -31,12 +31,15 @@ at 24s for 1s duplicate n1 leader 10%
 at 25s for 1s slow n1 c-leader 64kB/s
 at 26s for 1s reorder follower 25% 20ms
 at 27s for 10s block follower -> n1
+at 28s for 1s mtu leader 1200
+at 29s for 1s fsync-hang follower
+at 30s for 1s stderr-block leader n2
 ";
 
 #[test]
 fn every_fault_round_trips() {
     let schedule: Schedule = ALL.parse().unwrap();
-    assert_eq!(schedule.steps.len(), 27);
+    assert_eq!(schedule.steps.len(), 30);
     assert_eq!(schedule.to_string(), ALL);
 }
 
