@@ -204,13 +204,16 @@ pub fn check_latency<C, R>(
                 .iter()
                 .filter(|write| write.node == node && period_us.contains(&write.start_us))
                 .collect();
+
+            // A node can only be blamed for the time in which its client was trying.
+            let Some(first) = during.first() else { continue };
             let fast = during.windows(FAST_WRITES_MIN).find(|run| run.iter().all(is_fast));
-            let slow_us = fast.map_or(period_us.end, |run| run[0].start_us) - period_us.start;
+            let slow_us = fast.map_or(period_us.end, |run| run[0].start_us) - first.start_us;
 
             worst = worst.max(Some(slow_us));
             if slow_us > FAST_AGAIN_US {
                 violations.push(format!(
-                    "writes through node {node} were still slow {} after `{fault}` started at {}",
+                    "writes through node {node} were slow for {} after `{fault}` started at {}",
                     format_time(slow_us),
                     format_time(period_us.start)
                 ));
@@ -396,6 +399,16 @@ mod tests {
     fn a_slow_leader_may_outlast_a_short_fault() {
         let writes = writes(|second| (5..20).contains(&second));
         assert!(latency(band(5, 20, "loss n1 30%"), &writes).verdict.is_ok());
+    }
+
+    #[test]
+    fn the_time_before_a_client_starts_writing_does_not_count() {
+        let mut writes = writes(|second| second < 40);
+        writes.retain(|write| write.start_us >= 20 * SECOND);
+        assert_eq!(latency(band(5, 40, "loss n1 30%"), &writes).worst, Some(20 * SECOND));
+
+        writes.retain(|write| write.start_us >= 40 * SECOND);
+        assert_eq!(latency(band(5, 40, "loss n1 30%"), &writes).worst, None);
     }
 
     #[test]
