@@ -4,9 +4,9 @@
 //! [`Stage`] records its work in a [`WorkTracker`]. A stage is *stuck* once it has had work for a
 //! while without completing any.
 //!
-//! The watchdog has its own thread, and reads nothing but atomics, so whatever blocks a stage cannot
-//! block the verdict. It does not count the time in which it was not running itself. After a pause
-//! of the whole process, no stage has had a chance to make progress either.
+//! The watchdog has its own thread, and reads nothing but atomics, so whatever blocks a stage
+//! cannot block the verdict. It does not count the time in which it was not running itself. After a
+//! pause of the whole process, no stage has had a chance to make progress either.
 
 use std::fmt;
 use std::io;

@@ -220,12 +220,13 @@ async fn open_half_expired(cluster: &Cluster, node: &Node, timeout_ms: u32) -> S
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_3_after_a_leader_change_every_session_has_its_full_timeout_again() {
+async fn rule_3_after_a_leader_change_a_session_that_is_on_time_has_its_full_timeout_again() {
     const TIMEOUT_MS: u32 = 3_000;
     let cluster = cluster(33).await;
     let leader = cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
     let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
+    assert_eq!(node.sessions().renew(session).await, Ok(true));
 
     let changed_ms = cluster.clock.now_ms();
     cluster.crash(leader, 0).await;
@@ -254,12 +255,13 @@ async fn a_session_that_was_heard_from_by_a_stopping_node_has_its_full_timeout()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rule_5_without_a_quorum_nothing_expires_and_then_every_session_has_its_full_timeout() {
+async fn rule_5_without_a_quorum_nothing_expires_and_then_a_session_that_was_on_time_starts_over() {
     const TIMEOUT_MS: u32 = 2_000;
     let cluster = cluster(35).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
     let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
+    assert_eq!(node.sessions().renew(session).await, Ok(true));
 
     for id in 1..=3 {
         cluster.isolate(id);

@@ -316,6 +316,17 @@ fn a_transfer_hands_over_the_deadlines() {
 }
 
 #[test]
+fn a_session_that_is_on_time_gets_its_full_timeout_after_a_failure() {
+    for (seed, fault) in (1..).zip([Fault::CrashLeader, Fault::IsolateLeader, Fault::LoseQuorum]) {
+        let mut cluster = Cluster::start(seed, 3);
+        cluster.open(12_000, 0);
+        cluster.pass(5_000);
+
+        assert!(cluster.lifetime_under(fault, 2_000, 20_000) >= 12_000, "{fault:?}");
+    }
+}
+
+#[test]
 fn failures_that_repeat_within_the_timeout_do_not_keep_a_dead_session_alive() {
     for (seed, fault) in (1..).zip(FAULTS) {
         let mut cluster = Cluster::start(seed, 3);

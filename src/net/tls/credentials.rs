@@ -257,7 +257,8 @@ pub(super) async fn watch_files(credentials: Weak<NodeCredentials>) {
             }
         }
 
-        // The files may be on a volume that hangs, which must not block a thread that serves clients.
+        // The files may be on a volume that hangs, which must not block a thread that serves
+        // clients.
         let owner = credentials.clone();
         let Ok(read) = tokio::task::spawn_blocking(move || owner.files.read()).await else {
             return;

@@ -9,7 +9,7 @@ use roost_core::api::{
 };
 use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
-use roost_core::types::{ClusterId, ClusterMode, NodeId, Zxid};
+use roost_core::types::{ClusterId, ClusterMode, Error, NodeId, Zxid};
 
 use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
 use crate::services::admin::restart::{Voter, check_relaying, check_restart};
@@ -344,7 +344,7 @@ pub(crate) struct SafeRestart {
 }
 
 /// Succeeds if the cluster would keep accepting writes without this node, like `roost
-/// restart-check`.
+/// restart-check`. Fails with 409 and the reason otherwise.
 #[utoipa::path(get, path = "/v1/cluster/restart-check", tag = "cluster",
     responses((status = 200, description = "This node can be stopped now", body = SafeRestart)))]
 pub(crate) async fn check_own_restart(server: HttpServer) -> HttpResult {
@@ -369,7 +369,7 @@ pub(crate) async fn check_own_restart(server: HttpServer) -> HttpResult {
         }
     };
 
-    let refuse = |why| ServiceError::not_ready(format!("do not stop this node now: {why}"));
+    let refuse = |why| Error::Refused(format!("do not stop this node now: {why}"));
     let zxid = node.local().zxid();
     answer::ok(zxid, &SafeRestart { why: verdict.map_err(refuse)?, zxid: zxid.0 })
 }

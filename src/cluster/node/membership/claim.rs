@@ -28,8 +28,8 @@
 //! The argument counts the voters of the newest membership that the claimant knows, so three rules
 //! extend it to a changing membership. A learner that moves counts itself as a voter, because its
 //! predecessor may have been promoted. A process does not move until it has fetched the latest
-//! membership that any member has committed (`newer_members`). And the leader automatically promotes
-//! only a learner that knows the starts of the running voters.
+//! membership that any member has committed (`newer_members`). And the leader automatically
+//! promotes only a learner that knows the starts of the running voters.
 //!
 //! One case remains indistinguishable from a restart: an operator stops a node and starts an old
 //! copy at the same address while all members that know better are down, or have joined since the

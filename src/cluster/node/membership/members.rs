@@ -321,7 +321,7 @@ impl NodeCluster<'_> {
             return Some(self.join_obstacle().or_else(warning).unwrap_or(UNINITIALIZED.into()));
         }
         if let Some(stuck) = self.node.stuck() {
-            return Some(format!("node {} is {stuck}", self.node.id()));
+            return Some(format!("node {}, which was asked, is {stuck}", self.node.id()));
         }
         let Some(leader) = self.node.leadership().leader else {
             return Some("there is no leader".to_owned() + &self.empty_members_advice().await);

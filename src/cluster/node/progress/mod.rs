@@ -28,7 +28,7 @@ pub(super) struct ProgressState {
     pub(super) transfer_steps: AtomicU64,
     /// Increases whenever a follower of this node reports that it has received something.
     follower_steps: AtomicU64,
-    backoff: Mutex<succession::Backoff>,
+    backoff: Mutex<succession::ResignationBackoff>,
 }
 
 /// Starts the watchdog, and the tasks that feed it and act on it.

@@ -52,8 +52,8 @@ pub(super) fn receiving_position(node: &Node) -> u64 {
     transfer_position(node) + node.consensus().last_log_index().unwrap_or(0)
 }
 
-/// Returns a number that changes whenever the leader gets closer to a commit. Its own appends do not
-/// count, because it can append without end.
+/// Returns a number that changes whenever the leader gets closer to a commit. Its own appends do
+/// not count, because it can append without end.
 fn commit_position(node: &Node) -> u64 {
     let follower_steps = node.inner.progress.follower_steps.load(Relaxed);
     follower_steps + node.consensus().committed_index().unwrap_or(0)

@@ -46,9 +46,9 @@ pub(super) struct Resignation {
 
 /// For each cause, the time and the streak of the last resignation in the cluster.
 #[derive(Default)]
-pub(super) struct Backoff([(u64, u32); 2]);
+pub(super) struct ResignationBackoff([(u64, u32); 2]);
 
-impl Backoff {
+impl ResignationBackoff {
     pub(super) fn record(&mut self, Resignation { cause, streak }: Resignation, now_ms: u64) {
         self.0[cause as usize] = (now_ms, streak);
     }
@@ -177,9 +177,9 @@ mod tests {
             (Cause::Stuck, [2_500, 2_500, 5_000, 10_000, 20_000]),
             (Cause::Slow, [10_000, 20_000, 40_000, 80_000, 160_000]),
         ] {
-            let mut backoff = Backoff::default();
+            let mut backoff = ResignationBackoff::default();
             let mut now_ms = 0;
-            let wait = |backoff: &Backoff, since_ms: u64| {
+            let wait = |backoff: &ResignationBackoff, since_ms: u64| {
                 let due = |ms| Some((ms, backoff.due(cause, ms, 2_500, since_ms + ms)?));
                 (0..).step_by(500).find_map(due).unwrap()
             };

@@ -2,8 +2,8 @@
 //!
 //! A ZooKeeper client treats anything that it receives as proof that its session, and with it its
 //! locks, will last for another two thirds of the timeout. The leader only promises a full timeout
-//! from the last heartbeat that it has confirmed. So once that heartbeat is a third of a timeout old,
-//! the node must stay silent until a later one has been confirmed.
+//! from the last heartbeat that it has confirmed. So once that heartbeat is a third of a timeout
+//! old, the node must stay silent until a later one has been confirmed.
 
 use roost_core::types::SessionId;
 

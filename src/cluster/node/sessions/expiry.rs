@@ -18,6 +18,10 @@ use crate::peer::CallKind;
 /// How long a session's expiry is postponed to await a probe that a policy requires, in
 /// milliseconds.
 const PROBE_WAIT_MS: u64 = 1_000;
+/// How long the locks of an etcd lease outlast its TTL, in milliseconds. etcd's Go client counts
+/// the TTL from the response to its keep-alive, and compares it with the clock only once per
+/// second.
+const ETCD_LOCK_GRACE_MS: u32 = 1_250;
 /// The number of ticks over which all sessions are scanned for late heartbeats.
 const LATE_SCAN_TICKS: usize = 5;
 /// The minimum number of sessions to scan per tick.
@@ -42,6 +46,12 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
             node.inner.applier.expiry.lock().remove(session);
             continue;
         };
+
+        if may_hold_etcd_lock(&root, session)
+            && node.inner.applier.expiry.lock().extend_once(session, ETCD_LOCK_GRACE_MS, now_ms)
+        {
+            continue;
+        }
 
         if needs_probe(node, &root, session) {
             node.inner.instances.liveness_checks.request([LivenessCheck::Session(session)]);
@@ -73,6 +83,13 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
         // protects one that the next leader has renewed.
         proposer.propose(Op::Expire { session, unless_moved_from, why: silence, term: Some(term) });
     }
+}
+
+/// Returns whether `session` is a lease with etcd keys, and holds something other than instances.
+fn may_hold_etcd_lock(tree: &Tree, session: SessionId) -> bool {
+    session.is_lease()
+        && tree.must_end_on_time(session)
+        && tree.ephemerals(session).any(|path| path.key().is_some())
 }
 
 /// Returns whether a policy requires a probe of the session's provider whose result is still

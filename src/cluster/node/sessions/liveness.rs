@@ -326,8 +326,9 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
             let _ = waiter.send(unknown.binary_search(&session).is_err());
         }
 
-        // The leader may not have applied a new session yet, or may still decide to hold one that it
-        // was closing. Repeat such a heartbeat, because its connection is waiting for the outcome.
+        // The leader may not have applied a new session yet, or may still decide to hold one that
+        // it was closing. Repeat such a heartbeat, because its connection is waiting for the
+        // outcome.
         let root = node.local();
         let repeated = unknown.iter().filter(|session| touched.contains(session));
         for session in repeated.filter(|session| root.session(**session).is_some()) {

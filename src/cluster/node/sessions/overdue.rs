@@ -13,11 +13,12 @@
 //!
 //! Before the leader confirms a heartbeat of a session that may be on a published list, it
 //! *withdraws* the session from a quorum. The next leader only trusts an entry that a whole quorum
-//! still has, and the two quorums overlap. A voter that has restarted, or runs an older version, has
-//! no entries, so it can only make a session live longer.
+//! still has, and the two quorums overlap. A voter that has restarted, or runs an older version,
+//! has no entries, so it can only make a session live longer.
 //!
-//! A list is discarded if that argument may not hold: when the membership has changed, or when there
-//! has been a leader in between that did not collect it and so may not know about withdrawals.
+//! A list is discarded if that argument may not hold: when the membership has changed, or when
+//! there has been a leader in between that did not collect it and so may not know about
+//! withdrawals.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -172,8 +173,8 @@ fn hand_over(node: &Node, term: u64) -> Option<SessionList> {
     })
 }
 
-/// Sends `call` to all voters. Returns the responses once a quorum has sent one, and the others have
-/// had `patience` more. Returns `None` if there is no such quorum.
+/// Sends `call` to all voters. Returns the responses once a quorum has sent one, and the others
+/// have had `patience` more. Returns `None` if there is no such quorum.
 async fn call_quorum(
     node: &Node,
     call: &OverdueCall,

@@ -70,6 +70,8 @@ struct Deadline {
     is_ending: bool,
     /// Whether removal protection holds the session. Cleared by a heartbeat.
     is_postponed: bool,
+    /// Whether [`ExpiryQueue::extend_once`] has moved the deadline. Cleared by a heartbeat.
+    is_extended: bool,
     /// Set if the client has closed its connection. Cleared by a heartbeat.
     disconnect: Option<Disconnect>,
     /// The earliest allowed deadline, which is a full timeout after all deadlines were last
@@ -112,6 +114,7 @@ impl Deadline {
         let entry = Deadline {
             is_closing: is_waiting,
             is_postponed: false,
+            is_extended: false,
             disconnect: None,
             probe_result: None,
             ..self
@@ -362,6 +365,22 @@ impl ExpiryQueue {
                 is_postponed: true,
                 ..*entry
             };
+            true
+        })
+    }
+
+    /// Gives a session that [`ExpiryQueue::expired`] has just returned for the first time another
+    /// `ms`, if its client may have sent heartbeats. Returns whether it did.
+    pub fn extend_once(&mut self, session: SessionId, ms: u32, now_ms: u64) -> bool {
+        let due_ms = self.deadline(ms, now_ms);
+        self.update(session, |entry| {
+            // Before a restart, another leader may have received heartbeats.
+            let was_only_opened = entry.is_heard && entry.source.term == 0;
+            if entry.is_extended || entry.is_ending || entry.is_postponed || was_only_opened {
+                return false;
+            }
+
+            *entry = Deadline { due_ms, is_closing: false, is_extended: true, ..*entry };
             true
         })
     }

@@ -13,8 +13,8 @@ pub const OUTAGE_ALLOWANCE_MS: u32 = 1_000;
 pub type RemainingTime = (SessionId, u32);
 
 impl Deadline {
-    /// Returns whether the session's heartbeat is late with `remaining_ms` left, or it has sent none
-    /// since the deadlines were restarted.
+    /// Returns whether the session's heartbeat is late with `remaining_ms` left, or it has sent
+    /// none since the deadlines were restarted.
     fn is_overdue(&self, remaining_ms: u32) -> bool {
         let silent_ms = u64::from(self.timeout_ms - remaining_ms);
         !self.is_heard || silent_ms * LATE_DENOMINATOR > u64::from(self.timeout_ms) * LATE_NUMERATOR
@@ -56,6 +56,7 @@ impl ExpiryQueue {
                 heard_ms,
                 is_heard: false,
                 is_ending: entry.is_expiring() && is_same_term,
+                is_extended: entry.is_extended && is_same_term,
                 disconnect: None,
                 probe_result: None,
                 floor_ms: deadline_ms.saturating_add(left_out_ms),

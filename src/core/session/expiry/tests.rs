@@ -225,6 +225,25 @@ fn an_unresponsive_session_expires_despite_repeated_restarts() {
 }
 
 #[test]
+fn a_session_that_was_kept_alive_can_be_extended_once_per_heartbeat() {
+    let heartbeat = HeartbeatSource { term: 1, ..HeartbeatSource::default() };
+    let mut queue = ExpiryQueue::new(100, 60_000);
+    queue.insert(S1, 1_000, 0);
+    queue.insert(S2, 1_000, 0);
+    queue.touch_from(heartbeat, S1, 1_000, 0);
+
+    assert_eq!(queue.expired(1_000, 9), [S1, S2]);
+    assert!(queue.extend_once(S1, 500, 1_000) && !queue.extend_once(S2, 500, 1_000));
+    assert!(!queue.is_closing(S1), "a heartbeat can still save the session");
+    assert_eq!(first_expiry(&mut queue, 1_000..3_000), Some(1_500));
+    assert!(!queue.extend_once(S1, 500, 1_500));
+
+    queue.touch_from(heartbeat, S1, 1_000, 2_000);
+    assert_eq!(queue.expired(3_000, 9), [S1]);
+    assert!(queue.extend_once(S1, 500, 3_000));
+}
+
+#[test]
 fn a_stall_only_counts_from_the_last_heartbeat() {
     let mut queue = ExpiryQueue::new(100, 1_000);
     queue.insert(S1, 40_000, 0);

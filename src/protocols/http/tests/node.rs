@@ -259,3 +259,12 @@ async fn admin_commands_are_links_for_browsers_and_json_for_others() {
     assert!(text.contains("<a href=\"/commands/ruok\">ruok</a>"), "{text}");
     assert_eq!(api.get("/commands").await.json()["commands"], json!(["ruok"]));
 }
+
+#[tokio::test]
+async fn the_only_voter_refuses_its_own_restart() {
+    let api = TestApi::new().await;
+    let response = api.get("/v1/cluster/restart-check").await;
+
+    assert_eq!(response.status, 409);
+    assert!(response.json()["message"].as_str().unwrap().contains("0 of 1 voters would remain"));
+}

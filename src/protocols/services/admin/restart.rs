@@ -20,16 +20,18 @@ pub(crate) struct Voter {
 }
 
 impl Voter {
-    /// Returns the reason that the voter cannot be counted on, if there is one.
-    fn problem(&self) -> Option<String> {
-        let Voter { node, lag, is_reachable, stuck } = self;
+    /// Describes why the voter does not work, if it does not.
+    fn failure(&self) -> Option<String> {
+        let Voter { node, is_reachable, stuck, .. } = self;
         if !is_reachable {
             return Some(format!("node {node} is not responding"));
         }
-        if let Some(stuck) = stuck {
-            return Some(format!("node {node} is {stuck}"));
-        }
+        stuck.as_ref().map(|stuck| format!("node {node} is {stuck}"))
+    }
 
+    /// Describes why the voter's log cannot be counted on, if it cannot.
+    fn lag_problem(&self) -> Option<String> {
+        let Voter { node, lag, .. } = self;
         match lag {
             None => Some(format!("the replication lag of node {node} is unknown")),
             Some(lag) if *lag > LAG_MAX => Some(format!("node {node} is {lag} log entries behind")),
@@ -47,17 +49,23 @@ pub(crate) fn check_restart(
     voters: &[Voter],
     obstacle: Option<&str>,
 ) -> Result<String, String> {
-    if let Some(obstacle) = obstacle {
-        return Err(format!("the cluster is not accepting writes: {obstacle}"));
-    }
-
     let (own, others): (Vec<&Voter>, Vec<&Voter>) =
         voters.iter().partition(|voter| voter.node == node);
+
+    // A stuck node cannot tell whether writes succeed or how far the others are. They already do
+    // without it, though, so it only matters that they are running.
+    let is_stuck = own.iter().any(|voter| voter.stuck.is_some());
+    if let Some(obstacle) = obstacle.filter(|_| !is_stuck) {
+        return Err(format!("the cluster is not accepting writes: {obstacle}"));
+    }
     if own.is_empty() {
         return Ok("it is not a voter".to_owned());
     }
 
-    let problems: Vec<String> = others.iter().filter_map(|voter| voter.problem()).collect();
+    let problem = |voter: &&Voter| {
+        if is_stuck { voter.failure() } else { voter.failure().or_else(|| voter.lag_problem()) }
+    };
+    let problems: Vec<String> = others.iter().filter_map(problem).collect();
     let left = others.len() - problems.len();
     let majority = voters.len() / 2 + 1;
     if left >= majority {
@@ -141,7 +149,9 @@ mod tests {
         let all = [voter(1, 0), stuck, voter(3, 0)];
 
         assert!(check_restart(1, &all, None).unwrap_err().starts_with("node 2 is stuck syncing, "));
-        assert_eq!(check_restart(2, &all, None).unwrap(), "2 of 3 voters remain");
+        for obstacle in [None, Some("node 2 is stuck")] {
+            assert_eq!(check_restart(2, &all, obstacle).unwrap(), "2 of 3 voters remain");
+        }
     }
 
     #[test]

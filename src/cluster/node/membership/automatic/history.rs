@@ -29,8 +29,8 @@ fn is_failure(condition: MemberCondition) -> bool {
 }
 
 impl MemberHistory {
-    /// Records a poll, to which the process `start` has responded, if any. Returns the condition that
-    /// the plan should assume, and for how many milliseconds it has held.
+    /// Records a poll, to which the process `start` has responded, if any. Returns the condition
+    /// that the plan should assume, and for how many milliseconds it has held.
     ///
     /// A member has only recovered once it has not failed for `recovery_ms`. One that crashes every
     /// few seconds therefore counts as failing all along.
@@ -78,8 +78,8 @@ mod tests {
     use super::MemberCondition::{Ready, Responding, Silent, Stuck, Unstable};
     use super::*;
 
-    /// Plays one poll per millisecond: a digit is the process that responds, `.` is silence, and `s`
-    /// is a stuck process. Returns the verdict after the last one.
+    /// Plays one poll per millisecond: a digit is the process that responds, `.` is silence, and
+    /// `s` is a stuck process. Returns the verdict after the last one.
     fn play(polls: &str) -> (MemberCondition, u64) {
         let mut history = MemberHistory::default();
         let verdicts = (0..).zip(polls.chars()).map(|(now_ms, poll)| {

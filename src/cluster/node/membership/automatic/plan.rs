@@ -116,16 +116,16 @@ pub(super) fn next_change(
 ) -> Option<PlannedRoleChange> {
     let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.is_voter);
     let spares = learners.iter().copied().filter(|learner| learner.is_ready()).collect();
-    let plan = Plan { policy, leader, voters, spares };
+    let planner = VoterPlanner { policy, leader, voters, spares };
 
     // Optional changes wait until all voters are ready, because a silent one has no known zone.
-    let is_calm = plan.voters.iter().all(|voter| voter.is_ready());
-    let adjustment = if is_calm { plan.approach_best_voters() } else { plan.correct_count() };
+    let is_calm = planner.voters.iter().all(|voter| voter.is_ready());
+    let adjustment = if is_calm { planner.approach_best_voters() } else { planner.correct_count() };
 
     let removal = learners.iter().find_map(|learner| {
         Some((RoleChange::Remove(learner.id), learner.loss(policy.remove_after_ms)?))
     });
-    let mut changes = [plan.demote_lost_voter(), adjustment, removal].into_iter().flatten();
+    let mut changes = [planner.demote_lost_voter(), adjustment, removal].into_iter().flatten();
     changes.find(|(change, _)| keeps_fault_tolerance(members, *change))
 }
 
@@ -150,7 +150,7 @@ fn survives_a_zone(voters: &[&ObservedMember]) -> bool {
     voters.iter().all(|voter| 2 * in_zone(&voter.zone) < voters.len())
 }
 
-struct Plan<'a> {
+struct VoterPlanner<'a> {
     policy: &'a VoterPolicy,
     leader: NodeId,
     voters: Vec<&'a ObservedMember>,
@@ -158,7 +158,7 @@ struct Plan<'a> {
     spares: Vec<&'a ObservedMember>,
 }
 
-impl<'a> Plan<'a> {
+impl<'a> VoterPlanner<'a> {
     fn demote_lost_voter(&self) -> Option<PlannedRoleChange> {
         if self.voters.len() + self.spares.len() <= self.policy.voters_min {
             return None;
@@ -234,8 +234,8 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Returns the largest set of voters that survives the loss of a zone. If there is none, returns
-    /// the largest one that is spread as evenly as possible.
+    /// Returns the largest set of voters that survives the loss of a zone. If there is none,
+    /// returns the largest one that is spread as evenly as possible.
     fn best_voters(&self) -> Vec<&'a ObservedMember> {
         let VoterPolicy { voters_min, voters_max, promote_after_ms, .. } = *self.policy;
         let count = self.voters.len();

@@ -1,8 +1,8 @@
 //! Decides whether a node without a leader has really been removed, and may give up its data.
 //!
-//! A leader with the right cluster id is not enough. Old snapshots of two disks can elect one, which
-//! knows nothing of the nodes that have joined since. The node therefore checks that the leader's
-//! history continues its own.
+//! A leader with the right cluster id is not enough. Old snapshots of two disks can elect one,
+//! which knows nothing of the nodes that have joined since. The node therefore checks that the
+//! leader's history continues its own.
 
 use std::time::Duration;
 
