@@ -171,7 +171,7 @@ documents() {
     # What a reader of README.md pastes, and the examples of the SDK, with the programs that the tests have built.
     beside scripts/readme.sh
     beside scripts/examples.sh
-    command -v promtool >/dev/null && beside promtool test rules tests/monitoring/alerts.yml
+    command -v promtool >/dev/null && beside promtool test rules tests/monitoring/*.yml
     # scripts/clients/install.sh installs it.
     [ -x "$target/clients/go/bin/actionlint" ] && beside "$target/clients/go/bin/actionlint" .github/workflows/*.yml
 }

@@ -56,6 +56,20 @@ groups:
           summary: "The cluster has lost its quorum and cannot accept writes"
           description: "At least half of the voters are down. Start them. If `roost status` shows that all nodes are up, they are rejecting Prometheus: copy `metrics-credential` again."
           console: *console
+      - alert: RoostClusterMissing
+        # No target of the job belongs to a cluster: all nodes are empty, or service discovery has dropped them. A job without targets is
+        # forgotten after a day, unless a rule records `roost_cluster_info:expected` for it, as the Helm chart does. The last clause leaves
+        # out what RoostNoQuorum covers.
+        expr: |
+          count by (job) (last_over_time(roost_node_id[1d]) or roost_cluster_info:expected)
+            unless on (job) roost_cluster_info:last
+            unless on (job) count by (job) (up == 0) >= count by (job) (up) / 2
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.job }} has no cluster: its nodes are gone, or have no data"
+          description: "Start the nodes. If they are running, `roost status` shows what they are waiting for. If all disks are lost, restore a backup."
+          console: *console
       - alert: RoostWritesStuck
         expr: min_over_time(roost_writes_waiting[1m]) > 0 and changes(roost_zxid[1m]) == 0
         for: 15s
@@ -334,12 +348,17 @@ groups:
           description: "Run `roost doctor` to see the affected nodes, services or clients, and how to fix the problem."
           console: *console
       - alert: RoostBackupOld
+        # The second clause covers a cluster that existed 50 hours ago, and has never been backed up. Its value is 0.
         expr: |
           time() - max by (job, cluster_id) ((roost_backup_last_seconds > 0) * on (job, instance) group_left (cluster_id) roost_cluster_info) > 50 * 3600
+          or (
+            max by (job, cluster_id) (roost_backup_last_seconds * on (job, instance) group_left (cluster_id) roost_cluster_info) == 0
+              and on (job, cluster_id) last_over_time(roost_cluster_info[1d] offset 50h)
+          )
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The last backup is {{ $value | humanizeDuration }} old"
+          summary: "{{ if $value }}The last backup is {{ $value | humanizeDuration }} old{{ else }}The cluster has never been backed up{{ end }}"
           description: "Check the job that runs `roost backup`."
           console: *console
       - alert: RoostMemoryAlmostFull

@@ -405,7 +405,7 @@ tests:
               summary: The TLS certificate of a expires in 10d 0h 0m 0s
               description: Replace the certificate files; the node reloads them without a restart (docs/SECURITY.md).
               console: ""
-      # Without any backup there is no alert: `roost doctor` says so.
+      # A new cluster has 50 hours for its first backup.
       - {eval_time: 10m, alertname: RoostBackupOld}
   - name: a planned upgrade restarts each node once
     interval: 15s
