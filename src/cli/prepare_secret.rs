@@ -4,6 +4,7 @@
 //! therefore contains no random values, and the Secret outlives the release, as the volumes do.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
@@ -52,6 +53,9 @@ pub struct PrepareSecretArgs {
     /// certificate is issued.
     #[arg(long = "name", value_name = "NAME", value_parser = check_name)]
     names: Vec<String>,
+    /// File with the administrator's NAME:PASSWORD, which replaces the Secret's `login`.
+    #[arg(long, value_name = "FILE")]
+    login_file: Option<PathBuf>,
 }
 
 pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -61,6 +65,12 @@ pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Re
 
     let before = decode(&object);
     let mut entries = before.clone();
+    if let Some(path) = &args.login_file {
+        let login = std::fs::read_to_string(path)
+            .map_err(|err| local(format!("cannot read {}: {err}", path.display())))?;
+        entries.insert("login".to_owned(), login);
+    }
+
     complete(&mut entries, &args.names).map_err(|err| local(format!("Secret {name}: {err}")))?;
     entries.retain(|key, value| before.get(key) != Some(&*value));
 
