@@ -5,3 +5,6 @@ cd "$(dirname "$0")/.."
 
 cargo clippy --fix --allow-dirty --allow-staged --all-targets
 cargo fmt
+
+# The chart needs a copy, because some tools drop symbolic links when they package it.
+cp config/monitoring/prometheus-rules.yml packaging/helm/roost/

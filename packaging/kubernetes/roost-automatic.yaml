@@ -62,8 +62,8 @@ spec:
   selector:
     app: "roost"
   ports:
-    - {name: http, port: 8081, protocol: TCP}
-    - {name: zookeeper, port: 2181, protocol: TCP}
+    - {name: http, port: 8081, protocol: TCP, appProtocol: https}
+    - {name: zookeeper, port: 2181, protocol: TCP, appProtocol: tls}
 ---
 # The address for stale reads, which also work without a quorum: any node at all.
 apiVersion: v1
@@ -78,8 +78,8 @@ spec:
   selector:
     app: "roost"
   ports:
-    - {name: http, port: 8081, protocol: TCP}
-    - {name: zookeeper, port: 2181, protocol: TCP}
+    - {name: http, port: 8081, protocol: TCP, appProtocol: https}
+    - {name: zookeeper, port: 2181, protocol: TCP, appProtocol: tls}
 ---
 # The names by which the nodes find each other. They must resolve before the nodes are ready.
 apiVersion: v1
@@ -95,9 +95,24 @@ spec:
   selector:
     app: "roost"
   ports:
-    - {name: http, port: 8081, protocol: TCP}
-    - {name: zookeeper, port: 2181, protocol: TCP}
-    - {name: peer, port: 7081, protocol: TCP}
+    - {name: http, port: 8081, protocol: TCP, appProtocol: https}
+    - {name: zookeeper, port: 2181, protocol: TCP, appProtocol: tls}
+    - {name: peer, port: 7081, protocol: TCP, appProtocol: tls}
+---
+# Resolves only while some pod is ready and not terminating. The preStop hook looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: roost-ready
+  labels:
+    app.kubernetes.io/name: roost
+    app.kubernetes.io/instance: "roost"
+spec:
+  clusterIP: None
+  selector:
+    app: "roost"
+  ports:
+    - {name: http, port: 8081, protocol: TCP, appProtocol: https}
 
 ---
 apiVersion: apps/v1
@@ -133,7 +148,7 @@ spec:
           type: RuntimeDefault
       automountServiceAccountToken: false
       # After the preStop hook, the node hands over leadership and finishes its requests.
-      terminationGracePeriodSeconds: 125
+      terminationGracePeriodSeconds: 3665
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1
@@ -147,8 +162,8 @@ spec:
           labelSelector:
             matchLabels:
               app: "roost"
-      # The scheduler ignores the preferences above on machines that have no zone label.
       affinity:
+        # The scheduler ignores the preferences above on machines that have no zone label.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -171,13 +186,16 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: ROOST_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: ROOST_ADVERTISE, value: "$(POD_NAME).roost-nodes.$(ROOST_KUBERNETES_NAMESPACE).svc"}
             - {name: ROOST_ENDPOINTS, value: "https://localhost:8081"}
             - {name: ROOST_CA, value: /etc/roost/ca.crt}
             - {name: DRAIN_SECONDS, value: "5"}
-            - {name: WAIT_SECONDS, value: "60"}
+            - {name: WAIT_SECONDS, value: "3600"}
+            - {name: READY_HOST, value: "roost-ready.$(ROOST_KUBERNETES_NAMESPACE).svc"}
             # The configuration is part of the pod, so that a change causes a rolling restart.
             - name: SETTINGS
               value: |
@@ -211,6 +229,12 @@ spec:
               # Merges the secret settings with the chart's, and starts the node. The first line with a key wins.
               set -eu
               umask 077
+
+              # An IPv6 socket also accepts IPv4 connections, but cannot be opened if the machine lacks IPv6.
+              case $POD_IP in
+              *:*) SETTINGS=$(printf '%s\n' "$SETTINGS" | sed 's/\.listen = "0\.0\.0\.0:/.listen = "[::]:/') ;;
+              esac
+
               printf '%s\n' "$SETTINGS" | awk -F ' *=' '!seen[$1]++' /etc/roost/secrets.toml - >/run/roost/node.toml
               exec roost serve --config /run/roost/node.toml
             - sh
@@ -225,17 +249,32 @@ spec:
                     # time, so that pods which terminate together do not count on each other in the check below.
                     sleep $((DRAIN_SECONDS + 2 * ${POD_NAME##*-}))
 
-                    # A node that is not a member has no such file.
-                    node=$(sed 's/.*"node":\([0-9]*\).*/\1/' /var/lib/roost/member) || exit 0
-
-                    # Wait until the others have a quorum without this node, unless the cluster is down anyway.
-                    deadline=$(($(date +%s) + WAIT_SECONDS))
+                    # Wait until the others have a quorum without this node. A node that is not a member has no id.
+                    began=$(date +%s)
+                    last_needed=$began
+                    next_report=$began
                     failures=0
-                    until roost restart-check --node "$node" --timeout 4s; do
+                    while node=$(sed 's/.*"node":\([0-9]*\).*/\1/' /var/lib/roost/member); do
+                        if roost restart-check --node "$node" --timeout 4s; then break; fi
+
+                        # There is nothing to protect if the cluster is down anyway.
                         if roost status --timeout 4s; then failures=0; else failures=$((failures + 1)); fi
-                        if [ "$failures" -ge 2 ] || [ "$(date +%s)" -ge "$deadline" ]; then exit 0; fi
+                        if [ "$failures" -ge 2 ]; then break; fi
+
+                        # If all pods are terminating, as after `helm uninstall`, they would only wait for each other.
+                        now=$(date +%s)
+                        if getent hosts "$READY_HOST"; then last_needed=$now; fi
+                        if [ $((now - last_needed)) -ge 60 ] || [ $((now - began)) -ge "$WAIT_SECONDS" ]; then break; fi
+
+                        # Kubernetes discards a hook's output, so write to the container's log.
+                        if [ "$now" -ge "$next_report" ]; then
+                            next_report=$((now + 60))
+                            echo "$POD_NAME keeps running, because the cluster would lose its quorum without it." \
+                                "Repair or delete the pod that is down: see docs/KUBERNETES.md#upgrade" >>/proc/1/fd/2
+                        fi
                         sleep 1
                     done
+                    exit 0
                   - sh
           ports:
             - {name: http, containerPort: 8081, protocol: TCP}
@@ -246,11 +285,14 @@ spec:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 2
             failureThreshold: 1800
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs must not get the pod's long grace period.
+            terminationGracePeriodSeconds: 60
           # A node that is cut off from the leader leaves the Service. An election is too short for that.
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
@@ -299,7 +341,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: roost-secret-796b8c3a
+  name: roost-secret-a2faed15
   labels:
     app.kubernetes.io/name: roost
     app.kubernetes.io/instance: "roost"
@@ -334,11 +376,29 @@ spec:
           env:
             - name: ROOST_KUBERNETES_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - name: RESET_MESSAGE
+              value: |
+                Refusing to generate a new cluster secret and CA: the cluster exists, but the Secret roost has lost its keys.
+                If a secret operator manages that Secret, give it another one, and set existingSecret (docs/KUBERNETES.md#choose-the-password).
+                Restore your copy of the Secret, or copy the keys back from a running pod, and then upgrade again:
+                kubectl -n $(ROOST_KUBERNETES_NAMESPACE) exec roost-0 -- sh -c 'cd /etc/roost; printf "apiVersion: v1\nkind: Secret\nmetadata: {name: roost}\ndata:\n"; for key in secrets.toml login ca.crt node.crt node.key; do echo "  $key: $(base64 -w0 $key)"; done' | kubectl -n $(ROOST_KUBERNETES_NAMESPACE) apply --server-side --force-conflicts -f -
           resources:
             requests: {cpu: 50m, memory: 64Mi}
             limits: {"memory":"2Gi"}
+          command:
+            - /bin/sh
+            - -c
+            - |
+              # Completes the Secret, unless the cluster exists and something has removed its secret from there.
+              set -eu
+              cd /etc/roost
+              if [ -e record ] && [ -e login ] && ! grep -qs '^ *cluster\.secret *=' secrets.toml; then
+                  printf '%s\n' "$RESET_MESSAGE" >&2
+                  exit 1
+              fi
+              exec roost prepare-secret "$@"
+            - sh
           args:
-            - prepare-secret
             - roost
             - "--name=roost.$(ROOST_KUBERNETES_NAMESPACE).svc"
             - "--name=roost.$(ROOST_KUBERNETES_NAMESPACE).svc.cluster.local"
@@ -353,12 +413,26 @@ spec:
             - "--name=roost-stale"
             - "--name=roost-stale.$(ROOST_KUBERNETES_NAMESPACE)"
             - "--name=localhost"
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/roost, readOnly: true}
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - configMap: {name: roost-record, optional: true, items: [{key: record, path: record}]}
+              - secret:
+                  name: roost
+                  optional: true
+                  items:
+                    - {key: secrets.toml, path: secrets.toml}
+                    - {key: login, path: login}
 ---
 # Creates the cluster, unless it exists or the record shows that it once existed.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: roost-init-796b8c3a
+  name: roost-init-a2faed15
   labels:
     app.kubernetes.io/name: roost
     app.kubernetes.io/instance: "roost"

@@ -1,5 +1,12 @@
 # docs/KUBERNETES.md explains how to install and operate this chart.
 
+# As a subchart, this can be the `condition` of the dependency. The chart itself ignores it.
+enabled: true
+
+# The name of the StatefulSet, and the prefix of all other names. Empty selects the release's name.
+# It cannot be changed after the installation.
+fullnameOverride: ""
+
 # The image that you have built from packaging/container/Dockerfile.
 image:
   repository: roost
@@ -24,6 +31,16 @@ protocols:
   nacos: {enabled: false, port: 8848}
   dns: {enabled: false, port: 8600}
   xds: {enabled: false, port: 18000}
+
+# The Service for clients. With the type NodePort or LoadBalancer, also set `tls.extraNames`.
+service:
+  # Empty selects ClusterIP.
+  type: ""
+  annotations: {}
+
+# A Secret of your own with the administrator's NAME:PASSWORD under the key `login`. The chart never
+# writes to it. Empty generates a password. Needs roost 0.8.0 or later.
+existingSecret: ""
 
 # Additional settings from docs/CONFIGURATION.md, by section, such as `zk: {tls: optional}`.
 config: {}
@@ -63,7 +80,7 @@ shutdown:
   # The minimum time for which a terminating pod keeps serving, while proxies stop routing to it.
   drainSeconds: 5
   # The maximum time for which it then waits until the others have a quorum without it.
-  waitSeconds: 60
+  waitSeconds: 3600
 
 # These objects need the Prometheus Operator.
 monitoring:
@@ -89,11 +106,17 @@ restore:
   # For an encrypted backup, the Secret that holds the private key under the name `identity`.
   identitySecret: ""
 
+# These apply to the nodes. A `podAntiAffinity` replaces the chart's own.
+affinity: {}
+extraEnv: []
+
 # These apply to the nodes and to the Jobs.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 podAnnotations: {}
+podLabels: {}
+# On OpenShift, set runAsUser, runAsGroup and fsGroup to null.
 podSecurityContext:
   runAsNonRoot: true
   runAsUser: 10001

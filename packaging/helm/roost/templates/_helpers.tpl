@@ -1,9 +1,10 @@
 {{/* The name of the StatefulSet, and the prefix of all other names. */}}
 {{- define "roost.name" -}}
-{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" .Release.Name) }}
-{{- fail "the release name must start with a letter, and consist of at most 40 lowercase letters, digits and dashes" }}
+{{- $name := .Values.fullnameOverride | default .Release.Name }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,39}$" $name) }}
+{{- fail "the release name, or fullnameOverride, must start with a letter, and consist of at most 40 lowercase letters, digits and dashes" }}
 {{- end }}
-{{- .Release.Name }}
+{{- $name }}
 {{- end }}
 
 {{/* The kubelet expands the namespace, so that the plain manifest works in any namespace. */}}
@@ -39,18 +40,37 @@ app: {{ include "roost.name" . | quote }}
 {{- concat $names (list "localhost") .root.Values.tls.extraNames | uniq | toJson }}
 {{- end }}
 
+{{/* Without an appProtocol, a service mesh guesses from a port's name, and takes `http` for plain text. */}}
+{{- define "roost.appProtocol" -}}
+{{- $mode := dig .section "tls" "required" (.root.Values.config | default dict) }}
+{{- if has $mode (list "optional" "off" false) }}tcp{{ else if eq .section "http" }}https{{ else }}tls{{ end }}
+{{- end }}
+
+{{- define "roost.dnsPorts" -}}
+- {name: dns, port: {{ .Values.protocols.dns.port }}, protocol: TCP}
+- {name: dns-udp, port: {{ .Values.protocols.dns.port }}, protocol: UDP}
+{{- end }}
+
 {{/* The ports for clients, in the form that a Service lists them. */}}
 {{- define "roost.ports" -}}
-- {name: http, port: 8081, protocol: TCP}
+- {name: http, port: 8081, protocol: TCP, appProtocol: {{ include "roost.appProtocol" (dict "root" . "section" "http") }}}
 {{- range $name, $protocol := .Values.protocols }}
-{{- if $protocol.enabled }}
-- {name: {{ $name }}, port: {{ $protocol.port }}, protocol: TCP}
+{{- if and $protocol.enabled (eq $name "dns") }}
+{{ include "roost.dnsPorts" $ }}
+{{- else if $protocol.enabled }}
+{{- $appProtocol := include "roost.appProtocol" (dict "root" $ "section" ($name | replace "zookeeper" "zk")) }}
+- {name: {{ $name }}, port: {{ $protocol.port }}, protocol: TCP, appProtocol: {{ $appProtocol }}}
 {{- if eq $name "nacos" }}
-- {name: nacos-grpc, port: {{ add $protocol.port 1000 }}, protocol: TCP}
-{{- else if eq $name "dns" }}
-- {name: dns-udp, port: {{ $protocol.port }}, protocol: UDP}
+- {name: nacos-grpc, port: {{ add $protocol.port 1000 }}, protocol: TCP, appProtocol: {{ $appProtocol }}}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- end }}
+
+{{/* The same ports, in the form that a container lists them. */}}
+{{- define "roost.containerPorts" -}}
+{{- range include "roost.ports" . | fromYamlArray }}
+- {name: {{ .name }}, containerPort: {{ .port }}, protocol: {{ .protocol }}}
 {{- end }}
 {{- end }}
 
@@ -78,6 +98,13 @@ tls:
 {{- $defaults := include "roost.defaultSettings" . | fromYaml }}
 {{- range $section, $settings := mergeOverwrite $defaults .Values.config }}
 {{- range $key, $value := $settings }}
+{{- /* YAML reads an unquoted `off` as false. */}}
+{{- if and (has $key (list "tls" "filter")) (eq (toJson $value) "false") }}
+{{- $value = "off" }}
+{{- end }}
+{{- if and (eq $section "http") (eq $key "tls") (eq (toString $value) "off") }}
+{{- fail "config.http.tls cannot be off, because the probes and the Jobs use TLS: use optional to allow plain text" }}
+{{- end }}
 {{- if not (kindIs "invalid" $value) }}
 {{ $section }}.{{ $key }} = {{ toRawJson $value }}
 {{- end }}
@@ -91,6 +118,9 @@ tls:
 annotations: {{- toYaml . | nindent 2 }}
 {{ end -}}
 labels: {{- include "roost.labels" . | nindent 2 }}
+{{- range $key, $value := .Values.podLabels }}
+  {{ quote $key }}: {{ quote $value }}
+{{- end }}
 {{- end }}
 
 {{/* The fields that every pod has. */}}
@@ -138,4 +168,12 @@ command:
   - -c
   - | {{- trimPrefix "#!/bin/sh" . | trim | nindent 4 }}
   - sh
+{{- end }}
+
+{{/* The error for a Secret from which the generated keys have disappeared. */}}
+{{- define "roost.resetMessage" -}}
+Refusing to generate a new cluster secret and CA: the cluster exists, but the Secret {{ .name }} has lost its keys.
+If a secret operator manages that Secret, give it another one, and set existingSecret (docs/KUBERNETES.md#choose-the-password).
+Restore your copy of the Secret, or copy the keys back from a running pod, and then upgrade again:
+kubectl -n {{ .namespace }} exec {{ .name }}-0 -- sh -c 'cd /etc/roost; printf "apiVersion: v1\nkind: Secret\nmetadata: {name: {{ .name }}}\ndata:\n"; for key in secrets.toml login ca.crt node.crt node.key; do echo "  $key: $(base64 -w0 $key)"; done' | kubectl -n {{ .namespace }} apply --server-side --force-conflicts -f -
 {{- end }}

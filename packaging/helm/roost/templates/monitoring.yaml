@@ -37,5 +37,16 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   labels: {{- toYaml $labels | nindent 4 }}
-spec: {{- .Files.Get "prometheus-rules.yml" | fromYaml | toYaml | nindent 2 }}
+spec:
+  groups:
+    {{- if .Values.monitoring.podMonitor }}
+    # Keeps RoostClusterMissing firing for as long as the release is installed.
+    - name: roost-release
+      rules:
+        - record: roost_cluster_info:expected
+          expr: vector(1)
+          labels: {job: roost/{{ .Release.Namespace }}/{{ $name }}}
+    {{- end }}
+    {{- $rules := .Files.Get "prometheus-rules.yml" | fromYaml }}
+    {{- required "the chart's file prometheus-rules.yml is missing or invalid" $rules.groups | toYaml | nindent 4 }}
 {{- end }}

@@ -5,7 +5,13 @@ kind: Service
 metadata:
   name: {{ $name }}
   labels: {{- include "roost.labels" . | nindent 4 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{- toYaml . | nindent 4 }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector: {{- include "roost.selector" . | nindent 4 }}
   ports: {{- include "roost.ports" . | nindent 4 }}
 ---
@@ -31,4 +37,29 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "roost.selector" . | nindent 4 }}
   ports: {{- include "roost.ports" . | nindent 4 }}
-    - {name: peer, port: 7081, protocol: TCP}
+    - {name: peer, port: 7081, protocol: TCP, appProtocol: {{ include "roost.appProtocol" (dict "root" . "section" "peer") }}}
+---
+# Resolves only while some pod is ready and not terminating. The preStop hook looks it up.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-ready
+  labels: {{- include "roost.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  selector: {{- include "roost.selector" . | nindent 4 }}
+  ports:
+    - {name: http, port: 8081, protocol: TCP, appProtocol: {{ include "roost.appProtocol" (dict "root" . "section" "http") }}}
+{{- if (.Values.protocols.dns).enabled }}
+---
+# The address for DNS clients. Client-side apply merges ports by their number, so it can create a
+# Service with the same port for TCP and UDP, but cannot add such a pair to an existing one.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}-dns
+  labels: {{- include "roost.labels" . | nindent 4 }}
+spec:
+  selector: {{- include "roost.selector" . | nindent 4 }}
+  ports: {{- include "roost.dnsPorts" . | nindent 4 }}
+{{- end }}

@@ -22,15 +22,40 @@ spec:
       containers:
         - name: secret
           {{- include "roost.container" . | nindent 10 }}
+            - name: RESET_MESSAGE
+              value: | {{- include "roost.resetMessage" (dict "name" $name "namespace" "$(ROOST_KUBERNETES_NAMESPACE)") | nindent 16 }}
           {{- include "roost.jobResources" . | nindent 10 }}
+          {{- include "roost.script" (.Files.Get "prepare-secret.sh") | nindent 10 }}
           args:
-            - prepare-secret
             - {{ $name }}
+            {{- if .Values.existingSecret }}
+            - --login-file=/etc/roost/existing-login
+            {{- end }}
             {{- if not .Values.tls.certManager.enabled }}
             {{- range include "roost.certificateNames" (dict "root" . "namespace" "$(ROOST_KUBERNETES_NAMESPACE)") | fromJsonArray }}
             - {{ print "--name=" . | quote }}
             {{- end }}
             {{- end }}
+          volumeMounts:
+            - {name: secrets, mountPath: /etc/roost, readOnly: true}
+      volumes:
+        - name: secrets
+          projected:
+            defaultMode: 288 # 0440
+            sources:
+              - configMap: {name: {{ $name }}-record, optional: true, items: [{key: record, path: record}]}
+              - secret:
+                  name: {{ $name }}
+                  optional: true
+                  items:
+                    - {key: secrets.toml, path: secrets.toml}
+                    - {key: login, path: login}
+              {{- with .Values.existingSecret }}
+              {{- if eq . $name }}
+              {{- fail (printf "existingSecret cannot be %s, because the chart writes to that Secret: use another name" .) }}
+              {{- end }}
+              - secret: {name: {{ quote . }}, items: [{key: login, path: existing-login}]}
+              {{- end }}
 ---
 # Creates the cluster, unless it exists or the record shows that it once existed.
 apiVersion: batch/v1

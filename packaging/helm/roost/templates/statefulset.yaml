@@ -1,9 +1,4 @@
 {{- $name := include "roost.name" . -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- if gt (sub .spec.replicas $.Values.replicas) 2 }}
-{{- fail (printf "going from %v to %v replicas could remove a majority of the voters: remove at most two at a time" .spec.replicas $.Values.replicas) }}
-{{- end }}
-{{- end -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -40,9 +35,15 @@ spec:
             matchLabels: {{- include "roost.selector" $ | nindent 14 }}
         {{- end }}
         {{- end }}
-      {{- if ne .Values.spread.hosts "none" }}
-      # The scheduler ignores the preferences above on machines that have no zone label.
+      {{- $affinity := .Values.affinity | default dict }}
+      {{- $avoidsHosts := and (ne .Values.spread.hosts "none") (not (hasKey $affinity "podAntiAffinity")) }}
+      {{- if or $affinity $avoidsHosts }}
       affinity:
+        {{- with $affinity }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
+        {{- if $avoidsHosts }}
+        # The scheduler ignores the preferences above on machines that have no zone label.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -50,19 +51,32 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {{- include "roost.selector" . | nindent 20 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: roost
           {{- include "roost.container" . | nindent 10 }}
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: POD_IP
+              valueFrom: {fieldRef: {fieldPath: status.podIP}}
+            {{- $extraNames := list }}
+            {{- range .Values.extraEnv }}
+            {{- $extraNames = append $extraNames .name }}
+            {{- end }}
+            {{- if not (has "ROOST_ZONE" $extraNames) }}
             - name: ROOST_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+            {{- end }}
             - {name: ROOST_ADVERTISE, value: "$(POD_NAME).{{ include "roost.nodesHost" . }}"}
             - {name: ROOST_ENDPOINTS, value: "https://localhost:8081"}
             - {name: ROOST_CA, value: /etc/roost/ca.crt}
             - {name: DRAIN_SECONDS, value: {{ quote .Values.shutdown.drainSeconds }}}
             - {name: WAIT_SECONDS, value: {{ quote .Values.shutdown.waitSeconds }}}
+            - {name: READY_HOST, value: "{{ $name }}-ready.$(ROOST_KUBERNETES_NAMESPACE).svc"}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
             # The configuration is part of the pod, so that a change causes a rolling restart.
             - name: SETTINGS
               value: | {{- include "roost.settings" . | trim | nindent 16 }}
@@ -70,18 +84,21 @@ spec:
           lifecycle:
             preStop:
               exec: {{- include "roost.script" (.Files.Get "pre-stop.sh") | nindent 16 }}
-          ports: {{- include "roost.ports" . | replace "port:" "containerPort:" | nindent 12 }}
+          ports: {{- include "roost.containerPorts" . | trim | nindent 12 }}
             - {name: peer, containerPort: 7081, protocol: TCP}
           # Loading a large state takes time.
           startupProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 2
             failureThreshold: 1800
+            terminationGracePeriodSeconds: 60
           livenessProbe:
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
+            # A node that hangs must not get the pod's long grace period.
+            terminationGracePeriodSeconds: 60
           # A node that is cut off from the leader leaves the Service. An election is too short for that.
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
