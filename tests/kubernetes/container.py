@@ -12,20 +12,22 @@ from pathlib import Path
 
 from control_plane import PORT
 from network import resolver_configuration
-from support import GATEWAY, WORK, Json
+from support import WORK, Json, gateway_for
 
 
 class Container:
     def __init__(self, pod: Json, spec: Json, address: str, directory: Path, volumes: dict[str, Path]) -> None:
         root = directory / f"root-{spec['name']}"
-        image = WORK / "images" / ("released" if spec["image"].endswith(":0.6.0") else "current")
+        tag = spec["image"].rpartition(":")[2]
+        image = WORK / "images" / (tag if tag in ("0.6.0", "0.7.0") else "current")
         mounts = [(Path("/usr"), "/usr", True), (image, "/image", True), (WORK / "dev", "/dev", False)]
         for mount in spec.get("volumeMounts", []):
             mounts.append((volumes[mount["name"]], mount["mountPath"], mount.get("readOnly", False)))
         if not root.exists():
-            create_root(root, pod["metadata"]["namespace"], [target for _, target, _ in mounts])
+            resolver = resolver_configuration(pod["metadata"]["namespace"], gateway_for(address))
+            create_root(root, resolver, [target for _, target, _ in mounts])
 
-        variables = environment(pod, spec)
+        variables = environment(pod, spec, address)
         security = pod["spec"]["securityContext"]
         user = f"{security.get('runAsUser', 10001)}:{security.get('runAsGroup', 10001)}"
         enter = ["chroot", f"--userspec={user}", f"--groups={security.get('fsGroup', '')}", str(root), "env", "-i"]
@@ -43,15 +45,18 @@ class Container:
         self.exec_file = directory / "exec"
         self.exec_file.write_text(f'exec nsenter -t "$(cat {self.pid_file})" -m -n -p {shlex.join(enter)} "$@"\n')
 
-        self.log = directory / "log"
+        # A container's user owns its standard streams, and can therefore open them again.
+        log = directory / "log"
+        os.chown(log, int(user.split(":")[0]), -1)
         isolate = ["nsenter", f"--net=/run/netns/{address}", "unshare", "--mount", "--pid", "--fork", "--kill-child"]
-        self.process = start([*isolate, "sh", "-ec", "\n".join(script)], self.log)
+        self.process = start([*isolate, "sh", "-ec", "\n".join(script)], log)
 
     def is_running(self) -> bool:
         return self.process.poll() is None
 
     def run_hook(self, command: list[str]) -> subprocess.Popen[bytes]:
-        return start(["sh", str(self.exec_file), *command], self.log)
+        # The output of a hook does not appear in the container's log.
+        return start(["sh", str(self.exec_file), *command], Path(os.devnull))
 
     def send(self, signal: int) -> None:
         # The process may have exited, or may not have written its id yet.
@@ -65,7 +70,7 @@ def start(command: list[str], log: Path) -> subprocess.Popen[bytes]:
         return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file, start_new_session=True)
 
 
-def create_root(root: Path, namespace: str, mount_points: list[str]) -> None:
+def create_root(root: Path, resolver: str, mount_points: list[str]) -> None:
     for path in ["/proc", "/tmp", "/etc/alternatives", *mount_points]:
         (root / path.lstrip("/")).mkdir(parents=True, exist_ok=True)
     for name in ["bin", "sbin", "lib", "lib64"]:
@@ -73,20 +78,20 @@ def create_root(root: Path, namespace: str, mount_points: list[str]) -> None:
 
     # The image is based on Debian, whose minimal installation has this awk.
     (root / "etc/alternatives/awk").symlink_to("/usr/bin/mawk")
-    (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
+    (root / "etc/hosts").write_text("127.0.0.1 localhost\n::1 localhost\n")
     (root / "etc/nsswitch.conf").write_text("hosts: files dns\n")
-    (root / "etc/resolv.conf").write_text(resolver_configuration(namespace))
+    (root / "etc/resolv.conf").write_text(resolver)
 
 
-def environment(pod: Json, spec: Json) -> dict[str, str]:
+def environment(pod: Json, spec: Json, address: str) -> dict[str, str]:
     metadata = pod["metadata"]
     fields = {f"metadata.labels['{name}']": value for name, value in metadata.get("labels", {}).items()}
-    fields |= {"metadata.name": metadata["name"], "metadata.namespace": metadata["namespace"]}
+    fields |= {"metadata.name": metadata["name"], "metadata.namespace": metadata["namespace"], "status.podIP": address}
 
     variables = {
         "PATH": "/image:/usr/bin",
         "HOSTNAME": metadata["name"],
-        "KUBERNETES_SERVICE_HOST": GATEWAY,
+        "KUBERNETES_SERVICE_HOST": gateway_for(address),
         "KUBERNETES_SERVICE_PORT": str(PORT),
     }
     for variable in spec.get("env", []):

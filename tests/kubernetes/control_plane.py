@@ -9,7 +9,7 @@ import time
 from contextlib import closing, suppress
 from http.client import HTTPException, HTTPSConnection
 
-from support import GATEWAY, TIMEOUT_S, TOOLS, WORK, Json, issue_certificate, run, spawn, wait_until
+from support import GATEWAY, GATEWAY_V6, TIMEOUT_S, TOOLS, WORK, Json, issue_certificate, run, spawn, wait_until
 
 PORT = 24443
 ETCD_URL = "http://127.0.0.1:24379"
@@ -29,16 +29,17 @@ WATCHED = {
 
 class ControlPlane:
     def __init__(self) -> None:
-        issue_certificate(DIRECTORY, [f"IP:{GATEWAY}"])
+        issue_certificate(DIRECTORY, [f"IP:{GATEWAY}", f"IP:{GATEWAY_V6}"])
         self.tls = ssl.create_default_context(cafile=DIRECTORY / "ca.crt")
         self.token = secrets.token_hex()
         self.write_credentials()
 
         start("etcd", data_dir=DIRECTORY / "etcd", listen_client_urls=ETCD_URL, advertise_client_urls=ETCD_URL,
               listen_peer_urls="http://127.0.0.1:24380")
-        start("kube-apiserver", etcd_servers=ETCD_URL, bind_address=GATEWAY, advertise_address=GATEWAY,
+        start("kube-apiserver", etcd_servers=ETCD_URL, bind_address="0.0.0.0", advertise_address=GATEWAY,
               secure_port=PORT, tls_cert_file=DIRECTORY / "tls.crt", tls_private_key_file=DIRECTORY / "tls.key",
-              token_auth_file=DIRECTORY / "tokens", authorization_mode="RBAC", service_cluster_ip_range="10.89.0.0/16",
+              token_auth_file=DIRECTORY / "tokens", authorization_mode="RBAC",
+              service_cluster_ip_range="10.89.0.0/16,fd00:89::/112",
               service_account_issuer=f"https://{GATEWAY}:{PORT}", service_account_key_file=DIRECTORY / "tls.crt",
               service_account_signing_key_file=DIRECTORY / "tls.key")
         wait_until("the API server is ready", lambda: self.request("GET", "/readyz"))

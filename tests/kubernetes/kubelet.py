@@ -2,6 +2,7 @@
 
 It supports pods with one container, init containers, HTTPS probes, preStop hooks and grace periods.
 It ignores resource limits and placement, and restarts a container without a growing delay.
+An image with the tag `missing` cannot be pulled.
 """
 
 import signal
@@ -34,6 +35,8 @@ class Kubelet:
         self.network = network
         # Every pod that has ever existed, by UID.
         self.pods: dict[str, Pod] = {}
+        # New pods with these names stay pending, as they do during a slow image pull.
+        self.held: set[str] = set()
 
         api.request("POST", "/api/v1/nodes", {"metadata": {"name": NODE}})
         spawn(self.admit_pods)
@@ -42,28 +45,33 @@ class Kubelet:
         while True:
             for manifest in self.api.all("pods"):
                 if manifest["metadata"]["uid"] not in self.pods:
-                    pod = Pod(self.api, self.network, manifest)
+                    pod = Pod(self, manifest)
                     self.pods[pod.uid] = pod
                     spawn(pod.run)
             time.sleep(TICK_S)
 
 
 class Pod:
-    def __init__(self, api: ControlPlane, network: Network, manifest: Json) -> None:
-        self.api = api
-        self.network = network
+    def __init__(self, kubelet: Kubelet, manifest: Json) -> None:
+        self.kubelet = kubelet
+        self.api = kubelet.api
+        self.network = kubelet.network
         self.manifest = manifest
         self.namespace, self.name = key_of(manifest)
         self.uid = manifest["metadata"]["uid"]
         self.spec = manifest["spec"]["containers"][0]
         self.address = ""
         self.is_ready = False
+        self.has_started = False
         self.exit_codes: list[int] = []
+        # The kubelet of a machine that is gone never confirms a deletion.
+        self.is_machine_gone = False
+        self.container: Container | None = None
 
         self.directory = WORK / "pods" / self.uid
         self.directory.mkdir(parents=True)
         (self.directory / "log").touch()
-        self.volumes = Volumes(api, manifest, self.directory)
+        self.volumes = Volumes(self.api, manifest, self.directory)
 
     def log(self) -> str:
         return (self.directory / "log").read_text(errors="replace")
@@ -99,14 +107,27 @@ class Pod:
     def run(self) -> None:
         binding = {"metadata": {"name": self.name, "uid": self.uid}, "target": {"name": NODE}}
         self.wait_for(lambda: self.volumes.has_claims() and self.send("POST", "/binding", binding))
-        if self.wait_for(self.volumes.update):
+        if self.wait_for(self.volumes.update) and self.wait_for(self.has_image):
             self.address = self.network.attach()
             self.run_containers()
             self.network.detach(self.address)
 
+        if self.is_machine_gone:
+            # The node controller would do this.
+            self.report("Running", is_ready=False)
+            return
+
         self.report("Succeeded" if self.exit_codes[-1:] == [0] else "Failed", is_ready=False)
         self.wait_for(self.is_deleted)
         self.send_until_accepted("DELETE", "", {"gracePeriodSeconds": 0, "preconditions": {"uid": self.uid}})
+
+    def has_image(self) -> bool:
+        return not self.spec["image"].endswith(":missing") and self.name not in self.kubelet.held
+
+    def lose_machine(self) -> None:
+        assert self.container
+        self.is_machine_gone = True
+        self.container.send(signal.SIGKILL)
 
     def start(self, spec: Json) -> Container:
         return Container(self.manifest, spec, self.address, self.directory, self.volumes.paths)
@@ -117,8 +138,10 @@ class Pod:
                 return
 
         while not self.is_deleted():
-            self.exit_codes.append(self.supervise(self.start(self.spec)))
-            if self.manifest["spec"]["restartPolicy"] == "Never" or self.is_deleted():
+            self.container = self.start(self.spec)
+            self.exit_codes.append(self.supervise(self.container))
+            self.has_started = False
+            if self.manifest["spec"]["restartPolicy"] == "Never" or self.is_machine_gone or self.is_deleted():
                 return
             self.report("Running", is_ready=False)
             time.sleep(RESTART_DELAY_S)
@@ -127,36 +150,42 @@ class Pod:
         """Waits until the container exits or has been stopped, and returns its exit code."""
         self.report("Running", is_ready="readinessProbe" not in self.spec)
         probes = {kind: Probe(self.spec, kind, self.address) for kind in self.spec if kind.endswith("Probe")}
+        grace_s = self.manifest["spec"]["terminationGracePeriodSeconds"]
 
         while container.is_running() and not self.is_deleted():
             self.volumes.update()
             if "startupProbe" in probes:
                 if probes["startupProbe"].poll():
                     del probes["startupProbe"]
+                    self.has_started = True
+                    self.report("Running", self.is_ready)
             elif "livenessProbe" in probes and probes["livenessProbe"].poll() is False:
+                grace_s = self.spec["livenessProbe"].get("terminationGracePeriodSeconds", grace_s)
                 break
             elif "readinessProbe" in probes and bool(probes["readinessProbe"].poll()) != self.is_ready:
                 self.report("Running", is_ready=not self.is_ready)
             time.sleep(TICK_S)
 
         if container.is_running():
-            self.stop(container)
+            self.stop(container, grace_s)
         return container.process.wait()
 
-    def stop(self, container: Container) -> None:
+    def stop(self, container: Container, grace_s: int) -> None:
         began = time.monotonic()
         if hook := self.spec.get("lifecycle", {}).get("preStop"):
-            self.wait_within_grace_period(container.run_hook(hook["exec"]["command"]), began)
+            self.wait_within_grace_period(container.run_hook(hook["exec"]["command"]), began, grace_s)
 
         container.send(signal.SIGTERM)
-        self.wait_within_grace_period(container.process, began)
+        self.wait_within_grace_period(container.process, began, grace_s)
+
+        # The container's process has changed its user, so it does not die with its parent.
+        container.send(signal.SIGKILL)
         container.process.kill()
 
-    def wait_within_grace_period(self, process: subprocess.Popen[bytes], began: float) -> None:
+    def wait_within_grace_period(self, process: subprocess.Popen[bytes], began: float, grace_s: int) -> None:
         # A second deletion can shorten the grace period.
-        default_s = self.manifest["spec"]["terminationGracePeriodSeconds"]
         while process.poll() is None and (metadata := self.metadata()):
-            if time.monotonic() >= began + metadata.get("deletionGracePeriodSeconds", default_s):
+            if time.monotonic() >= began + metadata.get("deletionGracePeriodSeconds", grace_s):
                 break
             time.sleep(TICK_S)
         spawn(process.wait)
@@ -166,7 +195,7 @@ class Pod:
         now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
         container = {"name": self.spec["name"], "image": self.spec["image"], "ready": is_ready}
         if phase == "Running":
-            container |= {"state": {"running": {}}, "restartCount": len(self.exit_codes)}
+            container |= {"state": {"running": {}}, "started": self.has_started, "restartCount": len(self.exit_codes)}
 
         status = {
             "phase": phase,

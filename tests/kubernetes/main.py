@@ -27,7 +27,7 @@ def prepare_files() -> None:
         (WORK / "dev" / device).touch()
         run("mount", "--bind", f"/dev/{device}", WORK / "dev" / device)
 
-    for image, variable in [("current", "ROOST"), ("released", "ROOST_RELEASED")]:
+    for image, variable in [("current", "ROOST"), ("0.6.0", "ROOST_RELEASED"), ("0.7.0", "ROOST_0_7")]:
         (WORK / "images" / image).mkdir(parents=True)
         if binary := os.environ.get(variable):
             shutil.copyfile(binary, WORK / "images" / image / "roost").chmod(0o755)
@@ -41,7 +41,8 @@ def prepare_files() -> None:
 
 def isolate_environment() -> None:
     """Keeps the tools away from the user's own clusters, caches and proxies."""
-    kept = {name: os.environ[name] for name in ["PATH", "TERM", "KUBERNETES_TOOLS"] if name in os.environ}
+    names = ["PATH", "TERM", "KUBERNETES_TOOLS", "ROOST_CHECKOUT"]
+    kept = {name: os.environ[name] for name in names if name in os.environ}
     os.environ.clear()
     os.environ.update(kept, HOME=str(WORK), KUBECONFIG=str(WORK / "kubeconfig"), PATH=f"{WORK}/bin:{kept['PATH']}")
 

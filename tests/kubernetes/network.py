@@ -1,5 +1,6 @@
 """Stand-ins for the pod network, the cluster's name server and kube-proxy."""
 
+import ipaddress
 import itertools
 import random
 import socket
@@ -9,12 +10,13 @@ from collections import deque
 from pathlib import Path
 
 from control_plane import ControlPlane
-from support import GATEWAY, WORK, run, spawn
+from support import GATEWAY, GATEWAY_V6, WORK, run, spawn
 
 # How long it takes for a change of a Service's endpoints to reach its clients.
 LAG_S = 1
 REFRESH_S = 0.1
-TYPE_A = b"\0\1"
+# The type of a DNS record, by the length of its address.
+RECORD_TYPES = {4: b"\0\x01", 16: b"\0\x1c"}
 NXDOMAIN = 3
 
 
@@ -23,13 +25,18 @@ def create_bridge() -> None:
         link set lo up
         link add pods address 02:00:00:00:00:01 type bridge
         address add {GATEWAY}/16 dev pods
+        address add {GATEWAY_V6}/64 dev pods nodad
         link set pods up
     """)
 
 
-def resolver_configuration(namespace: str) -> str:
+def resolver_configuration(namespace: str, server: str = GATEWAY) -> str:
     search = f"{namespace}.svc.cluster.local svc.cluster.local cluster.local"
-    return f"nameserver {GATEWAY}\nsearch {search}\noptions ndots:5\n"
+    return f"nameserver {server}\nsearch {search}\noptions ndots:5\n"
+
+
+def link_of(address: str) -> str:
+    return address.replace(":", "-")
 
 
 class Network:
@@ -42,24 +49,29 @@ class Network:
         # How long the name server caches a response, including a negative one.
         self.cache_s = 0
         self.cache: dict[str, tuple[float, list[str]]] = {}
+        # Whether new pods get an IPv6 address instead of an IPv4 address.
+        self.is_ipv6 = False
         spawn(self.follow_endpoints)
-        spawn(self.serve_dns)
+        spawn(self.serve_dns, socket.AF_INET, GATEWAY)
+        spawn(self.serve_dns, socket.AF_INET6, GATEWAY_V6)
 
     def attach(self) -> str:
         """Creates a network namespace with a new address, which is also its name."""
         number = next(self.numbers)
-        address = f"10.88.{number // 256}.{number % 256}"
+        address = f"fd00:88::{number:x}" if self.is_ipv6 else f"10.88.{number // 256}.{number % 256}"
+        options = "/64 nodad" if self.is_ipv6 else "/16"
         run("ip", "netns", "add", address)
-        run("ip", "link", "add", address, "up", "master", "pods", "type", "veth", "peer", "eth0", "netns", address)
+        run("ip", "link", "add", link_of(address), "up", "master", "pods", "type", "veth",
+            "peer", "eth0", "netns", address)
         run("ip", "-netns", address, "-batch", "-", stdin=f"""
             link set lo up
-            address add {address}/16 dev eth0
+            address add {address}{options} dev eth0
             link set eth0 up
         """)
         return address
 
     def detach(self, address: str) -> None:
-        run("ip", "link", "delete", address)
+        run("ip", "link", "delete", link_of(address))
 
     def resolve(self, name: str) -> list[str]:
         addresses = self.records.get(name.lower(), [])
@@ -90,9 +102,9 @@ class Network:
                         records[f"{endpoint['hostname']}.{service}"] = endpoint["addresses"]
         return records
 
-    def serve_dns(self) -> None:
-        server = socket.socket(type=socket.SOCK_DGRAM)
-        server.bind((GATEWAY, 53))
+    def serve_dns(self, family: socket.AddressFamily, address: str) -> None:
+        server = socket.socket(family, socket.SOCK_DGRAM)
+        server.bind((address, 53))
         while True:
             query, client = server.recvfrom(512)
             server.sendto(self.respond(query), client)
@@ -106,12 +118,14 @@ class Network:
         question = query[12 : offset + 5]
 
         addresses = self.resolve_with_cache(".".join(labels))
-        answers = addresses if question[-4:-2] == TYPE_A else []
+        record_type = question[-4:-2]
+        packed = [ipaddress.ip_address(address).packed for address in addresses]
+        answers = [address for address in packed if RECORD_TYPES[len(address)] == record_type]
         header = query[:2] + struct.pack("!5H", 0x8580 | (0 if addresses else NXDOMAIN), 1, len(answers), 0, 0)
 
         # Each record points back to the name in the question, and has a TTL of 0.
-        record = struct.pack("!3HIH", 0xC00C, 1, 1, 0, 4)
-        return header + question + b"".join(record + socket.inet_aton(address) for address in answers)
+        records = [struct.pack("!H2sHIH", 0xC00C, record_type, 1, 0, len(address)) + address for address in answers]
+        return header + question + b"".join(records)
 
 
 def use_cluster_dns() -> None:

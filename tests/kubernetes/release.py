@@ -16,6 +16,7 @@ from kubelet import Kubelet, Pod
 from support import TIMEOUT_S, Json, run, spawn, wait_until
 
 CHART = "packaging/helm/roost"
+WAIT = ("--wait", "--wait-for-jobs", f"--timeout={TIMEOUT_S}s")
 WRITE_INTERVAL_S = 0.1
 # The number of writes that must succeed before and after an event.
 WRITES_AROUND = 5
@@ -39,12 +40,12 @@ class Release:
     def helm(self, *args: str) -> str:
         return run("helm", "-n", self.namespace, *args)
 
-    def deploy(self, *values: str, wait: bool = True) -> None:
+    def deploy(self, *values: str, wait: bool = True, chart: str = CHART) -> None:
         """Installs or upgrades the chart."""
         flags = [f"--set={value}" for value in values]
         if wait:
-            flags += ["--wait", "--wait-for-jobs", f"--timeout={TIMEOUT_S}s"]
-        self.helm("upgrade", "--install", "--reset-then-reuse-values", "roost", CHART, *flags)
+            flags += WAIT
+        self.helm("upgrade", "--install", "--reset-then-reuse-values", "roost", chart, *flags)
 
     def uninstall(self) -> None:
         self.helm("uninstall", "roost")
@@ -52,6 +53,8 @@ class Release:
 
     def discard(self) -> None:
         self.kubelet.network.cache_s = 0
+        self.kubelet.network.is_ipv6 = False
+        self.kubelet.held.clear()
         self.kubectl("delete", "statefulsets,cronjobs,jobs,pods", "--all", "--force", "--wait=false")
 
     def history(self) -> list[Pod]:
@@ -60,6 +63,11 @@ class Release:
 
     def pod(self, ordinal: int) -> Pod:
         return [pod for pod in self.history() if pod.name == f"roost-{ordinal}"][-1]
+
+    def wait_for_pods(self) -> None:
+        """Waits until the three pods of a new StatefulSet exist, whether or not they can run."""
+        names = {f"roost-{ordinal}" for ordinal in range(3)}
+        wait_until("the pods exist", lambda: names <= {pod.name for pod in self.history() if not pod.is_deleted()})
 
     def endpoints(self, service: str = "roost") -> list[str]:
         return self.kubelet.network.resolve(f"{service}.{self.namespace}.svc.cluster.local")

@@ -2,13 +2,15 @@
 
 import json
 import re
+import shutil
+import signal
 import socket
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from release import CHART, Release
-from support import TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, wait_until
+from release import CHART, WAIT, Release
+from support import CHECKOUT, TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, wait_until
 
 Scenario = Callable[[Release], None]
 
@@ -16,6 +18,8 @@ MANIFEST = Path("packaging/kubernetes/roost-automatic.yaml")
 RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
+# The commit of version 0.7.0, which was the first one with a chart.
+RELEASED_COMMIT = "1a5b38c"
 
 
 def install(release: Release, *values: str, replicas: int = 3) -> None:
@@ -55,6 +59,36 @@ def spec_of(release: Release, kind: str) -> Json:
     return json.loads(release.kubectl("get", kind, "roost", "-o", "json"))["spec"]
 
 
+def render(*values: str) -> str:
+    return run("helm", "template", "roost", CHART, *[f"--set={value}" for value in values])
+
+
+def released_chart() -> str:
+    directory = WORK / "released"
+    directory.mkdir(exist_ok=True)
+
+    # The test runs as root, and the clone may belong to another user.
+    git = ["git", "-c", f"safe.directory={CHECKOUT}", "-C", CHECKOUT]
+    run(*git, "archive", f"--output={directory}/chart.tar", RELEASED_COMMIT, CHART, "config/monitoring")
+    run("tar", "-xf", directory / "chart.tar", "-C", directory)
+    return str(directory / CHART)
+
+
+def ports_of(release: Release, service: str) -> dict[str, Json]:
+    ports = json.loads(release.kubectl("get", "service", service, "-o", "json"))["spec"]["ports"]
+    return {port["name"]: port for port in ports}
+
+
+def in_namespace(release: Release, script: str) -> str:
+    """Adapts commands from the manual, which assumes that the release's namespace is the current one."""
+    kubectl = f'kubectl() {{ command kubectl -n {release.namespace} "$@"; }}'
+    return f"set -o pipefail\nexport HELM_NAMESPACE={release.namespace}\n{kubectl}\n{script}"
+
+
+def run_script(release: Release, script: str) -> None:
+    run("bash", "-ec", in_namespace(release, script))
+
+
 def invalid_values_are_rejected_by_name(_: Release) -> None:
     run("helm", "lint", "--strict", CHART)
     for value, expected in [
@@ -64,9 +98,249 @@ def invalid_values_are_rejected_by_name(_: Release) -> None:
         ("backup.enabled=true", "backup.claimName"),
         ("restore.file=latest", "backup.claimName"),
         ("tls.certManager.enabled=true", "issuerRef.name"),
+        ("config.zk.tls=true", "/config/zk/tls"),
+        ("config.http.tls=off", "config.http.tls"),
+        ("existingSecret=roost", "existingSecret"),
+        ("fullnameOverride=Roost", "fullnameOverride"),
+        ("podLabels.app=shop", "'app'"),
     ]:
         message = failure_of("helm", "template", "roost", CHART, "--set", value)
         assert expected in message, message
+
+
+def the_chart_contains_the_alert_rules(_: Release) -> None:
+    assert not any(path.is_symlink() for path in Path(CHART).rglob("*")), "some tools drop symbolic links"
+    rules = Path("config/monitoring/prometheus-rules.yml").read_text()
+    assert Path(CHART, "prometheus-rules.yml").read_text() == rules, "the chart's copy is outdated: run scripts/fix.sh"
+
+    rendered = render("monitoring.alerts=true", "monitoring.podMonitor=true")
+    assert re.findall(r"alert: (\w+)", rendered) == re.findall(r"alert: (\w+)", rules)
+    assert "record: roost_cluster_info:expected" in rendered
+
+    incomplete = shutil.copytree(CHART, WORK / "incomplete", ignore=shutil.ignore_patterns("*.yml"))
+    assert "prometheus-rules.yml" in failure_of("helm", "template", incomplete, "--set=monitoring.alerts=true")
+
+
+def an_upgrade_repairs_a_broken_installation(release: Release) -> None:
+    failure_of("helm", "-n", release.namespace, "install", "roost", CHART, "--set=image.tag=missing", "--wait",
+               "--timeout=1s")
+    release.wait_for_pods()
+
+    release.deploy("image.tag=latest", "config.raft.typo=1", wait=False)
+    wait_until("all pods crash", lambda: all("raft.typo" in release.pod(ordinal).log() for ordinal in range(3)))
+
+    install(release, "config.raft.typo=null")
+    release.write()
+
+
+def an_upgrade_repairs_a_release_that_is_already_stuck(release: Release) -> None:
+    release.deploy("image.tag=missing", wait=False, chart=released_chart())
+    release.wait_for_pods()
+    release.deploy("image.tag=0.7.0", wait=False, chart=released_chart())
+    wait_until("one pod has the corrected image", lambda: release.pod(2).has_started)
+    assert not release.pod(0).address and not release.pod(1).address
+
+    upgrade, _ = commands_in_manual("Correct a failed installation")
+    run_script(release, upgrade)
+    release.wait_for_voters(3)
+    release.write()
+
+
+def an_upgrade_repairs_a_broken_reinstallation(release: Release) -> None:
+    install(release, "shutdown.drainSeconds=0", "shutdown.waitSeconds=1")
+    release.write()
+    release.uninstall()
+
+    release.deploy("image.tag=missing", wait=False)
+    release.wait_for_pods()
+    install(release, "image.tag=latest")
+    assert not release.missing_writes()
+
+
+def deleting_the_pods_repairs_a_broken_manifest(release: Release) -> None:
+    release.kubectl("apply", "-f", "-", stdin=render("image.tag=missing"))
+    release.wait_for_pods()
+    release.kubectl("apply", "-f", "-", stdin=render())
+
+    _, repair = commands_in_manual("Correct a failed installation")
+    run_script(release, repair)
+    release.wait_for_voters(3)
+
+
+def the_released_chart_upgrades_in_place(release: Release) -> None:
+    # Helm 3 applies on the client side, and Helm 4 keeps doing so for such a release.
+    release.helm("install", "roost", released_chart(), "--server-side=false", *WAIT,
+                 "--set=image.tag=0.7.0,protocols.dns.enabled=true")
+    release.wait_for_voters(3)
+
+    def identity() -> list[object]:
+        secrets = [release.secret(key) for key in ["ca.crt", "login", "secrets.toml"]]
+        return [release.cluster()["cluster_id"], release.voters(), *secrets]
+
+    before = identity()
+    old_pods = [release.pod(ordinal) for ordinal in range(3)]
+    with release.writing():
+        # With this flag, the values that the chart has gained since then have no defaults.
+        release.helm("upgrade", "roost", CHART, "--reuse-values", "--set=image.tag=next", *WAIT)
+        wait_for_rollout(release)
+        release.wait_for_voters(3)
+
+    assert [pod.exit_codes for pod in old_pods] == [[0], [0], [0]]
+    assert identity() == before
+    protocols = {name: port.get("appProtocol") for name, port in ports_of(release, "roost").items()}
+    assert protocols == {"http": "https", "zookeeper": "tls", "dns": None, "dns-udp": None}, protocols
+
+    rename = ["helm", "-n", release.namespace, "upgrade", "roost", CHART, "--set=fullnameOverride=other"]
+    assert "with an empty one" in failure_of(*rename)
+
+
+def dns_can_be_enabled_with_client_side_apply(release: Release) -> None:
+    for is_enabled in ["false", "true"]:
+        release.kubectl("apply", "-f", "-", stdin=render("image.tag=missing", f"protocols.dns.enabled={is_enabled}"))
+
+    ports = {(port["protocol"], port["targetPort"]) for port in ports_of(release, "roost-dns").values()}
+    assert ports == {("TCP", 8600), ("UDP", 8600)}, ports
+
+
+def a_subchart_runs_on_ipv6_with_any_user(release: Release) -> None:
+    parent = WORK / "shop"
+    shutil.copytree(CHART, parent / "charts/roost")
+    dependency = {"name": "roost", "version": "*", "condition": "roost.enabled"}
+    chart = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": [dependency]}
+    (parent / "Chart.yaml").write_text(json.dumps(chart))
+    (parent / "values.yaml").write_text("""
+        roost:
+          enabled: true
+          fullnameOverride: roost
+          config: {zk: {tls: off}}
+          podLabels: {team: shop}
+          podSecurityContext: {runAsUser: 1000680000, runAsGroup: 0, fsGroup: 1000680000}
+          extraEnv: [{name: ROOST_ZONE, value: east}]
+          service: {type: NodePort, annotations: {owner: shop}}
+          affinity:
+            nodeAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+                - {weight: 1, preference: {matchExpressions: [{key: ssd, operator: Exists}]}}
+    """)
+    assert "StatefulSet" not in run("helm", "template", "shop", parent, "--set=roost.enabled=false")
+
+    release.kubelet.network.is_ipv6 = True
+    release.helm("install", "shop", str(parent))
+
+    # In an IPv6 cluster, Services would have this family by default.
+    for service in ["roost", "roost-nodes"]:
+        release.kubectl("patch", "service", service, "-p", '{"spec": {"ipFamilyPolicy": "RequireDualStack"}}')
+    release.wait_for_voters(3)
+    release.write()
+    assert not release.missing_writes()
+
+    pod = release.pod(0)
+    with socket.create_connection((pod.address, 2181), timeout=TIMEOUT_S) as plain:
+        plain.sendall(b"ruok")
+        assert plain.recv(4) == b"imok"
+    assert ports_of(release, "roost")["zookeeper"]["appProtocol"] == "tcp"
+
+    assert pod.manifest["metadata"]["labels"]["team"] == "shop"
+    assert pod.manifest["spec"]["affinity"].keys() == {"nodeAffinity", "podAntiAffinity"}
+    assert release.kubectl("exec", "roost-0", "--", "printenv", "ROOST_ZONE") == "east\n"
+    service = json.loads(release.kubectl("get", "service", "roost", "-o", "json"))
+    assert (service["spec"]["type"], service["metadata"]["annotations"]["owner"]) == ("NodePort", "shop")
+
+
+def a_reset_secret_is_not_generated_again(release: Release) -> None:
+    install(release)
+    before = [release.secret(key) for key in ["ca.crt", "metrics-credential"]]
+    login = json.loads(release.kubectl("get", "secret", "roost", "-o", "json"))["data"]["login"]
+    reset = [{"op": "replace", "path": "/data", "value": {"login": login}}]
+    release.kubectl("patch", "secret", "roost", "--type=json", "-p", json.dumps(reset))
+
+    upgrade = ["helm", "-n", release.namespace, "upgrade", "roost", CHART]
+    refusal = failure_of(*upgrade)
+    repair = refusal[refusal.index("kubectl -n") :].splitlines()[0]
+
+    # A rendered manifest cannot look at the Secret, so its Job has to refuse.
+    # Any changed value gives the Jobs new names.
+    jobs = run("helm", "template", "roost", CHART, "--set=backup.keep=1", "--show-only=templates/setup-jobs.yaml")
+    release.kubectl("apply", "-f", "-", stdin=jobs)
+    wait_until("the Job refuses", lambda: any(pod.exit_codes and repair in pod.log() for pod in release.history()))
+    assert json.loads(release.kubectl("get", "secret", "roost", "-o", "json"))["data"] == {"login": login}
+
+    run_script(release, repair)
+    release.deploy()
+
+    # The same command repairs a deleted Secret.
+    release.kubectl("delete", "jobs", "--all", "--cascade=foreground")
+    release.kubectl("delete", "secret", "roost")
+    assert repair in failure_of(*upgrade)
+    run_script(release, repair)
+    release.deploy()
+
+    assert [release.secret(key) for key in ["ca.crt", "metrics-credential"]] == before
+    with release.writing():
+        release.restart(0)
+        release.wait_for_voters(3)
+
+
+def an_existing_secret_sets_the_password(release: Release) -> None:
+    login = "admin:chosen-by-the-operator"
+    release.kubectl("create", "secret", "generic", "roost-login", f"--from-literal=login={login}")
+    untouched = release.kubectl("get", "secret", "roost-login", "-o", "json")
+
+    install(release, "existingSecret=roost-login")
+    assert release.secret("login") == login
+    release.write()
+    assert release.kubectl("get", "secret", "roost-login", "-o", "json") == untouched
+
+
+def an_upgrade_waits_for_a_pod_that_is_down(release: Release) -> None:
+    install(release)
+    with release.writing():
+        release.kubelet.held.add("roost-0")
+        release.kubectl("delete", "pod", "roost-0")
+        needed = release.pod(2)
+        release.deploy("image.tag=next", wait=False)
+
+        # The hook reports once a minute, so the second report shows that it has outlasted the first minute.
+        wait_until("the pod has waited a minute", lambda: needed.log().count("would lose its quorum") >= 2)
+        assert not needed.exit_codes
+
+        release.kubelet.held.clear()
+        wait_for_rollout(release)
+        release.wait_for_voters(3)
+
+    # Pods that all terminate must not wait for each other until `shutdown.waitSeconds` has passed.
+    release.uninstall()
+
+
+def a_node_that_hangs_is_killed(release: Release) -> None:
+    install(release)
+    pod = release.pod(1)
+    assert pod.container
+    pod.container.send(signal.SIGSTOP)
+
+    wait_until("the container is killed", lambda: pod.exit_codes)
+    release.wait_for_voters(3)
+
+
+def a_node_is_replaced_after_its_machine_is_gone(release: Release) -> None:
+    install(release)
+    nodes = {pod: node for node, pod in release.voters().items()}
+    replace, force = commands_in_manual("Replace a node")
+    lost = release.pod(1)
+    lost.lose_machine()
+    wait_until("the pod leaves the Service", lambda: lost.address not in release.endpoints())
+
+    with release.writing():
+        # The check must protect the volume of a node that the quorum now depends on.
+        mistake = replace.replace("--node ID", f"--node {nodes['roost-2']}").replace("roost-1", "roost-2")
+        assert "not safe" in failure_of("bash", "-ec", in_namespace(release, mistake))
+        assert not release.pod(2).is_deleted()
+
+        run_script(release, replace.replace("--node ID", f"--node {nodes['roost-1']}"))
+        assert lost.metadata(), "only a forced deletion removes a pod from a machine that is gone"
+        run_script(release, force)
+        wait_until("the new node votes", lambda: release.voters().keys() - set(nodes.values()))
+        release.wait_for_voters(3)
 
 
 def a_secured_cluster_forms_upgrades_and_replaces_a_volume(release: Release) -> None:
@@ -120,6 +394,10 @@ def check_that_init_refuses(release: Release) -> None:
     for ordinal in range(3):
         address = release.pod(ordinal).address
         assert "status 503" in rejection_of(partial(release.request, "GET", "/readyz", address=address))
+
+        # This is how the alert RoostClusterMissing recognizes an empty node.
+        metrics = release.request("GET", "/metrics", address=address, token=release.secret("metrics-credential"))
+        assert b"\nroost_node_id 0" in metrics and b"\nroost_cluster_info{" not in metrics, metrics
 
 
 def scaling_fails_no_write(release: Release) -> None:
@@ -234,6 +512,12 @@ def two_lost_volumes_need_a_recovery(release: Release) -> None:
         wait_until("no pod is ready", lambda: not release.endpoints())
         release.request("GET", "/v1/znodes/write-0?consistency=stale", address=release.pod(0).address)
 
+        # No pod is ready, but an upgrade must not take the stale reads away.
+        uid = ["get", "statefulset", "roost", "-o", "jsonpath={.metadata.uid}"]
+        before = release.kubectl(*uid)
+        release.deploy(wait=False)
+        assert release.kubectl(*uid) == before
+
         release.kubectl("exec", "roost-0", "--", "roost", "recover", "--config", "/run/roost/node.toml", "--force")
         release.wait_for_voters(3)
 
@@ -331,7 +615,7 @@ def the_released_manifest_upgrades_in_place(release: Release) -> None:
     files = WORK / "cluster"
     host = "roost-0.roost-nodes.default.svc"
     names = f"{host},*.roost-nodes.default.svc,roost,roost.default.svc,localhost"
-    run(WORK / "images/released/roost", "prepare", "--dir", files, names)
+    run(WORK / "images/0.6.0/roost", "prepare", "--dir", files, names)
     release.kubectl("create", "secret", "generic", "roost", f"--from-file={files / host}")
     manifest = RELEASED_MANIFEST.read_text().replace("&image roost", "&image roost:0.6.0")
     release.kubectl("apply", "-f", "-", stdin=manifest)
@@ -367,12 +651,25 @@ def commands_in_manual(heading: str) -> list[str]:
 
 QUICK: list[Scenario] = [
     invalid_values_are_rejected_by_name,
+    the_chart_contains_the_alert_rules,
     a_secured_cluster_forms_upgrades_and_replaces_a_volume,
     reinstalling_never_creates_an_empty_registry,
+    an_upgrade_repairs_a_broken_installation,
+    the_released_chart_upgrades_in_place,
+    dns_can_be_enabled_with_client_side_apply,
+    a_subchart_runs_on_ipv6_with_any_user,
+    an_existing_secret_sets_the_password,
+    a_reset_secret_is_not_generated_again,
 ]
 LONG: list[Scenario] = [
     the_plain_manifest_forms_a_cluster,
     every_switch_works,
+    an_upgrade_repairs_a_broken_reinstallation,
+    deleting_the_pods_repairs_a_broken_manifest,
+    an_upgrade_repairs_a_release_that_is_already_stuck,
+    a_node_that_hangs_is_killed,
+    an_upgrade_waits_for_a_pod_that_is_down,
+    a_node_is_replaced_after_its_machine_is_gone,
     scaling_fails_no_write,
     cached_dns_responses_fail_no_write,
     an_invalid_setting_stops_only_one_pod,

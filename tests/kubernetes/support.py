@@ -17,7 +17,13 @@ WORK = Path("/run/chart-test")
 TOOLS = Path(os.environ["KUBERNETES_TOOLS"])
 # The address of the control plane and the name server, in the test's own network.
 GATEWAY = "10.88.0.1"
+GATEWAY_V6 = "fd00:88::1"
+CHECKOUT = os.environ["ROOST_CHECKOUT"]
 TIMEOUT_S = 180
+
+
+def gateway_for(address: str) -> str:
+    return GATEWAY_V6 if ":" in address else GATEWAY
 
 
 def run(*command: str | Path, stdin: str = "") -> str:

@@ -85,8 +85,13 @@ class Volumes:
             return {reference["path"]: self.token}
 
         name = reference.get("name") or reference["secretName"]
-        data = (self.api.get(f"{kind.lower()}s", self.namespace, name) or {})["data"]
+        data = (self.api.get(f"{kind.lower()}s", self.namespace, name) or {}).get("data", {})
         items = reference.get("items") or [{"key": key, "path": key} for key in data]
+        if reference.get("optional"):
+            items = [item for item in items if item["key"] in data]
+        elif not data:
+            raise KeyError(name)
+
         decode = base64.b64decode if kind == "secret" else str.encode
         return {item["path"]: decode(data[item["key"]]) for item in items}
 
