@@ -114,6 +114,20 @@ groups:
           summary: "Node {{ $labels.from }} cannot reach node {{ $labels.to }} (detour: {{ $labels.detour }})"
           description: "Both nodes are running. Check the firewall rules and routes between their peer ports. `roost doctor` shows the cause."
           console: *console
+      - alert: RoostNodeStuck
+        expr: roost_stage_waiting_seconds > 10
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is stuck {{ $labels.stage }}"
+          description: "The node is running but makes no progress. Restart no other node, and see docs/TROUBLESHOOTING.md#a-node-is-stuck."
+          console: *console
+      - alert: RoostTwoLeaders
+        expr: max by (job, cluster_id) (roost_problems{problem="two_leaders"} * on (job, instance) group_left (cluster_id) roost_cluster_info) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Two clusters with the same id accept writes"
+          description: "One of them was started from old copies of the disks. `roost doctor` names both leaders."
+          console: *console
       - alert: RoostNodeRestartsOften
         expr: resets(roost_log_commits[30m]) > 3
         labels: {severity: warning}
