@@ -391,6 +391,12 @@ pub const POLL_ANSWERED_MS_MAX: u64 = 50_000;
 /// How long an event stream may be idle before it sends a keep-alive comment, in ms. Proxies close
 /// idle connections.
 pub const STREAM_SIGN_MS_MAX: u64 = 10_000;
+/// The shortest keep-alive interval that a client can choose, in ms. A shorter one is raised to
+/// this value.
+pub const STREAM_KEEP_ALIVE_MS_MIN: u64 = 500;
+/// Maximum number of changes to access control lists that a node remembers. The oldest are evicted
+/// first, and a stream that resumes from before them starts with a snapshot.
+pub const ACL_CHANGES_MAX: usize = 4_096;
 /// How long a watch stream may go without a change before it sends its current zxid, in ms.
 pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 

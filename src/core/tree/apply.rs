@@ -281,6 +281,7 @@ impl Tree {
 
         let list = acl_table::intern(&mut self.acls, rules);
         acl_table::release(&mut self.acls, &before);
+        self.record_acl_change(path, before, Arc::clone(&list));
         self.update(path.as_str(), |znode| {
             znode.acl = list;
             znode.aversion = next_version(znode.aversion);

@@ -183,6 +183,7 @@ pub struct Tree {
     policies: Policies,
     /// Derived from the znodes under `/roost/access`.
     access: Access,
+    permission_changes: permissions::changes::PermissionChanges,
     /// The number of providers among the children of each path that has any. Derived from the
     /// ephemeral znodes.
     providers: PathTable<u64>,
@@ -283,6 +284,7 @@ impl Tree {
             quotas: Quotas::new(),
             policies: Policies::default(),
             access: Access::default(),
+            permission_changes: Default::default(),
             providers: PathTable::default(),
             services: Services::default(),
             record_counts: RecordCounts::default(),

@@ -166,6 +166,7 @@ impl Tree {
         self.settings.mode = mode;
         self.rebuild_policies();
         self.revive_unprobed();
+        self.record_rule_change();
 
         // A client that is disconnected now compares `pzxid` to find out whether it has missed a
         // change to the children.

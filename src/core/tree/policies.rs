@@ -31,6 +31,10 @@ impl Tree {
         let Some((kind, _)) = policy::parse_path(path.as_str()) else { return };
         self.reload_policy(path);
 
+        if kind == Kind::Admission {
+            self.record_rule_change();
+        }
+
         if kind == Kind::Removal && self.has(Feature::LocksAreNotInstances) {
             // A removal policy can confirm that the znodes in a folder are instances.
             self.recount_providers();
@@ -146,5 +150,6 @@ impl Tree {
             changed: znode.mzxid,
         });
         self.access.apply(place, record);
+        self.record_rule_change();
     }
 }

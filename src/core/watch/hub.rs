@@ -231,6 +231,20 @@ impl Hub {
         subscriber.source = MessageSource::Lost;
     }
 
+    /// Calls the waker of every subscriber, without releasing delayed messages. Takes
+    /// O(subscribers).
+    pub fn interrupt_all(&self) {
+        for subscriber in self.subscribers.values() {
+            (subscriber.wake)();
+        }
+    }
+
+    /// Returns whether a subscriber has to be woken before it may call [`Hub::take`], because it
+    /// has no messages or they are delayed.
+    pub fn is_waiting(&self, id: SubscriberId) -> bool {
+        self.subscriber(id).is_some_and(|subscriber| !subscriber.signalled)
+    }
+
     /// Returns whether any subscriber watches exactly `target`. Takes O(1).
     pub fn is_watched(&self, target: &Watched) -> bool {
         self.table.contains(target)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use prost::Message;
 
 use roost_cluster::blocking::work_on;
-use roost_cluster::node::{Delivery, Node, Subscription, may_subscribe, reach_of};
+use roost_cluster::node::{Delivery, Node, Subscription, reach_of};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
     AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
@@ -22,6 +22,7 @@ use super::limits::ETCD_CATCH_UP_TXNS_MAX;
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::revision;
 use crate::http_server::grpc::Status;
+use crate::services::discovery::access::may_watch;
 
 /// `Event.EventType` and `WatchCreateRequest.FilterType`, which have the same order.
 pub(super) const PUT: i32 = 0;
@@ -50,6 +51,8 @@ pub(super) struct KeyWatch {
     subscription: Subscription,
     /// The watch has reported all events up to this zxid.
     upto: Zxid,
+    /// Changes of permissions up to this zxid have been taken into account.
+    permissions_checked: Zxid,
     /// Whether the subscription has delivered anything yet.
     has_started: bool,
     /// The latest deletion of a hidden key, which the client already considered deleted.
@@ -89,12 +92,13 @@ impl KeyWatch {
         let subscription =
             subscription.and_then(|sub| sub.with_client(&authority)).map_err(node_error_status)?;
         Ok(KeyWatch {
+            permissions_checked: node.local().zxid(),
             node,
             authority,
             request,
             range,
             root,
-            subscription: subscription.with_every_change(),
+            subscription: subscription.with_every_change().with_permission_changes(),
             upto,
             has_started: false,
             unreported_deletion: None,
@@ -105,9 +109,17 @@ impl KeyWatch {
     pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
         let delivery = self.subscription.next(wait).await?;
         let tree = self.node.local();
-        let path = self.root.as_str();
-        if !may_subscribe(tree.access(), &self.authority, path, reach_of(watch_kind(&self.range))) {
+        if !may_watch(&tree, &self.authority, self.root.as_str(), watch_kind(&self.range)) {
             return Some(WatchUpdate::Denied);
+        }
+
+        // No event can say that a key has been hidden or revealed. After a compaction, the client
+        // reads the range again.
+        let checked = std::mem::replace(&mut self.permissions_checked, tree.zxid());
+        let is_in_range =
+            |path: &ZnodePath| path.key().is_some_and(|key| self.range.contains(&key));
+        if tree.has_readability_changed(checked, &self.authority, is_in_range) {
+            return Some(WatchUpdate::Compacted(tree.last_permission_change()));
         }
 
         let update = match delivery {

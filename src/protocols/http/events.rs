@@ -23,6 +23,8 @@ use super::answer;
 const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
 /// An empty SSE comment, sent as a keep-alive while there are no events. Clients ignore it.
 const KEEP_ALIVE: &[u8] = b":\n\n";
+/// How long a stream may be idle before it sends a keep-alive, unless the client chooses.
+const KEEP_ALIVE_DEFAULT: Duration = Duration::from_millis(STREAM_SIGN_MS_MAX);
 /// How long a client should wait before reconnecting, in ms.
 const RETRY_MS: u64 = 500;
 
@@ -80,15 +82,22 @@ pub(crate) fn stream_events(
     source: impl EventSource,
     stop: CancellationToken,
 ) -> Response {
-    stream_events_with_notices(preamble, source, stream::pending().boxed(), stop)
+    stream_events_with_notices(
+        preamble,
+        source,
+        stream::pending().boxed(),
+        KEEP_ALIVE_DEFAULT,
+        stop,
+    )
 }
 
 /// Like [`stream_events`], but inserts each of `notices` at the next event boundary. The response
-/// also ends when `notices` does.
+/// also ends when `notices` does. A keep-alive is sent whenever it has been idle for `keep_alive`.
 pub(crate) fn stream_events_with_notices(
     preamble: Vec<u8>,
     source: impl EventSource,
     notices: Chunks,
+    keep_alive: Duration,
     stop: CancellationToken,
 ) -> Response {
     let chunks = stream::unfold(Some(source), async |source| {
@@ -97,7 +106,7 @@ pub(crate) fn stream_events_with_notices(
         let has_more = source.write(&mut out).await;
         Some((out, has_more.then_some(source)))
     });
-    event_stream(preamble, chunks.boxed(), notices, stop)
+    event_stream(preamble, chunks.boxed(), notices, keep_alive, stop)
 }
 
 /// Builds an SSE response from `preamble` and `chunks`, and inserts keep-alives while the stream is
@@ -106,6 +115,7 @@ fn event_stream(
     preamble: Vec<u8>,
     chunks: Chunks,
     notices: Chunks,
+    keep_alive: Duration,
     stop: CancellationToken,
 ) -> Response {
     // `select_all` polls `notices` only after it was woken. Otherwise every event would take the
@@ -113,9 +123,9 @@ fn event_stream(
     let notices = stream::select_all([notices]);
 
     let state = (preamble, chunks, notices, stop, true);
-    let chunks = stream::unfold(state, async |state| {
+    let chunks = stream::unfold(state, move |state| async move {
         let (mut out, mut chunks, mut notices, stop, at_boundary) = state;
-        let idle_timer = sleep(Duration::from_millis(STREAM_SIGN_MS_MAX));
+        let idle_timer = sleep(keep_alive);
         tokio::pin!(idle_timer);
 
         // Never stop, or send a notice or a keep-alive, in the middle of an event.
@@ -173,7 +183,14 @@ pub(crate) async fn retry_as_event(response: Response) -> Response {
     append_fmt(&mut text, format_args!("retry: {}\nevent: problem\ndata: ", retry_after_s * 1_000));
     text.extend_from_slice(&error_json);
     text.extend_from_slice(b"\n\n");
-    event_stream(text, stream::empty().boxed(), stream::pending().boxed(), CancellationToken::new())
+    let notices = stream::pending().boxed();
+    event_stream(
+        text,
+        stream::empty().boxed(),
+        notices,
+        KEEP_ALIVE_DEFAULT,
+        CancellationToken::new(),
+    )
 }
 
 #[cfg(test)]
@@ -193,7 +210,13 @@ mod tests {
             Some((chunk.as_bytes().to_vec(), index + 1))
         });
         let notices = stream::pending().boxed();
-        let response = event_stream(Vec::new(), chunks.boxed(), notices, CancellationToken::new());
+        let response = event_stream(
+            Vec::new(),
+            chunks.boxed(),
+            notices,
+            KEEP_ALIVE_DEFAULT,
+            CancellationToken::new(),
+        );
         let body = to_bytes(response.into_body(), 1_000).await.unwrap();
         assert_eq!(body, ":\n\n:\n\ndata: 1\n\ndata: 2\n\n".as_bytes());
     }
@@ -209,7 +232,8 @@ mod tests {
         let chunks = chunks.then(delayed).boxed();
         let notices = stream::iter([(1, "event: stale\n\n")]).then(delayed).boxed();
 
-        let response = event_stream(Vec::new(), chunks, notices, CancellationToken::new());
+        let response =
+            event_stream(Vec::new(), chunks, notices, KEEP_ALIVE_DEFAULT, CancellationToken::new());
         let body = to_bytes(response.into_body(), 1_000).await.unwrap();
         assert_eq!(body, "data: 1\n\nevent: stale\n\n".as_bytes());
     }

@@ -267,7 +267,10 @@ impl<S: Sync> FromRequestParts<S> for LastEventId {
     }
 }
 
-fn header<'a>(headers: &'a HeaderMap, name: &HeaderName) -> Result<Option<&'a str>, ServiceError> {
+pub(super) fn header<'a>(
+    headers: &'a HeaderMap,
+    name: &HeaderName,
+) -> Result<Option<&'a str>, ServiceError> {
     headers.get(name).map(|value| value.to_str().map_err(|_| not_ascii(name))).transpose()
 }
 

@@ -5,13 +5,14 @@ use base64::prelude::BASE64_STANDARD;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
+use roost_core::access::Right;
 use roost_core::api::{
     Done, Encoding, KeyDetail, KeyFolder, KeyList, KeyName, KeySaved, KeyStore, KeysDeleted,
 };
 use roost_core::limits::{PAGE_BYTES_MAX, SEARCHED_BYTES_MAX, SEARCHED_ENTRIES_MAX};
-use roost_core::policy::Reach;
-use roost_core::tree::Tree;
-use roost_core::types::{AclId, ZnodePath, Zxid};
+use roost_core::policy::{self, Reach};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Code, Perms, ZnodePath, Zxid};
 
 use super::search::SearchTerms;
 use super::{
@@ -62,6 +63,10 @@ pub(crate) struct ListKeysParams {
     /// them. Each folder counts as one key towards `limit`.
     #[serde(default)]
     folders: bool,
+    /// Fail with `no_auth` instead of omitting keys that you may not read. Your grants must then
+    /// cover the folder that contains the prefix.
+    #[serde(default)]
+    complete: bool,
     /// The maximum number of keys, from 1 to 10000. Default: 10000.
     limit: Option<usize>,
     /// To get the next page, pass `next` from the previous response.
@@ -77,7 +82,7 @@ pub(crate) async fn list_keys(
     let listing = KeyListing::new(params)?;
     let view = consistency.view(&server).await?;
     long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
-        answer::ok(tree.zxid(), &listing.page(tree, &caller.authority))
+        answer::ok(tree.zxid(), &listing.page(tree, &caller.authority)?)
     })
     .await
 }
@@ -89,6 +94,7 @@ struct KeyListing {
     in_all_namespaces: bool,
     words: Option<SearchTerms>,
     with_values: bool,
+    must_be_complete: bool,
     /// If keys are grouped into folders: the offset from which a `/` in a key ends a folder.
     folders_from: Option<usize>,
     limit: usize,
@@ -97,8 +103,17 @@ struct KeyListing {
 
 impl KeyListing {
     fn new(params: ListKeysParams) -> Result<KeyListing, ServiceError> {
-        let ListKeysParams { store, namespace, prefix, text, values, folders, limit, after } =
-            params;
+        let ListKeysParams {
+            store,
+            namespace,
+            prefix,
+            text,
+            values,
+            folders,
+            complete,
+            limit,
+            after,
+        } = params;
 
         // Only Nacos has namespaces, so naming one selects that store.
         let store = store.or(namespace.is_some().then_some(KeyStore::Nacos));
@@ -120,6 +135,7 @@ impl KeyListing {
             in_all_namespaces: namespace.is_none(),
             words: text.as_deref().map(SearchTerms::new).transpose()?,
             with_values: values,
+            must_be_complete: complete,
             // Many etcd keys start with `/`, which is not worth a folder of its own.
             folders_from: folders.then_some(prefix.len().max(1)),
             limit: read::page_limit(limit)?,
@@ -127,8 +143,14 @@ impl KeyListing {
         })
     }
 
-    fn page(&self, tree: &Tree, authority: &[AclId]) -> KeyList {
+    fn page(&self, tree: &Tree, authority: &[AclId]) -> Result<KeyList, ServiceError> {
         let prefixes = self.prefixes_in(tree);
+        if self.must_be_complete {
+            for prefix in &prefixes {
+                check_prefix_readable(tree, prefix, authority)?;
+            }
+        }
+
         let keys = prefixes.iter().filter_map(|prefix| {
             Some(keys::keys_with_prefix(tree, prefix, self.first_key(prefix)?))
         });
@@ -141,6 +163,9 @@ impl KeyListing {
         let mut scanned = 0;
         while let Some(key) = keys.next() {
             scanned += 1;
+            if self.must_be_complete && !key.is_listed_for(authority) {
+                return Err(hidden_keys_error(tree));
+            }
             if self.matches(&key) && key.is_listed_for(authority) {
                 bytes += self.add_key(&mut page, &key);
             }
@@ -161,7 +186,7 @@ impl KeyListing {
         }
 
         page.next = last.filter(|_| keys.peek().is_some());
-        page
+        Ok(page)
     }
 
     /// Adds a key to `page`, or counts it in its folder. Returns roughly how many bytes that adds.
@@ -232,6 +257,42 @@ impl KeyListing {
         let parts = [key.name.namespace.as_bytes(), &key.name.key, value];
         words.matches(&String::from_utf8_lossy(&parts.join(&b' ')).to_lowercase())
     }
+}
+
+/// Checks that a client may list the folder that contains all keys with `prefix`.
+///
+/// This does not depend on which keys exist. Otherwise a client could guess the names of hidden
+/// keys from the prefixes that fail.
+fn check_prefix_readable(
+    tree: &Tree,
+    prefix: &KeyName,
+    authority: &[AclId],
+) -> Result<(), ServiceError> {
+    let root = prefix.subtree_root()?;
+
+    // No znode is named `*`, so only a pattern that covers all children matches.
+    if !tree.may(authority, &format!("{root}/*"), Right::Read) {
+        return Err(ServiceError::not_permitted(
+            tree,
+            authority,
+            &format!("{root}/**"),
+            Right::Read,
+        ));
+    }
+
+    let mut folders = root.self_and_ancestors().filter_map(|path| tree.get(path));
+    if !folders.all(|folder| permits(folder.acl(), authority, Perms::READ))
+        || !policy::may_subscribe(tree.policies(), root.as_str(), Reach::Znode, authority)
+    {
+        return Err(hidden_keys_error(tree));
+    }
+    Ok(())
+}
+
+fn hidden_keys_error(tree: &Tree) -> ServiceError {
+    let message = "you may not read all keys with this prefix: denied by an access control list or \
+                   a policy";
+    ServiceError::with_message(Code::NoAuth, message).with_zxid(tree.zxid())
 }
 
 fn is_in_folder(name: &KeyName, folder: &KeyFolder) -> bool {

@@ -69,6 +69,7 @@ mod sessions;
 mod sites;
 mod staleness;
 mod stream;
+mod stream_headers;
 mod syntax;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use axum::http::{HeaderValue, Uri};
+use axum::http::{HeaderMap, HeaderValue, Uri};
 use axum::response::Response;
 use futures::{StreamExt, stream};
 use serde_json::json;
@@ -18,6 +18,7 @@ use super::events::{
     EventSource, retry_field, stream_events, stream_events_with_notices, write_event,
 };
 use super::read::{Freshness, read_error};
+use super::stream_headers::StreamHeaders;
 use super::{HttpServer, ReadParams, ServiceError};
 use crate::http_server::parameters;
 
@@ -25,23 +26,27 @@ use crate::http_server::parameters;
 pub(crate) struct Staleness {
     server: HttpServer,
     requested: Option<Freshness>,
+    headers: StreamHeaders,
     is_stale: bool,
 }
 
 impl Staleness {
     /// Waits until this node's state is new enough to start a subscription. `position` is the
-    /// highest zxid from which the client wants to continue.
+    /// highest zxid from which the client wants to continue. It is ignored if `headers` say that it
+    /// is from another cluster.
     ///
     /// On success, the node has reached `position`, or else the cluster has not reached it either.
     /// Fails if that cannot be established, or if the state is stale and may not be served.
     pub(crate) async fn admit(
         server: &HttpServer,
         ReadParams { consistency, min_zxid }: ReadParams,
+        headers: StreamHeaders,
         position: Option<u64>,
     ) -> Result<Staleness, ServiceError> {
         let node = server.node();
+        let position = position.filter(|_| !headers.is_from_other_cluster(server));
         let mut staleness =
-            Staleness { server: server.clone(), requested: consistency, is_stale: false };
+            Staleness { server: server.clone(), requested: consistency, headers, is_stale: false };
 
         // Like a stale read, a stale subscription ignores `min_zxid`.
         let min_zxid = min_zxid.filter(|_| consistency != Some(Freshness::Stale)).map(Zxid);
@@ -82,7 +87,9 @@ impl Staleness {
     /// `roost watch` of version 0.6 exits after a 503, but tries the next node when a stream ends.
     /// It sends no `consistency`, and must keep working in the mode that it was released with.
     pub(crate) fn redirect(server: &HttpServer, params: ReadParams) -> Option<Response> {
-        let staleness = Staleness { server: server.clone(), requested: None, is_stale: true };
+        let headers = StreamHeaders::default();
+        let staleness =
+            Staleness { server: server.clone(), requested: None, headers, is_stale: true };
         let has_state = server.node().read_stale().is_ok();
         if params.consistency.is_some() || !has_state || !staleness.may_be_stale() {
             return None;
@@ -126,9 +133,22 @@ impl Staleness {
         self.is_stale = !self.is_stale;
     }
 
-    /// Adds the headers that say how current the start of `response` is.
-    pub(crate) fn mark(&self, response: Response) -> Response {
-        with_headers(response, self.is_stale, self.reported_age_ms())
+    /// Adds the headers that say how current the start of `response` is, and where it comes from.
+    pub(crate) fn mark(&self, mut response: Response) -> Response {
+        response.headers_mut().extend(self.response_headers());
+        response
+    }
+
+    fn response_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        if self.is_stale {
+            headers.insert(STALE, HeaderValue::from_static("true"));
+        }
+        if let Some(age_ms) = self.reported_age_ms() {
+            headers.insert(AGE_MS, HeaderValue::from(age_ms));
+        }
+        self.headers.confirm(&self.server, &mut headers);
+        headers
     }
 
     /// Returns the value of `Roost-Age-Ms`. As with reads, it is only sent if no quorum was asked.
@@ -140,10 +160,10 @@ impl Staleness {
     /// `current` event whenever that changes. The stream ends after `stale` if the client may not
     /// be served a stale state.
     pub(crate) fn stream(self, mut preamble: Vec<u8>, source: impl EventSource) -> Response {
-        let is_stale = self.is_stale;
-        let age_ms = self.reported_age_ms();
+        let headers = self.response_headers();
+        let keep_alive = self.headers.keep_alive();
         let stop = self.server.stop().clone();
-        if is_stale {
+        if self.is_stale {
             self.write_notice(&mut preamble);
         }
 
@@ -154,8 +174,10 @@ impl Staleness {
             staleness.write_notice(&mut notice);
             Some((notice, staleness))
         });
-        let response = stream_events_with_notices(preamble, source, notices.boxed(), stop);
-        with_headers(response, is_stale, age_ms)
+        let mut response =
+            stream_events_with_notices(preamble, source, notices.boxed(), keep_alive, stop);
+        response.headers_mut().extend(headers);
+        response
     }
 
     /// Writes a `stale` or `current` event. Neither has an ID, because the position does not move.
@@ -173,17 +195,6 @@ impl EventSource for Pause {
         tokio::time::sleep(Duration::from_secs(1)).await;
         false
     }
-}
-
-fn with_headers(mut response: Response, is_stale: bool, age_ms: Option<u64>) -> Response {
-    let headers = response.headers_mut();
-    if is_stale {
-        headers.insert(STALE, HeaderValue::from_static("true"));
-    }
-    if let Some(age_ms) = age_ms {
-        headers.insert(AGE_MS, HeaderValue::from(age_ms));
-    }
-    response
 }
 
 fn not_reached_error(node: &Node) -> ServiceError {

@@ -7,22 +7,36 @@ use std::time::Duration;
 use axum::body::Bytes;
 use serde::Serialize;
 
-use roost_cluster::node::{Delivery, Node, Subscription, may_subscribe, reach_of};
+use roost_cluster::node::{Delivery, Node, ResetReason, Subscription};
 use roost_core::api::Stat;
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid};
+use roost_core::types::{AclId, Code, Event, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
 use super::dto::EncodedData;
 use super::events::{EventSource, append_fmt, append_json, write_progress, write_reset};
 use super::long_reads::{PendingResponse, TooSlow};
+use crate::services::discovery::access::may_watch;
 
 /// The watches and identities of a subscriber, which determine what its stream contains.
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) filters: Vec<Filter>,
     pub(crate) authority: Arc<[AclId]>,
+    /// Changes of permissions up to this zxid have been taken into account.
+    pub(crate) permissions_checked: Zxid,
+}
+
+/// What a subscriber's current permissions mean for a delivery.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Review {
+    /// The delivery can be sent.
+    Deliver,
+    /// Znodes were hidden or revealed. No change reports that, so the client needs a snapshot.
+    Reset,
+    /// A new request for the same watches would be denied.
+    Deny,
 }
 
 impl Viewer {
@@ -32,14 +46,57 @@ impl Viewer {
         self.filters.iter().any(|filter| filter.kind != WatchKind::Children)
     }
 
-    /// Returns whether the client's current grants still allow all of its watches.
-    fn is_permitted(&self, node: &Node) -> bool {
-        let tree = node.local();
-        let access = tree.access();
-        let may_watch = |filter: &Filter| {
-            may_subscribe(access, &self.authority, filter.path.as_str(), reach_of(filter.kind))
+    /// Checks `delivery` against the permissions in `tree`, which is the node's current state.
+    pub(crate) fn review(&mut self, delivery: &Delivery, tree: &Tree) -> Review {
+        // A watched znode can also be created with a list that hides it.
+        let is_hidden = |(_, event): (usize, &Event)| {
+            event.kind == EventKind::Created && !permits(&event.acl, &self.authority, Perms::READ)
         };
-        !access.are_logins_required() || self.filters.iter().all(may_watch)
+        let may_be_denied = match delivery {
+            Delivery::Snapshot { tree, .. } => {
+                self.permissions_checked = tree.zxid();
+                true
+            }
+            Delivery::Messages { messages, .. } => {
+                messages.iter().any(|message| message.events().any(is_hidden))
+            }
+            Delivery::Idle { .. } => false,
+        };
+        if !may_be_denied && tree.last_permission_change() <= self.permissions_checked {
+            return Review::Deliver;
+        }
+
+        let checked = std::mem::replace(&mut self.permissions_checked, tree.zxid());
+        if !self.is_permitted(tree) {
+            Review::Deny
+        } else if self.has_readability_changed(tree, checked) {
+            Review::Reset
+        } else {
+            Review::Deliver
+        }
+    }
+
+    /// Returns whether grants, policies and access control lists allow all of the client's watches.
+    fn is_permitted(&self, tree: &Tree) -> bool {
+        self.filters.iter().all(|filter| {
+            let path = filter.path.as_str();
+            may_watch(tree, &self.authority, path, filter.kind)
+                && tree.readable(path, &self.authority).err() != Some(Code::NoAuth)
+        })
+    }
+
+    /// Returns whether a change to an access control list after `since` has hidden a watched znode
+    /// from the client, or revealed one.
+    pub(crate) fn has_readability_changed(&self, tree: &Tree, since: Zxid) -> bool {
+        tree.has_readability_changed(since, &self.authority, |path| {
+            self.filters.iter().any(|filter| match filter.kind {
+                WatchKind::Data => filter.path == *path,
+                WatchKind::Children | WatchKind::ChildrenData => {
+                    filter.path == *path || path.parent_str() == Some(filter.path.as_str())
+                }
+                WatchKind::Subtree => filter.path.contains(path.as_str()),
+            })
+        })
     }
 
     /// Returns whether the client may receive an event that matches its watches. It must be allowed
@@ -144,12 +201,30 @@ pub(crate) struct WatchEvents {
     upto: Zxid,
     /// The snapshot being written, if any. It takes priority over everything else.
     snapshot: Option<PendingResponse<SnapshotEncoder>>,
+    /// How long to wait for the next delivery before reporting progress.
+    progress_after: Duration,
 }
 
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(STREAM_SILENCE_MS_MAX);
+
 impl WatchEvents {
-    pub(crate) fn new(subscription: Subscription, viewer: Viewer, node: Node) -> WatchEvents {
-        let waiting = VecDeque::new();
-        WatchEvents { subscription, node, viewer, pending: waiting, upto: Zxid(0), snapshot: None }
+    /// Creates an event source whose first event comes within `keep_alive`. Until then, a client
+    /// that resumes does not know whether it has missed anything.
+    pub(crate) fn new(
+        subscription: Subscription,
+        viewer: Viewer,
+        node: Node,
+        keep_alive: Duration,
+    ) -> WatchEvents {
+        WatchEvents {
+            subscription,
+            node,
+            viewer,
+            pending: VecDeque::new(),
+            upto: Zxid(0),
+            snapshot: None,
+            progress_after: keep_alive.min(PROGRESS_INTERVAL),
+        }
     }
 }
 
@@ -167,14 +242,18 @@ impl EventSource for WatchEvents {
                 Err(TooSlow) => return false,
             }
         } else if self.pending.is_empty() {
-            let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);
-            let Some(delivery) = self.subscription.next(wait).await else { return false };
-            if !self.viewer.is_permitted(&self.node) {
-                // The client learns the reason when it reconnects.
+            let Some(delivery) = self.subscription.next(self.progress_after).await else {
                 return false;
-            }
+            };
+            self.progress_after = PROGRESS_INTERVAL;
+
             let delivery = self.subscription.screen(delivery, &self.viewer.authority);
-            self.handle_delivery(delivery, out);
+            match self.viewer.review(&delivery, &self.node.local()) {
+                Review::Deliver => self.handle_delivery(delivery, out),
+                Review::Reset => self.subscription.reset(ResetReason::Skipped),
+                // The client learns the reason when it reconnects.
+                Review::Deny => return false,
+            }
         } else {
             self.write_pending(out);
         }
@@ -192,7 +271,7 @@ impl WatchEvents {
                 }
                 append_fmt(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
 
-                let Viewer { filters, authority } = self.viewer.clone();
+                let Viewer { filters, authority, .. } = self.viewer.clone();
                 self.snapshot = Some(PendingResponse::new(SnapshotEncoder::begin(
                     tree, filters, authority, out,
                 )));

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{Delivery, Subscription, reach_of};
+use roost_cluster::node::{Delivery, ResetReason, Subscription, reach_of};
 use roost_core::api::{Change, Snapshot};
 use roost_core::limits::{
     PAGE_BYTES_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, WATCHED_PATHS_MAX,
@@ -21,7 +21,8 @@ use super::events::{append_fmt, append_json, retry_field};
 use super::long_reads::{PendingResponse, TooSlow};
 use super::services::ServiceUrl;
 use super::staleness::Staleness;
-use super::stream::{SnapshotEncoder, Viewer, WatchEvents};
+use super::stream::{Review, SnapshotEncoder, Viewer, WatchEvents};
+use super::stream_headers::StreamHeaders;
 use super::{
     Caller, HttpResult, HttpServer, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
     answer, in_range, read,
@@ -85,81 +86,109 @@ pub(super) fn parse_kind(name: &str) -> Result<WatchKind, ServiceError> {
     })
 }
 
-/// Checks that the caller may watch all `filters`, and subscribes to them. The caller must have
-/// been [admitted](Staleness::admit) with `since`.
-fn subscribe(
+/// Checks that the caller may watch all `filters` in `tree`.
+fn authorize(
     server: &HttpServer,
-    caller: Caller,
-    filters: Vec<Filter>,
-    since: Option<u64>,
-) -> Result<(Subscription, Viewer), ServiceError> {
-    let tree = server.node().local();
-    for Filter { path, kind } in &filters {
+    caller: &Caller,
+    tree: &Tree,
+    filters: &[Filter],
+) -> Result<(), ServiceError> {
+    for Filter { path, kind } in filters {
         let path = path.as_str();
         let authority = &caller.authority;
         let reach = reach_of(*kind);
         server.node().access().permit_subscription(caller.session, authority, path, reach)?;
         // A znode that does not exist yet can be watched.
         if tree.readable(path, authority).err() == Some(Code::NoAuth) {
-            return Err(ServiceError::unreadable(&tree, authority, path, Code::NoAuth));
+            return Err(ServiceError::unreadable(tree, authority, path, Code::NoAuth));
         }
-        read::admit_subscription(server, &caller, path, reach)?;
+        read::admit_subscription(server, caller, path, reach)?;
     }
+    Ok(())
+}
 
-    let subscription = server.node().subscribe(filters.clone(), since.map(Zxid), caller.turn())?;
-    let subscription = subscription.after_catch_up().with_client(&caller.authority)?;
-    Ok((subscription, Viewer { filters, authority: Arc::from(caller.authority) }))
+/// Checks that the caller may watch all `filters`, and subscribes to them. The caller must have
+/// been [admitted](Staleness::admit) with `since`.
+fn subscribe(
+    server: &HttpServer,
+    caller: &Caller,
+    filters: Vec<Filter>,
+    since: Option<u64>,
+    is_from_other_cluster: bool,
+) -> Result<(Subscription, Viewer), ServiceError> {
+    let tree = server.node().local();
+    authorize(server, caller, &tree, &filters)?;
+
+    let position = since.filter(|_| !is_from_other_cluster).map(Zxid);
+    let subscription = server.node().subscribe(filters.clone(), position, caller.turn())?;
+    let mut subscription =
+        subscription.after_catch_up().with_permission_changes().with_client(&caller.authority)?;
+
+    let authority = Arc::from(caller.authority.as_slice());
+    let viewer = Viewer { filters, authority, permissions_checked: tree.zxid() };
+    if since.is_some() && is_from_other_cluster {
+        subscription.reset(ResetReason::NotReached);
+    } else if position.is_some_and(|since| viewer.has_readability_changed(&tree, since)) {
+        subscription.reset(ResetReason::TooOld);
+    }
+    Ok((subscription, viewer))
 }
 
 async fn open_stream(
     server: &HttpServer,
     caller: Caller,
     consistency: ReadParams,
+    headers: StreamHeaders,
     filters: Vec<Filter>,
     since: Option<u64>,
     last_event_id: Option<u64>,
 ) -> HttpResult {
     // A reconnecting client repeats its original URL, so `Last-Event-ID` is newer than `since`.
     let since = last_event_id.or(since);
-    let staleness = match Staleness::admit(server, consistency, since).await {
+    let is_from_other_cluster = headers.is_from_other_cluster(server);
+    let keep_alive = headers.keep_alive();
+    let staleness = match Staleness::admit(server, consistency, headers, since).await {
         Err(err) if last_event_id.is_some() && err.details().name == Error::NoLeader.name() => {
             return Staleness::redirect(server, consistency).ok_or(err);
         }
         admitted => admitted?,
     };
 
-    let (subscription, viewer) = subscribe(server, caller, filters, since)?;
-    let events = WatchEvents::new(subscription, viewer, server.node().clone());
+    let (subscription, viewer) = subscribe(server, &caller, filters, since, is_from_other_cluster)?;
+    let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive);
     Ok(staleness.stream(retry_field(), events))
 }
 
 /// Watches znodes, and streams their changes as server-sent events.
 #[utoipa::path(get, path = "/v1/watch", tag = "watch",
-    params(WatchParams, ReadParams,
+    params(WatchParams, ReadParams, StreamHeaders,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since`")),
     responses((status = 200, description = "Events `snapshot`, `change`, `reset`, `progress`, `stale` and `current`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch(
     ReadRequest { server, caller, params, consistency }: ReadRequest<WatchParams>,
+    headers: StreamHeaders,
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     let filters = parse_filters(&params.watch)?;
-    open_stream(&server, caller, consistency, filters, params.since, last_event_id).await
+    open_stream(&server, caller, consistency, headers, filters, params.since, last_event_id).await
 }
 
 /// Watches a service's providers and their data, and streams the changes as server-sent events.
 #[utoipa::path(get, path = "/v1/services/{name}/subscribe", tag = "services",
-    params(SinceParams, ReadParams,
+    params(SinceParams, ReadParams, StreamHeaders,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since`")),
     responses((status = 200, description = "Events `snapshot`, `change`, `reset`, `progress`, `stale` and `current`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn subscribe_service(
     PathParam(url): PathParam<ServiceUrl>,
     ReadRequest { server, caller, params, consistency }: ReadRequest<SinceParams>,
+    headers: StreamHeaders,
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     let filter = Filter { path: url.providers_path()?, kind: WatchKind::ChildrenData };
-    open_stream(&server, caller, consistency, vec![filter], params.since, last_event_id).await
+    open_stream(&server, caller, consistency, headers, vec![filter], params.since, last_event_id)
+        .await
 }
 
 /// The result of a long poll.
@@ -182,10 +211,11 @@ pub(crate) struct Polled {
 }
 
 /// Watches znodes by long polling: waits for a change, then returns a single response.
-#[utoipa::path(get, path = "/v1/poll", tag = "watch", params(PollParams, ReadParams),
+#[utoipa::path(get, path = "/v1/poll", tag = "watch", params(PollParams, ReadParams, StreamHeaders),
     responses((status = 200, description = "The changes. Empty if the wait timed out", body = Polled)))]
 pub(crate) async fn poll(
     ReadRequest { server, caller, params, consistency }: ReadRequest<PollParams>,
+    headers: StreamHeaders,
 ) -> HttpResult {
     let PollParams { watch, since, wait_ms } = params;
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
@@ -193,8 +223,10 @@ pub(crate) async fn poll(
 
     // End the poll before a proxy would time it out, even if the client asked to wait longer.
     let mut deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
-    let mut staleness = Staleness::admit(&server, consistency, since).await?;
-    let (mut subscription, viewer) = subscribe(&server, caller, filters, since)?;
+    let is_from_other_cluster = headers.is_from_other_cluster(&server);
+    let mut staleness = Staleness::admit(&server, consistency, headers, since).await?;
+    let (mut subscription, mut viewer) =
+        subscribe(&server, &caller, filters, since, is_from_other_cluster)?;
     if staleness.is_stale() {
         deadline = deadline.min(Instant::now() + STALE_POLL_WAIT);
     }
@@ -214,7 +246,15 @@ pub(crate) async fn poll(
             () = server.stop().cancelled() => None,
         };
 
-        match subscription.screen(delivery.ok_or(Error::Stopping)?, &viewer.authority) {
+        let delivery = subscription.screen(delivery.ok_or(Error::Stopping)?, &viewer.authority);
+        let current = server.node().local();
+        if viewer.review(&delivery, &current) != Review::Deliver {
+            authorize(&server, &caller, &current, &viewer.filters)?;
+            subscription.reset(ResetReason::Skipped);
+            continue;
+        }
+
+        match delivery {
             Delivery::Snapshot { tree, reset } => {
                 return Ok(snapshot_response(tree, reset.is_some(), viewer, &staleness));
             }

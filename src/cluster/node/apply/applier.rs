@@ -108,6 +108,8 @@ pub(crate) struct Applier {
     pub(crate) outbox: Mutex<Outbox>,
     /// Notified when a delayed delivery becomes due earlier than all the others.
     pub(crate) due_sooner: Notify,
+    /// Notified when the published state has new permissions.
+    pub(crate) permissions_changed: Notify,
     /// Numbers the channels that this node opens.
     pub(crate) connections: AtomicU64,
 
@@ -158,6 +160,7 @@ impl Applier {
                 curator_by_default: false,
             }),
             due_sooner: Notify::new(),
+            permissions_changed: Notify::new(),
             connections: AtomicU64::new(1),
             outbox: Mutex::new(Outbox::new()),
             outbox_grew: Notify::new(),
@@ -239,6 +242,10 @@ impl Applier {
         } else {
             self.root.swap(Arc::new(tree.clone()))
         };
+
+        if before.last_permission_change() != tree.last_permission_change() {
+            self.permissions_changed.notify_one();
+        }
 
         let previous_due_ms = subscribers.next_due_ms();
         let mut may_change_view = before.mode() != tree.mode();

@@ -22,11 +22,28 @@ use std::time::Duration;
 
 use super::{Node, NodeWatching};
 
+/// The minimum time between two announcements of new permissions. Each wakes every subscription, so
+/// a script that changes many access control lists must not cause one per change.
+const PERMISSION_ANNOUNCEMENT_PAUSE: Duration = Duration::from_secs(1);
+
 impl NodeWatching<'_> {
     pub(super) fn start(self) {
         self.node
             .spawn_essential("the delayed notification task", release_delayed(self.node.clone()));
         self.node.spawn_essential("the staleness check task", staleness::run(self.node.clone()));
+        self.node
+            .spawn_essential("the permission change task", announce_permissions(self.node.clone()));
+    }
+}
+
+/// Wakes all subscriptions after permissions have changed, so that each can check whether it is
+/// affected.
+async fn announce_permissions(node: Node) {
+    let applier = &node.inner.applier;
+    loop {
+        applier.permissions_changed.notified().await;
+        applier.subscribers.lock().hub.interrupt_all();
+        tokio::time::sleep(PERMISSION_ANNOUNCEMENT_PAUSE).await;
     }
 }
 

@@ -34,8 +34,8 @@ pub enum ResetReason {
     TooOld,
     /// The cluster has not reached its zxid, which is either made up or from another cluster.
     NotReached,
-    /// The subscriber was too slow, this node installed a snapshot, or a policy is spreading
-    /// changes that are larger than the state.
+    /// The subscriber was too slow, this node installed a snapshot, a policy is spreading changes
+    /// that are larger than the state, or the subscriber's permissions have changed.
     Skipped,
 }
 
@@ -57,7 +57,8 @@ pub enum Delivery {
         /// The state at exactly `upto`, if no further changes are pending.
         tree: Option<Arc<Tree>>,
     },
-    /// Nothing happened before the timeout.
+    /// Nothing happened before the timeout, or before a
+    /// [change of permissions](Subscription::with_permission_changes).
     Idle {
         /// The subscriber has everything up to this zxid.
         upto: Zxid,
@@ -78,6 +79,8 @@ pub struct Subscription {
     needs_snapshot: bool,
     /// Whether the subscriber wants every retained change, even if a snapshot would be smaller.
     wants_every_change: bool,
+    /// The last change of permissions that has been reported, if the subscriber wants such reports.
+    reported_permissions: Option<Zxid>,
     /// The reason to report with the next snapshot. Initially `None` for a new subscription, and
     /// `TooOld` for a resumed one.
     reset: Option<ResetReason>,
@@ -213,6 +216,7 @@ impl Node {
             has_caught_up: false,
             needs_snapshot,
             wants_every_change: false,
+            reported_permissions: None,
             reset: since.map(|_| ResetReason::TooOld),
             joined,
             list,
@@ -249,6 +253,20 @@ impl Subscription {
     pub fn with_every_change(mut self) -> Subscription {
         self.wants_every_change = true;
         self
+    }
+
+    /// Makes [`Subscription::next`] return `Idle` early when anyone's permissions have changed, so
+    /// that the subscriber can check its own.
+    pub fn with_permission_changes(mut self) -> Subscription {
+        self.reported_permissions = Some(self.node.local().last_permission_change());
+        self
+    }
+
+    /// Discards the pending changes, and makes the next delivery a snapshot with `reason`.
+    pub fn reset(&mut self, reason: ResetReason) {
+        self.needs_snapshot = true;
+        self.drained = false;
+        self.reset = Some(reason);
     }
 
     /// Declares that this node had reached the subscriber's zxid, or had
@@ -330,7 +348,7 @@ impl Subscription {
 
         let mut timeout = std::pin::pin!(tokio::time::sleep(wait));
         loop {
-            if self.drained {
+            if self.drained && !self.has_unreported_permissions() {
                 tokio::select! {
                     biased;
                     () = self.node.inner.stop.cancelled() => return None,
@@ -409,11 +427,25 @@ impl Subscription {
         unavailable.map_or(Ok(messages), Err)
     }
 
+    fn has_unreported_permissions(&self) -> bool {
+        let last_change = || self.list.applier.root().last_permission_change();
+        self.reported_permissions.is_some_and(|reported| reported != last_change())
+    }
+
     /// Takes the next delivery. Returns `Some(None)` if there is none, and `None` if the
     /// subscription has ended.
     fn take_delivery(&mut self) -> Option<Option<Delivery>> {
         let now_ms = self.list.applier.clock.now_ms();
         let mut subscribers = self.list.applier.subscribers.lock();
+
+        // A wake-up for new permissions must not release messages that are waiting for their wave.
+        if self.drained && subscribers.hub.is_waiting(self.list.id) {
+            if !self.has_unreported_permissions() {
+                return Some(None);
+            }
+            self.reported_permissions = Some(self.list.applier.root().last_permission_change());
+            return Some(Some(Delivery::Idle { upto: subscribers.hub.upto(self.list.id)? }));
+        }
 
         if std::mem::take(&mut self.needs_snapshot) {
             subscribers.hub.skip(self.list.id);

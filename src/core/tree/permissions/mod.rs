@@ -1,6 +1,7 @@
 //! The access control lists of znodes, and what they let a client see, now and in the history.
 
 pub(super) mod acl_table;
+pub(super) mod changes;
 mod denial;
 pub(super) mod past;
 pub(super) mod visibility;

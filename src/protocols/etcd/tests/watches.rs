@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use roost_cluster::node::{Node, on_behalf, testing};
 use roost_core::access::LOGINS;
-use roost_core::types::{Data, Op, SessionId, Txn};
+use roost_core::types::{Acl, Data, Op, Perms, SessionId, Txn};
 
 use super::super::messages::{Anything, WatchCreateRequest, WatchRequest, WatchResponse};
 use super::{CLIENT, Watcher, base64, pair, post_ok, put, router_for};
@@ -108,6 +108,32 @@ async fn a_stream_ends_so_that_its_client_can_authenticate() {
     node.submit(require).await.unwrap().result.unwrap();
     let ended = watch.next().await;
     assert_eq!(ended["error"]["code"], 14, "clients resume only after Unavailable: {ended}");
+}
+
+#[tokio::test]
+async fn a_watch_is_cancelled_when_a_key_is_hidden_or_a_policy_denies_it() {
+    let node = Node::in_memory().await;
+    let router = router_for(&node);
+    put(&router, "a/1", "x").await;
+    let range = json!({"key": base64("a/"), "range_end": base64("a0")});
+
+    let mut watch = JsonWatch::create(&router, &[], range.clone()).await;
+    let acl = vec![Acl::everyone(Perms::ADMIN)];
+    let hide = Op::SetAcl { path: testing::path("/etcd/a/=1"), acl, aversion: None };
+    node.submit_ok(SessionId::NONE, hide).await;
+    let cancelled = watch.next().await;
+    assert!(cancelled["result"]["compact_revision"].is_string(), "{cancelled}");
+
+    let mut watch = JsonWatch::create(&router, &[], range).await;
+    let policy = json!({
+        "set_by": "test", "reason": "test", "pattern": "/etcd/a/**",
+        "deny": [{"what": "subscribe", "who": ["anyone"]}],
+    });
+    let policy = Data::new(policy.to_string().as_bytes());
+    let deny = node.local().put_ops(&testing::path("/roost/policies/admission/closed"), policy);
+    node.submit_ok(SessionId::NONE, Op::Multi(deny)).await;
+    let cancelled = watch.next().await;
+    assert!(cancelled.to_string().contains("permission denied"), "{cancelled}");
 }
 
 #[tokio::test]

@@ -19,10 +19,12 @@ use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
 use crate::http::sites::site_scope;
 use crate::http::staleness::Staleness;
+use crate::http::stream_headers::StreamHeaders;
 use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
     answer, long_read, read,
 };
+use crate::services::discovery::access::needs_full_list;
 use crate::services::discovery::delta::RecentChanges;
 use crate::services::discovery::list::Summary;
 use crate::services::discovery::{Selection, ServiceView, list, parse_label, view};
@@ -191,7 +193,7 @@ pub(crate) enum ServiceAnswer<'a> {
 
 /// Returns a service with its instances and consumers, across all layouts.
 #[utoipa::path(get, path = "/v1/services/{name}", tag = "services",
-    params(ServiceParams, ReadParams,
+    params(ServiceParams, ReadParams, StreamHeaders,
         ("If-None-Match" = Option<String>, Header, description = "The `ETag` of an earlier response"),
         ("Last-Event-ID" = Option<u64>, Header, description = "With `watch` only: the first list is at least as recent as this zxid")),
     responses((status = 200, description = "The service. With `since`, the changes to its instances. With `watch`, an event that \
@@ -204,6 +206,7 @@ pub(crate) async fn get_service(
     if_none_match: IfNoneMatch,
     LastEventId(last_event_id): LastEventId,
     accept: Accept,
+    headers: StreamHeaders,
 ) -> HttpResult {
     let is_watched = params.watch || list_stream::wants_events(&accept);
     if is_watched && params.since.is_some() {
@@ -228,7 +231,7 @@ pub(crate) async fn get_service(
         ..Selection::default()
     };
     if is_watched {
-        let staleness = Staleness::admit(&server, fresh, last_event_id).await?;
+        let staleness = Staleness::admit(&server, fresh, headers, last_event_id).await?;
         return list_stream::open_stream(
             &server,
             caller,
@@ -249,11 +252,16 @@ pub(crate) async fn get_service(
 
     // The history is only needed for a delta. If `since` is ahead of this state, or the history no
     // longer reaches back to it, the delta holds the full list instead. This node cannot tell
-    // whether anything has changed since a zxid that it has not reached.
+    // whether anything has changed since a zxid that it has not reached, and the history does not
+    // show what new permissions have changed.
     let since = params.since.map(Zxid);
-    let is_reached = since <= Some(view.tree.zxid());
-    let is_current = is_reached && if_none_match.matches(&tag);
-    let past = since.filter(|_| is_reached && !is_current).and_then(|since| {
+    let is_comparable = since.is_none_or(|since| {
+        since <= view.tree.zxid()
+            && !headers.is_from_other_cluster(&server)
+            && !needs_full_list(&view.tree, &caller.authority, &selection, since)
+    });
+    let is_current = is_comparable && if_none_match.matches(&tag);
+    let past = since.filter(|_| is_comparable && !is_current).and_then(|since| {
         let resolved = selection.clone().resolve(&view.tree);
         RecentChanges::of_service(server.node(), &view.tree, &resolved, since)
     });

@@ -21,9 +21,11 @@ use super::receipts::ReceiptId;
 use crate::http::events::{EventSource, append_fmt, write_event, write_progress, write_reset};
 use crate::http::long_reads::PendingResponse;
 use crate::http::staleness::Staleness;
+use crate::http::stream_headers::StreamHeaders;
 use crate::http::{
     HttpResult, HttpServer, Json, LastEventId, ReadParams, ReadRequest, ServiceError, in_range,
 };
+use crate::services::discovery::access::{ServiceAccess, has_readability_changed, needs_full_list};
 use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
 use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
 
@@ -50,15 +52,14 @@ pub(crate) struct WatchedService {
 /// service or, if you sent `since`, with a `delta` event if anything has changed. Their data is
 /// `{"service", "namespace", "to", "upsert", "unparsable", "remove", "silent", "revision",
 /// "sign"}`. A `reset` event is followed by complete lists. An `error` event means that you may no
-/// longer read a service.
+/// longer read a service. Its complete list follows once you may read it again.
 ///
 /// - Each registration is listed separately, even if several have the same address. A slow reader
 ///   receives several changes as one delta.
 /// - Only the last event of a batch has an `id`. To resume, repeat the request with that `id` in
-///   `Last-Event-ID`. Never use a zxid from another cluster.
-/// - Changing an ACL does not produce an event.
+///   `Last-Event-ID`, and with the response's `Roost-Cluster` header.
 #[utoipa::path(post, path = "/v1/watch", tag = "services", request_body = WatchServices,
-    params(ReadParams,
+    params(ReadParams, StreamHeaders,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since` for all services")),
     responses((status = 200, description = "Events `snapshot`, `delta`, `reset`, `error`, `progress`, `stale` and `current`",
         body = String, content_type = "text/event-stream")))]
@@ -66,12 +67,14 @@ pub(crate) async fn watch_services(
     ReadRequest { server, caller, consistency, .. }: ReadRequest,
     LastEventId(last_event_id): LastEventId,
     ReceiptId(receipt_id): ReceiptId,
+    headers: StreamHeaders,
     Json(body): Json<WatchServices>,
 ) -> HttpResult {
     in_range("the number of services", body.services.len(), 1..=STREAM_SERVICES_MAX)?;
 
     let newest = body.services.iter().filter_map(|service| last_event_id.or(service.since)).max();
-    let staleness = Staleness::admit(&server, consistency, newest).await?;
+    let is_from_other_cluster = newest.is_some() && headers.is_from_other_cluster(&server);
+    let staleness = Staleness::admit(&server, consistency, headers, newest).await?;
 
     let tree = server.node().local();
     let mut services = Vec::with_capacity(body.services.len());
@@ -86,6 +89,7 @@ pub(crate) async fn watch_services(
         lists.extend(selection.lists(&tree).into_iter().map(|(path, _)| path));
         match ServiceView::new(&tree, &caller.authority, selection.clone()) {
             Err(err) if !err.has_code(Code::NoNode) => return Err(err),
+            _ if is_from_other_cluster => services.push((selection, None)),
             _ => services.push((selection, last_event_id.or(since).map(Zxid))),
         }
     }
@@ -96,7 +100,10 @@ pub(crate) async fn watch_services(
     let resume_from = all_seen.and_then(|zxids| zxids.into_iter().min());
     let subscription =
         server.node().subscribe_by_snapshot(watched, &lists, resume_from, caller.turn())?;
-    let subscription = subscription.with_client(&caller.authority)?;
+    let mut subscription = subscription.with_permission_changes().with_client(&caller.authority)?;
+    if is_from_other_cluster {
+        subscription.reset(ResetReason::NotReached);
+    }
     if let Some(id) = receipt_id {
         subscription.expect_receipts(id, &lists, resume_from.unwrap_or(Zxid(0)));
     }
@@ -108,7 +115,7 @@ pub(crate) async fn watch_services(
         services,
         layouts: tree.layouts().clone(),
         uses_custom_layout: false,
-        has_started: false,
+        permissions: None,
         unsent: None,
         changed: Vec::new(),
     };
@@ -128,13 +135,24 @@ struct ServicesStream {
     /// Whether the stream has sent an instance in a custom layout, which a `layout` policy
     /// defines.
     uses_custom_layout: bool,
-    /// Whether the initial events have been started.
-    has_started: bool,
+    /// The permissions that the client's lists reflect. `None` until the initial events have been
+    /// started.
+    permissions: Option<StreamPermissions>,
 
     /// The initial events that remain to be sent, at the start or after a reset.
     unsent: Option<PendingResponse<PendingServices>>,
     /// The registrations that have changed since the last event.
     changed: Vec<RecentChange>,
+}
+
+/// Everything besides the registrations that determines the events of a stream.
+struct StreamPermissions {
+    /// The state in which the other fields were last confirmed.
+    zxid: Zxid,
+    /// The client's access to each of the stream's `services`.
+    access: Vec<ServiceAccess>,
+    /// The mode, which tells the client whether it may keep expired instances.
+    mode: ClusterMode,
 }
 
 /// Services that remain to be sent from one version of the tree, one event at a time.
@@ -165,6 +183,11 @@ impl EventSource for ServicesStream {
             return false;
         }
 
+        if self.are_lists_outdated(&delivery) {
+            self.subscription.reset(ResetReason::Skipped);
+            return true;
+        }
+
         match delivery {
             Delivery::Snapshot { tree, reset } => return self.start_snapshot(tree, reset, out),
             Delivery::Messages { messages, upto, tree } => {
@@ -177,7 +200,7 @@ impl EventSource for ServicesStream {
                     self.write_changes(tree, upto, out).await;
                 }
             }
-            Delivery::Idle { upto } if self.has_started => write_progress(out, upto),
+            Delivery::Idle { upto } if self.permissions.is_some() => write_progress(out, upto),
             // Progress cannot be reported yet, so keep the connection alive with a comment.
             Delivery::Idle { .. } => append_fmt(out, format_args!(":\n\n")),
         }
@@ -193,6 +216,37 @@ impl ServicesStream {
             view::find_denied_path(&tree, &self.authority, selection, Right::Follow).is_some()
         };
         !tree.access().are_logins_required() || !self.services.iter().any(is_denied)
+    }
+
+    /// Returns whether the client needs complete lists instead of `delivery`, because of a change
+    /// that no delta can express.
+    fn are_lists_outdated(&mut self, delivery: &Delivery) -> bool {
+        let Some(permissions) = &mut self.permissions else { return false };
+        let tree = self.server.node().local();
+
+        // A list that is created or deleted can be one that the client may not read.
+        let has_list_event = |message: &Message| {
+            message.events().any(|(_, event)| tree.layouts().list_at(event.path.as_str()).is_some())
+        };
+        let has_other_lists = match delivery {
+            Delivery::Snapshot { .. } => return false,
+            Delivery::Messages { messages, .. } => messages.iter().any(has_list_event),
+            Delivery::Idle { .. } => false,
+        };
+        if !has_other_lists && tree.last_permission_change() <= permissions.zxid {
+            return false;
+        }
+
+        let checked = std::mem::replace(&mut permissions.zxid, tree.zxid());
+        let mut services = self.services.iter().zip(&permissions.access);
+        permissions.mode != tree.mode()
+            || services.any(|((selection, since), sent)| {
+                let access = ServiceAccess::new(&tree, &self.authority, selection);
+                // A service has no position while the client's last event about it is an error.
+                access != *sent
+                    || (since.is_none() && access != ServiceAccess::Denied)
+                    || has_readability_changed(&tree, &self.authority, selection, checked)
+            })
     }
 
     /// Queues an event for every service in `tree`, at the start of the stream and after a reset.
@@ -217,15 +271,17 @@ impl ServicesStream {
 
         self.uses_custom_layout |=
             self.services.iter().any(|(selection, _)| selection.has_custom_layout(&tree));
-        self.has_started = true;
         self.changed.clear();
 
-        // After a reset, send full lists instead of deltas.
-        if reset.is_some() {
-            for (_, since) in &mut self.services {
-                *since = None;
-            }
+        // After a reset or a change of permissions, send full lists instead of deltas.
+        let mut access = Vec::with_capacity(self.services.len());
+        for (selection, since) in &mut self.services {
+            access.push(ServiceAccess::new(&tree, &self.authority, selection));
+            since.take_if(|since| {
+                reset.is_some() || needs_full_list(&tree, &self.authority, selection, *since)
+            });
         }
+        self.permissions = Some(StreamPermissions { zxid, access, mode: tree.mode() });
 
         // Send deltas if the history reaches back far enough. Otherwise announce a reset.
         let oldest = self.services.iter().filter_map(|(_, since)| *since).min();
@@ -346,8 +402,11 @@ impl ServicesStream {
             let of_service = lists.iter().filter(|(list, _)| selection.includes_list(list));
             let changes: Vec<&RecentChange> = of_service.map(|(_, change)| *change).collect();
             let Some(to) = changes.iter().map(|change| change.zxid).max() else { continue };
-            // Policies on subscriptions are not checked again: a new policy applies only to new
-            // streams.
+            if since.is_none() {
+                // The client has been told that it may not read this service.
+                continue;
+            }
+
             let service = ServiceView::new(tree, &self.authority, selection.clone());
             let since = std::mem::replace(since, position_after(&service, to));
 

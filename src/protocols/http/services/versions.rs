@@ -20,6 +20,7 @@ use super::json::format_checksum;
 use crate::http::events::{EventSource, append_fmt, write_event};
 use crate::http::extract::{LastEventId, parse_query};
 use crate::http::staleness::Staleness;
+use crate::http::stream_headers::StreamHeaders;
 use crate::http::{
     Caller, HttpResult, HttpServer, Json, ReadParams, ReadRequest, ServiceError, fields, in_range,
     read,
@@ -46,18 +47,19 @@ pub(crate) async fn get_version(server: HttpServer, uri: Uri) -> HttpResult {
 
 /// Streams the version of the entire state as server-sent events. Changes in quick succession may
 /// share one event.
-#[utoipa::path(get, path = "/v1/version/watch", tag = "services", params(ReadParams),
+#[utoipa::path(get, path = "/v1/version/watch", tag = "services", params(ReadParams, StreamHeaders),
     responses((status = 200, description = "`version` events with the data `{\"zxid\": …}`, and the events `stale` and `current`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch_version(
     server: HttpServer,
     uri: Uri,
+    headers: StreamHeaders,
     last_event_id: Result<LastEventId, ServiceError>,
 ) -> HttpResult {
     let params: ReadParams = parse_query(&uri, fields::from_query)?;
     // Released versions accept any value in this header.
     let position = last_event_id.ok().and_then(|LastEventId(zxid)| zxid);
-    let staleness = Staleness::admit(&server, params, position).await?;
+    let staleness = Staleness::admit(&server, params, headers, position).await?;
 
     let events = VersionEvents { zxids: server.node().watching().zxids(), last: Zxid(0) };
     Ok(staleness.stream(Vec::new(), events))

@@ -1,25 +1,23 @@
+use axum::body::to_bytes;
 use serde_json::{Value, json};
-
-use roost_net::testing::PollDeadline;
 
 use super::{TestApi, next_event};
 
 #[tokio::test]
-async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
+async fn a_stream_ends_once_its_watched_znode_is_unreadable() {
     let api = TestApi::new().await;
     for path in ["/v1/znodes/p", "/v1/znodes/p/a"] {
         assert_eq!(api.post(path, "").await.status, 201);
     }
 
-    let watches = ["children:/p", "children_data:/p", "data:/p/a", "subtree:/p"];
     let since = api.get("/v1/poll?watch=data:/p").await.json()["zxid"].as_u64().unwrap();
     let mut streams = Vec::new();
-    for watch in watches {
+    for watch in ["children:/p", "children_data:/p", "subtree:/p", "data:/p/a"] {
         let response = api
             .send_streaming(&format!("GET /v1/watch?watch={watch}&since={since}"), &[], "")
             .await;
         assert_eq!(response.status(), 200);
-        streams.push(response.into_body().into_data_stream());
+        streams.push(response.into_body());
     }
 
     // Revoke read access to `/p`, then make changes under it.
@@ -27,29 +25,64 @@ async fn a_children_watch_gets_no_events_once_the_parent_is_unreadable() {
     assert_eq!(api.send("PUT /v1/acl/p", &[], rules).await.status, 200);
     assert_eq!(api.send("PUT /v1/znodes/p/a", &[], "x").await.status, 200);
     assert_eq!(api.post("/v1/znodes/p/b", "").await.status, 201);
-    let last = api.send("PUT /v1/znodes/p", &[], "x").await.json()["zxid"].as_u64().unwrap();
 
-    tokio::time::pause();
-    let mut received = Vec::new();
-    for mut stream in streams {
-        let mut paths = Vec::new();
-        let mut buffer = String::new();
-        let deadline = PollDeadline::start();
-        loop {
-            deadline.check();
-            let (kind, id, data) = next_event(&mut stream, &mut buffer).await;
-            if kind == "progress" && id >= Some(last) {
-                break;
-            }
-            let changes = data["changes"].as_array().cloned().unwrap_or_default();
-            paths.extend(changes.iter().map(|change| change["path"].as_str().unwrap().to_owned()));
-        }
-        received.push(paths);
+    // The child is still readable, so a watch on the child itself gets its events.
+    let mut child = streams.pop().unwrap().into_data_stream();
+    let (kind, _, data) = next_event(&mut child, &mut String::new()).await;
+    assert_eq!((kind.as_str(), &data["changes"][0]["path"]), ("change", &json!("/p/a")));
+
+    for stream in streams {
+        assert_eq!(to_bytes(stream, 1_000).await.unwrap(), "retry: 500\n\n");
     }
+}
 
-    // The children are still readable, so a watch on the child itself or on the subtree gets their
-    // events.
-    assert_eq!(received, [vec![], vec![], vec!["/p/a"], vec!["/p/a", "/p/b"]]);
+#[tokio::test]
+async fn a_poll_returns_what_a_new_access_control_list_has_hidden_or_revealed() {
+    let api = TestApi::new().await;
+    let instance = "/services/web/providers/a";
+    let data = r#"{"host":"127.0.0.1","port":80}"#;
+    let since = api.post(&format!("/v1/znodes{instance}?parents=true"), data).await.json();
+    let since = &since["zxid"];
+
+    let rules = json!({"acl": [{"perms": "a", "scheme": "world", "id": "anyone"}]}).to_string();
+    let watch = "children:/services/web/providers";
+    let poll = format!("/v1/poll?watch={watch}&since={since}&wait_ms=50000");
+    let set_acl = format!("PUT /v1/acl{instance}");
+    let (waiting, set) = tokio::join!(biased; api.get(&poll), api.send(&set_acl, &[], rules));
+    assert_eq!(set.status, 200);
+
+    for polled in [waiting.json(), api.get(&poll).await.json()] {
+        assert_eq!(polled["reset"], true);
+        assert_eq!(polled["snapshot"]["watches"][0]["znodes"], json!([]));
+    }
+    let delta = api.get(&format!("/v1/services/web?since={since}")).await.json();
+    assert_eq!((&delta["full"], &delta["upsert"]), (&json!(true), &json!([])));
+}
+
+#[tokio::test]
+async fn a_complete_list_of_keys_fails_instead_of_omitting_one() {
+    let api = TestApi::new().await;
+    for key in ["/app/a", "/app/private/b"] {
+        assert_eq!(
+            api.send(&format!("PUT /v1/key?store=etcd&key={key}"), &[], "x").await.status,
+            200
+        );
+    }
+    let list = async |prefix: &str| {
+        api.get(&format!("/v1/keys?store=etcd&prefix={prefix}&complete=true")).await
+    };
+    let keys = list("/app/").await.json()["keys"].clone();
+    let (folder, _) = keys[1]["path"].as_str().unwrap().rsplit_once('/').unwrap();
+
+    let rules = json!({"acl": [{"perms": "a", "scheme": "world", "id": "anyone"}]}).to_string();
+    assert_eq!(api.send(&format!("PUT /v1/acl{folder}"), &[], rules).await.status, 200);
+
+    // The response must not reveal which keys the hidden folder has.
+    for prefix in ["/app/", "/app/private/b", "/app/private/none"] {
+        assert_eq!(list(prefix).await.error(), (403, "no_auth".to_owned()), "{prefix}");
+    }
+    assert_eq!(list("/app/a").await.json()["keys"], json!([keys[0]]));
+    assert_eq!(api.get("/v1/keys?store=etcd&prefix=/app/").await.json()["keys"], json!([keys[0]]));
 }
 
 #[tokio::test]

@@ -396,6 +396,7 @@ async fn a_stream_shows_what_its_reader_may_read() {
     let put = api.send("PUT /v1/znodes/services/web/providers/a", &root, data).await;
     assert_eq!(put.status, 200);
 
+    assert_eq!(next_event(&mut stream, &mut buffer).await.0, "reset");
     let (_, _, data) = next_event(&mut stream, &mut buffer).await;
     assert_eq!((&data["upsert"], &data["unparsable"][0]["id"]), (&json!([]), &json!("a")));
     assert!(!data.to_string().contains("secret"), "{data}");
@@ -443,10 +444,19 @@ async fn the_instances_of_a_deleted_service_have_left() {
 }
 
 #[tokio::test]
-async fn a_new_admission_policy_applies_only_to_new_streams() {
+async fn an_admission_policy_interrupts_only_the_service_that_it_denies() {
     let api = TestApi::new().await;
     let (_, token) = api.open_session().await;
-    let (mut stream, mut buffer, mut copy) = register_and_watch(&api, &token).await;
+    register(&api, &token, "web", "a", 1).await;
+    let (mut stream, mut buffer) =
+        open_stream(&api, json!([{"name": "web"}, {"name": "api"}])).await;
+    let mut expect = async |expected: &[(&str, &str)]| {
+        for expected in expected {
+            let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
+            assert_eq!((kind.as_str(), data["service"].as_str().unwrap_or_default()), *expected);
+        }
+    };
+    expect(&[("snapshot", "web"), ("snapshot", "api")]).await;
 
     let policy = json!({
         "pattern": "/services/web/**", "reason": "r",
@@ -454,12 +464,14 @@ async fn a_new_admission_policy_applies_only_to_new_streams() {
     });
     let set = api.send("PUT /v1/policies/admission/closed", &[], policy.to_string()).await;
     assert!(set.status < 300, "{}", set.text());
-
-    register(&api, &token, "web", "b", 1).await;
-    let (kind, _, data) = next_event(&mut stream, &mut buffer).await;
-    copy.apply(&data);
-    assert_eq!((kind.as_str(), &json!(copy.checksum())), ("delta", &data["sign"]));
+    expect(&[("reset", ""), ("error", "web"), ("snapshot", "api")]).await;
 
     let request = json!({"services": [{"name": "web"}]}).to_string();
     assert_eq!(api.post("/v1/watch", request).await.error(), (403, "no_auth".to_owned()));
+
+    assert_eq!(
+        api.send("DELETE /v1/policies/admission/closed?reason=r", &[], "").await.status,
+        200
+    );
+    expect(&[("reset", ""), ("snapshot", "web"), ("snapshot", "api")]).await;
 }

@@ -127,13 +127,12 @@ async fn a_stream_of_lists_obeys_the_same_filters_and_rules_as_a_plain_read() {
     let layout = api.get("/v1/services/web?watch=true&layout=none").await;
     assert_eq!(error_of(layout), (400, "bad_arguments".to_owned()));
 
-    // Revoking read access rejects new streams, and ends open ones at the next change.
+    // Revoking read access rejects new streams, and ends open ones.
     let rules = r#"{"acl":[{"perms":"cdwa","scheme":"world","id":"anyone"}]}"#;
     let acl = "PUT /v1/acl/services/web/providers";
     assert_eq!(api.send(acl, &[], rules).await.status, 200);
     let denied = api.get("/v1/services/web?watch=true").await;
     assert_eq!(error_of(denied), (403, "no_auth".to_owned()));
-    assert_eq!(api.register(&token, "web", json!({"host": "h", "port": 2})).await.status, 201);
     let end = red.next().await;
     assert!(end.starts_with("event: error\n") && end.contains("no_auth"), "{end}");
 }

@@ -37,6 +37,8 @@ mod services;
 mod sessions;
 mod soak;
 mod staleness;
+mod stream_headers;
+mod subscriber_model;
 mod subscribing;
 mod traffic;
 mod watch;

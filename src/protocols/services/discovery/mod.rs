@@ -4,12 +4,14 @@
 //! |---|---|
 //! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, `recent` shares a lookup among clients, and `names` looks up names ignoring case |
 //! | `subscriber` | lets clients subscribe to changes |
+//! | `access` | detects changes of permissions that affect what a subscriber sees |
 //! | `freshness` | decides whether this node's state is recent enough for a client |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
 //! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
 //! | `selection` | the service that a client requests, and which of its instances |
 //! | `list`, `delta` | the list of service names, and the changes to one service |
 
+pub(crate) mod access;
 mod addresses;
 mod catalogue;
 pub(crate) mod delta;

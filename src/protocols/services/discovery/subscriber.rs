@@ -25,6 +25,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Data, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind, Watched};
 
+use super::access::{ServiceAccess, has_readability_changed};
 use super::selection::Selection;
 use super::view::{self, ServiceView};
 use crate::services::{Caller, ServiceError};
@@ -48,6 +49,8 @@ pub(crate) struct Update<T> {
     /// The topics that may have changed in `tree`. If empty, nothing has changed up to `upto`.
     pub(crate) topics: BTreeSet<T>,
     pub(crate) upto: Zxid,
+    /// Set if the client's permissions have changed after this zxid, which may affect any topic.
+    permissions_changed_after: Option<Zxid>,
 }
 
 /// A client that subscribes to topics.
@@ -77,6 +80,32 @@ struct ChangeWaiter {
 
     /// No changes are taken from the subscription before this time.
     quiet_until: Instant,
+    permissions: CheckedPermissions,
+}
+
+/// A client's permissions when they were last checked.
+struct CheckedPermissions {
+    zxid: Zxid,
+    fingerprint: u64,
+}
+
+impl CheckedPermissions {
+    fn new(tree: &Tree, authority: &[AclId]) -> CheckedPermissions {
+        CheckedPermissions { zxid: tree.zxid(), fingerprint: tree.rules_fingerprint(authority) }
+    }
+
+    /// Checks the permissions in `tree`. If the client's own have changed, returns the zxid of the
+    /// previous check.
+    fn update(&mut self, tree: &Tree, authority: &[AclId]) -> Option<Zxid> {
+        if tree.last_permission_change() <= self.zxid {
+            return None;
+        }
+
+        let previous = std::mem::replace(self, CheckedPermissions::new(tree, authority));
+        let has_changed = previous.fingerprint != self.fingerprint
+            || tree.has_readability_changed(previous.zxid, authority, |_| true);
+        has_changed.then_some(previous.zxid)
+    }
 }
 
 /// What is being watched for one topic.
@@ -127,7 +156,8 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
             list: None,
             new_subscription: None,
         };
-        let waiter = ChangeWaiter { subscription: None, quiet_until: Instant::now() };
+        let permissions = CheckedPermissions::new(&node.local(), &caller.authority);
+        let waiter = ChangeWaiter { subscription: None, quiet_until: Instant::now(), permissions };
 
         ChangeSubscriber(Arc::new(Inner {
             node: node.clone(),
@@ -228,7 +258,8 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                 let Inner { node, caller, changed, .. } = &*self.0;
                 let all: Vec<Watched> = watched.into_iter().chain([layout_watch()]).collect();
                 let subscription = node.subscribe_from_now(all, caller.turn())?;
-                let subscription = subscription.with_client(&caller.authority)?;
+                let subscription =
+                    subscription.with_permission_changes().with_client(&caller.authority)?;
 
                 state.list = Some(subscription.list());
                 state.new_subscription = Some(subscription);
@@ -266,12 +297,13 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
     /// Returns `None` when the node stops. Fails if the client or the node has reached its watch
     /// limit. This method is cancel safe.
     pub(crate) async fn next(&self, wait: Duration) -> Option<Result<Update<T>, ServiceError>> {
-        let Inner { node, min_interval, state, changed, waiter: waiting, .. } = &*self.0;
+        let Inner { node, caller, min_interval, state, changed, waiter: waiting } = &*self.0;
         let deadline = Instant::now() + wait;
-        let ChangeWaiter { subscription, quiet_until } = &mut *waiting.lock().await;
+        let ChangeWaiter { subscription, quiet_until, permissions } = &mut *waiting.lock().await;
 
         loop {
             let mut topics = std::mem::take(&mut state.lock().due);
+            let mut permissions_changed_after = None;
             if topics.is_empty() {
                 // The subscription is created with the first topic, and is then handed over to this
                 // task.
@@ -298,18 +330,25 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                     subscription.next(remaining()).await
                 };
 
-                topics = tokio::select! {
+                let delivery = tokio::select! {
                     biased;
                     () = changed.notified() => continue,
-                    delivery = delivery => match delivery? {
-                        Delivery::Idle { upto } => {
-                            return Some(Ok(Update { tree: node.local(), topics, upto }));
-                        }
+                    delivery = delivery => delivery?,
+                };
 
-                        // A snapshot does not say what has changed, so report every topic.
-                        Delivery::Snapshot { .. } => state.lock().topics.keys().cloned().collect(),
-                        Delivery::Messages { messages, .. } => state.lock().affected_topics(&messages),
-                    },
+                let tree = node.local();
+                permissions_changed_after = permissions.update(&tree, &caller.authority);
+                topics = match delivery {
+                    _ if permissions_changed_after.is_some() => state.lock().all_topics(),
+                    // Only the permissions of other clients have changed.
+                    Delivery::Idle { .. } if Instant::now() < deadline => continue,
+                    Delivery::Idle { upto } => {
+                        return Some(Ok(Update { tree, topics, upto, permissions_changed_after }));
+                    }
+
+                    // A snapshot does not say what has changed, so report every topic.
+                    Delivery::Snapshot { .. } => state.lock().all_topics(),
+                    Delivery::Messages { messages, .. } => state.lock().affected_topics(&messages),
                 };
 
                 if topics.is_empty() {
@@ -324,12 +363,16 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
 
             let tree = node.local();
             let upto = tree.zxid();
-            return Some(Ok(Update { tree, topics, upto }));
+            return Some(Ok(Update { tree, topics, upto, permissions_changed_after }));
         }
     }
 }
 
 impl<T: Ord + Hash + Clone> State<T> {
+    fn all_topics(&self) -> BTreeSet<T> {
+        self.topics.keys().cloned().collect()
+    }
+
     fn remove_topic(&mut self, topic: &T) {
         self.due.remove(topic);
         if let Some(entry) = self.topics.remove(topic) {
@@ -360,7 +403,7 @@ impl<T: Ord + Hash + Clone> State<T> {
         if self.topics.len() == 1
             && messages.iter().any(|message| message.events().next().is_some())
         {
-            return self.topics.keys().cloned().collect();
+            return self.all_topics();
         }
 
         let mut affected = BTreeSet::new();
@@ -379,7 +422,7 @@ impl<T: Ord + Hash + Clone> State<T> {
                 if topics.is_empty() {
                     // No topic watches exactly this znode, so it is in a watched subtree or is a
                     // layout policy. Any topic may be affected.
-                    return self.topics.keys().cloned().collect();
+                    return self.all_topics();
                 }
                 affected.extend(topics.into_iter().flatten().cloned());
             }
@@ -396,9 +439,8 @@ pub(crate) struct ServiceSubscriber {
     known: HashMap<Arc<Selection>, Option<Revision>>,
 }
 
-/// The revision and checksum of a service's instance list, or `None` if the client is no longer
-/// allowed to subscribe to it.
-type Revision = Option<(Zxid, u64)>;
+/// The revision and checksum of a service's instance list, and how much of it the client may see.
+type Revision = ((Zxid, u64), ServiceAccess);
 
 impl ServiceSubscriber {
     pub(crate) fn new(node: &Node, caller: Caller, min_interval: Duration) -> ServiceSubscriber {
@@ -452,7 +494,13 @@ impl ServiceSubscriber {
                 other => return Some(other),
             };
 
-            update.topics.retain(|selection| self.update_state(&update.tree, selection));
+            let Update { tree, topics, permissions_changed_after, .. } = &mut update;
+            topics.retain(|selection| {
+                self.update_state(tree, selection)
+                    || permissions_changed_after.is_some_and(|since| {
+                        has_readability_changed(tree, self.authority(), selection, since)
+                    })
+            });
             if !update.topics.is_empty() {
                 return Some(Ok(update));
             }
@@ -470,7 +518,13 @@ impl ServiceSubscriber {
         tree: &'a Tree,
         selection: &Selection,
     ) -> Result<Option<ServiceView<'a>>, ServiceError> {
-        match ServiceView::for_subscriber(tree, self.authority(), selection.clone()) {
+        // A service that does not exist needs a grant too.
+        let authority = self.authority();
+        if let Some(path) = view::find_denied_path(tree, authority, selection, Right::Follow) {
+            return Err(ServiceError::not_permitted(tree, authority, path.as_str(), Right::Follow));
+        }
+
+        match ServiceView::for_subscriber(tree, authority, selection.clone()) {
             Err(err) if err.has_code(Code::NoNode) => Ok(None),
             result => result.map(Some),
         }
@@ -479,9 +533,14 @@ impl ServiceSubscriber {
     /// Records the state of a service in `tree`, and returns whether it differs from the previous
     /// one.
     fn update_state(&mut self, tree: &Tree, selection: &Arc<Selection>) -> bool {
-        let state = self.view(tree, selection).ok();
-        let state =
-            state.map(|view| view.map_or((Zxid(0), 0), |view| view.revision_and_checksum(false)));
+        let state = match self.view(tree, selection) {
+            Ok(Some(view)) => {
+                let access = ServiceAccess::from_view(&view, self.authority());
+                (view.revision_and_checksum(false), access)
+            }
+            Ok(None) => (Default::default(), ServiceAccess::Full),
+            Err(_) => (Default::default(), ServiceAccess::Denied),
+        };
         let known = self.known.get_mut(selection);
         known.is_some_and(|known| known.replace(state) != Some(state))
     }
@@ -495,7 +554,7 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use roost_cluster::node::testing::path;
-    use roost_core::types::{Op, SessionId};
+    use roost_core::types::{Acl, Op, Perms, SessionId};
 
     use super::*;
     use crate::services::discovery::index::tests::PLACES;
@@ -547,6 +606,31 @@ mod tests {
         }
         let list = path("/services/web/providers");
         assert!(node.watching().child_subscribers(&list).await.all.is_empty());
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn waiting_subscriber_is_woken_only_by_a_change_to_its_own_permissions() {
+        let node = Node::in_memory().await;
+        let list = path("/services/web/providers");
+        node.submit_ok(SessionId::NONE, Op::Multi(node.local().put_ops(&list, Data::new(b""))))
+            .await;
+        let subscriber = ChangeSubscriber::new(&node, Caller::new(Vec::new()), Duration::ZERO);
+        subscriber.subscribe("web", "", Some("web")).unwrap();
+        let set_acl = async |perms| {
+            let acl = vec![Acl::everyone(perms)];
+            let op = Op::SetAcl { path: list.clone(), acl, aversion: None };
+            node.submit_ok(SessionId::NONE, op).await;
+        };
+
+        // The client can still read the list.
+        set_acl(Perms(Perms::READ.0 | Perms::ADMIN.0)).await;
+        assert!(subscriber.next(Duration::ZERO).await.unwrap().unwrap().topics.is_empty());
+
+        let waiting = subscriber.next(Duration::from_secs(3_600));
+        let both = async { tokio::join!(biased; waiting, set_acl(Perms::ADMIN)) };
+        let (update, ()) = tokio::time::timeout(Duration::from_secs(60), both).await.unwrap();
+        assert_eq!(update.unwrap().unwrap().topics, BTreeSet::from(["web"]));
         node.stop().await;
     }
 
