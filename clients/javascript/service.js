@@ -8,6 +8,10 @@ import { RoostError, Stream, isSettledWithin, log, promise, sleep } from "./stre
 
 // The registry gives a sign of life every 10 s at least.
 const LIST_SILENCE_MS = 25_000;
+// The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it counts
+// as hung. That leaves a second to reach another node within 5 s.
+const KEEP_ALIVE_MS = 1_500;
+const KEEP_ALIVE_TIMEOUT_MS = 4_000;
 // The registry takes 200, of which each may have several lists.
 const SERVICES_PER_STREAM = 100;
 // Services that are asked for at nearly the same time share one request.
@@ -139,6 +143,7 @@ class Feed extends Stream {
 
   constructor(place) {
     super("POST", "/v1/watch", LIST_SILENCE_MS);
+    this.headers["Roost-Keep-Alive-Ms"] = KEEP_ALIVE_MS;
     this.place = place;
   }
 
@@ -168,6 +173,20 @@ class Feed extends Stream {
       await confirming.then(answer => answer.resume(), () => {});
     }
     return { services: this.asked.map(watched) };
+  }
+
+  /** @param {import("node:http").IncomingMessage} response */
+  onResponse({ headers }) {
+    // A zxid means nothing in another cluster. A node that is told where the position comes from sends complete lists instead.
+    // If this connection breaks before they have arrived, the next one must ask for them again.
+    const cluster = headers["roost-cluster"];
+    if (cluster && cluster !== this.headers["Roost-Cluster"]) {
+      this.headers["Roost-Cluster"] = cluster;
+      this.forgetPosition();
+    }
+
+    // Nodes before version 0.8.0 ignore the requested interval.
+    if (headers["roost-keep-alive-ms"]) this.request.setTimeout(KEEP_ALIVE_TIMEOUT_MS);
   }
 
   async take(event, data) {

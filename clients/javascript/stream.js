@@ -208,7 +208,9 @@ export class Stream {
     try {
       const began = request => (this.request = request);
       const { headers, silence } = this;
-      return await this.registry.send(this.method, this.path, { body, headers, silence, began });
+      const response = await this.registry.send(this.method, this.path, { body, headers, silence, began });
+      this.onResponse(response);
+      return response;
     } catch (error) {
       // The cluster may be a new one. Then no node ever reaches the state of the last list.
       if (error.code === "timeout" || error.isTemporary === false) this.forgetPosition();
@@ -227,6 +229,9 @@ export class Stream {
       }
     }
   }
+
+  /** Called before the first event of a response. */
+  onResponse() {}
 
   /** Notes that all changes up to a zxid have come. */
   reached() {}

@@ -394,6 +394,43 @@ const rareAnswers = {
     await withNodes(answer, program, { count: 2 });
   },
 
+  async 'a node that has agreed to send keep-alives is left when it stays silent'() {
+    const requests = [];
+    const answer = (request) => {
+      requests.push(request);
+      request.response.setHeader('Roost-Keep-Alive-Ms', request.headers['roost-keep-alive-ms']);
+      request.response.write(listOf(request, 8 + requests.length, requests.length === 1 ? 'a' : 'b'));
+    };
+    const program = async () => {
+      const service = roost.service('js-hung');
+      await service.pick();
+      assert.equal(service.feed.request.socket.timeout, 4_000);
+      await waitFor(async () => (await service.pick()).id === 'b', 'the list of the other node');
+      assert.notEqual(requests[0].number, requests[1].number);
+      service.close();
+    };
+    await withNodes(answer, program, { count: 2 });
+  },
+
+  async 'a position is only used in the cluster that it comes from'() {
+    const resumed = [];
+    const answer = (request) => {
+      const { headers, body, response } = request;
+      resumed.push([headers['roost-cluster'], body.services[0].since]);
+      response.setHeader('Roost-Cluster', resumed.length === 1 ? 'old' : 'new');
+      // The second connection breaks before its list.
+      if (resumed.length === 1) response.end(listOf(request, 9, 'a'));
+      else if (resumed.length === 2) response.end();
+      else response.write(listOf(request, 20, 'b'));
+    };
+    await withNodes(answer, async () => {
+      const service = roost.service('js-moved');
+      await waitFor(async () => (await service.pick()).id === 'b', 'the list of the new cluster');
+      assert.deepEqual(resumed, [[undefined, undefined], ['old', 9], ['new', undefined]]);
+      service.close();
+    });
+  },
+
   async 'expired instances are not kept in strict mode'() {
     const requests = [];
     const answer = (request) => {

@@ -366,6 +366,11 @@ class Request(http.server.BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(text.encode())
 
+    def begin(self, headers: dict[str, str]) -> None:
+        """Starts an event stream with these response headers."""
+        self.say(200, **headers)
+        self.is_begun = True
+
     def tell(self, **events):
         """Sends events. The answer ends with the call of `answer`."""
         if not hasattr(self, "is_begun"):
@@ -802,6 +807,43 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
             healed.set()
             wait_for(lambda: not service.stale, "the confirmation")
             self.assertEqual(service.pick().id, "b")
+            service.close()
+
+    def test_a_silent_node_is_left_early_only_if_it_has_agreed_to_send_keep_alives(self) -> None:
+        requests: list[Request] = []
+
+        def answer(request: Request) -> None:
+            requests.append(request)
+            if len(requests) == 1:
+                request.begin({"Roost-Keep-Alive-Ms": request.headers["Roost-Keep-Alive-Ms"]})
+            request.send_list(8 + len(requests), "a" if len(requests) == 1 else "b")
+            request.wait_until_client_leaves()
+
+        timeouts = unittest.mock.patch.multiple(roost._service, KEEP_ALIVE_TIMEOUT_S=0.1, LIST_SILENCE_S=3600.0)
+        with nodes(answer, 2), timeouts:
+            service = roost.service("py-hung")
+            wait_for(lambda: service.pick().id == "b", "the list of the other node")
+            self.assertIsNot(requests[0].server, requests[1].server)
+            self.assertEqual(service._feed._socket.gettimeout(), 3600)
+            service.close()
+
+    def test_a_position_is_only_used_in_the_cluster_that_it_comes_from(self) -> None:
+        resumed: list[tuple[object, object]] = []
+
+        def answer(request: Request) -> None:
+            resumed.append((request.headers["Roost-Cluster"], request.body["services"][0].get("since")))
+            request.begin({"Roost-Cluster": "old" if len(resumed) == 1 else "new"})
+            # The second connection breaks before its list.
+            if len(resumed) == 1:
+                request.send_list(9, "a")
+            elif len(resumed) == 3:
+                request.send_list(20, "b")
+                request.wait_until_client_leaves()
+
+        with nodes(answer):
+            service = roost.service("py-moved")
+            wait_for(lambda: service.pick().id == "b", "the list of the new cluster")
+            self.assertEqual(resumed, [(None, None), ("old", 9), ("new", None)])
             service.close()
 
     def test_expired_instances_are_not_kept_in_strict_mode(self) -> None:

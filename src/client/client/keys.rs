@@ -101,13 +101,27 @@ impl Client {
     /// The keys are fetched in pages, which may reflect different states. The result has the zxid
     /// of the first page, so a watch from there misses no change.
     pub async fn keys(&self, filter: &KeyFilter) -> Result<KeyList, Error> {
+        self.list_keys(filter, false).await
+    }
+
+    /// Like [`keys`](Client::keys), but fails with `no_auth` unless the client may read every key
+    /// with the filter's prefix. Nodes before version 0.8.0 cannot check that, and omit such keys.
+    pub async fn complete_keys(&self, filter: &KeyFilter) -> Result<KeyList, Error> {
+        match self.list_keys(filter, true).await {
+            Err(error) if error.is("bad_request") => self.keys(filter).await,
+            result => result,
+        }
+    }
+
+    async fn list_keys(&self, filter: &KeyFilter, complete: bool) -> Result<KeyList, Error> {
         let first = self
             .read("/v1/keys")
             .param("store", filter.store.map(KeyStore::name))
             .param("namespace", filter.namespace.as_ref())
             .param("prefix", Some(&filter.prefix).filter(|prefix| !prefix.is_empty()))
             .param("text", filter.text.as_ref())
-            .param("values", filter.values.then_some(true));
+            .param("values", filter.values.then_some(true))
+            .param("complete", complete.then_some(true));
 
         let mut all: KeyList = self.send(&first).await?;
         while let Some(after) = all.next.take() {

@@ -25,6 +25,11 @@ const STALE_NODE_LINGER: Duration = Duration::from_secs(1);
 /// How long a stream may be without a connection before it counts as stale. Moving to another node
 /// normally takes much less.
 const RECONNECT_GRACE: Duration = Duration::from_secs(2);
+/// The keep-alive interval that a stream requests, in ms.
+const KEEP_ALIVE_MS: u64 = 1_500;
+/// How long a node that has agreed to that interval may be silent before it counts as hung. This
+/// tolerates a keep-alive that is 2.5 s late, and leaves a second to reach another node within 5 s.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// An event of a [`Stream`], or a change in how current the stream is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,8 +37,9 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 pub enum StreamUpdate<E> {
     /// The next event.
     Event(E),
-    /// Changes may be missing: no quorum confirms the state of the stream's node, or the stream has
-    /// had no connection for two seconds. The stream looks for a better node.
+    /// Changes may be missing: no quorum confirms the state of the stream's node, the node has been
+    /// silent for four seconds, or the stream has had no connection for two seconds. The stream
+    /// looks for a better node.
     Stale {
         /// The time since the stream was last known to be up to date, in ms. `None` if its node
         /// has not been up to date since it started.
@@ -76,10 +82,14 @@ pub struct Stream<E> {
     /// All events up to this zxid have been returned to the caller. `None` requests a new
     /// snapshot.
     since: Option<u64>,
+    /// The ID of the cluster that the stream's position belongs to, if it is known.
+    cluster: Option<String>,
+    /// The ID of the cluster of the latest connection.
+    connected_cluster: Option<String>,
     /// Whether the caller has been told that the stream is stale.
     is_stale: bool,
     connection: Option<Connection>,
-    /// When the last connection was lost, if there has been one.
+    /// When the last connection was lost or went silent, if there has been one.
     disconnected_at: Option<Instant>,
 
     /// Updates that have been received but not yet returned to the caller.
@@ -97,6 +107,10 @@ struct Connection {
 
     /// Whether any data has arrived on this connection.
     has_received_data: bool,
+    /// When the response or its latest data arrived.
+    last_received: Instant,
+    /// Whether the node has agreed to [`KEEP_ALIVE_MS`]. Nodes before version 0.8.0 do not.
+    has_keep_alives: bool,
     /// When to give up on the node unless more data arrives. Set while it has been stale since the
     /// connection was opened.
     leave_at: Option<Instant>,
@@ -113,6 +127,7 @@ impl<E> Stream<E> {
     ) -> Stream<E> {
         let client = client.clone();
         let call = call.header("Accept", Some("text/event-stream"));
+        let call = call.header("Roost-Keep-Alive-Ms", Some(KEEP_ALIVE_MS));
         let connection = None;
         let ready = VecDeque::new();
         let not_before = Instant::now();
@@ -121,6 +136,8 @@ impl<E> Stream<E> {
             call,
             decode: interpret,
             since,
+            cluster: None,
+            connected_cluster: None,
             is_stale: false,
             disconnected_at: None,
             connection,
@@ -133,6 +150,17 @@ impl<E> Stream<E> {
     /// a later subscription. Returns `None` until the initial snapshot is complete.
     pub fn since(&self) -> Option<u64> {
         self.since
+    }
+
+    /// Declares which cluster the stream's starting position belongs to. Any other cluster then
+    /// starts with a reset.
+    pub(crate) fn with_cluster(self, cluster: Option<String>) -> Stream<E> {
+        Stream { cluster, ..self }
+    }
+
+    /// Returns the ID of the cluster that [`since`](Stream::since) belongs to, if it is known.
+    pub(crate) fn cluster(&self) -> Option<&str> {
+        self.cluster.as_deref()
     }
 
     /// Returns whether the stream is [stale](StreamUpdate::Stale). Nodes before version 0.7.0 never
@@ -163,7 +191,10 @@ impl<E> Stream<E> {
                 // Only move the resume point when the event is handed to the caller.
                 match resume {
                     Resume::Unchanged => {}
-                    Resume::After(zxid) => self.since = Some(zxid),
+                    Resume::After(zxid) => {
+                        self.since = Some(zxid);
+                        self.cluster.clone_from(&self.connected_cluster);
+                    }
                     Resume::FromStart => self.since = None,
                 }
 
@@ -246,14 +277,8 @@ impl<E> Stream<E> {
         loop {
             let error = match self.request().await {
                 Ok(response) => {
-                    let is_stale = response.headers().contains_key("roost-stale");
-                    self.connection = Some(Connection {
-                        endpoint_index: self.client.endpoint_index(),
-                        body: response.into_body(),
-                        parser: SseParser::default(),
-                        has_received_data: false,
-                        leave_at: is_stale.then(|| Instant::now() + STALE_NODE_LINGER),
-                    });
+                    self.record_cluster(&response);
+                    self.connection = Some(Connection::new(self.client.endpoint_index(), response));
                     return Ok(());
                 }
                 // A single call gives up early when connections are refused, but a stream keeps
@@ -271,10 +296,21 @@ impl<E> Stream<E> {
         }
     }
 
+    /// Records which cluster has sent `response`. A node that does not say so is assumed to be an
+    /// older member of the same cluster.
+    fn record_cluster(&mut self, response: &Response<Incoming>) {
+        let id = response.headers().get("roost-cluster").and_then(|id| id.to_str().ok());
+        self.connected_cluster = id.map(str::to_owned).or_else(|| self.cluster.clone());
+        if self.cluster.is_none() {
+            self.cluster.clone_from(&self.connected_cluster);
+        }
+    }
+
     /// Requests the stream with the client's read consistency.
     fn request(&self) -> impl Future<Output = Result<Response<Incoming>, Error>> + use<E> {
         let client = self.client.clone();
         let call = self.call.clone().header("Last-Event-ID", self.since);
+        let call = call.header("Roost-Cluster", self.cluster.as_ref());
 
         async move {
             let reads = client.reads();
@@ -302,10 +338,16 @@ impl<E> Stream<E> {
     fn handle_disconnect(&mut self, error: Error) -> Result<(), Error> {
         let Some(connection) = self.connection.take() else { return Err(error) };
         self.client.fail_over(connection.endpoint_index);
-        self.disconnected_at = Some(Instant::now());
+
+        // A node that hangs has not confirmed anything since its last data.
+        let now = Instant::now();
+        let is_hung = connection.hung_at().is_some_and(|hung_at| hung_at <= now);
+        self.disconnected_at = Some(if is_hung { connection.last_received } else { now });
 
         let is_impatient = self.client.is_impatient();
-        if !is_impatient {
+
+        // The clients of a node that is merely busy must not all arrive at the next one together.
+        if !is_impatient || is_hung {
             let pause_ms = rand::rng().random_range(0..=RECONNECT_JITTER_MS_MAX);
             self.not_before = Instant::now() + Duration::from_millis(pause_ms);
         }
@@ -318,21 +360,45 @@ impl<E> Stream<E> {
 }
 
 impl Connection {
+    fn new(endpoint_index: usize, response: Response<Incoming>) -> Connection {
+        let now = Instant::now();
+        let is_stale = response.headers().contains_key("roost-stale");
+        Connection {
+            endpoint_index,
+            has_keep_alives: response.headers().contains_key("roost-keep-alive-ms"),
+            body: response.into_body(),
+            parser: SseParser::default(),
+            has_received_data: false,
+            last_received: now,
+            leave_at: is_stale.then(|| now + STALE_NODE_LINGER),
+        }
+    }
+
+    /// Returns when the node counts as hung unless more data arrives, if it sends keep-alives.
+    fn hung_at(&self) -> Option<Instant> {
+        self.has_keep_alives.then(|| self.last_received + SILENCE_TIMEOUT)
+    }
+
     /// Reads the next chunk and returns the messages that it completes. Cancel safe.
     async fn receive(&mut self) -> Result<Vec<SseMessage>, Error> {
         let stream_ended =
             |reason: String| Error::Unreachable(format!("the watch stream ended: {reason}"));
+        let hung_at = self.hung_at();
         let reading = next_chunk(&mut self.body);
-        let chunk = match self.leave_at {
-            Some(leave_at) => {
+        let chunk = match (self.leave_at, hung_at) {
+            (Some(leave_at), _) => {
                 timeout_at(leave_at, reading).await.map_err(|_| stale_node_error())?
             }
-            None => reading.await,
+            (None, Some(hung_at)) => timeout_at(hung_at, reading)
+                .await
+                .map_err(|_| stream_ended("the node has stopped responding".to_owned()))?,
+            (None, None) => reading.await,
         };
         let chunk = chunk.map_err(stream_ended)?;
         let chunk = chunk.ok_or_else(|| stream_ended("closed by the node".to_owned()))?;
 
         self.has_received_data = true;
+        self.last_received = Instant::now();
         if let Some(leave_at) = &mut self.leave_at {
             *leave_at = Instant::now() + STALE_NODE_LINGER;
         }
@@ -398,6 +464,29 @@ mod tests {
 
         assert!(matches!(stream.next_update().await, Ok(StreamUpdate::Stale { age_ms: Some(_) })));
         assert!(stream.is_stale());
+    }
+
+    #[tokio::test]
+    async fn silent_node_is_left_early_only_if_it_has_agreed_to_send_keep_alives() {
+        for (header, is_left) in [("Roost-Keep-Alive-Ms: 1500\r\n", true), ("", false)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut stream = stream(listener.local_addr().unwrap().to_string());
+            let respond = async {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                let _ = socket.read(&mut [0; 1_024]).await;
+                let response = format!("HTTP/1.1 200 OK\r\n{header}\r\n");
+                socket.write_all(response.as_bytes()).await.unwrap();
+                socket
+            };
+            let (_socket, connected) = tokio::join!(respond, stream.connect());
+            connected.unwrap();
+
+            tokio::time::pause();
+            let update = tokio::time::timeout(Duration::from_secs(5), stream.next_update()).await;
+            tokio::time::resume();
+            assert_eq!(matches!(update, Ok(Ok(StreamUpdate::Stale { .. }))), is_left, "{update:?}");
+            assert_eq!(stream.connection.is_none(), is_left);
+        }
     }
 
     #[tokio::test]

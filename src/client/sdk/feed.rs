@@ -17,6 +17,14 @@ use crate::client::{Client, Error, FollowedEvent, Refusal, Stream, StreamUpdate}
 /// several lists, such as Motan's groups, and each of them counts towards the limit.
 const SERVICES_PER_STREAM: usize = STREAM_SERVICES_MAX / 2;
 
+/// Where the services of a feed resume.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Positions {
+    /// The ID of the cluster that the zxids belong to, if it is known.
+    cluster: Option<String>,
+    pub(super) zxids: BTreeMap<String, u64>,
+}
+
 /// The events of a set of services, combined from as many streams as necessary.
 #[derive(Debug)]
 pub(super) struct Feed {
@@ -31,6 +39,8 @@ struct FeedStream {
     services: Vec<WatchedService>,
     /// All events up to this zxid have been delivered for every service of this stream.
     since: Option<u64>,
+    /// The ID of the cluster that the positions of this stream belong to.
+    cluster: Option<String>,
     has_delivered: bool,
     is_stale: bool,
 }
@@ -42,6 +52,7 @@ struct Message {
     update: Result<StreamUpdate<FollowedEvent>, Error>,
     /// The stream's position after the update.
     since: Option<u64>,
+    cluster: Option<String>,
 }
 
 impl Feed {
@@ -50,14 +61,17 @@ impl Feed {
     pub(super) fn open(
         client: &Client,
         services: &[String],
-        positions: &BTreeMap<String, u64>,
+        positions: &Positions,
         receipt_id: impl Fn(usize) -> Option<u64>,
     ) -> Feed {
         // Skip invalid names, because the registry would reject the whole request.
         let layouts = Layouts::default();
         let valid = services.iter().filter(|name| layouts.instance_lists("", name).is_ok());
         let watched: Vec<WatchedService> = valid
-            .map(|name| WatchedService { name: name.clone(), since: positions.get(name).copied() })
+            .map(|name| WatchedService {
+                name: name.clone(),
+                since: positions.zxids.get(name).copied(),
+            })
             .collect();
 
         let (sender, received) = mpsc::channel(1);
@@ -65,11 +79,13 @@ impl Feed {
         let mut parts = Vec::new();
         for (index, services) in watched.chunks(SERVICES_PER_STREAM).enumerate() {
             let watch = client.follow_services(services, receipt_id(index));
+            let watch = watch.with_cluster(positions.cluster.clone());
             let reader = forward_events(index, watch, sender.clone());
             readers.spawn(boxed(reader));
             parts.push(FeedStream {
                 services: services.to_vec(),
                 since: None,
+                cluster: positions.cluster.clone(),
                 has_delivered: false,
                 is_stale: false,
             });
@@ -83,16 +99,18 @@ impl Feed {
     }
 
     /// Returns, for each service, the zxid from which a new stream should resume.
-    pub(super) fn positions(&self) -> BTreeMap<String, u64> {
-        let mut positions = BTreeMap::new();
-        for stream in &self.streams {
+    pub(super) fn positions(&self) -> Positions {
+        // While the streams move to another cluster, only the positions of one cluster are kept.
+        let cluster = self.streams.iter().find_map(|stream| stream.cluster.clone());
+        let mut zxids = BTreeMap::new();
+        for stream in self.streams.iter().filter(|stream| stream.cluster == cluster) {
             for service in &stream.services {
                 if let Some(since) = stream.since.or(service.since) {
-                    positions.insert(service.name.clone(), since);
+                    zxids.insert(service.name.clone(), since);
                 }
             }
         }
-        positions
+        Positions { cluster, zxids }
     }
 
     /// Returns whether every stream has delivered at least one event, and none is stale.
@@ -102,7 +120,7 @@ impl Feed {
 
     /// Returns the next update. After an error, the feed must not be used again. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<StreamUpdate<FollowedEvent>, Error> {
-        let Some(Message { index, update, since }) = self.received.recv().await else {
+        let Some(Message { index, update, since, cluster }) = self.received.recv().await else {
             // There are no streams, because there are no valid services.
             return std::future::pending().await;
         };
@@ -110,6 +128,7 @@ impl Feed {
         let stream = &mut self.streams[index];
         let update = update?;
         stream.since = since;
+        stream.cluster = cluster;
         match &update {
             StreamUpdate::Event(FollowedEvent { event, .. }) => {
                 stream.has_delivered = true;
@@ -140,8 +159,9 @@ async fn forward_events(
     loop {
         let update = watch.next_update().await;
         let has_failed = update.is_err();
-        if sender.send(Message { index, update, since: watch.since() }).await.is_err() || has_failed
-        {
+        let cluster = watch.cluster().map(str::to_owned);
+        let message = Message { index, update, since: watch.since(), cluster };
+        if sender.send(message).await.is_err() || has_failed {
             return;
         }
     }

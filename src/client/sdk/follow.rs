@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backoff::Backoff;
-use super::feed::{self, Feed};
+use super::feed::{self, Feed, Positions};
 use super::instance::{Entries, Instance};
 use super::list::{Origin, ServiceList};
 use super::registry::Registry;
@@ -28,6 +28,8 @@ const REOPEN_DEBOUNCE: Duration = Duration::from_millis(10);
 /// A checksum mismatch triggers an immediate comparison with the registry, but no more often than
 /// this.
 const COMPARE_INTERVAL_MIN: Duration = Duration::from_secs(2);
+/// How often the registry is asked whether a forbidden service has become readable.
+const FORBIDDEN_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Keeps the instance lists of all wanted services up to date. Never returns.
 pub(super) async fn run_subscriber(
@@ -50,7 +52,10 @@ pub(super) async fn run_subscriber(
         store_at: None,
     };
 
-    let mut positions = BTreeMap::new();
+    // Once the only configured node has failed, it is too late to ask it for the others.
+    subscriber.registry.learn_members().await;
+
+    let mut positions = Positions::default();
     loop {
         let services = wanted.borrow_and_update().clone();
         positions = subscriber.run_feed(&services, positions, &mut wanted).await;
@@ -93,16 +98,19 @@ impl RegistrySubscriber {
     async fn run_feed(
         &mut self,
         services: &[String],
-        positions: BTreeMap<String, u64>,
+        positions: Positions,
         wanted: &mut watch::Receiver<Vec<String>>,
-    ) -> BTreeMap<String, u64> {
+    ) -> Positions {
         let mut feed = self.open(services, &positions);
         loop {
             if let Some(receipts) = self.shared.receipts(self.index) {
                 receipts.set_received(feed.stream_positions());
             }
 
-            let compare_at = self.compare_at;
+            let mut compare_at = self.compare_at;
+            if !self.forbidden.is_empty() {
+                compare_at = compare_at.min(self.compared_at + FORBIDDEN_RETRY_INTERVAL);
+            }
             let store_at = self.store_at;
             tokio::select! {
                 _ = wanted.changed() => return feed.positions(),
@@ -115,19 +123,20 @@ impl RegistrySubscriber {
                             self.shared.mark_down(self.index, error);
                             tokio::select! {
                                 _ = wanted.changed() => return feed.positions(),
-                                () = sleep(wait) => self.registry.refresh_if_due().await,
+                                () = sleep(wait) => self.registry.learn_members().await,
                             }
+                            self.registry.refresh_if_due().await;
                         }
                         feed = self.open(services, &feed.positions());
                     }
                 }
                 () = sleep_until(compare_at), if !services.is_empty() => {
-                    let differing = self.compare(services, &feed.positions()).await;
+                    let differing = self.compare(services, &feed.positions().zxids).await;
                     if !differing.is_empty() {
                         // Reopen the feed with fresh snapshots of these services. This also
                         // discovers any new paths under which they are registered.
                         let mut positions = feed.positions();
-                        positions.retain(|service, _| !differing.contains(service));
+                        positions.zxids.retain(|service, _| !differing.contains(service));
                         feed = self.open(services, &positions);
                     }
                 }
@@ -136,7 +145,7 @@ impl RegistrySubscriber {
         }
     }
 
-    fn open(&self, services: &[String], positions: &BTreeMap<String, u64>) -> Feed {
+    fn open(&self, services: &[String], positions: &Positions) -> Feed {
         let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
         let permitted = services.iter().filter(|service| !self.forbidden.contains(*service));
         let receipt_id = |stream| Some(self.shared.receipts(self.index)?.id(stream));
@@ -215,6 +224,7 @@ impl RegistrySubscriber {
         match event {
             ServiceEvent::Snapshot(snapshot) => {
                 let service = snapshot.service.clone();
+                self.forbidden.remove(&service);
                 let zxid = snapshot.to;
                 let (entries, ..) = Entries::from_delta(snapshot);
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {

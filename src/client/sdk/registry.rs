@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::pool::{PoolOptions, ServicePool};
 use super::subscription::{Subscription, SubscriptionOptions};
+use crate::client::model::Cluster;
 use crate::client::{Client, Credentials, Error, TlsFiles};
 
 /// How often the cluster's member list is refreshed.
@@ -30,12 +31,28 @@ pub struct Registry {
 #[derive(Debug)]
 struct CurrentClient {
     client: Client,
+    addresses: Addresses,
     refresh_at: Instant,
+}
+
+/// Where the addresses of a client come from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Addresses {
+    /// The application. No node has been asked for the members yet.
+    Seeds,
+    /// The seed that has responded comes first, and the members are fallbacks.
+    SeedThenMembers,
+    /// The members come first, in random order.
+    Members,
 }
 
 impl CurrentClient {
     fn shared(client: Client) -> Arc<Mutex<CurrentClient>> {
-        Arc::new(Mutex::new(CurrentClient { client, refresh_at: Instant::now() }))
+        Arc::new(Mutex::new(CurrentClient {
+            client,
+            addresses: Addresses::Seeds,
+            refresh_at: Instant::now(),
+        }))
     }
 }
 
@@ -134,12 +151,7 @@ impl Registry {
     pub async fn refresh(&self) -> Result<(), Error> {
         let client = self.client();
         let cluster = client.with_timeout(REFRESH_TIMEOUT).cluster().await?;
-        let mut servers: Vec<String> = cluster
-            .members
-            .iter()
-            .map(|member| member.member.http_addr.clone())
-            .filter(|addr| is_connectable(addr))
-            .collect();
+        let mut servers = member_addresses(&cluster);
         if servers.is_empty() {
             return Ok(());
         }
@@ -155,10 +167,39 @@ impl Registry {
         let mut after = changed.endpoints().to_vec();
         before.sort();
         after.sort();
-        if before != after {
+        if before != after || current.addresses == Addresses::SeedThenMembers {
             current.client = changed;
         }
+        current.addresses = Addresses::Members;
         Ok(())
+    }
+
+    /// Adds the cluster's members as fallbacks, unless they are already known. The client stays
+    /// with its current node, because the members' own addresses may not be reachable from here.
+    #[doc(hidden)]
+    pub async fn learn_members(&self) {
+        if self.current.lock().addresses != Addresses::Seeds {
+            return;
+        }
+
+        // With `known`, the node does not wait for members that are down.
+        let client = self.client();
+        let asking = client.with_timeout(REFRESH_TIMEOUT);
+        let members = match asking.ask("/v1/cluster", &[("known", Some("true"))]).await {
+            Ok(cluster) => fallback_addresses(&cluster),
+            // The node will not answer this request, so leave the rest to the periodic refresh.
+            Err(error) if matches!(error.status(), Some(400..=404)) => Vec::new(),
+            Err(_) => return,
+        };
+
+        let servers = [&[client.endpoint().to_owned()], &members[..], &self.seeds[..]].concat();
+        let mut current = self.current.lock();
+        if current.addresses == Addresses::Seeds
+            && let Ok(client) = client.with_endpoints(servers)
+        {
+            current.client = client;
+            current.addresses = Addresses::SeedThenMembers;
+        }
     }
 
     /// Like [`refresh`](Registry::refresh), but only about once a minute, and ignoring errors.
@@ -175,6 +216,22 @@ impl Registry {
         // The client's next call will report the same error.
         let _ = self.refresh().await;
     }
+}
+
+/// Returns the HTTP addresses of the members of `cluster` that a client can connect to.
+fn member_addresses(cluster: &Cluster) -> Vec<String> {
+    let addresses = cluster.members.iter().map(|member| member.member.http_addr.clone());
+    addresses.filter(|addr| is_connectable(addr)).collect()
+}
+
+/// Returns the addresses to try if the node that described `cluster` fails, in random order. That
+/// node's own address comes last, because the client may know it under another name.
+fn fallback_addresses(cluster: &Cluster) -> Vec<String> {
+    let responder = cluster.members.iter().find(|member| member.member.node == cluster.node);
+    let mut addresses = member_addresses(cluster);
+    addresses.shuffle(&mut rand::rng());
+    addresses.sort_by_key(|addr| responder.is_some_and(|member| member.member.http_addr == *addr));
+    addresses
 }
 
 /// Returns whether a client can connect to `addr`. A node may be configured with a wildcard

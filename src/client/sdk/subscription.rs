@@ -223,6 +223,17 @@ impl Subscription {
         lists.services.get(service).is_none_or(|(_, providers)| providers.is_stale)
     }
 
+    /// Returns the reason why the list of `service` is not being updated, if every registry denies
+    /// access to it.
+    pub fn denial(&self, service: &str) -> Option<Error> {
+        let lists = self.shared.lists.lock();
+        let (by_registry, _) = lists.services.get(service)?;
+        if by_registry.iter().any(|list| list.refusal().is_none()) {
+            return None;
+        }
+        by_registry.first()?.refusal().cloned()
+    }
+
     /// Returns the reason why the lists are not being updated, if every registry is failing.
     pub fn failure(&self) -> Option<Error> {
         let lists = self.shared.lists.lock();

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import http.client
 import json
 import os
 import random
@@ -17,6 +18,10 @@ from ._stream import RoostError, Stream, error_status, in_thread, log
 
 # The registry gives a sign of life every 10 s at least.
 LIST_SILENCE_S = 25.0
+# The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it counts
+# as hung. That leaves a second to reach another node within 5 s.
+KEEP_ALIVE_MS = 1500
+KEEP_ALIVE_TIMEOUT_S = 4.0
 # The registry takes 200, of which each may have several lists.
 SERVICES_PER_STREAM = 100
 ATTEMPTS = 3
@@ -199,6 +204,7 @@ class _Feed(Stream):
     def __init__(self, place: object) -> None:
         self._services: list[Service] = []
         super().__init__("POST", "/v1/watch", LIST_SILENCE_S)
+        self._headers["Roost-Keep-Alive-Ms"] = str(KEEP_ALIVE_MS)
         self.place = place
         self._asked: list[Service] = []
         # Whether the node of the current connection is stale, and whether it has sent all lists.
@@ -238,6 +244,17 @@ class _Feed(Stream):
             with contextlib.suppress(Exception):
                 self._registry.send("GET", "/v1/version?consistency=linearizable", timeout=CONFIRMATION_S).close()
         return {"services": [_watched(service) for service in self._asked]}
+
+    def _on_response(self, response: http.client.HTTPResponse) -> float:
+        # A zxid means nothing in another cluster. A node that is told where the position comes from sends complete lists
+        # instead. If this connection breaks before they have arrived, the next one must ask for them again.
+        cluster = response.headers.get("Roost-Cluster")
+        if cluster is not None and cluster != self._headers.get("Roost-Cluster"):
+            self._headers["Roost-Cluster"] = cluster
+            self._forget_position()
+
+        # Nodes before version 0.8.0 ignore the requested interval.
+        return KEEP_ALIVE_TIMEOUT_S if "Roost-Keep-Alive-Ms" in response.headers else LIST_SILENCE_S
 
     def _take(self, event: str, data: Any) -> None:
         if event in ("snapshot", "delta"):

@@ -328,8 +328,9 @@ class Stream:
         with response:
             if self._outdated.is_set():
                 return
+            silence_s = self._on_response(response)
             if self._socket is not None:
-                self._socket.settimeout(self._silence_s)
+                self._socket.settimeout(silence_s)
             event, position = "message", None
             for line in response:
                 name, _, value = line.decode().rstrip("\r\n").partition(": ")
@@ -399,6 +400,10 @@ class Stream:
     def _fields(self) -> object:
         """Returns the body of the request."""
         raise NotImplementedError
+
+    def _on_response(self, response: http.client.HTTPResponse) -> float:
+        """Called before the first event of a response. Returns how long its node may be silent, in seconds."""
+        return self._silence_s
 
     def _take(self, event: str, data: Any) -> None:
         """Takes an event. Error: why this answer is of no more use."""
