@@ -44,6 +44,9 @@ fn kinds() -> impl TypedValueParser<Value = WatchKind> {
     })
 }
 
+/// Stands for a zxid that cannot be compared with those of the current cluster.
+const UNKNOWN_ZXID: u64 = u64::MAX;
+
 /// Tracks what has been printed, so that the snapshot after a reset can be printed as a diff.
 #[derive(Debug, Default)]
 struct PrintedState {
@@ -72,6 +75,13 @@ impl PrintedState {
                     out.extend(change_line(sign, &change.path, &change.payload));
                 }
                 out
+            }
+            // In another cluster, the same zxid can belong to different data.
+            WatchEvent::Reset(reset) if reset.reason == "not_reached" => {
+                for mzxid in self.mzxids.values_mut() {
+                    *mzxid = UNKNOWN_ZXID;
+                }
+                Vec::new()
             }
             WatchEvent::Reset(_) | WatchEvent::Progress { .. } => Vec::new(),
         }
@@ -257,5 +267,15 @@ mod tests {
         assert_eq!(second, b"- /s/c\n+ /s/b d\n+ /s/d d\n+ /s/e d\n");
         let third = shown.lines(&snapshot(&[("/s/a", 5), ("/s/b", 9), ("/s/d", 7), ("/s/e", 8)]));
         assert_eq!(third, b"~ /s/b d\n");
+    }
+
+    #[test]
+    fn zxids_from_another_cluster_are_not_compared() {
+        let mut shown = PrintedState::default();
+        shown.lines(&snapshot(&[("/s/a", 1)]));
+
+        let reset = serde_json::from_str(r#"{"reason":"not_reached","zxid":9}"#).unwrap();
+        shown.lines(&WatchEvent::Reset(reset));
+        assert_eq!(shown.lines(&snapshot(&[("/s/a", 1)])), b"~ /s/a d\n");
     }
 }

@@ -59,6 +59,7 @@ mod site_links;
 mod sites;
 mod store;
 mod strict;
+mod subscribers;
 mod threads;
 mod tls;
 mod undo;

@@ -14,7 +14,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use roost_client::client::model::{KeyInfo, KeyName, KeyStore, WatchEvent};
-use roost_client::client::{Client, Error, KeyFilter, WatchFilter, WatchKind};
+use roost_client::client::{Client, Error, KeyFilter, StreamUpdate, WatchFilter, WatchKind};
+use roost_client::sdk::Registry;
 
 /// The minimum time between two loads, so that keys that change constantly cause little load.
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
@@ -28,6 +29,18 @@ pub(super) struct KeyRead {
     is_prefix: bool,
 }
 
+impl KeyRead {
+    /// Returns the watch that reports changes to the result, or `None` if the name is not valid.
+    fn watch_filter(&self) -> Option<WatchFilter> {
+        let (kind, path) = if self.is_prefix {
+            (WatchKind::Subtree, self.name.subtree_root())
+        } else {
+            (WatchKind::Data, self.name.path())
+        };
+        Some(WatchFilter { kind, path: path.ok()?.to_string() })
+    }
+}
+
 /// The values that a [`KeyRead`] has found, by key, or the reason why it has failed.
 type KeyReadResult = Result<BTreeMap<String, String>, String>;
 /// The results of all reads that have been loaded.
@@ -38,6 +51,8 @@ pub(super) type LoadedKeys = Arc<BTreeMap<KeyRead, KeyReadResult>>;
 pub(super) struct TemplateKeys {
     wanted: watch::Sender<BTreeSet<KeyRead>>,
     pub(super) loaded: watch::Sender<LoadedKeys>,
+    /// The reason why the loaded keys may be out of date, if there is one.
+    pub(super) failure: watch::Sender<Option<String>>,
 }
 
 impl TemplateKeys {
@@ -63,16 +78,26 @@ impl TemplateKeys {
         });
     }
 
-    /// Loads the wanted keys whenever they or their values change. Never returns.
-    pub(super) async fn keep_loaded(self: Arc<Self>, client: Client) {
+    /// Loads the wanted keys whenever they or their values change. `registry` supplies the
+    /// addresses of the nodes. Never returns.
+    pub(super) async fn keep_loaded(self: Arc<Self>, mut client: Client, registry: Registry) {
         let mut wanted = self.wanted.subscribe();
         loop {
+            registry.learn_members().await;
+            client = with_fallbacks(client, &registry);
+
             let reads = wanted.borrow_and_update().clone();
-            let Ok((results, since)) = load_all(&client, &reads).await else {
-                sleep(POLL_INTERVAL).await;
-                continue;
+            let (results, since) = match load_all(&client, &reads).await {
+                Ok(loaded) => loaded,
+                Err(error) => {
+                    self.failure.send_replace(Some(error.message().to_owned()));
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
             };
 
+            self.failure.send_replace(None);
+            let has_failed_reads = results.values().any(Result::is_err);
             self.loaded.send_if_modified(|loaded| {
                 let is_new = **loaded != results;
                 *loaded = Arc::new(results);
@@ -81,10 +106,42 @@ impl TemplateKeys {
 
             tokio::select! {
                 _ = wanted.changed() => {}
-                () = wait_for_change(&client, &reads, since) => {}
+                () = self.wait_for_change(&client, &reads, since) => {}
+                // The cause of a failed read can be outside the watched paths.
+                () = sleep(POLL_INTERVAL), if has_failed_reads => {}
             }
         }
     }
+
+    /// Waits until the result of one of `reads` may have changed after the zxid `since`.
+    async fn wait_for_change(&self, client: &Client, reads: &BTreeSet<KeyRead>, since: u64) {
+        let filters: Vec<WatchFilter> = reads.iter().filter_map(KeyRead::watch_filter).collect();
+        if filters.is_empty() {
+            return std::future::pending().await;
+        }
+
+        let mut stream = client.watch(&filters, Some(since));
+        loop {
+            match stream.next_update().await {
+                Ok(StreamUpdate::Event(WatchEvent::Progress { .. })) => {}
+                Ok(StreamUpdate::Stale { .. }) => {
+                    self.failure.send_replace(Some("no node with a quorum confirms them".into()));
+                }
+                Ok(StreamUpdate::Current) => {
+                    self.failure.send_replace(None);
+                }
+                Ok(_) => return sleep(RELOAD_PAUSE).await,
+                Err(_) => return sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+}
+
+/// Returns a client that stays with the current node of `client`, and can fail over to every node
+/// that `registry` knows.
+fn with_fallbacks(client: Client, registry: &Registry) -> Client {
+    let endpoints = [&[client.endpoint().to_owned()], registry.client().endpoints()].concat();
+    client.with_endpoints(endpoints).unwrap_or(client)
 }
 
 /// Performs all reads. Also returns a zxid that none of the results is older than. Fails if the
@@ -102,7 +159,7 @@ async fn load_all(
         client.ask("/v1/version", &[("consistency", Some("stale"))]).await?;
     for read in reads {
         let found = if read.is_prefix {
-            client.keys(&KeyFilter::values_under(&read.name)).await.map(|list| list.keys)
+            client.complete_keys(&KeyFilter::values_under(&read.name)).await.map(|list| list.keys)
         } else {
             client.key(&read.name).await.map(|key| vec![key.info])
         };
@@ -123,31 +180,6 @@ fn text_entry(info: KeyInfo) -> Result<(String, String), String> {
     match String::from_utf8(info.value.and_then(|value| value.0).unwrap_or_default()) {
         Ok(value) => Ok((info.key, value)),
         Err(_) => Err(format!("the value of {:?} is not UTF-8 text", info.key)),
-    }
-}
-
-/// Waits until the result of one of `reads` may have changed after the zxid `since`.
-async fn wait_for_change(client: &Client, reads: &BTreeSet<KeyRead>, since: u64) {
-    let filter = |read: &KeyRead| {
-        let (kind, path) = if read.is_prefix {
-            (WatchKind::Subtree, read.name.subtree_root())
-        } else {
-            (WatchKind::Data, read.name.path())
-        };
-        Some(WatchFilter { kind, path: path.ok()?.to_string() })
-    };
-    let filters: Vec<WatchFilter> = reads.iter().filter_map(filter).collect();
-    if filters.is_empty() {
-        return std::future::pending().await;
-    }
-
-    let mut stream = client.watch(&filters, Some(since));
-    loop {
-        match stream.next().await {
-            Ok(WatchEvent::Progress { .. }) => {}
-            Ok(_) => return sleep(RELOAD_PAUSE).await,
-            Err(_) => return sleep(POLL_INTERVAL).await,
-        }
     }
 }
 

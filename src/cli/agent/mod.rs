@@ -8,6 +8,7 @@
 //! Rules:
 //!
 //! - A registry outage affects neither the command nor a file that has already been written.
+//! - No file is written from a service or a key prefix that the client may not read.
 //! - Files are replaced atomically, and the latest state is always written, however fast changes
 //!   arrive.
 //! - `run` drains its command before it signals it, and a drain waits until `render` has written

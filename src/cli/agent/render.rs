@@ -38,6 +38,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(10);
 const URGENT_PAUSE: Duration = Duration::from_millis(250);
 /// How often the service list is polled, for templates that call `services()`.
 const NAMES_INTERVAL: Duration = Duration::from_secs(2);
+const NOT_LOADED: &str =
+    "the template's keys or services have not been loaded from the registry yet";
 
 pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let name = args.template.display().to_string();
@@ -60,7 +62,8 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     let command_pending = AtomicBool::new(false);
     let services = Arc::new(AllServices::default());
     let keys = Arc::new(TemplateKeys::default());
-    let _loading = AbortOnDropHandle::new(spawn(keys.clone().keep_loaded(global.client()?)));
+    let loading = keys.clone().keep_loaded(global.client()?, registry.clone());
+    let _loading = AbortOnDropHandle::new(spawn(loading));
     let polling = services.clone().poll(registry, lookup.clone());
     let _polling = AbortOnDropHandle::new(spawn(polling));
     let renderer =
@@ -79,6 +82,7 @@ pub(in crate::cli) async fn execute(args: RenderArgs, global: &GlobalArgs) -> Re
     tokio::select! {
         () = interrupted => Ok(()),
         () = report_staleness(&subscription) => Ok(()),
+        () = report_stale_keys(&renderer.keys) => Ok(()),
         () = renderer.render_on_change(&subscription) => Ok(()),
     }
 }
@@ -103,6 +107,27 @@ async fn report_staleness(subscription: &Subscription) {
         }
 
         if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Reports whenever the keys become stale, or current again.
+async fn report_stale_keys(keys: &TemplateKeys) {
+    let mut failure = keys.failure.subscribe();
+    let mut was_stale = false;
+    loop {
+        let reason = failure.borrow_and_update().clone();
+        match &reason {
+            Some(reason) if !was_stale => {
+                eprintln!("roost: the file's keys may be stale: {reason}")
+            }
+            None if was_stale => eprintln!("roost: the keys are current again"),
+            _ => {}
+        }
+        was_stale = reason.is_some();
+
+        if failure.changed().await.is_err() {
             return;
         }
     }
@@ -207,6 +232,16 @@ struct Renderer {
     command_pending: AtomicBool,
 }
 
+/// The outcome of rendering a template that has no errors.
+enum Rendering {
+    /// The new content of the file.
+    Complete(String),
+    /// Some of the template's services or keys have not been loaded yet.
+    Loading,
+    /// The registry denies access to one of the template's services, for this reason.
+    Denied(String),
+}
+
 /// The step at which an update of the output file failed.
 #[derive(Debug)]
 enum UpdateError {
@@ -245,9 +280,9 @@ impl Renderer {
             changes.mark_unchanged();
             names.mark_unchanged();
             keys.mark_unchanged();
-            match self.render() {
+            let reason = match self.render(subscription) {
                 Err(reason) => return Err(CliError::Local(reason)),
-                Ok(Some(text)) => match self.update(&text).await {
+                Ok(Rendering::Complete(text)) => match self.update(&text).await {
                     // Only the command failed. It is retried with the next update.
                     Err(UpdateError::Command(reason)) if !self.args.once => {
                         eprintln!("roost: {reason}");
@@ -255,16 +290,15 @@ impl Renderer {
                     }
                     written => return written.map_err(local),
                 },
-                // Some of the template's services or keys have not been loaded yet.
-                Ok(None) => {}
-            }
+                Ok(Rendering::Loading) => NOT_LOADED.to_owned(),
+                Ok(Rendering::Denied(reason)) => format!("{NOT_LOADED}: {reason}"),
+            };
 
             tokio::select! {
                 () = changed(&mut changes, &mut names, &mut keys) => {}
                 () = sleep_until(deadline), if self.args.once || !has_warned => {
-                    let reason = "the template's keys or services have not been loaded from the registry yet";
                     if self.args.once {
-                        return Err(CliError::Client(Error::Unreachable(reason.to_owned())));
+                        return Err(CliError::Client(Error::Unreachable(reason)));
                     }
                     eprintln!("roost: {reason}; the file will be written as soon as they have been loaded");
                     has_warned = true;
@@ -318,11 +352,12 @@ impl Renderer {
                     // Any change from now on triggers another update.
                     debounce.pending = None;
                     let positions = received.borrow_and_update().clone();
-                    let result = match self.render() {
-                        Ok(Some(text)) => {
+                    let result = match self.render(subscription) {
+                        Ok(Rendering::Complete(text)) => {
                             self.update(&text).await.map(|()| true).map_err(|err| err.to_string())
                         }
-                        Ok(None) => Ok(false),
+                        Ok(Rendering::Loading) => Ok(false),
+                        Ok(Rendering::Denied(reason)) => Err(format!("the file is not being updated: {reason}")),
                         Err(reason) => Err(reason),
                     };
 
@@ -342,7 +377,7 @@ impl Renderer {
         }
     }
 
-    fn render(&self) -> Result<Option<String>, String> {
+    fn render(&self, subscription: &Subscription) -> Result<Rendering, String> {
         let services = self.services.clone();
         let names: ServiceNames = Arc::new(move || {
             services.requested.notify_one();
@@ -353,7 +388,15 @@ impl Renderer {
         let lookup = self.rendered.record(&self.lookup);
         let rendered = template::render(&self.name, &self.text, (&lookup, &names), &keys);
         self.keys.follow_used(&keys, matches!(rendered, Ok(Some(_))));
-        rendered
+
+        // The subscription keeps the last list of a service that it may no longer read.
+        for service in self.rendered.services() {
+            if let Some(error) = subscription.denial(&service) {
+                let reason = format!("cannot read the service {service}: {}", error.message());
+                return Ok(Rendering::Denied(reason));
+            }
+        }
+        Ok(rendered?.map_or(Rendering::Loading, Rendering::Complete))
     }
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command

@@ -24,10 +24,15 @@ impl RenderedInstances {
         let lists = self.0.clone();
         let lookup = lookup.clone();
         Arc::new(move |service| {
-            let instances = lookup(service)?;
-            lists.lock().insert(service.to_owned(), instances.clone());
-            Some(instances)
+            let instances = lookup(service);
+            lists.lock().insert(service.to_owned(), instances.clone().unwrap_or_default());
+            instances
         })
+    }
+
+    /// Returns the services that the template has looked up.
+    pub(super) fn services(&self) -> Vec<String> {
+        self.0.lock().keys().cloned().collect()
     }
 
     /// Returns whether a recorded instance has since left, stopped accepting traffic, or become
