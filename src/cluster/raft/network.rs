@@ -24,7 +24,7 @@ use roost_core::types::{Member, NodeId};
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
 use super::snapshot::{self, SnapshotData};
-use super::typ::{Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
+use super::typ::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::wire::{self, Wire};
 use crate::peer::{CallKind, Peer};
 
@@ -253,6 +253,17 @@ fn without_foreign_commit(
     rpc
 }
 
+/// Returns whether `rpc` names an entry of a later term at an index that is already `committed`.
+///
+/// Raft rules that out, unless the leader was elected by old copies of the disks. Following it
+/// would overwrite what may be the last copy of acknowledged writes.
+fn contradicts_commit(rpc: &AppendEntriesRequest<TypeConfig>, committed: Option<LogId>) -> bool {
+    let Some(committed) = committed else { return false };
+    let entries = rpc.entries.iter().map(|entry| entry.log_id);
+    let mut ids = entries.chain(rpc.prev_log_id).chain(rpc.leader_commit);
+    ids.any(|id| id.index <= committed.index && id > committed)
+}
+
 fn decode_response<A: Wire>(response: &Bytes) -> Rpc<A> {
     wire::decode(response).map_err(|reason| Unreachable::from_string(reason).into())
 }
@@ -400,6 +411,11 @@ impl Consensus {
             Ok(message) => message,
             Err(reason) => return std::future::ready(Err(reason.to_string())).boxed(),
         };
+        if contradicts_commit(&rpc, self.committed_id()) {
+            let reason = "the leader's log contradicts entries that this node has committed: see \
+                docs/MEMBERSHIP.md#two-clusters-with-one-id";
+            return std::future::ready(Err(reason.to_owned())).boxed();
+        }
         self.record_heartbeat(rpc.vote.leader_id.term);
 
         let consensus = self.clone();
@@ -485,6 +501,21 @@ mod tests {
             };
 
             assert_eq!(without_foreign_commit(rpc).leader_commit, expected);
+        }
+    }
+
+    #[test]
+    fn an_append_must_not_replace_a_committed_entry() {
+        for (term, index, expected) in [(2, 9, false), (1, 5, false), (3, 10, false), (3, 9, true)]
+        {
+            let rpc = AppendEntriesRequest {
+                vote: Vote::new_committed(3, 1),
+                prev_log_id: Some(log_id(term, index)),
+                entries: Vec::new(),
+                leader_commit: None,
+            };
+
+            assert_eq!(contradicts_commit(&rpc, Some(log_id(2, 9))), expected, "{term}, {index}");
         }
     }
 

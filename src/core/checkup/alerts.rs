@@ -13,6 +13,7 @@ pub const COUNTED: &[&str] = &[
     "many_registrations",
     "node_failed",
     "other_cluster",
+    "other_history",
     "overloaded",
     "refused_clients",
     "settings",

@@ -138,14 +138,23 @@ impl MachineGroup {
         }
     }
 
-    /// Stops a machine in the way that SIGTERM does.
-    pub(super) fn shut_down(&mut self, machine: Machine) {
-        let done = self.world.spawn_on(machine, |node| async move {
+    /// Stops machines at the same time, in the way that SIGTERM does.
+    pub(super) fn shut_down(&mut self, machines: &[Machine]) {
+        let shut_down = |node: Node| async move {
             node.cluster().hand_over().await;
             node.cluster().hand_over_vote().await;
-        });
-        self.until("the node has shut down", |_| done.lock().is_some());
-        self.stop(machine..=machine);
+        };
+        let mut stopping: Vec<_> = machines
+            .iter()
+            .map(|machine| (*machine, self.world.spawn_on(*machine, shut_down)))
+            .collect();
+
+        while !stopping.is_empty() {
+            self.step();
+            for (machine, _) in stopping.extract_if(.., |(_, done)| done.lock().is_some()) {
+                self.stop(machine..=machine);
+            }
+        }
     }
 
     /// Waits until a write that starts from now on has succeeded.

@@ -85,10 +85,54 @@ fn an_auto_scaling_group_can_replace_every_node_in_quick_succession() {
     for (old, new) in [(1, 4), (2, 5), (3, 6)] {
         group.start(new..=new);
         group.until("the new node is ready", |group| group.world.is_ready(new));
-        group.shut_down(old);
+        group.shut_down(&[old]);
         group.expect_write("the quorum is intact");
     }
     assert_eq!(voters(&group), [4, 5, 6]);
+}
+
+#[test]
+fn the_leader_and_its_successor_both_hand_over_their_votes() {
+    let policy =
+        VoterPolicy { demote_after_ms: 60_000, remove_after_ms: 60_000, voters_max: 3, ..POLICY };
+    let mut group = MachineGroup::form(5, 3, policy);
+    group.start(4..=5);
+    group.settle(3);
+
+    // Of two equally good successors, the leader picks the one with the higher id.
+    let (leader, _) = group.leader().unwrap();
+    let others: Vec<Machine> = (1..=3).filter(|machine| *machine != leader).collect();
+    group.shut_down(&[leader, others[1]]);
+    assert_eq!(voters(&group), [others[0], 4, 5]);
+}
+
+#[test]
+fn a_node_keeps_writes_that_old_snapshots_of_its_own_peers_lack() {
+    for is_removed_first in [true, false] {
+        let mut group = MachineGroup::form(7, 3, POLICY);
+        let snapshots = [1, 2].map(|machine| (machine, group.world.disk_of(machine)));
+        let create = create_op("/last-copy", b"", CreateMode::Persistent);
+        group.world.run_on(3, |node| submit_ok(node, create));
+        group.pass(1_000);
+
+        let world = &mut group.world;
+        (1..=3).for_each(|machine| world.crash(machine, 3, false));
+        for (machine, disks) in snapshots {
+            world.replace_disk(machine, disks);
+            world.boot(machine);
+        }
+        world.until("the snapshots have a leader", |world| world.is_ready(1) && world.is_ready(2));
+        if is_removed_first {
+            world.run_on(1, |node| async move { node.cluster().remove(3).await }).unwrap();
+        }
+
+        world.boot(3);
+        world.pass(6_000);
+        let node = world.node(3).unwrap();
+        assert_eq!((node.cluster().pending_restart(), node.fatal()), (None, None));
+        assert!(node.local().get("/last-copy").is_some(), "{is_removed_first}");
+        assert!(!world.is_ready(3), "{is_removed_first}");
+    }
 }
 
 #[test]

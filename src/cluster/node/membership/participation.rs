@@ -33,6 +33,7 @@ use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::types::{Member, NodeId};
 
+use super::automatic::removal::believe_removal;
 use super::claim::{
     self, AddressOccupant, Claim, ClaimStep, ClaimVerdict, MOVE_DELAY_MS, NodeRecord,
 };
@@ -298,6 +299,9 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
             // address, so wait for the other responses.
             Some(reason) if is_older => {
                 legacy_objection = Some(reason);
+                continue;
+            }
+            Some(reason) if claim::is_removal(&reason) && !believe_removal(node, &peer).await => {
                 continue;
             }
             Some(reason) => return (Participation::Excluded(reason), term),

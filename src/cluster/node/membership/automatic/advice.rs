@@ -32,6 +32,7 @@ impl NodeCluster<'_> {
         findings.extend(with_data.map(other_cluster_finding));
         findings.extend(fellows.iter().find_map(|other| second_leader_finding(self.node, other)));
         findings.extend(fellows.iter().filter_map(|other| small_learner_finding(self.node, other)));
+        findings.extend(fellows.iter().filter_map(|other| other_history_finding(other)));
         findings.extend(zone_finding(self.node, &fellows));
         findings.sort_by_key(|finding| finding.urgency);
     }
@@ -53,6 +54,18 @@ fn second_leader_finding(node: &Node, other: &NodeDescription) -> Option<Finding
     let remedy = "one of them was started from old copies of the disks. Stop its nodes, and empty \
         their data directories: docs/MEMBERSHIP.md#two-clusters-with-one-id";
     Some(Finding::new(Urgency::Critical, "two_leaders", message, remedy))
+}
+
+fn other_history_finding(other: &NodeDescription) -> Option<Finding> {
+    let message = format!(
+        "the node at {} has committed writes that the nodes which removed it do not have",
+        other.peer_addr()
+    );
+    let remedy = "do not empty its data directory. Those nodes were started from old copies of \
+        their disks: docs/MEMBERSHIP.md#two-clusters-with-one-id";
+
+    let is_waiting = other.disputes_removal && other.leader_addr.is_none();
+    is_waiting.then(|| Finding::new(Urgency::Critical, "other_history", message, remedy))
 }
 
 fn small_learner_finding(node: &Node, other: &NodeDescription) -> Option<Finding> {

@@ -50,6 +50,8 @@ pub(super) struct NodeDescription {
     pub(super) is_stuck: bool,
     /// Whether the node is shutting down.
     pub(super) is_leaving: bool,
+    /// Whether the node keeps its data, although a node with another history has removed it.
+    pub(super) disputes_removal: bool,
     /// The leader's id, if the node has caught up with a leader.
     pub(super) leader: Option<NodeId>,
     /// The leader's peer address, if the node has caught up with a leader.
@@ -111,6 +113,7 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
         is_stuck: node.stuck().is_some(),
         is_leaving: state.automatic.is_leaving.load(Relaxed),
+        disputes_removal: state.automatic.disputes_removal.load(Relaxed),
         leader: leader.as_ref().map(|leader| leader.node),
         leader_addr: leader.map(|leader| leader.peer_addr),
         known_starts: ids.filter(|id| state.membership.latest_start(*id).is_some()).collect(),

@@ -27,7 +27,7 @@ mod founding;
 mod history;
 mod joining;
 mod plan;
-mod removal;
+pub(super) mod removal;
 mod upkeep;
 
 use std::sync::OnceLock;
@@ -85,6 +85,8 @@ pub(super) struct AutomaticState {
     obstacle: Mutex<Option<String>>,
     /// Whether the node is shutting down.
     is_leaving: AtomicBool,
+    /// Whether the node has been told that it was removed, by a node whose history is not its own.
+    disputes_removal: AtomicBool,
 }
 
 /// The payload of [`CallKind::Discovery`]. Requests and responses are JSON, because nodes exchange

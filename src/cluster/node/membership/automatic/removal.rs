@@ -4,15 +4,16 @@
 //! which knows nothing of the nodes that have joined since. The node therefore checks that the
 //! leader's history continues its own.
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use roost_core::types::{ClusterId, NodeId};
 
-use super::DiscoveryCall;
 use super::discovery::{JoinSurvey, NodeDescription, describe};
+use super::{DiscoveryCall, to_json};
 use crate::blocking;
 use crate::node::Node;
-use crate::peer::Peer;
+use crate::peer::{CallKind, Peer};
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -31,22 +32,63 @@ pub(super) async fn was_removed(
         return Ok(false);
     }
 
-    let described = DiscoveryCall::Describe.send(&leader, LEADER_TIMEOUT).await;
-    let described: NodeDescription = described.map_err(query_failed)?;
-    let voters: Vec<NodeId> = node.consensus().voters().into_iter().collect();
-    let doubt = match find_doubt(&describe(node), &voters, &described, &found.nodes) {
-        None => compare_logs(node, &leader).await.map_err(query_failed)?,
-        doubt => doubt,
+    match find_history_conflict(node, &leader, &found.nodes).await.map_err(query_failed)? {
+        None => Ok(true),
+        Some(doubt) => Err(format!("the leader at {leader_addr} {}", describe_doubt(doubt))),
+    }
+}
+
+/// Returns whether to believe the member behind `peer`, which says that this node has been removed.
+pub(in crate::node::membership) async fn believe_removal(node: &Node, peer: &Peer) -> bool {
+    let was_disputed = node.cluster().automatic().disputes_removal.load(Relaxed);
+    match find_history_conflict(node, peer, &[]).await {
+        Ok(None) => true,
+        Ok(Some(doubt)) => {
+            if !was_disputed {
+                tracing::error!("another member {}", describe_doubt(doubt));
+            }
+            false
+        }
+        Err(_) => false,
+    }
+}
+
+fn describe_doubt(doubt: &str) -> String {
+    format!(
+        "does not have this node as a member, but {doubt}. This node keeps its data, because the \
+         other one may run on an old copy of a disk: see docs/MEMBERSHIP.md#two-clusters-with-one-id"
+    )
+}
+
+/// Returns why the history of the node behind `peer` does not continue this node's, if it does not.
+/// `others` are the nodes that respond at the join addresses.
+async fn find_history_conflict(
+    node: &Node,
+    peer: &Peer,
+    others: &[NodeDescription],
+) -> Result<Option<&'static str>, String> {
+    // A node that has committed its own removal needs no further proof.
+    let (_, is_member) = node.consensus().membership_of(node.id());
+    if !is_member {
+        return Ok(None);
+    }
+
+    let describing =
+        peer.call(CallKind::Discovery, to_json(&DiscoveryCall::Describe), LEADER_TIMEOUT);
+    let described: NodeDescription = match describing.await {
+        Ok(response) => serde_json::from_slice(&response).map_err(|err| err.to_string())?,
+        // Versions before 0.7.0 cannot describe themselves.
+        Err(err) if err.is_unknown_kind() => return Ok(None),
+        Err(err) => return Err(err.to_string()),
     };
 
-    match doubt {
-        None => Ok(true),
-        Some(doubt) => Err(format!(
-            "the leader at {leader_addr} does not have this node as a member, but {doubt}. This \
-             node keeps its data, because that leader may run on old copies of the disks: see \
-             docs/MEMBERSHIP.md#two-clusters-with-one-id"
-        )),
-    }
+    let voters: Vec<NodeId> = node.consensus().voters().into_iter().collect();
+    let doubt = match find_doubt(&describe(node), &voters, &described, others) {
+        None => compare_logs(node, peer).await?,
+        doubt => doubt,
+    };
+    node.cluster().automatic().disputes_removal.store(doubt.is_some(), Relaxed);
+    Ok(doubt)
 }
 
 /// Returns why `leader` cannot have removed the node `own`, whose membership has `voters`. `others`
@@ -63,7 +105,7 @@ fn find_doubt(
     }
 
     let has_older_membership =
-        leader.membership.is_some() && leader.membership <= own.committed_membership;
+        leader.membership.is_some() && leader.membership < own.committed_membership;
     if has_older_membership
         || leader.last_log < own.committed
         || leader.last_log_term < own.last_log_term
