@@ -154,3 +154,28 @@ async fn forward(port: u16, node: &Node) -> JoinSet<()> {
     });
     proxy
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn render_does_not_mistake_what_an_acl_hides_for_an_empty_list() {
+    let cluster = Cluster::start(1).await;
+    let shell = Shell { endpoints: cluster.endpoints() };
+    add(&shell, "a").await;
+    add(&shell, "b").await;
+    let mut render = Render::start(cluster.dir.path(), &cluster.endpoints());
+    render.wait_for_file("a b deny:a deny:b ").await;
+
+    shell.ok("setacl /services/web/providers/a world:anyone:cdwa").await;
+    render.process.wait_for_output("the list of the service web is incomplete").await;
+    render.wait_for_file("b deny:a deny:b ").await;
+
+    shell.ok("setacl /services/web/providers/b world:anyone:cdwa").await;
+    render.process.wait_for_output("access control lists hide 2 of its instances").await;
+    assert_eq!(render.text(), "b deny:a deny:b ");
+
+    let template = cluster.dir.path().join("all.j2");
+    fs::write(&template, "{{ services() }}").unwrap();
+    shell.ok("setacl /services world:anyone:cdwa").await;
+    let once = format!("render {} -o {} --once", template.display(), render.output.display());
+    let output = shell.run(&format!("{once} --timeout 3s")).await;
+    assert!(output.code != 0 && output.err.contains("cannot list the services"), "{output:?}");
+}

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use roost_client::client::Error;
+use roost_client::client::{Error, ReadOptions};
 use roost_client::sdk::{LookupError, Registry, Subscription, SubscriptionOptions};
 use roost_net::text;
 use roost_net::threads::spawn;
@@ -150,6 +150,9 @@ struct AllServices {
 
     /// Signalled when a template calls `services()`.
     requested: Notify,
+
+    /// Why the latest names were not taken over, if the registry hides services that exist.
+    denial: Mutex<Option<String>>,
 }
 
 impl AllServices {
@@ -170,15 +173,48 @@ impl AllServices {
                 let previous = self.names.borrow().clone().unwrap_or_default();
                 names.extend(previous.into_iter().filter(has_providers));
 
+                let denial = self.find_denial(&registry, &names).await;
+                let is_denied = denial.is_some();
+                let was_denied = std::mem::replace(&mut *self.denial.lock(), denial).is_some();
+
                 let names = Some(names.into_iter().collect());
                 self.names.send_if_modified(|current| {
-                    let is_new = *current != names;
-                    *current = names;
-                    is_new
+                    let is_new = !is_denied && *current != names;
+                    if is_new {
+                        *current = names;
+                    }
+                    is_new || is_denied != was_denied
                 });
             }
             sleep(NAMES_INTERVAL).await;
         }
+    }
+
+    /// The registry omits the services that a client may not read, as if they did not exist.
+    /// Returns the reason if that is why one is missing from the new `names`, or why there are
+    /// none.
+    async fn find_denial(&self, registry: &Registry, names: &BTreeSet<String>) -> Option<String> {
+        let client = registry.client();
+        let previous = self.names.borrow().clone().unwrap_or_default();
+        for name in previous.iter().filter(|name| !names.contains(*name)) {
+            if let Err(error) = client.service(name).await
+                && !error.is("no_node")
+            {
+                return Some(format!("cannot read the service {name}: {}", error.message()));
+            }
+        }
+        if !names.is_empty() {
+            return None;
+        }
+
+        // A client whose grants name only some services is not meant to see the others.
+        let folder = match client.namespace() {
+            "" => "/services".to_owned(),
+            namespace => format!("/ns/{namespace}/services"),
+        };
+        let error = client.get(&folder, ReadOptions::Linearizable).await.err()?;
+        let is_closed = error.is("no_auth") && !error.message().contains("roost access grant");
+        is_closed.then(|| format!("cannot list the services: {}", error.message()))
     }
 }
 
@@ -290,7 +326,10 @@ impl Renderer {
                     }
                     written => return written.map_err(local),
                 },
-                Ok(Rendering::Loading) => NOT_LOADED.to_owned(),
+                Ok(Rendering::Loading) => match subscription.failure() {
+                    Some(error) => format!("{NOT_LOADED}: {}", error.message()),
+                    None => NOT_LOADED.to_owned(),
+                },
                 Ok(Rendering::Denied(reason)) => format!("{NOT_LOADED}: {reason}"),
             };
 
@@ -395,8 +434,32 @@ impl Renderer {
                 let reason = format!("cannot read the service {service}: {}", error.message());
                 return Ok(Rendering::Denied(reason));
             }
+            if let Some(reason) = self.check_hidden_instances(subscription, &service) {
+                return Ok(Rendering::Denied(reason));
+            }
+        }
+        if let Some(reason) = self.services.denial.lock().clone() {
+            return Ok(Rendering::Denied(reason));
         }
         Ok(rendered?.map_or(Rendering::Loading, Rendering::Complete))
+    }
+
+    /// Returns why `service` cannot be rendered, if access control lists hide all of its instances.
+    ///
+    /// If they hide only some, this warns instead. Otherwise any one provider could keep the file
+    /// from being updated.
+    fn check_hidden_instances(&self, subscription: &Subscription, service: &str) -> Option<String> {
+        let hidden = subscription.hidden_count(service);
+        if hidden == 0 {
+            return None;
+        }
+
+        let cause = format!("access control lists hide {hidden} of its instances");
+        if subscription.providers(service).is_ok_and(|providers| !providers.is_guarded) {
+            eprintln!("roost: the list of the service {service} is incomplete: {cause}");
+            return None;
+        }
+        Some(format!("cannot read the service {service}: {cause}"))
     }
 
     /// Writes the file and runs the command, unless the file already contains `text`. A command

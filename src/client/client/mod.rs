@@ -35,6 +35,7 @@ mod operations;
 mod records;
 mod request;
 #[cfg(feature = "server")]
+mod resolver;
 mod restore;
 mod servers;
 mod services;

@@ -281,6 +281,7 @@ impl Client {
     /// Fails over from the endpoint at index `failed` to the next one, unless a concurrent call has
     /// already done so.
     pub(super) fn fail_over(&self, failed: usize) {
+        self.http.prefer_next_address();
         let next = (failed + 1) % self.endpoints.urls.len();
         let current = &self.endpoints.current;
         let _ = current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);

@@ -11,7 +11,6 @@ use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
-use hyper_util::client::legacy::connect::dns::GaiResolver;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
@@ -23,6 +22,7 @@ use roost_net::probe::{Body, describe};
 use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
 use super::error::Error;
+use super::resolver::RotatingResolver;
 
 /// The timeout for the DNS lookup, and again for the connect. Nodes are nearby, so a longer wait
 /// means that the machine is down.
@@ -61,7 +61,7 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Str
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-type Sockets<R = GaiResolver> = HttpConnector<Timeout<R>>;
+type Sockets<R = RotatingResolver> = HttpConnector<Timeout<R>>;
 /// One connector type serves both plaintext and TLS, because hyper is monomorphized for each type.
 type Connector = HttpsConnector<Sockets>;
 type Connections = Pool<Connector, Body>;
@@ -87,6 +87,7 @@ struct TlsPool {
 #[derive(Debug)]
 struct TlsLoader {
     files: TlsFiles,
+    resolver: RotatingResolver,
     state: Mutex<Option<Loaded>>,
 }
 
@@ -103,9 +104,13 @@ struct Loaded {
 
 impl Transport {
     pub(super) fn new(files: TlsFiles) -> Transport {
+        Transport::with_resolver(files, RotatingResolver::new())
+    }
+
+    fn with_resolver(files: TlsFiles, resolver: RotatingResolver) -> Transport {
         let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
-        let plain_connector = Connector::from((tcp_connector(GaiResolver::new()), no_tls));
-        let loader = TlsLoader { files, state: Mutex::default() };
+        let plain_connector = Connector::from((tcp_connector(resolver.clone()), no_tls));
+        let loader = TlsLoader { files, resolver, state: Mutex::default() };
         Transport::from_parts(Arc::new(plain_connector), Arc::new(loader))
     }
 
@@ -123,7 +128,13 @@ impl Transport {
     /// Returns a transport that uses `files` for TLS, and shares this transport's plaintext
     /// connections.
     pub(super) fn with_files(&self, files: TlsFiles) -> Transport {
-        Transport { plain: self.plain.clone(), ..Transport::new(files) }
+        let resolver = self.secure.loader.resolver.clone();
+        Transport { plain: self.plain.clone(), ..Transport::with_resolver(files, resolver) }
+    }
+
+    /// Makes new connections to a name with several addresses start with the next one.
+    pub(super) fn prefer_next_address(&self) {
+        self.secure.loader.resolver.advance();
     }
 
     /// Sends a request and returns as soon as the response headers arrive. Plaintext GET requests
@@ -270,7 +281,7 @@ impl TlsLoader {
 
     fn build_connector(&self) -> Result<Arc<Connector>, TlsError> {
         let config = self.files.load_for_cluster()?;
-        Ok(Arc::new(Connector::from((tcp_connector(GaiResolver::new()), config))))
+        Ok(Arc::new(Connector::from((tcp_connector(self.resolver.clone()), config))))
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::backoff::Backoff;
 use super::feed::{self, Feed, Positions};
-use super::instance::{Entries, Instance};
+use super::instance::{Entries, Instance, hidden_paths};
 use super::list::{Origin, ServiceList};
 use super::registry::Registry;
 use super::subscription::SubscriptionState;
@@ -226,9 +226,12 @@ impl RegistrySubscriber {
                 let service = snapshot.service.clone();
                 self.forbidden.remove(&service);
                 let zxid = snapshot.to;
+                let hidden = hidden_paths(&snapshot);
                 let (entries, ..) = Entries::from_delta(snapshot);
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
+                    let had_hidden = list.hidden_count() > 0;
                     let is_changed = list.replace(zxid, entries, now_ms);
+                    let is_changed = list.record_hidden(hidden) || had_hidden || is_changed;
                     list.end_guard(now_ms, hold_ms) || is_changed
                 });
                 self.schedule_store(service, is_changed);
@@ -237,12 +240,14 @@ impl RegistrySubscriber {
                 let service = delta.service.clone();
                 let zxid = delta.to;
                 let sign = delta.sign.as_deref().and_then(feed::parse_checksum);
+                let hidden = hidden_paths(&delta);
                 let (entries, removes, left) = Entries::from_delta(delta);
                 let mut is_mismatch = false;
 
                 let is_changed = self.shared.update(self.index, is_up, &service, |list| {
                     let is_newer = zxid > list.zxid();
                     let is_changed = list.change(zxid, entries, &removes, now_ms);
+                    let is_changed = list.record_hidden(hidden) || is_changed;
 
                     // The guard, which keeps departed instances if a list would become empty, must
                     // not keep those that deregistered deliberately. Skip this for a delta that the

@@ -55,6 +55,14 @@ impl Entries {
     }
 }
 
+/// Returns the paths of the entries in `delta` whose access control list denies reading them. Nodes
+/// only say so in the reason, whose wording therefore must not change.
+pub(super) fn hidden_paths(delta: &ServiceDelta) -> Vec<String> {
+    let entries = delta.unparsable.iter();
+    let hidden = entries.filter(|entry| entry.reason.starts_with("you may not read it"));
+    hidden.map(|entry| entry.path.clone()).collect()
+}
+
 /// Returns an order-independent checksum of the instances and their versions: the sum of one hash
 /// per instance.
 pub fn sign<'a>(instances: impl IntoIterator<Item = &'a Instance>) -> u64 {

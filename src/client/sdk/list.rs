@@ -1,4 +1,4 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use roost_core::limits::DEPARTED_INSTANCES_MAX;
@@ -38,6 +38,8 @@ pub struct ServiceList {
     members: BTreeMap<String, Arc<Instance>>,
     /// The registrations that are not instances, with their contributions to the checksum.
     opaque: BTreeMap<String, u64>,
+    /// Those of them that the client may not read.
+    hidden: BTreeSet<String>,
     /// The members that disappeared without announcing it, with the time of their removal.
     departed: BTreeMap<String, (u64, Arc<Instance>)>,
     /// When the guard was activated. `None` if it is inactive.
@@ -50,6 +52,19 @@ impl ServiceList {
     /// Returns where the list came from.
     pub fn origin(&self) -> Origin {
         self.origin
+    }
+
+    /// Records which of the latest entries the client may not read. Returns whether the number of
+    /// such entries has changed since the last call.
+    pub(super) fn record_hidden(&mut self, paths: Vec<String>) -> bool {
+        let before = self.hidden.len();
+        self.hidden.extend(paths);
+        self.hidden.retain(|path| self.opaque.contains_key(path));
+        self.hidden.len() != before
+    }
+
+    pub(super) fn hidden_count(&self) -> usize {
+        self.hidden.len()
     }
 
     /// Returns the zxid of the newest state that the list reflects.
@@ -99,6 +114,7 @@ impl ServiceList {
         let was_confirmed = self.origin == Origin::Registry;
         let previous = std::mem::replace(&mut self.members, by_path(entries.instances));
         self.opaque.clear();
+        self.hidden.clear();
         self.opaque.extend(entries.opaque);
         self.origin = Origin::Registry;
         self.refusal = None;

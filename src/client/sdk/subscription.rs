@@ -234,6 +234,14 @@ impl Subscription {
         by_registry.first()?.refusal().cloned()
     }
 
+    /// Returns how many instances of `service` are missing from its list because their own access
+    /// control lists deny reading them.
+    pub fn hidden_count(&self, service: &str) -> usize {
+        let lists = self.shared.lists.lock();
+        let by_registry = lists.services.get(service).into_iter().flat_map(|(all, _)| all);
+        by_registry.map(ServiceList::hidden_count).sum()
+    }
+
     /// Returns the reason why the lists are not being updated, if every registry is failing.
     pub fn failure(&self) -> Option<Error> {
         let lists = self.shared.lists.lock();

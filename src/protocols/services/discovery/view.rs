@@ -23,7 +23,7 @@ use super::instances::{Address, Instances, Registered, instance_sort_key};
 use super::selection::{Selection, is_dubbo_application};
 use crate::services::{Caller, ServiceError};
 
-/// The reason reported for an entry that the caller may not read.
+/// The reason reported for an entry that the caller may not read. Clients recognize its beginning.
 pub(crate) const NOT_PERMITTED: &str = "you may not read it: denied by its access control list";
 
 /// The estimated size of a registration in a response, excluding its path and data, in bytes.
