@@ -29,12 +29,16 @@ const STUCK_MS_MIN: u64 = 2_500;
 /// The same time as a multiple of the leader's lease, which operators raise on slow hardware.
 const STUCK_LEASES: u64 = 3;
 
+/// How much longer a write to a snapshot may take than one to the log, in milliseconds. The last
+/// one syncs the whole state, and no client waits for it.
+const SNAPSHOT_ALLOWANCE_MS: u64 = 30_000;
+
 /// A kind of work that a node has to keep completing. A stage that is stuck can hold up the later
 /// ones, so the first one is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Stage {
-    /// Writing the log to disk.
+    /// Writing the log or a snapshot to disk.
     Syncing,
     /// Applying committed entries to the tree.
     Applying,
@@ -150,24 +154,27 @@ struct WatchedStage {
 /// Measures how long each stage of a node has been without progress.
 pub(crate) struct Watchdog {
     stages: [WatchedStage; Stage::ALL.len()],
+    /// The second part of [`Stage::Syncing`]. Progress in one must not hide a hang in the other.
+    snapshots: WatchedStage,
     stuck_ms: u64,
     /// The interval of the periodic stages, which complete nothing in between.
     tick_ms: u64,
 }
 
 impl Watchdog {
-    /// Creates the watchdog of a node whose log records its work in `syncing`, and whose state
-    /// machine does so in `applying`.
+    /// Creates the watchdog of a node that records its writes to the `log` and to `snapshots`, and
+    /// the entries that it is `applying`, in these trackers.
     pub(crate) fn new(
-        syncing: Arc<WorkTracker>,
-        applying: Arc<WorkTracker>,
+        [log, snapshots, applying]: [Arc<WorkTracker>; 3],
         lease_ms: u64,
         tick_ms: u64,
     ) -> Watchdog {
         let mut stages: [WatchedStage; Stage::ALL.len()] = Default::default();
-        stages[Stage::Syncing as usize].work = syncing;
+        stages[Stage::Syncing as usize].work = log;
         stages[Stage::Applying as usize].work = applying;
-        Watchdog { stages, stuck_ms: STUCK_MS_MIN.max(STUCK_LEASES * lease_ms), tick_ms }
+
+        let snapshots = WatchedStage { work: snapshots, ..WatchedStage::default() };
+        Watchdog { stages, snapshots, stuck_ms: STUCK_MS_MIN.max(STUCK_LEASES * lease_ms), tick_ms }
     }
 
     pub(crate) fn work(&self, stage: Stage) -> &Arc<WorkTracker> {
@@ -182,8 +189,14 @@ impl Watchdog {
     /// Returns how long `stage` has had work without completing any, in milliseconds.
     pub(crate) fn waiting_ms(&self, stage: Stage) -> u64 {
         let waiting_ms = self.stages[stage as usize].waiting_ms.load(Relaxed);
-        let is_periodic = matches!(stage, Stage::Expiring | Stage::Reporting);
-        waiting_ms.saturating_sub(if is_periodic { self.tick_ms } else { 0 })
+        match stage {
+            Stage::Syncing => {
+                let snapshot_ms = self.snapshots.waiting_ms.load(Relaxed);
+                waiting_ms.max(snapshot_ms.saturating_sub(SNAPSHOT_ALLOWANCE_MS))
+            }
+            Stage::Expiring | Stage::Reporting => waiting_ms.saturating_sub(self.tick_ms),
+            Stage::Applying | Stage::Replicating => waiting_ms,
+        }
     }
 
     /// Returns the first stage that is stuck, if any.
@@ -194,7 +207,7 @@ impl Watchdog {
 
     /// Accounts for the `elapsed_ms` since the last check.
     fn check(&self, elapsed_ms: u64) {
-        for stage in &self.stages {
+        for stage in self.stages.iter().chain([&self.snapshots]) {
             let completed = stage.work.completed();
             let has_progressed = stage.completed.swap(completed, Relaxed) != completed;
             if has_progressed || !stage.work.is_pending() {
@@ -271,7 +284,7 @@ mod tests {
     use super::*;
 
     fn watchdog() -> Watchdog {
-        Watchdog::new(Arc::default(), Arc::default(), 800, 200)
+        Watchdog::new(Default::default(), 800, 200)
     }
 
     /// Runs the checks of `ms` milliseconds, and returns the stage that is stuck afterwards.
@@ -315,8 +328,18 @@ mod tests {
     }
 
     #[test]
+    fn a_snapshot_that_hangs_is_noticed_although_the_log_works() {
+        let watchdog = watchdog();
+        let _work = watchdog.snapshots.work.begin();
+        assert_eq!(pass(&watchdog, SNAPSHOT_ALLOWANCE_MS), None);
+
+        drop(watchdog.work(Stage::Syncing).begin());
+        assert_eq!(pass(&watchdog, 2_500), Some(Stage::Syncing));
+    }
+
+    #[test]
     fn the_expiry_task_may_rest_for_its_interval() {
-        let watchdog = Watchdog::new(Arc::default(), Arc::default(), 800, 10_000);
+        let watchdog = Watchdog::new(Default::default(), 800, 10_000);
         let _work = watchdog.work(Stage::Expiring).begin();
 
         assert_eq!(pass(&watchdog, 12_000), None);

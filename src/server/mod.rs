@@ -276,6 +276,7 @@ pub async fn run_once(
         // Hand over leadership first, while everything still works, so that in-flight requests go
         // to the next leader.
         node.cluster().hand_over().await;
+        node.sessions().hand_over_deadlines().await;
         if outcome == Ok(NodeExit::Stopped) {
             node.cluster().hand_over_vote().await;
         }

@@ -26,6 +26,7 @@ use crate::peer::{
     CallKind, CallRejection, Handler, Hello, PeerError, StreamReceiver, StreamSender,
 };
 use crate::raft;
+use crate::watchdog::Stage;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
 pub(super) struct PeerDispatcher {
@@ -128,6 +129,10 @@ impl Handler for PeerDispatcher {
 
         match kind {
             CallKind::Append => match self.require_participant(caller) {
+                // An acknowledged heartbeat tells the leader that it could commit a write.
+                Ok(node) if node.stuck().is_some_and(|stuck| stuck.stage == Stage::Syncing) => {
+                    std::future::ready(Err("this node's disk hangs".to_owned())).boxed()
+                }
                 Ok(node) if !node.inner.capacity.disk.try_append(payload.len()) => {
                     let reason = "this node is compacting its log to free up disk space";
                     std::future::ready(Err(reason.to_owned())).boxed()

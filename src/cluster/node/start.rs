@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -60,6 +62,8 @@ pub(super) const SNAPSHOT_STORE: &str = "snap";
 
 /// The maximum size of the metadata records that this module decodes from the log store.
 const RECORD_BYTES_MAX: usize = 1024;
+/// How long opening the storage may take before the node says so. It has no watchdog yet.
+const SLOW_OPENING: Duration = Duration::from_secs(10);
 /// Mixed into the seed so that the start mark differs from the node's other random numbers.
 const MARK_SALT: u64 = 0x6d61_726b;
 
@@ -242,8 +246,8 @@ impl Node {
         let start_ms = clock.now_ms().saturating_sub(started_ms);
         let directory = options.storage.directory();
         let tick_ms = tick.as_millis() as u64;
-        let watchdog =
-            Watchdog::new(wal.work(), applier.work.clone(), raft.election_ms_max, tick_ms);
+        let trackers = [wal.work(), snapshots.writing(), applier.work.clone()];
+        let watchdog = Watchdog::new(trackers, raft.election_ms_max, tick_ms);
 
         let node = Node {
             inner: Arc::new(Inner {
@@ -372,5 +376,15 @@ async fn open_storage(
         Ok(OpenedStorage { wal, snapshots, log, identity, acknowledged })
     });
 
-    opening.await.map_err(|err| format!("cannot open the store: {err}"))?
+    let mut opening = pin!(opening);
+    let opened = match timeout(SLOW_OPENING, &mut opening).await {
+        Ok(opened) => opened,
+        Err(_) => {
+            tracing::warn!(
+                "still opening the data directory: if this lasts, check whether its disk hangs"
+            );
+            opening.await
+        }
+    };
+    opened.map_err(|err| format!("cannot open the store: {err}"))?
 }

@@ -314,7 +314,11 @@ impl Consensus {
 
     /// Returns the index of the last entry that this node knows to be committed.
     pub(crate) fn committed_index(&self) -> Option<u64> {
-        self.raft.data_metrics().borrow_watched().local_committed.map(|id| id.index)
+        self.committed_id().map(|id| id.index)
+    }
+
+    pub(super) fn committed_id(&self) -> Option<LogId> {
+        self.raft.data_metrics().borrow_watched().local_committed
     }
 
     /// Returns the index of the last entry that is on this node's disk.

@@ -104,6 +104,8 @@ pub struct Snapshots {
     stats: parking_lot::Mutex<SnapshotStats>,
     /// The snapshots that are arriving from the leader. Each chunk counts as progress.
     receiving: Arc<WorkTracker>,
+    /// The writes to the store.
+    writing: Arc<WorkTracker>,
 }
 
 impl Snapshots {
@@ -131,6 +133,7 @@ impl Snapshots {
             required_level: AtomicU32::new(0),
             stats: Default::default(),
             receiving: Arc::default(),
+            writing: Arc::default(),
         }))
     }
 
@@ -149,6 +152,10 @@ impl Snapshots {
         &self.receiving
     }
 
+    pub(crate) fn writing(&self) -> Arc<WorkTracker> {
+        self.writing.clone()
+    }
+
     pub(crate) fn current_generation(&self) -> Option<u64> {
         self.current.lock().as_ref().map(|current| current.pointer.generation)
     }
@@ -156,6 +163,7 @@ impl Snapshots {
     /// Starts a new generation with an expected size of `bytes`.
     fn begin(&self, bytes: u64) -> io::Result<GenerationWriter> {
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
+        let _work = self.writing.begin();
         self.store.begin(generation, bytes)
     }
 
@@ -163,9 +171,11 @@ impl Snapshots {
     /// for seconds on a large tree.
     pub(super) fn write(&self, tree: Tree, meta: &Meta) -> io::Result<StoredSnapshot> {
         let mut writer = self.begin(tree.data_bytes())?;
+        let _work = self.writing.begin();
         let mut chunks = SnapshotWriter::new(tree);
         while let Some(chunk) = chunks.next_chunk() {
             writer.push(&chunk)?;
+            self.writing.record_progress();
             // Leave disk bandwidth and CPU time for the log and for clients.
             std::thread::sleep(SNAPSHOT_CHUNK_DELAY);
         }
@@ -426,8 +436,10 @@ pub(crate) async fn receive(
         work.get_or_insert_with(|| snapshots.receiving.begin());
         snapshots.receiving.record_progress();
 
+        let writing = snapshots.writing.begin();
         let pushed = run_blocking_io(move || {
             writer.push(&chunk)?;
+            drop(writing);
             loader.feed(&chunk).map_err(invalid_data)?;
             Ok((writer, loader))
         });
@@ -435,8 +447,10 @@ pub(crate) async fn receive(
     }
 
     let encoded = wire::encode(&meta);
+    let writing = snapshots.writing();
     let finished = run_blocking_io(move || {
         let tree = loader.into_tree().map_err(invalid_data)?;
+        let _work = writing.begin();
         Ok((tree, writer.finish(encoded)?))
     });
     let (tree, stored) = finished.await.map_err(|err| err.to_string())?;

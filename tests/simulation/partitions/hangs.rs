@@ -75,6 +75,17 @@ fn a_node_whose_disk_hangs_says_so_and_does_not_lead() {
 }
 
 #[test]
+fn a_leader_is_not_ready_while_the_disks_of_its_quorum_hang() {
+    let mut trial = Trial::start(9, 3);
+    for role in [1, 2] {
+        trial.world.hang_disk(trial.nodes[role], FOREVER_MS);
+    }
+
+    trial.pass(2 * DETECTION_MS);
+    assert!(!trial.world.is_ready(trial.nodes[0]));
+}
+
+#[test]
 fn a_node_serves_again_once_its_disk_responds() {
     let mut trial = Trial::start(5, 3);
     trial.world.hang_disk(trial.nodes[0], 8_000);

@@ -24,8 +24,9 @@ const SCHEDULING_DELAYS_PER_ROUND_TRIP: u64 = 10;
 
 /// How long a leader must be slow before it gives way, in milliseconds.
 const SLOW_PATIENCE_MS: u64 = 10_000;
-/// The most times that a wait is doubled.
-const DOUBLINGS_MAX: u32 = 6;
+/// The most times that a wait is doubled. Writes may have stopped while a leader is stuck.
+const SLOW_DOUBLINGS_MAX: u32 = 6;
+const STUCK_DOUBLINGS_MAX: u32 = 2;
 /// A resignation continues a streak if it follows within two waits plus this many milliseconds.
 const STREAK_MARGIN_MS: u64 = 10_000;
 
@@ -64,8 +65,8 @@ impl ResignationBackoff {
     ) -> Option<Resignation> {
         // A stuck leader holds up the whole cluster, so the second one in a row does not wait.
         let patience_ms = |streak: u32| match cause {
-            Cause::Stuck => stuck_ms << streak.saturating_sub(1).min(DOUBLINGS_MAX),
-            Cause::Slow => SLOW_PATIENCE_MS << streak.min(DOUBLINGS_MAX),
+            Cause::Stuck => stuck_ms << streak.saturating_sub(1).min(STUCK_DOUBLINGS_MAX),
+            Cause::Slow => SLOW_PATIENCE_MS << streak.min(SLOW_DOUBLINGS_MAX),
         };
 
         let (last_ms, streak) = self.0[cause as usize];
@@ -174,7 +175,7 @@ mod tests {
     #[test]
     fn leaders_that_keep_giving_way_wait_longer_each_time() {
         for (cause, expected_ms) in [
-            (Cause::Stuck, [2_500, 2_500, 5_000, 10_000, 20_000]),
+            (Cause::Stuck, [2_500, 2_500, 5_000, 10_000, 10_000]),
             (Cause::Slow, [10_000, 20_000, 40_000, 80_000, 160_000]),
         ] {
             let mut backoff = ResignationBackoff::default();

@@ -32,8 +32,8 @@ use roost_core::limits::{HANDED_OVER_SESSIONS_MAX, OVERDUE_SESSIONS_MAX};
 use roost_core::session::{OUTAGE_ALLOWANCE_MS, RemainingTime};
 use roost_core::types::{NodeId, SessionId, Zxid};
 
-use crate::node::Node;
 use crate::node::writing::propose::leading_term;
+use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
 use crate::raft::Leadership;
 
@@ -95,6 +95,8 @@ pub(crate) struct OverdueState {
 #[derive(Default)]
 struct StoredList {
     list: SessionList,
+    /// The term of the leader that sent the list.
+    published_in: u64,
     /// The latest term whose leader is known to withdraw sessions from this list.
     maintained_in: u64,
     /// The latest message so far. A list that was sent before it may contain withdrawn sessions.
@@ -112,6 +114,7 @@ impl StoredList {
             Action::Publish(_) if is_overtaken => return None,
             Action::Publish(list) => {
                 self.list = list;
+                self.published_in = id.0;
                 self.maintained_in = id.0;
             }
             Action::Withdraw(sessions) => {
@@ -171,6 +174,25 @@ fn hand_over(node: &Node, term: u64) -> Option<SessionList> {
         let remaining_ms = expiry.remaining_times(HANDED_OVER_SESSIONS_MAX).into_iter().collect();
         SessionList { zxid, membership: None, remaining_ms }
     })
+}
+
+impl NodeSessions<'_> {
+    /// Waits until the next leader has collected this node's deadlines, if this node has just
+    /// handed over the leadership. Call this before the node stops.
+    pub async fn hand_over_deadlines(self) {
+        let node = self.node;
+        let Some((term, valid_until_ms)) = node.inner.applier.expiry.lock().last_valid() else {
+            return;
+        };
+
+        // The successor's first message collects the deadlines, and its second one publishes a
+        // list.
+        let is_done = || node.inner.sessions.overdue.stored.lock().published_in > term;
+        let deadline_ms = valid_until_ms + node.cluster().lease_ms();
+        while !node.is_leading() && !is_done() && node.now_ms() < deadline_ms {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
 }
 
 /// Sends `call` to all voters. Returns the responses once a quorum has sent one, and the others
@@ -275,12 +297,12 @@ async fn inherit(node: &Node, term: u64) {
     let quorum = node.consensus().voters().len() / 2 + 1;
     let (membership, _) = node.consensus().own_membership();
     let responses = call_quorum(node, &call, STRAGGLER_TIMEOUT).await.unwrap_or_default();
+    if node.consensus().own_membership().0 != membership {
+        return;
+    }
 
     while applier.expiry.lock().last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
         tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    if node.consensus().own_membership().0 != membership {
-        return;
     }
 
     let (zxid, sessions) = merge(&responses, quorum, membership);
