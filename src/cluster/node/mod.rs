@@ -134,17 +134,14 @@ pub enum ReadinessError {
     #[error("this node has no leader")]
     NoLeader,
 
-    /// The node last had the current state this many milliseconds ago.
+    /// The node last had the current state this many milliseconds ago, or has been
+    /// [stuck](Node::stuck) for that long.
     #[error("this node's state is {0} ms old")]
     Stale(u64),
 
     /// The node has not had the current state since it started.
     #[error("this node has not caught up with the leader yet")]
     CatchingUp,
-
-    /// The node has stopped making progress.
-    #[error("this node is {0}")]
-    Stuck(StuckStage),
 }
 
 /// Defines a borrowed handle type for each part of the node, and a `Node` method that returns it.
@@ -460,7 +457,7 @@ impl Node {
             return Err(ReadinessError::Failed(reason));
         }
         if let Some(stuck) = self.stuck() {
-            return Err(ReadinessError::Stuck(stuck));
+            return Err(ReadinessError::Stale(stuck.for_ms));
         }
         if self.leadership().leader.is_none() {
             return Err(ReadinessError::NoLeader);
@@ -488,6 +485,16 @@ impl Node {
             Ok(())
         } else {
             self.check_ready()
+        }
+    }
+
+    /// Returns the message for `error`, which names the stage if this node is stuck.
+    ///
+    /// That case has no variant of its own, because released programs may match all variants.
+    pub fn describe_unready(&self, error: ReadinessError) -> String {
+        match (&error, self.stuck()) {
+            (ReadinessError::Stale(_), Some(stuck)) => format!("this node is {stuck}"),
+            _ => error.to_string(),
         }
     }
 

@@ -70,7 +70,7 @@ async fn check_grpc(
 }
 
 fn check_linearizable_reads(node: &Node) -> Result<(), String> {
-    node.check_ready().map_err(|err| err.to_string())
+    node.check_ready().map_err(|err| node.describe_unready(err))
 }
 
 fn health(node: &Node, uri: &Uri) -> Response {

@@ -27,7 +27,7 @@ pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     let mut body = NodeStatus::new(state, node.monitoring().stalled_percent());
     let addresses = server.0.extras.addresses.iter();
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
-    body.not_ready = node.check_ready().err().map(|err| err.to_string());
+    body.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
     body.broken_links = node.cluster().broken_links();
     answer::ok(zxid, &body)
 }
@@ -76,7 +76,7 @@ pub(crate) async fn readyz(
 
     let node = server.node();
     let readiness = if params.stale { node.stale_read_readiness() } else { node.check_ready() };
-    readiness.map_err(|err| ServiceError::not_ready(err.to_string()))?;
+    readiness.map_err(|err| ServiceError::not_ready(node.describe_unready(err)))?;
     healthy_response(&server)
 }
 

@@ -294,7 +294,7 @@ impl NodeCluster<'_> {
     /// Returns the status as this node knows it, without waiting. Other nodes may already know that
     /// the leader is gone.
     pub fn known_status(self) -> ClusterStatus {
-        let obstacle = self.node.check_ready().err().map(|err| err.to_string());
+        let obstacle = self.node.check_ready().err().map(|err| self.node.describe_unready(err));
         let status = self.local_status();
         self.with_local_state(ClusterStatus { obstacle, ..status })
     }

@@ -452,7 +452,7 @@ impl LiveRegistration {
     async fn renewal_problem(&self) -> Option<String> {
         let node = self.server.node();
         if let Err(err) = node.check_ready() {
-            return Some(err.to_string());
+            return Some(node.describe_unready(err));
         }
 
         // A stale read never waits, and reports how long this node has been out of touch.
