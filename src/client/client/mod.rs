@@ -34,8 +34,8 @@ mod kubernetes;
 mod operations;
 mod records;
 mod request;
-#[cfg(feature = "server")]
 mod resolver;
+#[cfg(feature = "server")]
 mod restore;
 mod servers;
 mod services;
