@@ -32,7 +32,7 @@ struct Client {
     due_ms: Option<u64>,
     heartbeats_left: u32,
     pending: Option<Renewal>,
-    /// The undisturbed time since the client fell silent.
+    /// The undisturbed time since the client stopped sending heartbeats.
     silent_ms: u64,
     ended_ms: Option<u64>,
 }
@@ -102,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Opens a session at the leader, whose client falls silent after so many `heartbeats`.
+    /// Opens a session at the leader, whose client sends this many `heartbeats` and then stops.
     fn open(&mut self, timeout_ms: u32, heartbeats: u32) {
         let now_ms = self.now_ms();
         let open = Op::OpenSession { timeout_ms, password: [0; 16], owner: None };

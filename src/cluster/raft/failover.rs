@@ -5,8 +5,8 @@
 //! something is:
 //!
 //! - *A leader that shuts down* transfers leadership first ([`Consensus::hand_over`]).
-//! - *A leader that is stuck or slow* does the same, and then falls silent in case the transfer
-//!   fails ([`Consensus::resign`]).
+//! - *A leader that is stuck or slow* does the same, and then stops its heartbeats in case the
+//!   transfer fails ([`Consensus::resign`]).
 //! - *A dead leader* sends no heartbeats, and its port refuses connections. A follower that
 //!   observes both expires the lease locally and campaigns. The same happens if a process responds
 //!   at that address but is not the leader, which means that the leader was restarted. Only a
