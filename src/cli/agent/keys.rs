@@ -11,7 +11,7 @@ use minijinja::value::{Kwargs, Value};
 use minijinja::{Environment, ErrorKind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use roost_client::client::model::{KeyInfo, KeyName, KeyStore, WatchEvent};
 use roost_client::client::{Client, Error, KeyFilter, StreamUpdate, WatchFilter, WatchKind};
@@ -21,6 +21,9 @@ use roost_client::sdk::Registry;
 const RELOAD_PAUSE: Duration = Duration::from_millis(200);
 /// The time between two loads while the registry is unavailable or refuses the watch.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a load, or the first message of a watch, may take before the keys count as stale. A
+/// node sends that message within 1.5 s.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// One call of a template function.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -83,11 +86,11 @@ impl TemplateKeys {
     pub(super) async fn keep_loaded(self: Arc<Self>, mut client: Client, registry: Registry) {
         let mut wanted = self.wanted.subscribe();
         loop {
-            registry.learn_members().await;
+            self.stale_if_slow(registry.learn_members()).await;
             client = with_fallbacks(client, &registry);
 
             let reads = wanted.borrow_and_update().clone();
-            let (results, since) = match load_all(&client, &reads).await {
+            let (results, since) = match self.stale_if_slow(load_all(&client, &reads)).await {
                 Ok(loaded) => loaded,
                 Err(error) => {
                     self.failure.send_replace(Some(error.message().to_owned()));
@@ -113,6 +116,20 @@ impl TemplateKeys {
         }
     }
 
+    /// Waits for `request`, and marks the loaded keys as stale if that takes too long. The client
+    /// silently moves on from a node that hangs, but changes are missed in the meantime.
+    async fn stale_if_slow<T>(&self, request: impl Future<Output = T>) -> T {
+        let mut request = std::pin::pin!(request);
+        if let Ok(response) = timeout(CONFIRMATION_TIMEOUT, &mut request).await {
+            return response;
+        }
+
+        if !self.loaded.borrow().is_empty() {
+            self.failure.send_replace(Some("the registry does not respond".into()));
+        }
+        request.await
+    }
+
     /// Waits until the result of one of `reads` may have changed after the zxid `since`.
     async fn wait_for_change(&self, client: &Client, reads: &BTreeSet<KeyRead>, since: u64) {
         let filters: Vec<WatchFilter> = reads.iter().filter_map(KeyRead::watch_filter).collect();
@@ -121,18 +138,22 @@ impl TemplateKeys {
         }
 
         let mut stream = client.watch(&filters, Some(since));
+
+        // A stream only reports that it is stale once it has been connected.
+        let mut update = self.stale_if_slow(stream.next_update()).await;
         loop {
-            match stream.next_update().await {
-                Ok(StreamUpdate::Event(WatchEvent::Progress { .. })) => {}
+            match update {
+                Ok(StreamUpdate::Event(WatchEvent::Progress { .. })) if stream.is_stale() => {}
                 Ok(StreamUpdate::Stale { .. }) => {
                     self.failure.send_replace(Some("no node with a quorum confirms them".into()));
                 }
-                Ok(StreamUpdate::Current) => {
+                Ok(StreamUpdate::Current | StreamUpdate::Event(WatchEvent::Progress { .. })) => {
                     self.failure.send_replace(None);
                 }
                 Ok(_) => return sleep(RELOAD_PAUSE).await,
                 Err(_) => return sleep(POLL_INTERVAL).await,
             }
+            update = stream.next_update().await;
         }
     }
 }
