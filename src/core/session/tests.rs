@@ -61,6 +61,8 @@ struct SessionModel {
     skipped_ms: u64,
     /// Whether it has sent a heartbeat since the deadlines were restarted.
     is_heard: bool,
+    /// When it was opened, or sent its last heartbeat.
+    heard_ms: u64,
 
     /// The session must not expire before this time.
     full_until_ms: u64,
@@ -126,6 +128,7 @@ impl World {
         let Some(truth) = self.truth.get_mut(&session) else { return };
 
         (truth.is_heard, truth.skipped_ms) = (true, self.skipped_ms);
+        truth.heard_ms = now_ms;
         truth.timeout_ms = timeout_ms.map_or(truth.timeout_ms, u64::from);
         truth.full_until_ms = truth.full_until_ms.max(now_ms + truth.timeout_ms);
         (truth.returned_ms, truth.ending_in) = (None, None);
@@ -146,6 +149,7 @@ impl World {
                     timeout_ms: timeout_ms.into(),
                     skipped_ms: self.skipped_ms,
                     is_heard: true,
+                    heard_ms: self.now_ms,
                     full_until_ms,
                     returned_ms: None,
                     ending_in: None,
@@ -247,7 +251,17 @@ impl World {
 
                 self.unheard_ms += paused_ms;
                 let skipped_ms = (self.unheard_ms * 9 / 10).next_multiple_of(TICK_MS);
-                self.skipped_ms = skipped_ms;
+                let granted_ms = skipped_ms - std::mem::replace(&mut self.skipped_ms, skipped_ms);
+
+                // A heartbeat can arrive while the leader waits for its quorum after the pause.
+                // That session only gains the time since then.
+                for truth in self.truth.values_mut() {
+                    let since_ms = self.now_ms - truth.heard_ms;
+                    if since_ms < paused_ms {
+                        let deserved_ms = (since_ms * 9 / 10).next_multiple_of(TICK_MS);
+                        truth.skipped_ms += granted_ms.saturating_sub(deserved_ms);
+                    }
+                }
                 self.queue.resume(self.now_ms, paused_ms);
             }
             Decision::Expire => {
@@ -281,6 +295,18 @@ impl World {
         assert!(self.queue.next_deadline().is_none_or(|due_ms| is_waiting || due_ms > self.now_ms));
         assert_eq!(self.queue.count(), self.truth.len());
     }
+}
+
+#[test]
+fn a_heartbeat_after_a_pause_does_not_earn_the_whole_pause() {
+    let mut world = World::new();
+    let wake_up = [Step::Tick(1), Step::Quorum(false), Step::Pause(900)];
+    let resume = [Step::Open(1, 2_500), Step::Quorum(true), Step::Tick(50)];
+    for step in wake_up.iter().chain(&resume).chain(&vec![Step::Tick(100); 28]) {
+        world.run(step);
+    }
+
+    assert!(world.queue.is_closing(SessionId(1)));
 }
 
 proptest! {
