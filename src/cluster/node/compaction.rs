@@ -5,6 +5,10 @@
 //! kept proportional to the state, so that snapshots remain a constant fraction of the cost of
 //! writes. A node that is short of disk space compacts sooner, and keeps no entries for followers.
 //!
+//! A quiet node would take days to reach those thresholds. It therefore also takes a snapshot a
+//! minute after the last one if the tree has changed, so that sled holds a recent tree. The
+//! interval grows with the state, which keeps the cost of these snapshots bounded.
+//!
 //! A node takes no snapshot when it stops. That would delay the shutdown, and it would not help
 //! after a crash.
 
@@ -35,6 +39,12 @@ const RECORDS_PER_CHANGE: u64 = 8;
 /// A node that takes snapshots early, to shorten its next start, writes at most this many records
 /// per millisecond on average. That costs a few percent of a core.
 const EARLY_RECORDS_PER_MS_MAX: u64 = 20;
+/// Like [`EARLY_RECORDS_PER_MS_MAX`], for a state that consists of few but large values. This is
+/// about 2 MB per second, the size of that many typical records.
+const EARLY_BYTES_PER_MS_MAX: u64 = 2_000;
+/// The time after the last snapshot at which any change to the tree triggers the next one, in
+/// milliseconds.
+const PERIODIC_INTERVAL_MS: u64 = 60_000;
 
 /// An amount of log, or the size of a state in the same units.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,7 +95,13 @@ impl SnapshotSchedule {
 
         let is_large = applied.bytes - self.covered.bytes >= bytes_max;
         let is_long = applied.changes - self.covered.changes >= changes_max;
-        is_large || (is_long && elapsed_ms >= INTERVAL_MS_MIN)
+
+        let budget_ms =
+            (state.changes / EARLY_RECORDS_PER_MS_MAX).max(state.bytes / EARLY_BYTES_PER_MS_MAX);
+        let is_old = applied.changes > self.covered.changes
+            && elapsed_ms >= stagger(PERIODIC_INTERVAL_MS.max(budget_ms));
+
+        is_large || is_old || (is_long && elapsed_ms >= INTERVAL_MS_MIN)
     }
 
     fn record_attempt(&mut self, applied: LogAmount, state: LogAmount, now_ms: u64) {
@@ -168,10 +184,25 @@ mod tests {
 
     #[test]
     fn the_replay_after_a_restart_follows_the_size_of_the_state() {
-        const WEEK_S: u64 = 7 * 24 * 3_600;
+        assert_eq!(simulate(100, 1_000, 600), (60, CHANGES_MIN));
+        assert_eq!(simulate(200_000, 1_000, 600), (24, 25_000));
+    }
 
-        assert_eq!(simulate(100, 1, WEEK_S), (60, CHANGES_MIN));
-        assert_eq!(simulate(200_000, 1, WEEK_S), (24, 25_000));
+    #[test]
+    fn a_quiet_node_takes_a_snapshot_a_minute_after_the_last_if_the_tree_has_changed() {
+        const HOUR_S: u64 = 3_600;
+
+        assert_eq!(simulate(100, 1, HOUR_S), (60, 60));
+        assert_eq!(simulate(100, 0, HOUR_S), (0, 0));
+
+        // A large state is rewritten less often.
+        assert_eq!(simulate(6_000_000, 1, HOUR_S), (12, 300));
+
+        let change = LogAmount { bytes: 100, changes: 1 };
+        let large_values = LogAmount { bytes: 600_000_000, changes: 600 };
+        let schedule = SnapshotSchedule::new(4, 64 << 20);
+        assert!(!schedule.is_due(change, large_values, 299_000));
+        assert!(schedule.is_due(change, large_values, 300_000));
     }
 
     #[test]
