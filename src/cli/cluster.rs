@@ -107,7 +107,19 @@ pub(super) async fn init(context: &Context, args: &InitArgs) -> Result<(), CliEr
     let response = client.init_cluster_with_mode(members, mode).await?;
     let ids: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
     let text = format!("initialized, voters: {}\n", ids.join(", "));
+    explain_default_mode(mode);
     context.output.result(&response, || text)
+}
+
+/// Tells an operator who has not chosen a mode what the new cluster does with timeouts.
+pub(super) fn explain_default_mode(mode: ClusterMode) {
+    if !mode.is_strict() {
+        eprintln!(
+            "roost: the cluster is in protective mode, so a timeout is not an upper bound: if many \
+             instances of a service time out together, they stay listed for up to ten minutes. To \
+             make every timeout remove its instance, run `roost mode strict`."
+        );
+    }
 }
 
 pub(super) async fn join(context: &Context, args: &JoinArgs) -> Result<(), CliError> {

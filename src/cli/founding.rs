@@ -112,6 +112,7 @@ pub(super) async fn init(
 
     let ids: Vec<String> = members.iter().map(|member| member.node.to_string()).collect();
     let text = format!("initialized, voters: {}\n", ids.join(", "));
+    super::cluster::explain_default_mode(mode);
     context.output.result(&json!({ "created": true, "members": members }), || text)
 }
 

@@ -33,6 +33,7 @@ async fn start() -> (Cluster, Shell) {
     cluster.nodes.iter_mut().for_each(Node::spawn);
     let created = init(&cluster, "").await;
     assert_eq!(created.out, "initialized, voters: 1, 2, 3\n", "{created:?}");
+    assert!(!created.err.contains("protective mode"), "{created:?}");
 
     cluster.wait_until_all_ready().await;
     shell.ok("create /kept value").await;

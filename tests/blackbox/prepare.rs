@@ -119,6 +119,7 @@ async fn a_prepared_cluster_is_never_open() {
     assert!(rejection.contains("only accepts the administrator"), "{rejection}");
     let created = run(&dir, "", "init");
     assert!(created.status.success(), "{created:?}");
+    assert!(text(&created.stderr).contains("the cluster is in protective mode"), "{created:?}");
 
     let status = text(&run(&dir, "", "status").stdout);
     assert!(
