@@ -71,11 +71,12 @@ async fn a_drain_finds_an_instance_by_its_id_or_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_override_warns_that_it_cannot_change_a_textbook_instance() {
+async fn an_override_warns_that_it_cannot_change_a_kratos_instance() {
     let node = TestNode::start().await;
-    node.shell.ok("create -p /service/web/provider").await;
+    node.shell.ok("create -p /microservices/web").await;
     let mut client = node.connect().await;
-    client.create_with("/service/web/provider/10.0.0.1:80", "", EPHEMERAL).await;
+    let instance = r#"{"id":"a","name":"web","endpoints":["http://10.0.0.1:80"]}"#;
+    client.create_with("/microservices/web/a", instance, EPHEMERAL).await;
 
     let result = node.shell.run("override set o --service web --weight 5 --reason r").await;
     assert!(result.out.contains("the override cannot change"), "{result:?}");

@@ -60,6 +60,7 @@ mod sites;
 mod store;
 mod strict;
 mod subscribers;
+mod textbook;
 mod threads;
 mod tls;
 mod undo;

@@ -44,9 +44,13 @@ impl TestNode {
         TestNode { cluster, shell, etcd }
     }
 
+    pub(crate) fn zookeeper_port(&self) -> u16 {
+        self.cluster.ports.get(ZK_PORT_INDEX)
+    }
+
     /// Opens a new ZooKeeper session.
     pub(crate) async fn connect(&self) -> ZooKeeper {
-        ZooKeeper::connect(vec![self.cluster.ports.get(ZK_PORT_INDEX)], SESSION_TIMEOUT_MS).await
+        ZooKeeper::connect(vec![self.zookeeper_port()], SESSION_TIMEOUT_MS).await
     }
 
     /// Sends a request such as `PUT /v1/kv/a` to the Consul API, and returns the status and body.

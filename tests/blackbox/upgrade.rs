@@ -266,17 +266,28 @@ async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_can_be_reverted() {
-    let mut cluster = upgrade_while_using_the_registry("1a5b38c", 6, switch_to_strict_mode).await;
+async fn an_upgrade_from_the_latest_release_keeps_the_mode() {
+    let cluster = upgrade_while_using_the_registry("1a5b38c", 6, switch_to_strict_mode).await;
     assert_all_nodes_are_strict(&cluster).await;
     assert!(lists_textbook_service(&cluster, "after").await);
+}
 
-    // The feature level has not risen, so the release must still accept an upgraded data directory.
-    cluster.nodes[0].stop().await;
-    run(&mut cluster, 0, &program("1a5b38c"));
-    cluster.nodes[0].wait_until_ready().await;
-    use_registry(&cluster, 6, 0).await;
-    assert_all_nodes_are_strict(&cluster).await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn an_unfinished_upgrade_from_the_latest_release_can_be_reverted() {
+    let released = program("1a5b38c");
+    let mut cluster = start_cluster_with(&released).await;
+    wait_for_feature_level(&cluster, 6).await;
+
+    // The feature level does not rise, so the release must still accept an upgraded data directory.
+    for (round, program) in [Path::new(ROOST), &released].into_iter().enumerate() {
+        cluster.nodes[0].stop().await;
+        run(&mut cluster, 0, program);
+        cluster.nodes[0].wait_until_ready().await;
+
+        use_registry(&cluster, round, 0).await;
+        cluster.wait_for_agreement().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

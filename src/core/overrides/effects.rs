@@ -4,10 +4,11 @@
 //! therefore repairs the effects of a leader change, a lost proposal or a provider that registers
 //! again.
 //!
-//! - If an instance is JSON of roost or Spring Cloud, or an etcd key, the tree applies the override
-//!   itself whenever the instance is written. When an override is set or removed, the plan contains
-//!   an [`Op::ApplyOverrides`] for each instance that is out of date. Older members do not know
-//!   that op, so below [`Feature::OverridesInWrites`] the plan contains the writes themselves.
+//! - If an instance is JSON of roost or Spring Cloud, an etcd key or a textbook provider, the tree
+//!   applies the override itself whenever the instance is written. When an override is set or
+//!   removed, the plan contains an [`Op::ApplyOverrides`] for each instance that is out of date.
+//!   Older members do not know that op, so below [`Feature::OverridesInWrites`] the plan contains
+//!   the writes themselves.
 //! - A Dubbo provider (`<root>/<interface>/providers/<url>`, possibly within a namespace) is
 //!   encoded in its znode's name, which cannot be changed. It gets an `override://…` znode under
 //!   `configurators`, which its consumers watch ([`Configurators`]). That znode stays while the
@@ -186,7 +187,7 @@ impl DesiredState {
         let Selected { path, znode, claimed, overrides, by } = selection;
         self.configurators.add(tree, path, claimed, overrides, *by, is_drain);
 
-        let json = if path.key().is_some() { tree.registered(path) } else { json_of(znode) };
+        let json = if tree.keeps_own_data(path) { tree.translated(path) } else { json_of(znode) };
         if let Some(values) = json.and_then(|json| overrides.patch_for(&json)) {
             self.patches.entry((*path).clone()).or_default().add(by.0, values);
         }
@@ -383,10 +384,10 @@ fn patch_writes(tree: &Tree, target: &ZnodePath, wanted: &OverridePatch) -> Opti
         None => vec![Op::Delete { path: record_path, version: None }],
     };
 
-    // Update the instance. An etcd key keeps its stored value, but is rewritten whenever its record
+    // Update the instance. One that keeps its own data is still rewritten whenever its record
     // changes.
     let version = Some(instance.stat().version);
-    if target.key().is_some() {
+    if tree.keeps_own_data(target) {
         if !ops.is_empty() {
             ops.push(Op::SetData { path: target.clone(), data: instance.data().cloned(), version });
         }

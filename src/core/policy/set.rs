@@ -138,10 +138,13 @@ impl Policies {
             _ => None,
         });
 
-        let Layouts { has_copied_keys, has_textbook, has_third_edition, .. } = self.layouts;
+        let Layouts {
+            has_copied_keys, has_textbook, has_textbook_details, has_third_edition, ..
+        } = self.layouts;
         self.layouts = Layouts::new(layouts.take(LAYOUTS_MAX), changed).with_keys(has_keys);
         self.layouts.has_copied_keys = has_copied_keys;
         self.layouts.has_textbook = has_textbook;
+        self.layouts.has_textbook_details = has_textbook_details;
         self.layouts.has_third_edition = has_third_edition;
 
         // Install the built-in etcd policy, unless an operator has replaced it.
@@ -155,9 +158,11 @@ impl Policies {
         self.layouts.has_copied_keys = true;
     }
 
-    /// Treats `/service/NAME/provider/HOST:PORT` as a layout from now on.
-    pub(crate) fn enable_textbook_layout(&mut self) {
+    /// Treats `/service/NAME/provider/HOST:PORT` as a layout from now on. With `has_details`,
+    /// the data of providers and the list of consumers count too.
+    pub(crate) fn enable_textbook_layout(&mut self, has_details: bool) {
         self.layouts.has_textbook = true;
+        self.layouts.has_textbook_details = has_details;
     }
 
     /// Sets whether instances are recognized by the rules of version 0.6.

@@ -26,12 +26,21 @@ pub const TEXTBOOK_LAYOUT: &str = "textbook";
 /// The root of that layout.
 const TEXTBOOK_ROOT: &str = "/service";
 
-/// That layout. It needs nothing that a policy could not express, so it is defined like one.
+/// The last segment of its list of providers.
+const TEXTBOOK_PROVIDERS: &str = "/provider";
+/// The last segment of its list of consumers.
+const TEXTBOOK_CONSUMERS: &str = "consumer";
+
+/// That layout at feature level 6, where only the name of a provider counts. It is defined like the
+/// layout of a policy.
 static TEXTBOOK: LazyLock<CustomLayout> = LazyLock::new(|| CustomLayout {
     name: Arc::from(TEXTBOOK_LAYOUT),
     template: Template::parse("/service/{service}/provider/{id}").expect("the template is valid"),
     reading: EntryFormat::Address(ValueSource::Name),
 });
+/// That layout from feature level 7 on. It also has consumers, and a parser of its own, which a
+/// policy cannot select.
+static DETAILED_TEXTBOOK: LazyLock<CustomLayout> = LazyLock::new(|| TEXTBOOK.clone());
 
 /// One segment of a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -152,7 +161,12 @@ pub struct CustomLayout {
 impl CustomLayout {
     /// Returns whether this is the built-in textbook layout. A policy could have the same name.
     fn is_textbook(&self) -> bool {
-        std::ptr::eq(self, &*TEXTBOOK)
+        std::ptr::eq(self, &*TEXTBOOK) || self.is_detailed_textbook()
+    }
+
+    /// Returns whether this is the built-in textbook layout of feature level 7.
+    pub(super) fn is_detailed_textbook(&self) -> bool {
+        std::ptr::eq(self, &*DETAILED_TEXTBOOK)
     }
 
     /// Returns whether the child `name` of a list is an entry.
@@ -190,6 +204,8 @@ impl CustomLayout {
             let name = names.next()?;
             let is_last = elements.peek().is_none();
             let is_rules = || is_last && name == CONFIGURATORS && self.has_rules();
+            let is_consumers =
+                || is_last && name == TEXTBOOK_CONSUMERS && self.is_detailed_textbook();
             match element {
                 Element::Any => {}
                 Element::Name(expected) if **expected == *name => {}
@@ -197,6 +213,7 @@ impl CustomLayout {
                 // Dubbo's rules are in a `configurators` list next to the `providers` list that the
                 // template names.
                 Element::Name(_) if is_rules() => category = Category::Configurator,
+                Element::Name(_) if is_consumers() => category = Category::Consumer,
                 Element::Name(_) => return None,
                 Element::Service => service = name,
                 // A template that captures the namespace itself is not repeated under `/ns/NAME`.
@@ -252,6 +269,9 @@ pub struct Layouts {
     pub has_copied_keys: bool,
     /// Whether `/service/NAME/provider/HOST:PORT` is a layout.
     pub(crate) has_textbook: bool,
+    /// Whether that layout follows the rules of
+    /// [`Feature::TextbookDetails`](crate::types::Feature).
+    pub(crate) has_textbook_details: bool,
     /// Whether the cluster is at the feature level of version 0.6, whose replicated rules depend on
     /// which entries are instances.
     pub(crate) has_third_edition: bool,
@@ -324,19 +344,31 @@ impl Layouts {
         self.textbook_list_at(path).is_some() && self.custom_list_at(path).is_none()
     }
 
+    /// Returns whether `path` is a list of providers in the textbook layout, at a feature level at
+    /// which drains and overrides reach its consumers.
+    pub(crate) fn is_steerable_textbook_list(&self, path: &str) -> bool {
+        self.has_textbook_details
+            && path.ends_with(TEXTBOOK_PROVIDERS)
+            && self.is_textbook_list(path)
+    }
+
     fn textbook_list_at<'a>(&self, path: &'a str) -> Option<List<'a>> {
-        // Every write asks, so rule out nearly all paths with one comparison.
-        if !self.has_textbook || !path.ends_with("/provider") {
+        // Every write asks, so rule out nearly all paths with two comparisons.
+        if !path.ends_with(TEXTBOOK_PROVIDERS) && !path.ends_with(TEXTBOOK_CONSUMERS) {
             return None;
         }
 
         let (namespace, path) = split_off_namespace(path)?;
-        TEXTBOOK.list_at(namespace, path)
+        self.textbook()?.list_at(namespace, path)
     }
 
     /// Returns the textbook layout if the cluster has it.
     fn textbook(&self) -> Option<&'static CustomLayout> {
-        if self.has_textbook { Some(&TEXTBOOK) } else { None }
+        match (self.has_textbook, self.has_textbook_details) {
+            (false, _) => None,
+            (true, false) => Some(&TEXTBOOK),
+            (true, true) => Some(&DETAILED_TEXTBOOK),
+        }
     }
 
     fn copied_keys_at<'a>(&self, path: &'a str) -> Option<List<'a>> {

@@ -273,14 +273,15 @@ pub fn sequence_number(name: &str) -> Option<u32> {
     Some(number.cast_unsigned())
 }
 
+/// Returns the part of a name before its sequence number, if it may have one.
+pub(super) fn without_sequence_number(name: &str) -> Option<&str> {
+    has_sequence_number(name).then(|| &name[..name.len() - SEQUENCE_DIGITS])
+}
+
 /// Returns whether a well-known lock or election recipe creates znodes with this name.
 fn is_recipe_name(name: &str) -> bool {
-    if !has_sequence_number(name) {
-        return false;
-    }
-
-    let prefix = &name[..name.len() - SEQUENCE_DIGITS];
-    RECIPE_NAMES.iter().any(|recipe| prefix.ends_with(recipe))
+    without_sequence_number(name)
+        .is_some_and(|prefix| RECIPE_NAMES.iter().any(|recipe| prefix.ends_with(recipe)))
 }
 
 /// Returns whether a sequential child of a list is a lock or an election candidate, even though its

@@ -78,9 +78,9 @@ impl<'a> LocalList<'a> {
         let evacuated = patched.by.iter().filter(|(_, by)| *by == EVACUATION_OVERRIDE);
         let evacuated: Vec<&String> = evacuated.map(|(pointer, _)| pointer).collect();
 
-        // The value of an etcd key is never overridden, so it needs no repair.
+        // Data that is never overridden, such as the value of an etcd key, needs no repair.
         let mut data = znode.data().cloned();
-        if !evacuated.is_empty() && path.key().is_none() {
+        if !evacuated.is_empty() && !tree.keeps_own_data(path) {
             let mut record = tree.effect_record(path)?;
             record.patched.before.retain(|pointer, _| evacuated.contains(&pointer));
 
@@ -93,7 +93,7 @@ impl<'a> LocalList<'a> {
             tree.effective_instance(&self.list, path, data.as_deref(), health).ok()?
         } else {
             let mut registered = parse_instance(&self.list, path.name(), data.as_deref()).ok()?;
-            if path.key().is_some() {
+            if tree.keeps_own_data(path) {
                 self.apply_overrides(&znode.entry(path), &mut registered);
             }
             effective(path.name(), registered, &BTreeMap::new(), health)

@@ -102,11 +102,16 @@ impl Tree {
 
     fn raise_level(&mut self, level: FeatureLevel) {
         let had_unique_ids = self.has(Feature::UniqueSessionIds);
+        let layouts = self.layouts().clone();
         self.level = self.level.max(level);
         if !had_unique_ids && self.has(Feature::UniqueSessionIds) {
             self.seed_session_numbers();
         }
+
         self.on_level_change();
+        if layouts.has_textbook_details != self.layouts().has_textbook_details {
+            self.restamp_textbook_providers(&layouts);
+        }
     }
 
     /// Executes an op that is allowed in a multi, and fails with `BadArguments` for any other op. A

@@ -118,7 +118,7 @@ impl Tree {
             self.policies.enable_copied_keys();
         }
         if self.settings.has_textbook_layout {
-            self.policies.enable_textbook_layout();
+            self.policies.enable_textbook_layout(self.has(Feature::TextbookDetails));
         }
 
         for path in &self.paths_below(LINKS) {

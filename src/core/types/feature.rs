@@ -27,7 +27,7 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first roost version that supports each level, starting with level 1.
-const KNOWN_SINCE: [&str; 6] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"];
+const KNOWN_SINCE: [&str; 7] = ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0"];
 
 /// The highest feature level that this binary supports.
 pub const FEATURE_LEVEL_MAX: FeatureLevel = KNOWN_SINCE.len() as FeatureLevel;
@@ -184,6 +184,9 @@ table! {
         AutomaticMembership = 6,
         /// Quotas do not count the znodes that are imported from other sites.
         LocalQuotas = 6,
+        /// The textbook layout reads the data of its providers and lists its consumers. A provider
+        /// that a drain or an override takes out of service is hidden from its list.
+        TextbookDetails = 7,
     }
 
     /// Returns the feature level that activates the feature.

@@ -8,7 +8,7 @@ use super::{Data, Event, EventKind, KeyOrder, KeyQuery, KeyRange, KeyValue, Stat
 /// The replicated state of a key that a [`Stat`] cannot express.
 ///
 /// Most keys have the default state, which is not stored. No key has another state before feature
-/// level 5.
+/// level 5. From level 7 on, a provider in the textbook layout uses this state to be hidden too.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyState {
     /// Whether a conditional transaction attached the key to its lease.
@@ -92,6 +92,24 @@ impl Event {
     /// Returns the state of the key before and after the event.
     pub fn key_transition(&self) -> KeyTransition {
         self.key_states.as_deref().copied().unwrap_or_default()
+    }
+
+    /// Returns what the event means to a client that lists the children of the znode's parent.
+    ///
+    /// That differs from the event's own kind only for a provider in the textbook layout. Hiding it
+    /// looks like a deletion, and showing it again like a creation. The result is `None` while it
+    /// stays hidden.
+    pub fn kind_in_listing(&self) -> Option<EventKind> {
+        let KeyTransition { before, after } = self.key_transition();
+        if !(before.is_hidden() || after.is_hidden()) || self.path.key().is_some() {
+            return Some(self.kind);
+        }
+
+        match (self.kind, before.is_hidden(), after.is_hidden()) {
+            (EventKind::DataChanged, false, _) => Some(EventKind::Deleted),
+            (EventKind::DataChanged, _, false) => Some(EventKind::Created),
+            _ => None,
+        }
     }
 
     /// Returns whether the znode is a key with [`KeyState::is_conditional`].

@@ -201,7 +201,8 @@ impl Table {
         }
         if let Some(parent) = event.path.parent_str() {
             visit_path(WatchKind::ChildrenData, parent);
-            if is_create_or_delete {
+            let is_hidden_or_shown = event.kind_in_listing().is_some_and(|it| it != event.kind);
+            if is_create_or_delete || is_hidden_or_shown {
                 visit_path(WatchKind::Children, parent);
             }
         }

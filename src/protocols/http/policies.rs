@@ -311,6 +311,10 @@ fn preview_override_effect(
 
 /// Returns whether the instance at `path` uses a format that cannot express an override.
 fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
+    if tree.is_textbook_provider(path) {
+        return false;
+    }
+
     let Some((list, _)) = tree.layouts().entry_at(path) else { return false };
     let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
     registry::parse_instance(&list, path.name(), data).is_ok_and(|instance| {

@@ -11,7 +11,7 @@ use roost_cluster::node::{Delivery, Node, ResetReason, Subscription};
 use roost_core::api::Stat;
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, Code, Event, EventKind, Perms, ZnodePath, Zxid};
+use roost_core::types::{AclId, Code, Event, EventKind, Perms, SessionId, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
 use super::dto::EncodedData;
@@ -24,6 +24,8 @@ use crate::services::discovery::access::may_watch;
 pub(crate) struct Viewer {
     pub(crate) filters: Vec<Filter>,
     pub(crate) authority: Arc<[AclId]>,
+    /// The session that the client has sent with its request, or [`SessionId::NONE`].
+    pub(crate) session: SessionId,
     /// Changes of permissions up to this zxid have been taken into account.
     pub(crate) permissions_checked: Zxid,
 }
@@ -114,27 +116,47 @@ impl Viewer {
                 }))
     }
 
+    /// Returns what `event` means to this client, or `None` if it means nothing. A client that only
+    /// watches the children of a list does not see the providers that are hidden from it.
+    fn kind_of(&self, event: &Event, tree: &Tree) -> Option<EventKind> {
+        let in_listing = event.kind_in_listing();
+        if in_listing == Some(event.kind) {
+            return in_listing;
+        }
+
+        let watches_znode = self.filters.iter().any(|filter| match filter.kind {
+            WatchKind::Subtree => filter.path.contains(event.path.as_str()),
+            _ => filter.path == event.path,
+        });
+        if watches_znode || tree.may_compete_with(&event.path, self.session) {
+            return Some(event.kind);
+        }
+        in_listing
+    }
+
     /// Appends the events in `message` that the client may see, as one JSON change. Returns
-    /// `false`, and leaves `out` unchanged, if there are none.
-    pub(crate) fn write_change(&self, message: &Message, out: &mut Vec<u8>) -> bool {
+    /// `false`, and leaves `out` unchanged, if there are none. `tree` is the node's current state.
+    pub(crate) fn write_change(&self, message: &Message, tree: &Tree, out: &mut Vec<u8>) -> bool {
         let start = out.len();
         let with_data = self.includes_data();
         append_fmt(out, format_args!("{{\"zxid\":{},\"changes\":[", message.change.zxid()));
 
         let mut has_events = false;
         for (index, event) in message.events() {
-            if !self.may_see(event) {
+            let Some(kind) = self.kind_of(event, tree).filter(|_| self.may_see(event)) else {
                 continue;
-            }
+            };
             if has_events {
                 out.push(b',');
             }
             has_events = true;
-            write_encoded(
-                &message.change.encoded(index, |_, event| encode_event(event)),
-                with_data,
-                out,
-            );
+
+            let encoded = if kind == event.kind {
+                message.change.encoded(index, |_, event| encode_event(event))
+            } else {
+                encode_event(&Event { kind, ..event.clone() })
+            };
+            write_encoded(&encoded, with_data, out);
         }
 
         out.extend_from_slice(b"]}");
@@ -271,10 +293,8 @@ impl WatchEvents {
                 }
                 append_fmt(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
 
-                let Viewer { filters, authority, .. } = self.viewer.clone();
-                self.snapshot = Some(PendingResponse::new(SnapshotEncoder::begin(
-                    tree, filters, authority, out,
-                )));
+                let encoder = SnapshotEncoder::begin(tree, self.viewer.clone(), out);
+                self.snapshot = Some(PendingResponse::new(encoder));
             }
             Delivery::Messages { messages, upto, .. } => {
                 self.pending = messages.into();
@@ -289,11 +309,12 @@ impl WatchEvents {
 
     /// Writes pending changes until the chunk is full.
     fn write_pending(&mut self, out: &mut Vec<u8>) {
+        let tree = self.node.local();
         while out.len() < CHUNK_BYTES {
             let Some(message) = self.pending.pop_front() else { break };
             let start = out.len();
             append_fmt(out, format_args!("id: {}\nevent: change\ndata: ", message.change.zxid()));
-            if self.viewer.write_change(&message, out) {
+            if self.viewer.write_change(&message, &tree, out) {
                 out.extend_from_slice(b"\n\n");
             } else {
                 out.truncate(start);
@@ -317,6 +338,7 @@ const CHUNK_BYTES: usize = 64 << 10;
 pub(crate) struct SnapshotEncoder {
     tree: Arc<Tree>,
     authority: Arc<[AclId]>,
+    session: SessionId,
     /// The watches that remain to be written. The first one may be in progress.
     filters: VecDeque<Filter>,
     /// The position within the first watch, or `None` if it has not been started.
@@ -341,14 +363,10 @@ struct ItemBody<'a> {
 
 impl SnapshotEncoder {
     /// Appends the start of the snapshot to `out`, and returns the encoder for the rest.
-    pub(crate) fn begin(
-        tree: Arc<Tree>,
-        filters: Vec<Filter>,
-        authority: Arc<[AclId]>,
-        out: &mut Vec<u8>,
-    ) -> SnapshotEncoder {
+    pub(crate) fn begin(tree: Arc<Tree>, viewer: Viewer, out: &mut Vec<u8>) -> SnapshotEncoder {
+        let Viewer { filters, authority, session, .. } = viewer;
         append_fmt(out, format_args!("{{\"zxid\":{},\"watches\":[", tree.zxid()));
-        SnapshotEncoder { tree, authority, filters: filters.into(), position: None }
+        SnapshotEncoder { tree, authority, session, filters: filters.into(), position: None }
     }
 
     /// Appends the next chunk to `out`. Returns whether more chunks follow.
@@ -416,8 +434,13 @@ impl SnapshotEncoder {
             return false;
         }
 
-        let with_data =
-            self.filters.front().is_some_and(|filter| filter.kind != WatchKind::Children);
+        let kind = self.filters.front().map(|filter| filter.kind);
+        let is_listing = matches!(kind, Some(WatchKind::Children | WatchKind::ChildrenData));
+        if is_listing && self.tree.is_unlisted_for(path, self.session) {
+            return false;
+        }
+
+        let with_data = kind != Some(WatchKind::Children);
         let text = with_data.then(|| EncodedData::new(znode.data()));
         if !is_first {
             out.push(b',');

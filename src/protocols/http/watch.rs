@@ -125,7 +125,8 @@ fn subscribe(
         subscription.after_catch_up().with_permission_changes().with_client(&caller.authority)?;
 
     let authority = Arc::from(caller.authority.as_slice());
-    let viewer = Viewer { filters, authority, permissions_checked: tree.zxid() };
+    let viewer =
+        Viewer { filters, authority, session: caller.session, permissions_checked: tree.zxid() };
     if since.is_some() && is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);
     } else if position.is_some_and(|since| viewer.has_readability_changed(&tree, since)) {
@@ -259,7 +260,7 @@ pub(crate) async fn poll(
                 return Ok(snapshot_response(tree, reset.is_some(), viewer, &staleness));
             }
             Delivery::Messages { messages, upto, .. } => {
-                let (changes, upto) = encode_changes(messages, upto, &viewer);
+                let (changes, upto) = encode_changes(messages, upto, &viewer, &current);
                 if !changes.is_empty() || deadline <= Instant::now() {
                     return Ok(changes_response(upto, &changes, &staleness));
                 }
@@ -274,7 +275,12 @@ pub(crate) async fn poll(
 
 /// Encodes as many changes as fit into one response, separated by commas. Also returns the zxid up
 /// to which they are complete.
-fn encode_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u8>, Zxid) {
+fn encode_changes(
+    messages: Vec<Message>,
+    upto: Zxid,
+    viewer: &Viewer,
+    tree: &Tree,
+) -> (Vec<u8>, Zxid) {
     let mut out = Vec::new();
     let mut messages = VecDeque::from(messages);
     while let Some(message) = messages.pop_front() {
@@ -282,7 +288,7 @@ fn encode_changes(messages: Vec<Message>, upto: Zxid, viewer: &Viewer) -> (Vec<u
         if start > 0 {
             out.push(b',');
         }
-        if !viewer.write_change(&message, &mut out) {
+        if !viewer.write_change(&message, tree, &mut out) {
             out.truncate(start);
         }
 
@@ -321,12 +327,7 @@ fn snapshot_response(
     let mut out = Vec::new();
     begin_response(&mut out, zxid, reset, staleness);
     out.extend_from_slice(b"],\"snapshot\":");
-    let encoder = PendingResponse::new(SnapshotEncoder::begin(
-        tree,
-        viewer.filters,
-        viewer.authority,
-        &mut out,
-    ));
+    let encoder = PendingResponse::new(SnapshotEncoder::begin(tree, viewer, &mut out));
 
     let chunks = futures::stream::unfold((out, Some(encoder)), |(mut out, encoder)| async {
         let mut encoder = encoder?;

@@ -251,7 +251,8 @@ pub(crate) struct ChildrenParams {
     /// Include each child's data.
     #[serde(default)]
     values: bool,
-    /// Include each child's metadata.
+    /// Include each child's metadata. This also includes the providers in the textbook layout that
+    /// are hidden because they are out of service.
     #[serde(default)]
     stats: bool,
 }
@@ -303,7 +304,14 @@ pub(crate) async fn get_children(
     read::admit_subscription(&server, &caller, path.as_str(), reach)?;
 
     let after = after.as_ref().map_or("", ZnodePath::as_str);
-    let (children, more) = read::collect_page(znode.children_after(after), limit, |child| {
+
+    // Tools that walk the tree ask for stats, and must find every znode.
+    let is_complete = params.stats || !view.tree.layouts().is_textbook_list(path.as_str());
+    let listed = znode
+        .children_after(after)
+        .filter(|child| is_complete || !view.tree.is_unlisted_for(child, caller.session));
+
+    let (children, more) = read::collect_page(listed, limit, |child| {
         // A child that the caller may not read is still listed, but without its data and stat.
         let readable = view.tree.readable(child.as_str(), &caller.authority).ok();
         let text = readable.filter(|_| params.values).map(|child| EncodedData::new(child.data()));

@@ -78,7 +78,7 @@ macro_rules! all_pages {
         pages! {
             "": "index" = "README.md" "CONCEPTS" "COMPARED";
             "Operate": "INSTALL" "KUBERNETES" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
-            "Develop": "INTEGRATION" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
+            "Develop": "INTEGRATION" "TEXTBOOK" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
             "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";
             "Interfaces": "HTTP" $($interface)+;

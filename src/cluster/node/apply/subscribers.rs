@@ -76,12 +76,13 @@ impl Subscribers {
         let deleted_while_hidden: HashSet<ZnodePath> =
             events.iter().filter_map(|event| tree.deleted_hidden_instance(event)).collect();
         let notices = self.channels.fire(zxid, &events, &timing, tree.access(), |event| {
-            let is_owner_only = match event.kind {
+            let mut seen = tree.client_event(event, by_default);
+            seen.is_owner_only |= match event.kind {
                 EventKind::Created => false,
                 EventKind::DataChanged => tree.is_hidden_instance(&event.path),
                 EventKind::Deleted => deleted_while_hidden.contains(&event.path),
             };
-            ClientEvent { is_owner_only, ..tree.client_event(event, by_default) }
+            seen
         });
 
         if events.iter().any(|event| access::is_access_path(event.path.as_str())) {

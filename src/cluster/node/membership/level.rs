@@ -5,7 +5,9 @@
 //! member that is down, or that runs the first version and so does not understand the request,
 //! holds the level back. The same responses also reveal the clock skew between members.
 //!
-//! A new cluster does not wait for a poll, because its members were asked before it was created.
+//! A new cluster starts at the level that the first poll finds, so that its first clients already
+//! get the newest rules. It never starts below level 6, even if a member is down, because all
+//! members were asked for that level before the cluster was created.
 //!
 //! No node can join between the poll and the proposal, and a node that joins later must support the
 //! active level.
@@ -86,13 +88,6 @@ async fn poll_members(node: &Node, term: u64) {
     // Keep nodes from joining between the poll and the raise.
     let _level_guard = node.inner.cluster.programs.level_lock.lock().await;
 
-    if let Some(mode) = node.cluster().pending_mode(&node.local())
-        && let Some(level) = Requirement::for_level(Feature::Modes.level())
-    {
-        tracing::info!(%mode, "initializing the new cluster");
-        commit(node, Op::Initialize { level, mode }).await;
-    }
-
     let members = node.consensus().status().members;
     let queries = members.iter().map(|status| async {
         let id = status.member.node;
@@ -114,6 +109,13 @@ async fn poll_members(node: &Node, term: u64) {
         programs.into_iter().filter_map(|(id, program)| Some((id, program?))).collect();
 
     let level = supported_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
+    if let Some(mode) = node.cluster().pending_mode(&node.local())
+        && let Some(level) = Requirement::for_level(level.max(Feature::Modes.level()))
+    {
+        tracing::info!(%mode, "initializing the new cluster");
+        commit(node, Op::Initialize { level, mode }).await;
+    }
+
     if level > node.local().feature_level()
         && let Some(to) = Requirement::for_level(level)
     {

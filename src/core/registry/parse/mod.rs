@@ -4,6 +4,7 @@ mod custom;
 mod json;
 mod key;
 mod rule;
+mod textbook;
 mod url;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,9 @@ pub(super) fn parse_instance_with_edition(
         LayoutKind::Kratos => json::parse_kratos(data)?,
         LayoutKind::Serverset => json::parse_serverset(edition, data)?,
         LayoutKind::Etcd => key::parse_entry(edition, name, data)?,
+        LayoutKind::Custom(layout) if layout.is_detailed_textbook() => {
+            textbook::parse_provider(name, data)?
+        }
         LayoutKind::Custom(layout) => {
             custom::parse_entry(edition, &layout.name, &layout.reading, name, data)?
         }
@@ -82,6 +86,9 @@ pub fn parse_consumer(
     match list.layout {
         LayoutKind::Dubbo => url::parse_parameters(name),
         LayoutKind::Motan => url::parse_motan(data).map(|instance| instance.metadata),
+        LayoutKind::Custom(layout) if layout.is_detailed_textbook() => {
+            Ok(textbook::parse_consumer(data))
+        }
         _ => super::Consumer::parse(data).map(|consumer| consumer.metadata),
     }
 }

@@ -12,6 +12,8 @@
 //! owner, a dead instance looks deleted: it is not listed, cannot be read, and triggers watches as
 //! a deletion would. Its path remains taken until its session ends or the same instance registers
 //! again. Sequential znodes are never hidden, because locks and elections rely on their order.
+//! Providers in the textbook layout are also hidden while an operator takes them out of service
+//! (see [`textbook`]).
 //!
 //! Policies of the kind `curator` turn the Curator view on and off. The `by_default` parameters
 //! give the setting for services without such a policy, unless the cluster is in strict mode.
@@ -21,6 +23,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::textbook;
 use crate::policy::Kind;
 use crate::registry::{
     CheckedService, Health, HealthRecord, LayoutKind, NativePath, OUT_OF_SERVICE, OWN_DIRECTORIES,
@@ -29,7 +32,7 @@ use crate::registry::{
 };
 use crate::tree::{Tree, Znode};
 use crate::types::{
-    AclId, Code, Data, Event, EventKind, Feature, Op, Stat, ZnodePath, Zxid, bare_host,
+    AclId, Code, Data, Event, EventKind, Feature, Op, SessionId, Stat, ZnodePath, Zxid, bare_host,
     normalize_host,
 };
 
@@ -41,10 +44,10 @@ const ENTRY_SAMPLE_SIZE: usize = 8;
 pub struct ClientView<'a> {
     pub(in crate::tree) znode: &'a Znode,
     view: View<'a>,
-    /// The names of the children that are left out, because their providers are dead or are listed
-    /// under another name.
+    /// The names of the children that are left out, because their providers are dead, out of
+    /// service or listed under another name.
     hidden: BTreeSet<&'a str>,
-    /// The number of dead instances in `hidden`.
+    /// The number of instances in `hidden` that are dead or out of service.
     dead: usize,
     /// The zxid at which an instance last died or returned. With [`Feature::HiddenKeys`], the
     /// list's own `pzxid` covers this.
@@ -140,6 +143,17 @@ impl Tree {
         authority: &[AclId],
         by_default: bool,
     ) -> Result<ClientView<'_>, Code> {
+        self.view_for(path, SessionId::NONE, authority, by_default)
+    }
+
+    /// Like [`Tree::client_view`], with the children that the client of `session` sees.
+    pub(super) fn view_for(
+        &self,
+        path: &str,
+        session: SessionId,
+        authority: &[AclId],
+        by_default: bool,
+    ) -> Result<ClientView<'_>, Code> {
         let new_view = |znode, view| ClientView {
             znode,
             view,
@@ -179,7 +193,10 @@ impl Tree {
 
             Ok(znode) => match self.data_with_check_status(path, znode) {
                 Some(data) => Ok(new_view(znode, View::Provider(data, znode.mzxid))),
-                None => Ok(self.hide_dead_instances(new_view(znode, View::Plain), [path])),
+                None => {
+                    let view = self.hide_dead_instances(new_view(znode, View::Plain), [path]);
+                    Ok(self.hide_unlisted_providers(view, path, session))
+                }
             },
             Err(code) => Err(code),
         }
@@ -239,6 +256,24 @@ impl Tree {
             }
         }
         superseded
+    }
+
+    /// If `view` shows a `list` in the textbook layout, hides the providers that an operator has
+    /// taken out of service.
+    fn hide_unlisted_providers<'a>(
+        &'a self,
+        mut view: ClientView<'a>,
+        list: &str,
+        session: SessionId,
+    ) -> ClientView<'a> {
+        if !self.has_effects() || !self.layouts().is_steerable_textbook_list(list) {
+            return view;
+        }
+
+        for path in view.znode.children().filter(|path| self.is_unlisted_for(path, session)) {
+            view.dead += usize::from(view.hidden.insert(path.name()));
+        }
+        view
     }
 
     /// Hides the dead instances of `lists` in `view`.
@@ -340,6 +375,9 @@ impl Tree {
             let listed = self.visibility_event(event);
             return ClientEvent { also, listed, ..ClientEvent::default() };
         }
+        if let Some(seen) = textbook::client_event(event) {
+            return seen;
+        }
 
         let event_at = |path: &str| {
             let path = ZnodePath::parse(path).ok()?;
@@ -405,7 +443,7 @@ impl Tree {
     ///
     /// Fails with `NoAuth` for a provider in the Curator view, because Curator retries deletions
     /// and a retry must not remove a different registration. Also fails with `NoAuth` for a service
-    /// that only looks empty.
+    /// or a list that only looks empty.
     pub fn translate_delete(
         &self,
         path: &ZnodePath,
@@ -426,7 +464,8 @@ impl Tree {
         };
 
         // A list with only dead instances looks empty. If it could not be deleted, a client that
-        // deletes recursively would retry forever.
+        // deletes recursively would retry forever. The providers that are merely out of service
+        // keep their list, because a client that removes empty folders must not remove them.
         if znode.num_children() > 0 && znode.children().all(|child| self.is_hidden_instance(child))
         {
             let dead = znode
@@ -434,6 +473,10 @@ impl Tree {
                 .filter_map(|child| Some((child.clone(), self.get(child.as_str())?.czxid)));
             let dead = Op::Deregister { candidates: dead.collect() };
             return Ok(Some(Op::Multi(vec![dead, Op::Delete { path: path.clone(), version }])));
+        }
+
+        if znode.num_children() > 0 && znode.children().all(|child| self.is_unlisted(child)) {
+            return Err(Code::NoAuth);
         }
 
         let seems_empty = znode.num_children() > 0

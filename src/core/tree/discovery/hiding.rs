@@ -8,6 +8,8 @@
 //!   key is rewritten, which gives the change a revision and an event. See [`KeyState`].
 //! - A ZooKeeper client does not see a dead instance. The stat of its parent changes as if the
 //!   child had been deleted or created.
+//! - A provider in the textbook layout is hidden from its list while a drain or an override takes
+//!   it out of service. It gets both of these records. See [`super::textbook`].
 
 use std::sync::Arc;
 
@@ -34,9 +36,11 @@ impl Tree {
 
         let mut affected = Vec::new();
         for event in &self.events {
+            let is_hidden = event.key_transition().after.is_hidden();
             let path = if is_below_keys(event.path.as_str()) {
-                let may_change = has_records || event.key_transition().after.is_hidden();
-                may_change.then(|| event.path.clone())
+                (has_records || is_hidden).then(|| event.path.clone())
+            } else if is_hidden || (has_records && self.is_textbook_provider(&event.path)) {
+                Some(event.path.clone())
             } else if event.path.parent_str() == Some(EFFECTS) {
                 Effect::target_path(&event.path)
             } else {
@@ -73,20 +77,26 @@ impl Tree {
             || shown.get("/weight").is_some_and(|weight| *weight == 0)
     }
 
-    /// Hides or unhides the key at `path` to match the state of its instance.
+    /// Hides or unhides the key or textbook provider at `path` to match the state of its instance.
     fn update_key_visibility(&mut self, path: &ZnodePath) {
-        let Some(znode) = self.get(path.as_str()).filter(|_| path.key().is_some()) else {
-            return;
+        let Some(znode) = self.get(path.as_str()) else { return };
+        let is_key = path.key().is_some();
+        let is_unavailable = if is_key {
+            self.health(path, znode.czxid).0 == Health::Gone || self.is_key_taken_out(path)
+        } else {
+            self.is_textbook_provider(path) && self.is_key_taken_out(path)
         };
 
         let mut state = znode.key_state();
-        let is_dead = self.health(path, znode.czxid).0 == Health::Gone;
-        let must_hide = (is_dead || self.is_key_taken_out(path)) && self.is_instance(path, znode);
+        let must_hide = is_unavailable && self.is_instance(path, znode);
         if must_hide == state.is_hidden() {
             return;
         }
 
         self.touch_key(path);
+        if !is_key {
+            self.advance_list_stat(path, !must_hide);
+        }
 
         if must_hide {
             state.hidden_at = Some(self.zxid);
@@ -138,11 +148,13 @@ impl Tree {
     /// the number that exist. A dead instance lowers the second number for its clients, so only its
     /// return has to be counted, as a creation.
     pub(in crate::tree) fn record_listing_change(&mut self, path: &ZnodePath, is_back: bool) {
-        let Some(list) = path.parent_str() else { return };
-        if !self.has(Feature::HiddenKeys) || has_sequence_number(path.name()) {
-            return;
+        if self.has(Feature::HiddenKeys) && !has_sequence_number(path.name()) {
+            self.advance_list_stat(path, is_back);
         }
+    }
 
+    fn advance_list_stat(&mut self, path: &ZnodePath, is_back: bool) {
+        let Some(list) = path.parent_str() else { return };
         let zxid = self.zxid;
         self.update(list, |list| {
             let child_state = list.child_state_mut();
@@ -151,8 +163,8 @@ impl Tree {
         });
     }
 
-    /// Like [`Tree::client_view`], for the client of `session`. To this client, dead instances of
-    /// other sessions do not exist.
+    /// Like [`Tree::client_view`], for the client of `session`. To this client, the hidden
+    /// instances of other sessions do not exist.
     pub fn session_view(
         &self,
         path: &str,
@@ -160,10 +172,17 @@ impl Tree {
         authority: &[AclId],
         by_default: bool,
     ) -> Result<ClientView<'_>, Code> {
-        let view = self.client_view(path, authority, by_default)?;
-        if !self.has_health_records()
-            || view.znode.ephemeral_owner().is_none_or(|owner| owner == session)
+        let view = self.view_for(path, session, authority, by_default)?;
+        if view.znode.ephemeral_owner().is_none_or(|owner| owner == session) {
+            return Ok(view);
+        }
+
+        if view.znode.key_state().is_hidden()
+            && ZnodePath::parse(path).is_ok_and(|path| self.is_unlisted_for(&path, session))
         {
+            return Err(Code::NoNode);
+        }
+        if !self.has_health_records() {
             return Ok(view);
         }
 

@@ -11,3 +11,4 @@ pub(super) mod overriding;
 mod protect;
 mod registered;
 pub(super) mod services;
+mod textbook;

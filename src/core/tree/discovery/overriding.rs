@@ -3,7 +3,7 @@
 //! The stored registration contains the operator's values, so that consumers of every framework see
 //! them. An *effect record* under `/roost/effects` keeps the instance's own values, which are
 //! restored when the override ends. The value of an etcd key is never modified, so only its
-//! effect record changes.
+//! effect record changes. The same goes for most data in the textbook layout.
 //!
 //! Because the tree does this itself, consumers never see an instance without its override, and it
 //! is always clear who wrote a value. When an override is set or removed, the leader finds the
@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use super::textbook;
 use crate::limits::DATA_BYTES_MAX;
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{EntryRole, StoredEntry};
@@ -44,6 +45,10 @@ impl Tree {
         if !self.may_have_overrides() || is_below_keys(path.as_str()) {
             return data;
         }
+        if self.is_textbook_provider(path) && !textbook::is_editable(data.as_deref()) {
+            return data;
+        }
+
         let object = data.as_deref().filter(|data| is_object(data));
         let Some(mut own) = object.and_then(|data| self.parse_for_editing(data)) else {
             return data;
@@ -75,8 +80,8 @@ impl Tree {
         Some(overlay.json.to_data())
     }
 
-    /// Applies overrides to the keys that the current transaction has written, and to the instances
-    /// whose drain it has started or ended.
+    /// Applies overrides to the keys and textbook providers that the current transaction has
+    /// written, and to the instances whose drain it has started or ended.
     pub(in crate::tree) fn reconcile_overrides(&mut self) {
         if !self.may_have_overrides() {
             return;
@@ -84,7 +89,10 @@ impl Tree {
 
         let mut affected = Vec::new();
         for event in &self.events {
-            if event.kind != EventKind::Deleted && is_below_keys(event.path.as_str()) {
+            let path = &event.path;
+            if event.kind != EventKind::Deleted
+                && (is_below_keys(path.as_str()) || self.is_textbook_provider(path))
+            {
                 affected.push(event.path.clone());
             }
             affected.extend(Drain::target_path(&event.path));
@@ -124,7 +132,7 @@ impl Tree {
             return;
         }
 
-        if path.key().is_some() {
+        if self.keeps_own_data(path) {
             // The value is unchanged, but the service's subscribers need a new revision.
             self.touch_key(path);
         } else if self.differs_from(path, &overlay.json) {
@@ -150,13 +158,14 @@ impl Tree {
     fn current_overlay(&self, path: &ZnodePath) -> Option<Overlay> {
         let znode = self.get(path.as_str())?;
         let incarnation = Incarnation { path, czxid: znode.czxid, owner: znode.ephemeral_owner() };
-        let key = is_below_keys(path.as_str()).then_some(&**znode);
+        let is_translated = is_below_keys(path.as_str()) || self.keeps_own_data(path);
+        let key = is_translated.then_some(&**znode);
 
         Some(self.overlay(incarnation, self.registered_for_editing(path)?, key))
     }
 
-    /// Applies the operator's values to `own`, the JSON that the instance registered. For an etcd
-    /// key, `own` is only a translation of the value, and `key` is the stored znode.
+    /// Applies the operator's values to `own`, the JSON that the instance registered. If the znode
+    /// keeps its own data, `own` is only a translation of it, and `key` is the stored znode.
     fn overlay(
         &self,
         incarnation: Incarnation<'_>,
@@ -301,10 +310,10 @@ impl Tree {
         record.is_some_and(|record| record.mzxid == self.zxid)
     }
 
-    /// Returns whether the stored registration differs from `json`. Always false for an etcd key,
-    /// whose value is never modified.
+    /// Returns whether the stored registration differs from `json`. Always false for a znode that
+    /// keeps its own data.
     pub(crate) fn differs_from(&self, path: &ZnodePath, json: &InstanceJson) -> bool {
-        if path.key().is_some() {
+        if self.keeps_own_data(path) {
             return false;
         }
 

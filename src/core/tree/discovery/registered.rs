@@ -58,8 +58,8 @@ impl Tree {
 
     /// Like [`Tree::registered`], for a registration that is going to be stored again.
     pub(crate) fn registered_for_editing(&self, path: &ZnodePath) -> Option<InstanceJson> {
-        if path.key().is_some() {
-            return self.registered(path).map(InstanceJson::from_value);
+        if self.keeps_own_data(path) {
+            return self.translated(path).map(InstanceJson::from_value);
         }
 
         let mut json = self.parse_for_editing(self.get(path.as_str())?.data()?)?;
@@ -74,15 +74,20 @@ impl Tree {
     /// its data is not JSON.
     pub fn registered(&self, path: &ZnodePath) -> Option<Value> {
         if path.key().is_some() {
-            let (list, _) = self.layouts().entry_at(path)?;
-            let data = self.get(path.as_str())?.bytes();
-            let own = self.layouts().parse_instance(&list, path.name(), data);
-            return serde_json::to_value(own.ok()?).ok();
+            return self.translated(path);
         }
 
         let mut json: Value = serde_json::from_slice(self.get(path.as_str())?.data()?).ok()?;
         self.patched(path).restore(&mut json);
         Some(json)
+    }
+
+    /// Returns the instance at `path` as JSON in roost's native layout, whatever its own format.
+    pub(crate) fn translated(&self, path: &ZnodePath) -> Option<Value> {
+        let (list, _) = self.layouts().entry_at(path)?;
+        let data = self.get(path.as_str())?.bytes();
+        let own = self.layouts().parse_instance(&list, path.name(), data);
+        serde_json::to_value(own.ok()?).ok()
     }
 
     /// Returns the session that owns the registration at `path`, provided that it owns no other
@@ -105,8 +110,8 @@ impl Tree {
         let mut registered = self.layouts().parse_instance(list, path.name(), data)?;
         let Patched { shown, before, .. } = self.patched(path);
 
-        // The stored value of an etcd key is never overridden, so apply the operator's values here.
-        if path.key().is_some() && !shown.is_empty() {
+        // If the stored data does not contain the operator's values, apply them here.
+        if !shown.is_empty() && self.keeps_own_data(path) {
             let mut json = json!(registered);
             for (pointer, value) in shown {
                 set_at_pointer(&mut json, &pointer, value);

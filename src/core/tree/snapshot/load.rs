@@ -304,7 +304,12 @@ impl Loader {
             // A key's state directly follows its znode, which is therefore still the innermost open
             // one.
             Record::KeyState(state) => {
-                let last = self.open.last_mut().filter(|open| open.path.key().is_some());
+                // A provider in the textbook layout is hidden in the same way as a key.
+                let may_be_hidden = |path: &ZnodePath| {
+                    path.key().is_some()
+                        || path.parent_str().is_some_and(|list| list.ends_with("/provider"))
+                };
+                let last = self.open.last_mut().filter(|open| may_be_hidden(&open.path));
                 let last = last.ok_or("the state of a key does not follow a key")?;
                 last.znode.key_state = Some(Arc::new(state));
             }

@@ -1,0 +1,95 @@
+//! Tests the textbook layout with consumers that know nothing but the children of a znode.
+
+use roost::jute::{ConnectRequest, EventType, PathWatch, ReadOp, Request, Response};
+use roost::zk_client::{Connection, SharedConnection};
+use serde_json::json;
+
+use crate::harness::{Process, create_log, eventually};
+use crate::protocols::TestNode;
+use crate::zookeeper::{EPHEMERAL, SEQUENTIAL};
+
+const LIST: &str = "/service/web/provider";
+
+/// Returns the names of the providers, and sets a watch on them.
+async fn watch_providers(consumer: &SharedConnection) -> Vec<String> {
+    let list = ReadOp::GetChildren(PathWatch { path: LIST.to_owned(), watch: true });
+    match consumer.ask_all(vec![Request::Read(list)]).await.unwrap().remove(0) {
+        (_, Ok(Response::Names(names))) => names,
+        other => panic!("names were expected: {other:?}"),
+    }
+}
+
+/// Waits for the watch to fire, and returns the new list.
+async fn next_providers(consumer: &SharedConnection) -> Vec<String> {
+    let event = eventually("a notification", async || consumer.try_event().await).await;
+    assert_eq!((event.event, event.path.as_str()), (EventType::NodeChildrenChanged, LIST));
+    watch_providers(consumer).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_data_of_providers_is_read_and_consumers_are_listed() {
+    let node = TestNode::start().await;
+    node.shell.ok(&format!("create -p {LIST}")).await;
+    node.shell.ok("create /service/web/consumer").await;
+
+    let mut client = node.connect().await;
+    client.create_with(&format!("{LIST}/10.0.0.1:80"), r#"{"weight":0}"#, EPHEMERAL).await;
+    client.create_with(&format!("{LIST}/server"), "10.0.0.2:80", EPHEMERAL | SEQUENTIAL).await;
+    client.create_with("/service/web/consumer/shop", "anything", EPHEMERAL).await;
+
+    let service = node.shell.json("service get web").await;
+    let providers = service["providers"].as_array().unwrap();
+    let found: Vec<_> = providers.iter().map(|it| json!([it["host"], it["weight"]])).collect();
+    assert_eq!(found, [json!(["10.0.0.1", 0]), json!(["10.0.0.2", 100])]);
+    assert_eq!(service["consumers"][0]["id"], "shop");
+    assert!(service["unparsable"].as_array().is_none_or(Vec::is_empty), "{service}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn drains_and_overrides_reach_consumers_that_only_watch_the_children() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    shell.ok(&format!("create -p {LIST}")).await;
+
+    let mut providers = node.connect().await;
+    for name in ["10.0.0.1:80", "10.0.0.2:80", "10.0.0.3:80"] {
+        providers.create(&format!("{LIST}/{name}"), true).await;
+    }
+
+    let address = format!("127.0.0.1:{}", node.zookeeper_port());
+    let connection = Connection::connect(&address, &ConnectRequest::new(60_000)).await.unwrap();
+    let consumer = SharedConnection::new(connection, true);
+    assert_eq!(watch_providers(&consumer).await.len(), 3);
+
+    let start_watch = |name: &str| {
+        let log = create_log(node.cluster.dir.path(), name);
+        Process::roost(&["watch", "--kind", "children", LIST], &shell.endpoints, &log)
+    };
+    let mut watch = start_watch("watch");
+    watch.wait_for_output(&format!("+ {LIST}/10.0.0.3:80")).await;
+
+    let drained = shell.json("drain --service web 10.0.0.1:80 --deadline 1h").await;
+    assert!(drained.to_string().contains(r#""notified":2"#), "{drained}");
+    assert_eq!(next_providers(&consumer).await, ["10.0.0.2:80", "10.0.0.3:80"]);
+    watch.wait_for_output(&format!("- {LIST}/10.0.0.1:80")).await;
+
+    shell.ok("override set out --service web --ip 10.0.0.2 --weight 0 --reason r --force").await;
+    assert_eq!(next_providers(&consumer).await, ["10.0.0.3:80"]);
+    watch.wait_for_output(&format!("- {LIST}/10.0.0.2:80")).await;
+
+    // New consumers do not find them either, but their owner and tools that walk the tree do.
+    let mut late_watch = start_watch("late");
+    late_watch.wait_for_output(&format!("+ {LIST}/10.0.0.3:80")).await;
+    assert!(!late_watch.output().contains("10.0.0.1"), "{}", late_watch.output());
+    assert_eq!(shell.ok(&format!("ls {LIST}")).await, "[10.0.0.3:80]\n");
+    assert_eq!(shell.ok(&format!("ls -R {LIST}")).await.lines().count(), 4);
+    providers.version(&format!("{LIST}/10.0.0.1:80")).await;
+
+    shell.ok("override rm out").await;
+    assert_eq!(next_providers(&consumer).await, ["10.0.0.2:80", "10.0.0.3:80"]);
+    late_watch.wait_for_output(&format!("+ {LIST}/10.0.0.2:80")).await;
+
+    shell.ok("drain --service web 10.0.0.1:80 --end").await;
+    assert_eq!(next_providers(&consumer).await.len(), 3);
+    late_watch.wait_for_output(&format!("+ {LIST}/10.0.0.1:80")).await;
+}
