@@ -116,19 +116,16 @@ impl Viewer {
                 }))
     }
 
-    /// Returns what `event` means to this client, or `None` if it means nothing. A client that only
-    /// watches the children of a list does not see the providers that are hidden from it.
+    /// Returns what `event` means to this client, or `None` if it means nothing. A client that
+    /// watches a list does not see the providers that are hidden from it.
     fn kind_of(&self, event: &Event, tree: &Tree) -> Option<EventKind> {
         let in_listing = event.kind_in_listing();
         if in_listing == Some(event.kind) {
             return in_listing;
         }
 
-        let watches_znode = self.filters.iter().any(|filter| match filter.kind {
-            WatchKind::Subtree => filter.path.contains(event.path.as_str()),
-            _ => filter.path == event.path,
-        });
-        if watches_znode || tree.may_compete_with(&event.path, self.session) {
+        let watches_list = self.filters.iter().any(|filter| is_listing_of(filter, &event.path));
+        if !watches_list || tree.may_compete_with(&event.path, self.session) {
             return Some(event.kind);
         }
         in_listing
@@ -164,6 +161,16 @@ impl Viewer {
             out.truncate(start);
         }
         has_events
+    }
+}
+
+/// Returns whether `filter` reports the znode at `path` as a descendant of the watched one.
+fn is_listing_of(filter: &Filter, path: &ZnodePath) -> bool {
+    let parent = path.parent_str();
+    match filter.kind {
+        WatchKind::Data => false,
+        WatchKind::Children | WatchKind::ChildrenData => parent == Some(filter.path.as_str()),
+        WatchKind::Subtree => parent.is_some_and(|parent| filter.path.contains(parent)),
     }
 }
 
@@ -434,13 +441,15 @@ impl SnapshotEncoder {
             return false;
         }
 
-        let kind = self.filters.front().map(|filter| filter.kind);
-        let is_listing = matches!(kind, Some(WatchKind::Children | WatchKind::ChildrenData));
-        if is_listing && self.tree.is_unlisted_for(path, self.session) {
+        let Some(filter) = self.filters.front() else { return false };
+        if znode.key_state().is_hidden()
+            && is_listing_of(filter, path)
+            && self.tree.is_unlisted_for(path, self.session)
+        {
             return false;
         }
 
-        let with_data = kind != Some(WatchKind::Children);
+        let with_data = filter.kind != WatchKind::Children;
         let text = with_data.then(|| EncodedData::new(znode.data()));
         if !is_first {
             out.push(b',');

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use roost_core::access::{Access, Right};
 use roost_core::identity::permits;
 use roost_core::limits::{NOTICES_KEPT_MIN, NOTICES_PER_LINE_MAX, NOTICES_TOTAL_MAX};
+use roost_core::registry::has_sequence_number;
 use roost_core::tree::{ClientEvent, Tree};
 use roost_core::types::{
     AclId, Error, Event, EventType, NodeId, Op, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
@@ -83,8 +84,8 @@ pub struct Inbox {
 enum FireScope {
     /// All watches that these connections have on the znode and its ancestors.
     Znode(Recipients),
-    /// The watches that this connection has on the ancestors of the znode.
-    ListOf(WatcherId),
+    /// The watches that these connections have on the ancestors of the znode.
+    ListOf(Recipients),
 }
 
 /// All channels of a node, and their watches.
@@ -286,8 +287,8 @@ impl ChannelTable {
                 FireScope::Znode(recipients) => {
                     watches.fire_for(recipients, event, hidden_from, deliver)
                 }
-                FireScope::ListOf(owner) => {
-                    watches.fire_listed_for(Recipients::Only(owner), event, hidden_from, deliver)
+                FireScope::ListOf(recipients) => {
+                    watches.fire_listed_for(recipients, event, hidden_from, deliver)
                 }
             }
         };
@@ -314,9 +315,18 @@ impl ChannelTable {
             let Some(listed) = listed else { continue };
             let ClientEvent { hidden_from, also, .. } = client_event(&listed);
             let owner = owner_of(&listed);
-            let others = FireScope::Znode(owner.map_or(Recipients::All, Recipients::Except));
+            let others = owner.map_or(Recipients::All, Recipients::Except);
 
-            for scope in [Some(others), owner.map(FireScope::ListOf)].into_iter().flatten() {
+            // The candidates in an election watch their predecessor, and take its deletion as their
+            // turn. So the watches on a sequential znode only fire when it is really deleted.
+            let others = if has_sequence_number(listed.path.name()) {
+                FireScope::ListOf(others)
+            } else {
+                FireScope::Znode(others)
+            };
+            let own = owner.map(|owner| FireScope::ListOf(Recipients::Only(owner)));
+
+            for scope in [Some(others), own].into_iter().flatten() {
                 fire(index, &listed, hidden_from, scope);
                 for event in &also {
                     fire(index, event, None, scope);

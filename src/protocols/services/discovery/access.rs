@@ -47,7 +47,7 @@ impl ServiceAccess {
         }
 
         // No znode is named `*`, so only a pattern that covers all children matches.
-        let lists = view.selection.lists(tree);
+        let lists = view.selection.required_lists(tree);
         if lists.iter().all(|(list, _)| tree.may(authority, &format!("{list}/*"), Right::Read)) {
             return ServiceAccess::Full;
         }

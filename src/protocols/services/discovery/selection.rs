@@ -30,6 +30,13 @@ pub(crate) struct Selection {
     pub(crate) applications: Vec<String>,
 }
 
+/// Returns whether a client can read a service without any permission on `list`. The consumers of
+/// the textbook layout were not part of a service before version 0.8.0, and often protect their own
+/// folder.
+pub(super) fn is_optional(list: &List<'_>) -> bool {
+    list.category == Category::Consumer && matches!(list.layout, LayoutKind::Custom(_))
+}
+
 impl Selection {
     /// Creates a selection of all instances of a service.
     pub(crate) fn new(namespace: &str, service: &str) -> Selection {
@@ -101,6 +108,15 @@ impl Selection {
             _ => self.includes_list(list),
         };
         lists.filter(is_wanted).collect()
+    }
+
+    /// Returns the lists on which a client needs permission to read the service.
+    pub(crate) fn required_lists<'a>(&self, tree: &'a Tree) -> Vec<(&'a ZnodePath, List<'a>)> {
+        let mut lists = self.lists(tree);
+        if !lists.iter().all(|(_, list)| is_optional(list)) {
+            lists.retain(|(_, list)| !is_optional(list));
+        }
+        lists
     }
 
     /// Returns whether `list` contains instances of the service.

@@ -20,7 +20,7 @@ use roost_core::tree::{Lists, Tree, Znode, permits};
 use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
 
 use super::instances::{Address, Instances, Registered, instance_sort_key};
-use super::selection::{Selection, is_dubbo_application};
+use super::selection::{Selection, is_dubbo_application, is_optional};
 use crate::services::{Caller, ServiceError};
 
 /// The reason reported for an entry that the caller may not read. Clients recognize its beginning.
@@ -85,7 +85,10 @@ impl<'a> ServiceView<'a> {
         selection: Selection,
     ) -> Result<ServiceView<'a>, ServiceError> {
         let selection = selection.resolve(tree);
-        let lists = selection.lists(tree);
+        let mut lists = selection.lists(tree);
+        lists.retain(|(path, list)| {
+            !is_optional(list) || tree.readable(path.as_str(), authority).is_ok()
+        });
 
         for (path, _) in &lists {
             let path = path.as_str();
@@ -108,7 +111,7 @@ impl<'a> ServiceView<'a> {
     ) -> Result<ServiceView<'a>, ServiceError> {
         let service = ServiceView::new(tree, authority, selection)?;
         let may_subscribe = |(path, list): &(&ZnodePath, List<'_>)| {
-            tree.may(authority, path.as_str(), Right::Follow)
+            (is_optional(list) || tree.may(authority, path.as_str(), Right::Follow))
                 && (!list.category.is_instances() || may_subscribe_to_list(tree, authority, path))
         };
         if service.lists.iter().all(may_subscribe) {
@@ -407,7 +410,7 @@ pub(crate) fn find_denied_path(
         return None;
     }
 
-    let lists = selection.clone().resolve(tree).lists(tree);
+    let lists = selection.clone().resolve(tree).required_lists(tree);
     let mut paths: Vec<ZnodePath> = lists.into_iter().map(|(path, _)| path.clone()).collect();
     if paths.is_empty() {
         let path = native_directory(&selection.namespace, &selection.service, "providers");
