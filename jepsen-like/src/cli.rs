@@ -1,5 +1,6 @@
 //! The `roost-jepsen` command line interface.
 
+mod demo;
 mod publish;
 
 use std::collections::BTreeSet;
@@ -23,6 +24,7 @@ use crate::schedule::{Family, Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
+use demo::demo;
 use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
 /// The targets that run when `--target` is not given.
@@ -49,6 +51,16 @@ struct Command {
 
 #[derive(Subcommand)]
 enum Verb {
+    /// Show what consistency costs and what it buys: run roost in strict mode and both AP models
+    /// through the same three outages, print a table with a conclusion, and write a report.
+    Demo {
+        /// Output directory for the histories, the summary and the report. Created if missing.
+        #[arg(long, default_value = "target/compare")]
+        out: PathBuf,
+        /// Path to the roost binary. Defaults to the one next to this binary.
+        #[arg(long)]
+        roost: Option<PathBuf>,
+    },
     /// Run workloads against targets while injecting faults, and write a report.
     Run(RunArgs),
     /// Run the registry workload against all targets under the same schedule, and the register
@@ -56,10 +68,11 @@ enum Verb {
     Compare {
         #[command(flatten)]
         run: RunArgs,
-        /// Run only the registry workload, with several seeds, and write `comparison.html`, a page
-        /// with everything that others need to verify and reproduce the comparison. Takes about
-        /// targets x scenarios x seeds x duration / jobs.
-        #[arg(long, conflicts_with_all = ["schedule", "workload"])]
+        /// Run the registry workload, the coordination workload or both (`--workload`) with several
+        /// seeds, and write `comparison.html`, a page with everything that others need to verify
+        /// and reproduce the comparison. Takes about targets x workloads x scenarios x seeds x
+        /// duration / jobs.
+        #[arg(long, conflicts_with = "schedule")]
         publish: bool,
         /// Number of consecutive seeds in a published comparison, starting at `--seed`.
         #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
@@ -129,8 +142,8 @@ struct RunArgs {
     /// The random seed for the fault schedule and the workload.
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// The scenario: zone-cut, quorum-loss, registry-unreachable, host-hang, mass-reconnect or
-    /// random. A published comparison accepts a comma-separated list, or all.
+    /// The scenario: zone-cut, broken-link, quorum-loss, registry-unreachable, host-hang,
+    /// mass-reconnect or random. A published comparison accepts a comma-separated list, or all.
     #[arg(long, default_value = "random", conflicts_with = "schedule")]
     scenario: String,
     /// Duration of each run. Default: 60s, or 100s for a named scenario, whose outage takes 60% of
@@ -171,8 +184,8 @@ struct RunArgs {
 
 #[derive(Args)]
 struct SitesArgs {
-    /// Comma-separated workloads to run within each site, in sequence. Any except registry and
-    /// mixed.
+    /// Comma-separated workloads to run within each site, in sequence. Any except registry,
+    /// coordination and mixed.
     #[arg(long, value_enum, default_value = "register,lock,session", value_delimiter = ',')]
     workload: Vec<Workload>,
     /// Run both clusters in strict mode instead of protective mode.
@@ -232,6 +245,7 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
 /// Executes `command` and returns whether all guarantees held.
 async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
+        Verb::Demo { out, roost } => demo(roost.as_deref(), &out).await,
         Verb::Run(args) => run_all(&args, &args.workload).await,
         Verb::Compare { run, publish: true, seeds, jobs } => publish(&run, seeds, jobs).await,
         Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
@@ -324,11 +338,27 @@ fn find_roost(given: Option<&Path>) -> Result<PathBuf, String> {
 
     if !program.is_file() {
         let path = program.display();
-        return Err(format!(
-            "{path} does not exist: build it with `cargo build`, or specify it with --roost"
-        ));
+        return Err(match given {
+            Some(_) => format!("--roost: {path} does not exist"),
+            None => format!(
+                "{path} does not exist: build it with `cargo build{}`, or specify another binary \
+                 with --roost",
+                profile_flag(&program)
+            ),
+        });
     }
     Ok(program)
+}
+
+/// Returns the argument, with a leading space, that makes Cargo build into the directory of
+/// `binary`.
+fn profile_flag(binary: &Path) -> String {
+    let dir = binary.parent().and_then(Path::file_name).and_then(|name| name.to_str());
+    match dir {
+        Some("release") => " --release".into(),
+        Some("dist") => " --profile dist".into(),
+        _ => String::new(),
+    }
 }
 
 /// Returns the target called `name`. Fails if it is unknown or not installed.
@@ -519,4 +549,18 @@ fn write_report(dir: &Path, results: &[RunResult]) -> Result<(), String> {
         .map_err(|err| format!("{}: {err}", path.display()))?;
     println!("report: {}", path.display());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::profile_flag;
+
+    #[test]
+    fn the_advice_to_build_roost_names_the_profile_of_the_suite() {
+        for (dir, flag) in [("debug", ""), ("release", " --release"), ("dist", " --profile dist")] {
+            assert_eq!(profile_flag(&Path::new("target").join(dir).join("roost")), flag);
+        }
+    }
 }

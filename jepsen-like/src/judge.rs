@@ -4,6 +4,10 @@
 //! [`System::unpromised`](crate::target::System::unpromised). The suite also checks and reports
 //! properties that a target does not guarantee, but violating those does not fail the run.
 
+mod coordination;
+
+pub use coordination::{CHANGES_LAST, LISTS_ADVANCE, ONE_PRIMARY, coordination, figures};
+
 use std::collections::BTreeMap;
 
 use crate::check::registry::measure;

@@ -19,6 +19,7 @@ use crate::judge;
 use crate::net::Links;
 use crate::schedule::Schedule;
 use crate::target::{Cluster, System};
+use crate::workload::coordination::Coordination;
 use crate::workload::{
     Workload, World, lock, mixed, progress, register, registry, session, set, watch,
 };
@@ -245,6 +246,16 @@ async fn run_workload(
             judge::faults(faults?, result);
             save(history, &events).map_err(with_path)?;
             judge::registry(&events, result);
+        }
+        Workload::Coordination => {
+            let workload = Coordination::set_up(world).await?;
+            let (clients, faults) = tokio::join!(workload.run(), nemesis);
+            clients?;
+            judge::faults(faults?, result);
+
+            let recorded = workload.finish(&observers).await;
+            save(history, std::slice::from_ref(&recorded)).map_err(with_path)?;
+            judge::coordination(&recorded, result);
         }
         Workload::Register | Workload::Multi | Workload::Monotonic => {
             let mix = match result.workload {

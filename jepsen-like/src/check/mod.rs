@@ -20,6 +20,7 @@
 //! | `watch` | a subscriber sees the history in order, without gaps or duplicates |
 //! | `multi` | every read sees all writes of a transaction or none |
 //! | `listing` | an instance is listed for as long as its session lasts, and no longer |
+//! | `coordination` | a shard has one primary at a time, acknowledged changes last, and lists only move forward |
 //! | `progress` | every node of a connected majority accepts writes |
 //! | `stuck` | a stuck or slow node says so and gives way, without flapping and without costing a session |
 //!
@@ -33,6 +34,7 @@
 
 pub mod callers;
 mod conditions;
+pub mod coordination;
 mod life;
 pub mod listing;
 pub mod lock;

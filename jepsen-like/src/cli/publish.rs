@@ -8,11 +8,11 @@ use futures::{StreamExt, stream};
 use tokio::sync::Mutex;
 
 use super::{
-    RunArgs, SITES_FILE, load_results, make_schedule, print_result, select_families,
-    select_systems, to_json, write_file,
+    RunArgs, SITES_FILE, current_exe, load_results, make_schedule, print_result, profile_flag,
+    select_families, select_systems, to_json, write_file,
 };
 use crate::fault::Net;
-use crate::report::{self, Comparison, Results, SystemInfo};
+use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo};
 use crate::run::{RunResult, Testbed};
 use crate::schedule::{Family, Scenario, Schedule};
 use crate::sites::SitesResult;
@@ -30,18 +30,19 @@ pub(super) const COMPARISON_FILE: &str = "comparison.json";
 /// The metrics of all runs of a published comparison.
 const RESULTS_FILE: &str = "results.jsonl";
 
-/// Runs the registry workload in each scenario with `seeds` consecutive seeds, and writes the
+/// Runs the workloads in each scenario with `seeds` consecutive seeds, and writes the
 /// comparison page. Up to `jobs` runs overlap.
 pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool, String> {
     if !(1..=9).contains(&args.nodes) {
         return Err("--nodes: expected 1 to 9".into());
     }
 
-    let systems = select_systems(args)?;
+    let systems = select_compared_systems(args)?;
     let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
     let families = select_families(faults, args.seed, args.net)?;
     let mut about = Comparison {
-        command: command_line(),
+        command: command_line()?,
+        workloads: args.workload.clone(),
         machine: describe_machine(jobs),
         systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
         ..Comparison::default()
@@ -65,19 +66,22 @@ pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
         write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
 
-        planned.extend(systems.iter().map(|system| PlannedRun {
-            system: Arc::clone(system),
-            schedule: schedule.clone(),
-            timeout_ms: args.timeout,
-            net: args.net,
-            dir: dir.clone(),
-            starting: Arc::clone(&starting),
-        }));
+        for &workload in &args.workload {
+            planned.extend(systems.iter().map(|system| PlannedRun {
+                workload,
+                system: Arc::clone(system),
+                schedule: schedule.clone(),
+                timeout_ms: args.timeout,
+                net: args.net,
+                dir: dir.clone(),
+                starting: Arc::clone(&starting),
+            }));
+        }
     }
 
     // The outcomes arrive in the order of the plan, even if the runs overlap.
     let tasks = stream::iter(planned).map(|run| tokio::spawn(run.execute()));
-    let mut outcomes = tasks.buffered(jobs.into()).chunks(systems.len());
+    let mut outcomes = tasks.buffered(jobs.into()).chunks(systems.len() * args.workload.len());
 
     let mut all_results = Vec::new();
     for schedule in &schedules {
@@ -100,16 +104,39 @@ pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool
     Ok(is_success(&about, &all_results))
 }
 
-/// One system under one schedule.
-struct PlannedRun {
-    system: Arc<dyn System>,
-    schedule: Schedule,
-    timeout_ms: u64,
-    net: Net,
-    dir: PathBuf,
+/// Returns the targets of the comparison. Each of them runs all of its workloads.
+fn select_compared_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
+    if !args.workload.iter().all(|workload| COMPARED_WORKLOADS.contains(workload)) {
+        return Err("--workload: a published comparison runs only registry and coordination".into());
+    }
+
+    let mut systems = Vec::new();
+    for system in select_systems(args)? {
+        let Some(workload) = args.workload.iter().find(|workload| !system.runs(**workload)) else {
+            systems.push(system);
+            continue;
+        };
+
+        let reason = format!("{} lacks features that {} requires", system.name(), workload.name());
+        if !args.target.is_empty() {
+            return Err(reason);
+        }
+        println!("skipping a target: {reason}");
+    }
+    Ok(systems)
+}
+
+/// One system with one workload under one schedule.
+pub(super) struct PlannedRun {
+    pub(super) system: Arc<dyn System>,
+    pub(super) schedule: Schedule,
+    pub(super) workload: Workload,
+    pub(super) timeout_ms: u64,
+    pub(super) net: Net,
+    pub(super) dir: PathBuf,
     /// Held while a cluster starts. That takes far more CPU time than the run itself, so clusters
     /// that started together would disturb the runs in progress.
-    starting: Arc<Mutex<()>>,
+    pub(super) starting: Arc<Mutex<()>>,
 }
 
 struct RunOutcome {
@@ -124,7 +151,8 @@ impl PlannedRun {
     /// of the other systems are still valid.
     async fn execute(self) -> RunOutcome {
         let Schedule { seed, scenario, .. } = self.schedule;
-        let label = format!("{} with seed {seed} in the scenario {scenario}", self.system.name());
+        let (name, workload) = (self.system.name(), self.workload.name());
+        let label = format!("{name} ({workload}) with seed {seed} in the scenario {scenario}");
 
         let mut failures = Vec::new();
         for _ in 0..PUBLISH_ATTEMPTS {
@@ -144,7 +172,7 @@ impl PlannedRun {
         RunOutcome { result: None, failures }
     }
 
-    async fn attempt(&self) -> Result<RunResult, String> {
+    pub(super) async fn attempt(&self) -> Result<RunResult, String> {
         let system = Arc::clone(&self.system);
         let schedule = if system.heeds_clocks() {
             self.schedule.clone()
@@ -153,7 +181,7 @@ impl PlannedRun {
         };
 
         let starting = self.starting.lock().await;
-        let mut testbed = Testbed::start(system, &schedule, Workload::Registry, self.net).await?;
+        let mut testbed = Testbed::start(system, &schedule, self.workload, self.net).await?;
         drop(starting);
 
         let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
@@ -203,7 +231,7 @@ fn write_pages(dir: &Path, mut about: Comparison, results: &[RunResult]) -> Resu
 
 /// Returns whether every run completed and all guarantees held.
 fn is_success(about: &Comparison, results: &[RunResult]) -> bool {
-    let runs = about.systems.len() * about.schedules.len();
+    let runs = about.systems.len() * about.workloads.len().max(1) * about.schedules.len();
     results.len() == runs && results.iter().all(RunResult::is_success)
 }
 
@@ -230,12 +258,11 @@ fn describe_system(system: &dyn System) -> SystemInfo {
 }
 
 /// Returns the command that reproduces this invocation in a clone of the repository.
-fn command_line() -> String {
+fn command_line() -> Result<String, String> {
+    let profile = profile_flag(&current_exe()?);
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    format!(
-        "cargo build --release && cargo run --release -p roost-jepsen -- {}",
-        arguments.join(" ")
-    )
+    let arguments = arguments.join(" ");
+    Ok(format!("cargo build{profile} && cargo run{profile} -p roost-jepsen -- {arguments}"))
 }
 
 fn describe_machine(jobs: u8) -> String {

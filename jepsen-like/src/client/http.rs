@@ -17,6 +17,7 @@ use super::{
     TargetClient, Update, base_name, parse_site, parse_value, providers_path, unsupported,
 };
 use crate::check::set::Added;
+use crate::history::coordination::Weights;
 use crate::history::kv::{KvCall, KvResponse, Rejection, Seen};
 
 /// An HTTP client for a single node.
@@ -429,6 +430,15 @@ impl TargetClient for HttpClient {
             let list: BTreeMap<String, Address> =
                 response.providers.into_iter().map(entry).collect();
             Ok(Providers { zxid: response.zxid, list })
+        }
+        .boxed()
+    }
+
+    fn weights<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Weights>> {
+        async move {
+            let response = self.client.service_with(service, ReadOptions::Stale).await;
+            let providers = response.map_err(|error| classify_error(&error, false))?.providers;
+            Ok(providers.into_iter().map(|it| (it.id, it.weight.into())).collect())
         }
         .boxed()
     }

@@ -51,6 +51,7 @@ use tokio::task::JoinHandle;
 use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::history::Outcome;
+use crate::history::coordination::Weights;
 use crate::history::kv::{KvCall, KvResponse, Rejection};
 use crate::history::registry::RequestOutcome;
 
@@ -320,6 +321,12 @@ pub trait TargetClient: Send + Sync {
 
     /// Lists the providers of `service` with a stale read.
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>>;
+
+    /// Returns the weight of each provider of `service`, with a stale read. Only HTTP supports
+    /// this.
+    fn weights<'a>(&'a self, _service: &'a str) -> BoxFuture<'a, Reply<Weights>> {
+        unsupported("weights")
+    }
 }
 
 fn unsupported<'a, T>(request: &'static str) -> BoxFuture<'a, Reply<T>> {

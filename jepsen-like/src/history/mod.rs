@@ -14,6 +14,7 @@
 //! On disk, a history is a JSON Lines file with one operation per line, ordered by start time. It
 //! deliberately contains nothing that only the server knows.
 
+pub mod coordination;
 pub mod kv;
 pub mod registry;
 

@@ -1,15 +1,16 @@
 //! Draws the main results of a comparison: a row of bar charts for each scenario.
 
-use super::metrics::{METRICS, Metric};
+use super::metrics::{Aspect, METRICS, Metric, summary_metrics};
 use super::results::Results;
 use super::spread::Spreads;
 use super::svg::{Figure, LEFT, RIGHT};
 use crate::check::registry::Distribution;
+use crate::workload::Workload;
 
 const BAR_HEIGHT: f64 = 11.0;
 const ROW_HEIGHT: f64 = 15.0;
 /// The space to the right of the longest bar, for its value.
-const LABEL_WIDTH: f64 = 50.0;
+const LABEL_WIDTH: f64 = 46.0;
 const CP_COLOUR: &str = "#6f8fe0";
 const AP_COLOUR: &str = "#eba25a";
 const LEGEND: [&str; 2] = [
@@ -22,46 +23,55 @@ pub fn chart(results: &Results) -> String {
     draw(results).finish_file("CP and AP registries under the same faults")
 }
 
+/// A metric, by its index in [`METRICS`], with the heading of its column.
+struct Column {
+    metric: usize,
+    heading: &'static str,
+    aspect: Option<Aspect>,
+}
+
+/// Draws availability beside consistency, for the scenarios and systems that ran the coordination
+/// workload. If none did, draws the main metrics of the registry workload.
 pub(super) fn draw(results: &Results) -> Figure {
-    let has_heading = |(index, metric): (usize, &Metric)| Some((index, metric.heading?));
-    let columns: Vec<_> = METRICS.iter().enumerate().filter_map(has_heading).collect();
+    let has_both_sides = results.runs().any(|run| run.workload == Workload::Coordination);
+    let workload = if has_both_sides { Workload::Coordination } else { Workload::Registry };
+    let columns = columns(results, has_both_sides);
     let column_width = (RIGHT - LEFT) / columns.len() as f64;
-    let column_x = |column: usize| LEFT + column as f64 * column_width;
 
     let mut figure = Figure::new(1.0);
-    for (column, &(index, heading)) in columns.iter().enumerate() {
-        let Metric { unit, is_higher_better, .. } = METRICS[index];
-        let direction = if is_higher_better { "more is better" } else { "less is better" };
-        figure.heading((column_x(column), 18.0), heading);
-        figure.text((column_x(column), 33.0), "start", unit);
-        figure.text((column_x(column), 48.0), "start", direction);
-    }
-    figure.height = 54.0;
+    draw_headings(&mut figure, &columns, column_width);
+
+    let mut scenarios = results.scenarios();
+    scenarios.retain(|scenario| results.workloads(*scenario).contains(&workload));
 
     // A column has the same scale in all scenarios.
-    let systems = &results.header.systems;
-    let counted = || results.runs.iter().filter(|run| !run.is_inconclusive);
-    let top = |index: usize| counted().filter_map(|run| run.values[index]).fold(1.0, f64::max);
+    let counted =
+        results.runs().filter(|run| !run.is_inconclusive && scenarios.contains(&run.scenario));
+    let top =
+        |metric: usize| counted.clone().filter_map(|run| run.values[metric]).fold(1.0, f64::max);
 
-    for scenario in results.scenarios() {
-        let spreads = Spreads::new(results, scenario);
+    for &scenario in &scenarios {
         figure.line(&[(8.0, figure.height), (RIGHT, figure.height)], "#d5dbe1");
         figure.heading((8.0, figure.height + 16.0), scenario.name());
         figure.text((LEFT + 16.0, figure.height + 16.0), "start", scenario.description());
         figure.height += 24.0;
 
-        for (system, about) in systems.iter().enumerate() {
+        for about in Spreads::new(results, scenario, workload).systems {
             figure.text((LEFT - 8.0, figure.height + BAR_HEIGHT - 1.0), "end", &about.name);
             let colour = if about.needs_majority { CP_COLOUR } else { AP_COLOUR };
 
-            for (column, &(index, _)) in columns.iter().enumerate() {
-                let bar = Bar {
-                    x: column_x(column),
-                    scale: (column_width - LABEL_WIDTH) / top(index),
-                    colour,
-                    title: format!("{}: {}", about.name, spreads.format_cell(index, system)),
+            for (index, &Column { metric, .. }) in columns.iter().enumerate() {
+                let x = LEFT + index as f64 * column_width;
+                let spreads = Spreads::new(results, scenario, METRICS[metric].workload());
+                let Some(system) = spreads.systems.iter().position(|it| it.name == about.name)
+                else {
+                    draw_dash(&mut figure, x);
+                    continue;
                 };
-                bar.draw(&mut figure, spreads.get(index, system));
+
+                let scale = (column_width - LABEL_WIDTH) / top(metric);
+                let title = format!("{}: {}", about.name, spreads.format_cell(metric, system));
+                Bar { x, scale, colour, title }.draw(&mut figure, spreads.get(metric, system));
             }
             figure.height += ROW_HEIGHT;
         }
@@ -74,6 +84,56 @@ pub(super) fn draw(results: &Results) -> Figure {
     }
     figure.height += 6.0;
     figure
+}
+
+fn columns(results: &Results, has_both_sides: bool) -> Vec<Column> {
+    if !has_both_sides {
+        let column = |(metric, it): (usize, &Metric)| {
+            Some(Column { metric, heading: it.heading?, aspect: None })
+        };
+        return METRICS.iter().enumerate().filter_map(column).collect();
+    }
+
+    let has_run = |workload| results.runs().any(|run| run.workload == workload);
+    let measured = summary_metrics().filter(|(_, metric, _)| has_run(metric.workload()));
+    measured
+        .map(|(metric, _, it)| Column { metric, heading: it.heading, aspect: Some(it.aspect) })
+        .collect()
+}
+
+fn draw_headings(figure: &mut Figure, columns: &[Column], column_width: f64) {
+    // Adjacent columns of the same aspect get a common title.
+    let mut x = LEFT;
+    for group in columns.chunk_by(|a, b| a.aspect == b.aspect) {
+        let title = match group[0].aspect {
+            Some(Aspect::Availability) => "Availability: does the service keep working?",
+            Some(Aspect::Consistency) => "Consistency: does everyone get the same answer?",
+            None => continue,
+        };
+        let end = x + group.len() as f64 * column_width;
+        figure.heading((x, 16.0), title);
+        figure.line(&[(x, 22.0), (end - 16.0, 22.0)], "#5b6670");
+        figure.height = 22.0;
+        x = end;
+    }
+
+    let heading_lines = columns.iter().map(|it| it.heading.lines().count()).max().unwrap_or(1);
+    let heading_height = heading_lines as f64 * ROW_HEIGHT;
+    for (index, column) in columns.iter().enumerate() {
+        let (x, y) = (LEFT + index as f64 * column_width, figure.height);
+        let Metric { unit, is_higher_better, .. } = METRICS[column.metric];
+        let direction = if is_higher_better { "more is better" } else { "less is better" };
+        for (number, line) in column.heading.lines().enumerate() {
+            figure.heading((x, y + 18.0 + number as f64 * ROW_HEIGHT), line);
+        }
+        figure.text((x, y + heading_height + 18.0), "start", unit);
+        figure.text((x, y + heading_height + 33.0), "start", direction);
+    }
+    figure.height += heading_height + 39.0;
+}
+
+fn draw_dash(figure: &mut Figure, x: f64) {
+    figure.text((x, figure.height + BAR_HEIGHT - 1.0), "start", "—");
 }
 
 struct Bar {
@@ -91,7 +151,7 @@ impl Bar {
         let (Some(low), Some(median), Some(high)) =
             (values.quantile(0.0), values.median(), values.quantile(1.0))
         else {
-            return figure.text((self.x, text_y), "start", "—");
+            return draw_dash(figure, self.x);
         };
 
         let x_of = |value: f64| self.x + value * self.scale;

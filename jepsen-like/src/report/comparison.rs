@@ -8,12 +8,12 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
-use super::metrics::METRICS;
 use super::results::Results;
 use super::spread::{Rank, Spreads, caveats};
 use super::{STYLE, chart, escape, sites, views};
 use crate::run::RunResult;
 use crate::sites::SitesResult;
+use crate::workload::Workload;
 
 /// The metadata of a comparison: everything other than the results.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -24,6 +24,9 @@ pub struct Comparison {
     pub machine: String,
     /// The systems that were compared.
     pub systems: Vec<SystemInfo>,
+    /// The workloads that each system ran. If this is empty, they ran the registry workload.
+    #[serde(default)]
+    pub workloads: Vec<Workload>,
     /// The schedule of each scenario and seed, in text form.
     pub schedules: Vec<String>,
     /// The runs that failed, with the reasons.
@@ -61,7 +64,10 @@ const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of
      <i>wrongly listed</i> if it is listed, but does not serve or cannot be reached. What the \
      registry has acknowledged plays no part.</li><li>Once per second, a prober at each node \
      registers a new instance, reads the list and subscribes. A probe counts as with or without a \
-     quorum only if it started and ended within the same fault.</li><li>Each figure is the median across seeds, with the \
+     quorum only if it started and ended within the same fault.</li><li>In the coordination \
+     workload, shards choose their primaries through the registry, and an operator takes instances \
+     out of service. The README of the suite describes how CP and AP clients do \
+     that.</li><li>Each figure is the median across seeds, with the \
      minimum and maximum. Two systems are considered different if these ranges are more than \
      0.25 apart.</li><li>A run counts only if it had enough activity and its faults had an \
      observable effect. If a run fails, for example because a cluster does not start, the suite \
@@ -95,11 +101,13 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     page += &consumer_views(results);
 
     for scenario in summary.scenarios() {
-        let spreads = Spreads::new(&summary, scenario);
         let _ = writeln!(page, "<h2>{scenario}</h2>\n<p>{}</p>", scenario.description());
-        page += &summary_table(&about.systems, &spreads);
-        page += "<h3>Conclusions</h3>\n";
-        page += &bullet_list(&spreads.conclusions());
+        for workload in summary.workloads(scenario) {
+            let spreads = Spreads::new(&summary, scenario, workload);
+            page += &summary_table(&spreads);
+            page += "<h3>Conclusions</h3>\n";
+            page += &bullet_list(&spreads.conclusions());
+        }
     }
 
     page += "<h2>Safety</h2>\n<p>Each cell shows how many runs violated the property.</p>\n";
@@ -138,7 +146,9 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     page += "<h2>All runs</h2>\n";
     for scenario in summary.scenarios() {
         let _ = writeln!(page, "<h3>{scenario}</h3>");
-        page += &per_run_table(&about.systems, &Spreads::new(&summary, scenario));
+        for workload in summary.workloads(scenario) {
+            page += &per_run_table(&Spreads::new(&summary, scenario, workload));
+        }
     }
     page + "</body></html>\n"
 }
@@ -153,13 +163,14 @@ fn bullet_list(sentences: &[String]) -> String {
 
 /// Shows what the consumers of each system saw with the first seed of the first scenario.
 fn consumer_views(results: &[RunResult]) -> String {
+    let results = results.iter().filter(|run| run.workload == Workload::Registry);
     let key = |run: &RunResult| (run.frame.scenario, run.seed);
-    let Some((scenario, seed)) = results.iter().map(key).min() else { return String::new() };
-    let runs: Vec<&RunResult> = results.iter().filter(|run| key(run) == (scenario, seed)).collect();
+    let Some((scenario, seed)) = results.clone().map(key).min() else { return String::new() };
+    let runs: Vec<&RunResult> = results.filter(|run| key(run) == (scenario, seed)).collect();
     views::section(&runs)
 }
 
-fn table_head(systems: &[SystemInfo]) -> String {
+fn table_head(systems: &[&SystemInfo]) -> String {
     let mut out = String::from("<table><tr><th></th>");
     for SystemInfo { name, .. } in systems {
         let _ = write!(out, "<th>{}</th>", escape(name));
@@ -167,10 +178,11 @@ fn table_head(systems: &[SystemInfo]) -> String {
     out + "</tr>"
 }
 
-fn summary_table(systems: &[SystemInfo], spreads: &Spreads) -> String {
+fn summary_table(spreads: &Spreads) -> String {
+    let systems = &spreads.systems;
     let mut out = table_head(systems);
 
-    for (index, metric) in METRICS.iter().enumerate() {
+    for (index, metric) in spreads.metrics() {
         let _ = write!(out, "<tr><td>{}, {}</td>", metric.name, metric.unit);
         for system in 0..systems.len() {
             let class = match spreads.rank(index, system) {
@@ -187,7 +199,7 @@ fn summary_table(systems: &[SystemInfo], spreads: &Spreads) -> String {
 }
 
 fn safety_table(results: &Results) -> String {
-    let systems = &results.header.systems;
+    let systems = &results.systems();
     let mut out = table_head(systems);
 
     for promise in results.promises() {
@@ -201,13 +213,13 @@ fn safety_table(results: &Results) -> String {
     out + "</table>\n"
 }
 
-fn per_run_table(systems: &[SystemInfo], spreads: &Spreads) -> String {
+fn per_run_table(spreads: &Spreads) -> String {
     let mut out = String::from(
         "<table class=\"text\"><tr><th></th><th>system</th><th>values, in order</th></tr>",
     );
 
-    for (index, metric) in METRICS.iter().enumerate() {
-        for (system, SystemInfo { name, .. }) in systems.iter().enumerate() {
+    for (index, metric) in spreads.metrics() {
+        for (system, SystemInfo { name, .. }) in spreads.systems.iter().enumerate() {
             let values = &spreads.get(index, system).values;
             let values: Vec<String> = values.iter().map(|value| format!("{value:.2}")).collect();
             let _ = write!(

@@ -3,14 +3,18 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use super::metrics::METRICS;
-use super::results::Results;
+use super::comparison::SystemInfo;
+use super::prose::{as_strs, english_list};
+use super::results::{Batch, Results};
 use super::spread::{Rank, Spreads, caveats};
+use crate::workload::Workload;
 
 const INTRODUCTION: &str = "\
 # Registries under faults
 
-`roost-jepsen render` generates this page from a results file.
+`roost-jepsen render` generates this page from a results file. The `registry` workload measures how well consumers can
+find and call providers. The `coordination` workload measures whether each shard of a service has one primary, and
+whether an operator's changes last.
 
 Each cell shows the median across seeds, followed by the range if the seeds differ. One system beats another if it has
 at least three runs and all of them are better than all of the other's, by more than 0.25. A value is **bold** if the
@@ -21,59 +25,74 @@ An error that outlasts its run counts only until the end of the run. If provider
 the end, the lists never recovered. Before you quote a figure, read the [method and limits](PERFORMANCE.md#method-and-limits).
 ";
 
-/// Renders a table with all metrics for each scenario, and one with the safety verdicts.
+/// Renders a table with all metrics for each scenario and workload, and one with the safety
+/// verdicts.
 pub fn markdown(results: &Results) -> String {
-    let systems = &results.header.systems;
-    let head = |title: &str| {
-        let names = row(title, systems.iter().map(|system| system.name.clone()));
-        format!("{names}|{}\n", "---|".repeat(systems.len() + 1))
-    };
-
     let mut page = INTRODUCTION.to_owned();
     for sentence in caveats(results) {
         let _ = writeln!(page, "\n{sentence}");
     }
 
     for scenario in results.scenarios() {
-        let spreads = Spreads::new(results, scenario);
-        let _ = writeln!(page, "\n## {scenario}\n\n{}\n", scenario.description());
-        page += &head("Metric");
-
-        for (index, metric) in METRICS.iter().enumerate() {
-            let cell = |system| {
-                let text = spreads.format_cell(index, system);
-                match spreads.rank(index, system) {
-                    Some(Rank::Best) => format!("**{text}**"),
-                    Some(Rank::Worst) => format!("*{text}*"),
-                    None => text,
-                }
-            };
-            let name = format!("{}, {}", metric.name, metric.unit);
-            page += &row(&name, (0..systems.len()).map(cell));
+        let _ = writeln!(page, "\n## {scenario}\n\n{}", scenario.description());
+        for workload in results.workloads(scenario) {
+            page += "\n";
+            page += &metric_table(workload, &Spreads::new(results, scenario, workload));
         }
     }
 
+    let systems = results.systems();
     page += "\n## Safety\n\nEach cell shows how many runs violated the property.\n\n";
-    page += &head("Property");
+    page += &head("Property", &systems);
     for promise in results.promises() {
         let cells = systems.iter().map(|system| results.format_violations(promise, &system.name));
         page += &row(promise, cells);
     }
 
-    page += "\n## Systems\n\n| System | Version | Configuration |\n|---|---|---|\n";
+    page += "\n## Systems\n\n| System | Configuration |\n|---|---|\n";
     for system in systems {
-        page += &row(&system.name, [system.version.clone(), system.settings.clone()].into_iter());
+        page += &row(&system.name, std::iter::once(system.settings.clone()));
     }
-
-    let seeds: BTreeSet<u64> = results.runs.iter().map(|run| run.seed).collect();
-    let _ = writeln!(
-        page,
-        "\n{} The number of seeds was {}.\n\n```bash\n{}\n```",
-        results.header.machine,
-        seeds.len(),
-        results.header.command
-    );
+    for batch in &results.batches {
+        page += &describe_batch(batch);
+    }
     page
+}
+
+fn metric_table(workload: Workload, spreads: &Spreads) -> String {
+    let mut table = head(&format!("`{}` workload", workload.name()), &spreads.systems);
+    for (index, metric) in spreads.metrics() {
+        let cell = |system| {
+            let text = spreads.format_cell(index, system);
+            match spreads.rank(index, system) {
+                Some(Rank::Best) => format!("**{text}**"),
+                Some(Rank::Worst) => format!("*{text}*"),
+                None => text,
+            }
+        };
+        let name = format!("{}, {}", metric.name, metric.unit);
+        table += &row(&name, (0..spreads.systems.len()).map(cell));
+    }
+    table
+}
+
+/// Says which versions a command tested, and how to repeat it.
+fn describe_batch(Batch { header, runs }: &Batch) -> String {
+    let versions = header.systems.iter().map(|it| format!("{} {}", it.name, it.version));
+    let versions: Vec<String> = versions.collect();
+    let seeds: BTreeSet<u64> = runs.iter().map(|run| run.seed).collect();
+    format!(
+        "\nThe following command tested {}. {} The number of seeds was {}.\n\n```bash\n{}\n```\n",
+        english_list(&as_strs(&versions)),
+        header.machine,
+        seeds.len(),
+        header.command
+    )
+}
+
+fn head(title: &str, systems: &[&SystemInfo]) -> String {
+    let names = row(title, systems.iter().map(|system| system.name.clone()));
+    format!("{names}|{}\n", "---|".repeat(systems.len() + 1))
 }
 
 fn row(title: &str, cells: impl Iterator<Item = String>) -> String {

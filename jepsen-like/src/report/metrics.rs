@@ -1,10 +1,13 @@
 //! The metrics by which registries are compared.
 //!
-//! Each one is defined by what the processes did, and never by what a registry acknowledged or
-//! promised. A registry's own promises are judged separately, as verdicts.
+//! Those of the registry workload are defined by what the processes did, and never by what a
+//! registry acknowledged or promised. A registry's own promises are judged separately, as verdicts.
+//! Those of the coordination workload are the figures that `judge` has computed.
 
 use crate::check::registry::{Distribution, Measures, ResponseCounts};
+use crate::judge::figures;
 use crate::run::RunResult;
+use crate::workload::Workload;
 
 /// One aspect of the impact on callers, by which systems are compared.
 pub(super) struct Metric {
@@ -12,9 +15,35 @@ pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
     pub(super) is_higher_better: bool,
-    /// The heading of the metric's column in the chart, or `None` if only the table shows it.
+    /// The heading of the metric's column in a chart of the registry workload alone.
     pub(super) heading: Option<&'static str>,
-    value: Value,
+    /// How the metric appears where availability is set beside consistency.
+    summary: Option<Summary>,
+    source: Source,
+}
+
+/// The short names of a metric that sums up availability or consistency.
+#[derive(Clone, Copy)]
+pub(super) struct Summary {
+    pub(super) aspect: Aspect,
+    /// The heading of the metric's column in the chart, on one or two lines.
+    pub(super) heading: &'static str,
+    /// What the metric counts, as in "had more failed calls".
+    pub(super) noun: &'static str,
+}
+
+/// The two sides of the choice between CP and AP.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Aspect {
+    Availability,
+    Consistency,
+}
+
+enum Source {
+    /// The measures of the registry workload.
+    Measures(Value),
+    /// The figure of the coordination workload that has this name.
+    Figure(&'static str),
 }
 
 type Value = fn(&RunResult, &Measures) -> Option<f64>;
@@ -24,19 +53,50 @@ impl Metric {
         Metric { heading: Some(heading), ..self }
     }
 
+    const fn sums_up(self, aspect: Aspect, heading: &'static str, noun: &'static str) -> Metric {
+        Metric { summary: Some(Summary { aspect, heading, noun }), ..self }
+    }
+
+    /// Returns the workload that measures this metric.
+    pub(super) fn workload(&self) -> Workload {
+        match self.source {
+            Source::Measures(_) => Workload::Registry,
+            Source::Figure(_) => Workload::Coordination,
+        }
+    }
+
     /// Returns the metric's value in `run`, or `None` if the run had no occasion to measure it.
     pub(super) fn of(&self, run: &RunResult) -> Option<f64> {
-        // An empty sum is a negative zero, which would be printed with its sign.
-        (self.value)(run, run.measures.as_ref()?).map(f64::abs)
+        match self.source {
+            // An empty sum is a negative zero, which would be printed with its sign.
+            Source::Measures(value) => value(run, run.measures.as_ref()?).map(f64::abs),
+            Source::Figure(name) => run.figures.get(name).copied(),
+        }
     }
 }
 
 const fn cost(name: &'static str, unit: &'static str, value: Value) -> Metric {
-    Metric { name, unit, is_higher_better: false, heading: None, value }
+    let source = Source::Measures(value);
+    Metric { name, unit, is_higher_better: false, heading: None, summary: None, source }
 }
 
 const fn success_rate(name: &'static str, value: Value) -> Metric {
-    Metric { name, unit: "%", is_higher_better: true, heading: None, value }
+    Metric { is_higher_better: true, ..cost(name, "%", value) }
+}
+
+const fn figure(name: &'static str, unit: &'static str, figure: &'static str) -> Metric {
+    let source = Source::Figure(figure);
+    Metric { name, unit, is_higher_better: false, heading: None, summary: None, source }
+}
+
+/// Returns the metrics that `workload` measures, with their indexes in [`METRICS`].
+pub(super) fn metrics_of(workload: Workload) -> impl Iterator<Item = (usize, &'static Metric)> {
+    METRICS.iter().enumerate().filter(move |(_, metric)| metric.workload() == workload)
+}
+
+/// Returns the metrics that sum up availability and consistency, with their indexes in [`METRICS`].
+pub(super) fn summary_metrics() -> impl Iterator<Item = (usize, &'static Metric, Summary)> {
+    METRICS.iter().enumerate().filter_map(|(index, metric)| Some((index, metric, metric.summary?)))
 }
 
 fn seconds(ms: Option<f64>) -> Option<f64> {
@@ -65,10 +125,14 @@ fn recovery_seconds(run: &RunResult, measures: &Measures) -> Option<f64> {
     seconds((!run.bands.is_empty()).then(|| measures.converged_ms.unwrap_or(rest_ms)))
 }
 
+/// The name of the metric that only AP registries have.
+pub(super) const UNGUARDED: &str = "A shard has two primaries without the majority rule";
+
 /// The metrics that are compared, in page order.
-pub(super) const METRICS: [Metric; 20] = [
+pub(super) static METRICS: [Metric; 26] = [
     cost("Calls fail after two retries", "%", |_, it| percent(it.failed_all, it.calls))
-        .in_chart("Failed after retries"),
+        .in_chart("Failed after retries")
+        .sums_up(Aspect::Availability, "Failed\ncalls", "failed calls"),
     cost("Calls fail on the first attempt", "%", |_, it| percent(it.failed_first, it.calls))
         .in_chart("Failed first attempts"),
     cost("Live providers are missing", "s per consumer", |_, it| Some(it.missing_provider_seconds))
@@ -76,7 +140,8 @@ pub(super) const METRICS: [Metric; 20] = [
     cost("Providers are wrongly listed", "s per consumer", |_, it| {
         Some(wrongly_listed_seconds(it))
     })
-    .in_chart("Wrongly listed"),
+    .in_chart("Wrongly listed")
+    .sums_up(Aspect::Availability, "Wrongly\nlisted", "wrongly listed providers"),
     cost("Dead providers are listed", "s per consumer", |_, it| Some(it.ghost_provider_seconds)),
     cost("The longest time that a live provider is missing", "s", |_, it| {
         longest_seconds(&it.callers.missing_ms).or(Some(0.0))
@@ -119,6 +184,36 @@ pub(super) const METRICS: [Metric; 20] = [
     success_rate("A node with a quorum accepts subscriptions during faults", |_, it| {
         success_percent(it.with_quorum.subscribes)
     }),
+    figure("A shard has no primary", "s per shard", figures::NO_PRIMARY).sums_up(
+        Aspect::Availability,
+        "No\nprimary",
+        "time without a primary",
+    ),
+    figure("The operator's changes fail", "%", figures::FAILED).sums_up(
+        Aspect::Availability,
+        "Failed\nchanges",
+        "failed changes",
+    ),
+    figure("A shard has two primaries", "s per shard", figures::TWO_PRIMARIES).sums_up(
+        Aspect::Consistency,
+        "Two\nprimaries",
+        "time with two primaries",
+    ),
+    figure(UNGUARDED, "s per shard", figures::UNGUARDED).sums_up(
+        Aspect::Consistency,
+        "Same, with no\nmajority rule",
+        "time with two unguarded primaries",
+    ),
+    figure("Acknowledged changes are lost or undone", "%", figures::LOST).sums_up(
+        Aspect::Consistency,
+        "Lost\nchanges",
+        "lost changes",
+    ),
+    figure("A consumer's list goes back to an older state", "times", figures::REGRESSIONS).sums_up(
+        Aspect::Consistency,
+        "Lists that\ngo back",
+        "lists that went back",
+    ),
 ];
 
 #[cfg(test)]

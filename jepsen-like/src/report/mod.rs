@@ -3,7 +3,8 @@
 //!
 //! The page has these sections:
 //!
-//! 1. Conclusions, which `prose` generates purely from the measurements.
+//! 1. Conclusions, which `prose` generates purely from the measurements. If the coordination
+//!    workload ran, a table of availability and consistency comes first (`tradeoff`).
 //! 2. A table of systems and measurements.
 //! 3. A timeline for each run, with the faults as bands, the availability of each node, failed
 //!    calls, and ghost and missing providers.
@@ -29,18 +30,25 @@ mod spread;
 mod svg;
 mod table;
 mod timeline;
+mod tradeoff;
 mod views;
 
 pub use chart::chart;
 pub use comparison::{Comparison, SystemInfo, comparison};
 pub use markdown::markdown;
+pub use prose::warnings;
 pub use results::Results;
 pub use sites::{describe_sites, sites_page};
+pub use tradeoff::Tradeoff;
 
 use std::fmt::Write;
 
 use crate::check::Verdict;
 use crate::run::RunResult;
+use crate::workload::Workload;
+
+/// The workloads that have metrics, by which CP and AP registries are compared.
+pub const COMPARED_WORKLOADS: [Workload; 2] = [Workload::Registry, Workload::Coordination];
 
 const STYLE: &str = "\
 body{font:15px/1.5 system-ui,sans-serif;max-width:1060px;margin:2em auto;padding:0 1em;color:#1c2530;background:#fff}\
@@ -83,7 +91,11 @@ pub fn html(results: &[RunResult]) -> String {
         );
     }
 
-    page += "<h2>Summary</h2>\n<ul class=\"words\">";
+    page += "<h2>Summary</h2>\n";
+    if results.iter().any(|result| result.workload == Workload::Coordination) {
+        page += &Tradeoff::new(results).to_html();
+    }
+    page += "<ul class=\"words\">";
     for sentence in prose::conclusions(results) {
         let _ = write!(page, "<li>{}</li>", escape(&sentence));
     }
@@ -180,7 +192,14 @@ const GLOSSARY: &str = "<h2>Definitions</h2><ul><li><b>Failed calls</b>: consume
      nodes were down. A probe counts only if it started and ended within the fault, and its node \
      was running and reachable.</li><li><b>Linearizability violations</b>: what the two checkers found in the \
      system&#39;s register run: up to 20 findings per checker, plus one line for any others. \
-     Systems that do not guarantee linearizability have no such run.</li></ul>\n";
+     Systems that do not guarantee linearizability have no such run.</li><li><b>Primary</b>: \
+     each of three shards has a replica in every zone. With a CP registry, the primary is the \
+     replica that holds a lock. With an AP registry, it is the longest-registered replica, which \
+     by the <i>majority rule</i> acts only while it sees more than half of all \
+     replicas.</li><li><b>Changes</b>: an operator removes instances or sets their weight to 0. A \
+     change <i>fails</i> if no node acknowledges it within 3 s, and is <i>lost</i> if a node lacks \
+     it at the end although it was acknowledged. A list <i>goes back</i> if it lacks a change that \
+     the consumer had already seen.</li></ul>\n";
 
 #[cfg(test)]
 pub(crate) mod tests;

@@ -1,6 +1,7 @@
 //! Generates the report's conclusions from the measurements, and says so when no conclusion can be
 //! drawn.
 
+use super::COMPARED_WORKLOADS;
 use super::metrics::{success_percent, wrongly_listed_seconds};
 use super::table::availability_percent;
 use crate::check::Verdict;
@@ -23,7 +24,34 @@ pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
     let compared: Vec<(&RunResult, &Measures)> =
         conclusive.filter_map(|result| Some((result, result.measures.as_ref()?))).collect();
 
-    // Start with the runs that are left out, and why.
+    let mut sentences = describe_doubts(results);
+    sentences.extend(describe_failed_calls(&compared));
+    sentences.extend(describe_lost(&compared));
+    sentences.extend(results.iter().filter_map(|run| describe_failed_checks(run, &[judge::LOST])));
+    sentences.extend(describe_availability(&compared));
+    sentences.extend(describe_partition_sides(&compared));
+    sentences.extend(describe_wrong_lists(&compared));
+    sentences.extend(describe_stale_reads(&compared));
+    sentences.extend(describe_convergence(&compared));
+    sentences.extend(describe_notification(&compared));
+    sentences.extend(describe_stronger_guarantees(results));
+
+    if results.is_empty() {
+        sentences.push("There were no runs to compare.".into());
+    }
+    sentences
+}
+
+/// Returns sentences about the runs that are left out, about an overloaded machine, and about the
+/// guarantees that did not hold in the registry and coordination workloads.
+pub fn warnings(results: &[RunResult]) -> Vec<String> {
+    let mut sentences = describe_doubts(results);
+    sentences.extend(results.iter().filter_map(|run| describe_failed_checks(run, &[])));
+    sentences
+}
+
+/// Says which runs are left out and why, and whether the machine was overloaded.
+fn describe_doubts(results: &[RunResult]) -> Vec<String> {
     let mut sentences = Vec::new();
     let empty = results.iter().filter(|run| run.lacks_activity()).map(run_label);
     let empty: Vec<String> = empty.collect();
@@ -46,20 +74,6 @@ pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
     }
 
     sentences.extend(overload_warning(results.iter().map(RunResult::lag_ms), LAG_MS_MAX));
-    sentences.extend(describe_failed_calls(&compared));
-    sentences.extend(describe_lost(&compared));
-    sentences.extend(results.iter().filter_map(describe_other_verdicts));
-    sentences.extend(describe_availability(&compared));
-    sentences.extend(describe_partition_sides(&compared));
-    sentences.extend(describe_wrong_lists(&compared));
-    sentences.extend(describe_stale_reads(&compared));
-    sentences.extend(describe_convergence(&compared));
-    sentences.extend(describe_notification(&compared));
-    sentences.extend(describe_stronger_guarantees(results));
-
-    if sentences.is_empty() {
-        sentences.push("There were no runs to compare.".into());
-    }
     sentences
 }
 
@@ -158,18 +172,18 @@ fn describe_lost(compared: &[(&RunResult, &Measures)]) -> Vec<String> {
     sentences
 }
 
-/// Reports the remaining verdicts of a registry run that did not pass, such as a node that exited
-/// or diverged. The measurements do not show those.
-fn describe_other_verdicts(result: &RunResult) -> Option<String> {
-    if result.workload != Workload::Registry {
+/// Reports the verdicts of a registry or coordination run that did not pass, such as a node that
+/// exited or diverged, except for those that are `already_reported`.
+fn describe_failed_checks(result: &RunResult, already_reported: &[&str]) -> Option<String> {
+    if !COMPARED_WORKLOADS.contains(&result.workload) {
         return None;
     }
 
     let mut broken = Vec::new();
     let mut unknown = Vec::new();
     for (name, verdict) in &result.verdicts {
-        let is_reported_elsewhere =
-            [judge::LOST, judge::ENOUGH, judge::FAULTS_EFFECTIVE].contains(&name.as_str());
+        let is_reported_elsewhere = already_reported.contains(&name.as_str())
+            || [judge::ENOUGH, judge::FAULTS_EFFECTIVE].contains(&name.as_str());
         if is_reported_elsewhere || result.unpromised.contains(name) {
             continue;
         }
@@ -187,7 +201,8 @@ fn describe_other_verdicts(result: &RunResult) -> Option<String> {
             Some(format!("These checks were inconclusive for {target}: {}.", english_list(unknown)))
         }
         (broken, _) => Some(format!(
-            "{target} FAILED these checks in the registry run: {}.",
+            "{target} FAILED these checks in the {} run: {}.",
+            result.workload.name(),
             english_list(broken)
         )),
     }
@@ -324,6 +339,7 @@ fn describe_notification(compared: &[(&RunResult, &Measures)]) -> Option<String>
 fn guarantee(workload: Workload) -> &'static str {
     match workload {
         Workload::Registry => "its list",
+        Workload::Coordination => "that a shard has one primary, and that changes last",
         Workload::Register => "that znode reads and writes are linearizable",
         Workload::Multi => "that transactions are atomic",
         Workload::Monotonic => "that reads are monotonic",
@@ -336,9 +352,9 @@ fn guarantee(workload: Workload) -> &'static str {
     }
 }
 
-/// Summarizes each run of a workload other than the registry workload.
+/// Summarizes each run of a workload that has verdicts, but no metrics.
 fn describe_stronger_guarantees(results: &[RunResult]) -> Vec<String> {
-    let judged = results.iter().filter(|result| result.workload != Workload::Registry);
+    let judged = results.iter().filter(|result| !COMPARED_WORKLOADS.contains(&result.workload));
     judged.map(describe_verdicts).collect()
 }
 

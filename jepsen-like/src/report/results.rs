@@ -1,7 +1,8 @@
 //! The results file of a comparison, which is small enough to keep in the repository. It has
 //! everything that the table and the chart show, but no histories.
 //!
-//! The format is JSON Lines: a header, and then one line for each run.
+//! The format is JSON Lines: a header, and then one line for each run. Results files can be
+//! concatenated, which adds targets, scenarios or workloads to a comparison without repeating it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -10,13 +11,30 @@ use serde::{Deserialize, Serialize};
 
 use super::comparison::{Comparison, SystemInfo};
 use super::metrics::METRICS;
-use crate::judge::{LOST, NEVER_HIDDEN, NEVER_KEPT};
+use crate::judge::{CHANGES_LAST, LISTS_ADVANCE, LOST, NEVER_HIDDEN, NEVER_KEPT, ONE_PRIMARY};
 use crate::run::RunResult;
 use crate::schedule::Scenario;
+use crate::workload::Workload;
+
+/// The safety verdicts that the tables always show, with the workload that checks them.
+const PROMISES: [(&str, Workload); 6] = [
+    (LOST, Workload::Registry),
+    (NEVER_KEPT, Workload::Registry),
+    (NEVER_HIDDEN, Workload::Registry),
+    (ONE_PRIMARY, Workload::Coordination),
+    (CHANGES_LAST, Workload::Coordination),
+    (LISTS_ADVANCE, Workload::Coordination),
+];
 
 /// The results of a comparison.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Results {
+    pub(super) batches: Vec<Batch>,
+}
+
+/// The results of one command.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Batch {
     pub(super) header: Header,
     pub(super) runs: Vec<RunValues>,
 }
@@ -37,6 +55,8 @@ pub(super) struct Header {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct RunValues {
     pub(super) scenario: Scenario,
+    #[serde(default = "registry_workload")]
+    pub(super) workload: Workload,
     pub(super) target: String,
     pub(super) seed: u64,
     pub(super) is_inconclusive: bool,
@@ -47,12 +67,17 @@ pub(super) struct RunValues {
     pub(super) values: Vec<Option<f64>>,
 }
 
+fn registry_workload() -> Workload {
+    Workload::Registry
+}
+
 impl RunValues {
     fn new(run: &RunResult) -> RunValues {
         let round = |value: f64| (value * 100.0).round() / 100.0;
         let violated = run.verdicts.iter().filter(|(_, verdict)| verdict.is_violated());
         RunValues {
             scenario: run.frame.scenario,
+            workload: run.workload,
             target: run.target.clone(),
             seed: run.seed,
             is_inconclusive: run.is_inconclusive(),
@@ -79,38 +104,69 @@ impl Results {
             failed: about.failed.clone(),
             metrics: metric_names(),
         };
-        Results { header, runs: runs.iter().map(RunValues::new).collect() }
+        Results { batches: vec![Batch { header, runs: runs.iter().map(RunValues::new).collect() }] }
     }
 
     /// Returns the contents of the results file.
     pub fn to_lines(&self) -> serde_json::Result<String> {
-        let mut text = serde_json::to_string(&self.header)? + "\n";
-        for run in &self.runs {
-            text += &serde_json::to_string(run)?;
-            text += "\n";
+        let mut text = String::new();
+        for Batch { header, runs } in &self.batches {
+            text += &(serde_json::to_string(header)? + "\n");
+            for run in runs {
+                text += &(serde_json::to_string(run)? + "\n");
+            }
         }
         Ok(text)
     }
 
+    pub(super) fn runs(&self) -> impl Iterator<Item = &RunValues> + Clone {
+        self.batches.iter().flat_map(|batch| &batch.runs)
+    }
+
+    pub(super) fn headers(&self) -> impl Iterator<Item = &Header> {
+        self.batches.iter().map(|batch| &batch.header)
+    }
+
+    /// Returns each system as its first batch describes it. CP systems come first.
+    pub(super) fn systems(&self) -> Vec<&SystemInfo> {
+        let mut seen = BTreeSet::new();
+        let systems = self.headers().flat_map(|header| &header.systems);
+        let mut systems: Vec<_> = systems.filter(|system| seen.insert(&system.name)).collect();
+        systems.sort_by_key(|system| !system.needs_majority);
+        systems
+    }
+
     pub(super) fn scenarios(&self) -> BTreeSet<Scenario> {
-        self.runs.iter().map(|run| run.scenario).collect()
+        self.runs().map(|run| run.scenario).collect()
     }
 
-    /// Returns the safety verdicts of the registry workload, and any other that a run violated.
+    /// Returns the workloads that ran in `scenario`.
+    pub(super) fn workloads(&self, scenario: Scenario) -> BTreeSet<Workload> {
+        self.runs().filter(|run| run.scenario == scenario).map(|run| run.workload).collect()
+    }
+
+    /// Returns the safety verdicts of the workloads that ran, and any other that a run violated.
     pub(super) fn promises(&self) -> BTreeSet<&str> {
-        let violated = self.runs.iter().flat_map(|run| &run.violated).map(String::as_str);
-        violated.chain([LOST, NEVER_KEPT, NEVER_HIDDEN]).collect()
+        let has_run = |workload| self.runs().any(|run| run.workload == workload);
+        let checked = PROMISES.into_iter().filter(|(_, workload)| has_run(*workload));
+        let violated = self.runs().flat_map(|run| &run.violated).map(String::as_str);
+        violated.chain(checked.map(|(name, _)| name)).collect()
     }
 
-    /// Describes how many runs of `target` violated `promise`.
+    /// Describes how many runs of `target` violated `promise`, out of those that checked it.
     pub(super) fn format_violations(&self, promise: &str, target: &str) -> String {
-        let runs = self.runs.iter().filter(|run| run.target == target);
-        let violated = runs.clone().filter(|run| run.violated.iter().any(|name| name == promise));
+        let only = PROMISES.into_iter().find(|(name, _)| *name == promise);
+        let checks = |run: &RunValues| only.is_none_or(|(_, workload)| run.workload == workload);
+        let runs: Vec<_> = self.runs().filter(|run| run.target == target && checks(run)).collect();
+        if runs.is_empty() {
+            return "—".to_owned();
+        }
 
-        let unpromised = self.header.unpromised.get(target);
-        let is_unpromised = unpromised.is_some_and(|names| names.contains(promise));
+        let violated = runs.iter().filter(|run| run.violated.iter().any(|name| name == promise));
+        let mut unpromised = self.headers().filter_map(|header| header.unpromised.get(target));
+        let is_unpromised = unpromised.any(|names| names.contains(promise));
         let remark = if is_unpromised { " (not guaranteed)" } else { "" };
-        format!("{} of {}{remark}", violated.count(), runs.count())
+        format!("{} of {}{remark}", violated.count(), runs.len())
     }
 }
 
@@ -118,32 +174,48 @@ impl FromStr for Results {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Results, String> {
-        let mut lines = text.lines();
-        let header: Header = serde_json::from_str(lines.next().unwrap_or_default())
-            .map_err(|err| format!("line 1: {err}"))?;
-        if header.metrics != metric_names() {
-            return Err("the results have different metrics than this version of the suite".into());
+        let mut batches: Vec<Batch> = Vec::new();
+        // The number of values in each run of the current batch.
+        let mut values = 0;
+
+        for (number, line) in (1..).zip(text.lines()) {
+            let with_line = |err: serde_json::Error| format!("line {number}: {err}");
+            let object: serde_json::Value = serde_json::from_str(line).map_err(with_line)?;
+
+            if let Some(batch) = batches.last_mut().filter(|_| object.get("metrics").is_none()) {
+                let mut run: RunValues = serde_json::from_value(object).map_err(with_line)?;
+                if run.values.len() != values {
+                    return Err(format!("line {number}: expected {values} values"));
+                }
+                run.values.resize(METRICS.len(), None);
+                batch.runs.push(run);
+            } else {
+                // An older file lacks the metrics that have been appended since.
+                let header: Header = serde_json::from_value(object).map_err(with_line)?;
+                if !metric_names().starts_with(&header.metrics) {
+                    return Err(
+                        "the results have different metrics than this version of the suite".into(),
+                    );
+                }
+                values = header.metrics.len();
+                let header = Header { metrics: metric_names(), ..header };
+                batches.push(Batch { header, runs: Vec::new() });
+            }
         }
 
-        let mut runs = Vec::new();
-        for (number, line) in (2..).zip(lines) {
-            let run: RunValues =
-                serde_json::from_str(line).map_err(|err| format!("line {number}: {err}"))?;
-            if run.values.len() != METRICS.len() {
-                return Err(format!("line {number}: expected {} values", METRICS.len()));
-            }
-            runs.push(run);
+        if batches.is_empty() {
+            return Err("the file is empty".into());
         }
-        Ok(Results { header, runs })
+        Ok(Results { batches })
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::metrics::METRICS;
-    use super::super::tests::{result, system};
+    use super::super::metrics::{METRICS, metrics_of};
+    use super::super::tests::{coordination_result, result, system};
     use super::super::{Comparison, chart, markdown};
-    use super::{LOST, Results, Scenario};
+    use super::{LOST, Results, Scenario, Workload};
     use crate::check::Verdict;
 
     /// Returns results in which `cp` has fewer failed calls in one scenario, and more in another.
@@ -180,7 +252,7 @@ mod tests {
             assert!(table.contains(row), "{row} is missing: {table}");
         }
 
-        for metric in &METRICS {
+        for (_, metric) in metrics_of(Workload::Registry) {
             let row = format!("| {}, {} |", metric.name, metric.unit);
             assert_eq!(table.matches(&row).count(), 2, "{row}");
         }
@@ -189,7 +261,7 @@ mod tests {
     #[test]
     fn a_tiny_difference_decides_nothing() {
         let mut results = results();
-        for run in &mut results.runs {
+        for run in &mut results.batches[0].runs {
             run.values[0] = Some(if run.target == "cp" { 0.01 } else { 0.02 });
         }
         assert!(markdown(&results).contains("| Calls fail after two retries, % | 0.0 | 0.0 |"));
@@ -205,6 +277,48 @@ mod tests {
         let results: Results = read("jsonl").parse().unwrap();
         let is_current = markdown(&results) == read("md") && chart(&results) == read("svg");
         assert!(is_current, "run `roost-jepsen render docs/FAULTS.jsonl`");
+    }
+
+    #[test]
+    fn a_later_comparison_adds_its_workload_to_the_tables_and_both_sides_to_the_chart() {
+        let mut runs = [coordination_result("cp", 0.0), coordination_result("ap", 7.0)];
+        for run in &mut runs {
+            run.frame.scenario = Scenario::ZoneCut;
+        }
+        let mut systems = vec![system("cp", true), system("ap", false)];
+        systems[0].version = "2.0".into();
+        let later = Results::new(&Comparison { systems, ..Comparison::default() }, &runs);
+        let text = results().to_lines().unwrap() + &later.to_lines().unwrap();
+        let both: Results = text.parse().unwrap();
+
+        let tables = markdown(&both);
+        for part in [
+            "| Calls fail on the first attempt, % | *50.0* | **0.0** |",
+            "| A shard has two primaries, s per shard | 0.0 | 7.0 |",
+            "| no acknowledged registration is lost | 0 of 6 |",
+            "| no shard has two primaries | 0 of 1 |",
+            "cp 2.0 and ap 1.0",
+        ] {
+            assert_eq!(tables.matches(part).count(), 1, "{part}: {tables}");
+        }
+
+        let chart = chart(&both);
+        assert!(chart.contains(">calls<") && chart.contains("ap: 7.0"), "{chart}");
+        assert!(!chart.contains("quorum-loss"), "only one side was measured there: {chart}");
+    }
+
+    #[test]
+    fn a_file_without_the_newer_metrics_has_no_values_for_them() {
+        let header = r#"{"command":"","machine":"","systems":[],"unpromised":{},"failed":[],
+            "metrics":["Calls fail after two retries"]}"#;
+        let run = r#"{"scenario":"random","target":"cp","seed":1,"is_inconclusive":false,
+            "lag_ms":1.0,"violated":[],"values":[2.5]}"#;
+        let text = [header, run].map(|line| line.replace('\n', "")).join("\n");
+
+        let results: Results = text.parse().unwrap();
+        let run = results.runs().next().unwrap();
+        assert_eq!(run.workload, Workload::Registry);
+        assert_eq!((run.values[0], run.values[METRICS.len() - 1]), (Some(2.5), None));
     }
 
     #[test]

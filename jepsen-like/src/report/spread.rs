@@ -1,11 +1,12 @@
 //! Aggregates the impact on callers over several seeds, and ranks the systems by it.
 
 use super::comparison::SystemInfo;
-use super::metrics::{METRICS, Metric};
+use super::metrics::{METRICS, Metric, metrics_of};
 use super::prose::{as_strs, english_list, overload_warning};
-use super::results::Results;
+use super::results::{Results, RunValues};
 use crate::check::registry::Distribution;
 use crate::schedule::Scenario;
+use crate::workload::Workload;
 
 /// The minimum number of runs per system for drawing a conclusion.
 const RUNS_MIN: usize = 3;
@@ -36,14 +37,17 @@ fn join_list(texts: &[String]) -> String {
 
 /// Returns sentences about the runs that do not count, and about an overloaded machine.
 pub(super) fn caveats(results: &Results) -> Vec<String> {
-    let inconclusive = results.runs.iter().filter(|run| run.is_inconclusive);
+    let inconclusive = results.runs().filter(|run| run.is_inconclusive);
     let inconclusive: Vec<String> = inconclusive
-        .map(|run| format!("{} with seed {} ({})", run.target, run.seed, run.scenario))
+        .map(|RunValues { target, seed, scenario, workload, .. }| match workload {
+            Workload::Registry => format!("{target} with seed {seed} ({scenario})"),
+            other => format!("{target} with seed {seed} ({scenario}, {})", other.name()),
+        })
         .collect();
 
     let mut sentences = Vec::new();
     if !inconclusive.is_empty() {
-        let runs = results.runs.len();
+        let runs = results.runs().count();
         let count = inconclusive.len();
         let predicate =
             if count == 1 { "is inconclusive and is" } else { "are inconclusive and are" };
@@ -51,32 +55,41 @@ pub(super) fn caveats(results: &Results) -> Vec<String> {
         sentences.push(format!("{count} of {runs} runs {predicate} excluded: {which}."));
     }
 
-    let failed = results.header.failed.iter();
+    let failed = results.headers().flat_map(|header| &header.failed);
     sentences.extend(failed.map(|reason| format!("A run failed: {reason}.")));
-    sentences.extend(overload_warning(results.runs.iter().map(|run| run.lag_ms), LAG_MS_MAX));
+    sentences.extend(overload_warning(results.runs().map(|run| run.lag_ms), LAG_MS_MAX));
     sentences
 }
 
-/// The values from all seeds of one scenario, by metric and system.
+/// The values from all seeds of one scenario and workload, by metric and system.
 pub(super) struct Spreads<'a> {
-    systems: &'a [SystemInfo],
+    /// The systems that ran the workload in the scenario.
+    pub(super) systems: Vec<&'a SystemInfo>,
+    workload: Workload,
     values: Vec<Vec<Distribution>>,
 }
 
 impl<'a> Spreads<'a> {
-    pub(super) fn new(results: &'a Results, scenario: Scenario) -> Spreads<'a> {
-        let systems = &results.header.systems;
+    pub(super) fn new(results: &'a Results, scenario: Scenario, workload: Workload) -> Spreads<'a> {
+        let runs =
+            results.runs().filter(|run| run.scenario == scenario && run.workload == workload);
+        let mut systems = results.systems();
+        systems.retain(|system| runs.clone().any(|run| run.target == system.name));
+
         let distribution = |metric: usize, system: &SystemInfo| {
-            let runs = results.runs.iter().filter(|run| {
-                run.scenario == scenario && run.target == system.name && !run.is_inconclusive
-            });
+            let runs = runs.clone().filter(|run| run.target == system.name && !run.is_inconclusive);
             Distribution::new(runs.filter_map(|run| run.values[metric]).collect())
         };
 
         let values = (0..METRICS.len())
             .map(|metric| systems.iter().map(|system| distribution(metric, system)).collect())
             .collect();
-        Spreads { systems, values }
+        Spreads { systems, workload, values }
+    }
+
+    /// Returns the workload's metrics, with the indexes that the other methods take.
+    pub(super) fn metrics(&self) -> impl Iterator<Item = (usize, &'static Metric)> + use<> {
+        metrics_of(self.workload)
     }
 
     pub(super) fn get(&self, metric: usize, system: usize) -> &Distribution {
@@ -161,7 +174,7 @@ impl<'a> Spreads<'a> {
 
         let mut equal = Vec::new();
         let mut undecided = Vec::new();
-        for (index, metric) in METRICS.iter().enumerate() {
+        for (index, metric) in self.metrics() {
             let known =
                 (0..self.systems.len()).filter(|system| self.has_enough_runs(index, &[*system]));
             let [best, worst] =
@@ -180,7 +193,7 @@ impl<'a> Spreads<'a> {
             }
         }
 
-        if undecided.len() == METRICS.len() {
+        if undecided.len() == self.metrics().count() {
             return vec![format!("Too few runs: a comparison needs {RUNS_MIN} seeds.")];
         }
 

@@ -4,7 +4,7 @@ use super::{SystemInfo, html};
 use crate::check::Verdict;
 use crate::check::registry::{Distribution, Measures, ProbeCounts, RunInfo};
 use crate::check::views::ConsumerView;
-use crate::judge::{ENOUGH, FAULTS_EFFECTIVE, LINEARIZABLE, WITNESS};
+use crate::judge::{ENOUGH, FAULTS_EFFECTIVE, LINEARIZABLE, ONE_PRIMARY, WITNESS, figures};
 use crate::run::{FaultSpan, RunResult};
 use crate::schedule::Scenario;
 use crate::workload::Workload;
@@ -61,6 +61,30 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
         unpromised: Default::default(),
         figures: BTreeMap::new(),
         timer_lag_ms: Distribution::new(vec![1.0, 2.0]),
+    }
+}
+
+/// Returns a run of the coordination workload with the given time with two primaries.
+pub(super) fn coordination_result(target: &str, two_primaries_s: f64) -> RunResult {
+    RunResult {
+        workload: Workload::Coordination,
+        measures: None,
+        figures: BTreeMap::from([(figures::TWO_PRIMARIES.into(), two_primaries_s)]),
+        ..result(target, 0, &[])
+    }
+}
+
+#[test]
+fn coordination_runs_are_compared_and_their_broken_guarantees_are_named() {
+    let mut broken = coordination_result("roost", 4.0);
+    broken.verdicts.insert(ONE_PRIMARY.into(), Verdict::from_violations(vec!["shard 0".into()]));
+    let page = html(&[broken, coordination_result("ap", 0.0)]);
+
+    for part in [
+        "Compared with ap, roost had more time with two primaries",
+        "roost FAILED these checks in the coordination run: no shard has two primaries.",
+    ] {
+        assert!(page.contains(part), "{part} is missing: {page}");
     }
 }
 

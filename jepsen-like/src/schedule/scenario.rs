@@ -18,6 +18,8 @@ use super::{Family, Fault, Group, NodeRef, Party, Schedule, Step};
 pub enum Scenario {
     /// The leader's zone is cut off.
     ZoneCut,
+    /// The leader and one follower cannot reach each other.
+    BrokenLink,
     /// Two of the three nodes are down.
     QuorumLoss,
     /// Two zones cannot reach any node.
@@ -33,8 +35,9 @@ pub enum Scenario {
 
 impl Scenario {
     /// Every scenario.
-    pub const ALL: [Scenario; 6] = [
+    pub const ALL: [Scenario; 7] = [
         Scenario::ZoneCut,
+        Scenario::BrokenLink,
         Scenario::QuorumLoss,
         Scenario::RegistryUnreachable,
         Scenario::HostHang,
@@ -49,6 +52,7 @@ impl Scenario {
     pub fn name(self) -> &'static str {
         match self {
             Scenario::ZoneCut => "zone-cut",
+            Scenario::BrokenLink => "broken-link",
             Scenario::QuorumLoss => "quorum-loss",
             Scenario::RegistryUnreachable => "registry-unreachable",
             Scenario::HostHang => "host-hang",
@@ -63,6 +67,10 @@ impl Scenario {
             Scenario::ZoneCut => {
                 "One zone is cut off with its node, providers and consumers, while providers are \
                  deployed and crash."
+            }
+            Scenario::BrokenLink => {
+                "Two of the three nodes cannot reach each other, while providers are deployed and \
+                 crash."
             }
             Scenario::QuorumLoss => {
                 "Two of the three nodes are down, while providers are deployed and crash."
@@ -124,6 +132,10 @@ impl Scenario {
             Scenario::ZoneCut => {
                 let zone = vec![Party::Node(NodeRef::Leader), Party::Clients(NodeRef::Leader)];
                 Some(Fault::Partition(vec![Group::Of(zone), Group::Rest]))
+            }
+            Scenario::BrokenLink => {
+                let alone = |node| Group::Of(vec![Party::Node(node)]);
+                Some(Fault::Partition(vec![alone(NodeRef::Leader), alone(NodeRef::Follower)]))
             }
             Scenario::QuorumLoss => Some(Fault::Kill(vec![NodeRef::Leader, NodeRef::Follower])),
             Scenario::RegistryUnreachable => Some(without_registry(2)),

@@ -91,8 +91,8 @@ impl SitesResult {
 ///
 /// Fails if the clusters cannot be started or linked, or if a fault cannot be injected.
 pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, String> {
-    // These two bring their own services and operator, which would interfere with the link.
-    if matches!(options.workload, Workload::Registry | Workload::Mixed) {
+    // These bring their own services and operator, which would interfere with the link.
+    if matches!(options.workload, Workload::Registry | Workload::Mixed | Workload::Coordination) {
         return Err(format!("the workload {} cannot run in two sites", options.workload.name()));
     }
 

@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use super::{Placement, System, wait_until_ready};
 use crate::ap::Form;
 use crate::client::{HttpClient, TargetClient};
-use crate::judge::{LOST, NEVER_HIDDEN, NEVER_KEPT};
+use crate::judge::{CHANGES_LAST, LISTS_ADVANCE, LOST, NEVER_HIDDEN, NEVER_KEPT, ONE_PRIMARY};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 /// Runs `roost-jepsen ap-serve`.
@@ -53,15 +53,18 @@ impl System for ApRegistry {
     }
 
     fn runs(&self, workload: Workload) -> bool {
-        workload == Workload::Registry
+        matches!(workload, Workload::Registry | Workload::Coordination)
     }
 
     fn unpromised(&self) -> &'static [&'static str] {
         // Each node expires instances on its own, so neither form promises when they disappear.
+        // Nodes accept writes without asking each other, and keep them only in memory.
         match self.form {
             // Nodes that publish concurrently drop each other's changes.
-            Form::Described => &[LOST, NEVER_KEPT, NEVER_HIDDEN],
-            Form::Careful => &[NEVER_KEPT, NEVER_HIDDEN],
+            Form::Described => {
+                &[LOST, NEVER_KEPT, NEVER_HIDDEN, ONE_PRIMARY, CHANGES_LAST, LISTS_ADVANCE]
+            }
+            Form::Careful => &[NEVER_KEPT, NEVER_HIDDEN, ONE_PRIMARY, CHANGES_LAST, LISTS_ADVANCE],
         }
     }
 

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::{Placement, System, eventually, printed_version};
 use crate::client::{EtcdClient, TargetClient};
-use crate::judge::{LOCK_WARNED, NEVER_HIDDEN, PROGRESS};
+use crate::judge::{LOCK_WARNED, NEVER_HIDDEN, ONE_PRIMARY, PROGRESS};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
 const PROGRAM: &str = "etcd";
@@ -82,7 +82,7 @@ impl System for Etcd {
     fn unpromised(&self) -> &'static [&'static str] {
         // A leader that has lost its quorum still renews leases, and may revoke them later. A
         // follower needs a direct link to the leader. A lease can expire before its client notices.
-        &[NEVER_HIDDEN, PROGRESS, LOCK_WARNED]
+        &[NEVER_HIDDEN, PROGRESS, LOCK_WARNED, ONE_PRIMARY]
     }
 
     fn client(&self, node: u8, addr: &str) -> Result<Arc<dyn TargetClient>, String> {

@@ -100,7 +100,7 @@ impl System for Roost {
 
     fn runs(&self, workload: Workload) -> bool {
         match workload {
-            Workload::Registry | Workload::Session | Workload::Set
+            Workload::Registry | Workload::Coordination | Workload::Session | Workload::Set
                 if self.access == AccessMode::Consul =>
             {
                 false
@@ -196,7 +196,7 @@ impl System for Roost {
         }
 
         config += match self.workload {
-            Workload::Mixed => "",
+            Workload::Mixed | Workload::Coordination => "",
             // By default, roost probes instances at any address except those of its own machine.
             // Strict mode gets the same permission, so that the checkers notice if it probes.
             Workload::Registry => "[probe]\nnetworks = [\"127.0.0.0/8\"]\n",

@@ -126,6 +126,7 @@ impl System for ZooKeeper {
             judge::NEVER_HIDDEN,
             judge::PROGRESS,
             judge::LOCK_WARNED,
+            judge::ONE_PRIMARY,
         ]
     }
 

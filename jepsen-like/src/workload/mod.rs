@@ -6,10 +6,12 @@
 //! one-second timeout. A write without a response is recorded as unknown, and the workload decides
 //! explicitly whether to retry.
 //!
-//! The `registry` workload runs against every system. The others need stronger guarantees.
+//! The `registry` and `coordination` workloads compare CP and AP registries. The others need
+//! stronger guarantees.
 //!
 //! - `registry`: providers join, leave, crash and hang, while consumers cache the list and call
 //!   them.
+//! - `coordination`: shards choose their primaries, and an operator takes instances out of service.
 //! - `register`: reads, writes and conditional writes of a few znodes, mixed with transactions and
 //!   stale reads.
 //! - `multi`: only transactions over three znodes, and snapshot reads of all three.
@@ -26,6 +28,7 @@
 //! All workloads use a [`TargetClient`], so they run over any protocol that supports the operations
 //! they need. They deliberately make no judgements: that is up to `check`.
 
+pub mod coordination;
 pub mod lock;
 pub mod mixed;
 pub mod progress;
@@ -89,6 +92,8 @@ pub enum Workload {
     Mixed,
     /// Writes through every node of a connected majority.
     Progress,
+    /// Primaries that are chosen through the registry, and an operator's changes.
+    Coordination,
 }
 
 impl Workload {
@@ -105,6 +110,7 @@ impl Workload {
             Workload::Watch => "watch",
             Workload::Mixed => "mixed",
             Workload::Progress => "progress",
+            Workload::Coordination => "coordination",
         }
     }
 }

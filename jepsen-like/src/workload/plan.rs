@@ -49,6 +49,8 @@ fn slot_random(seed: u64, slot: u32) -> StdRng {
 /// does not matter which zone has the leader.
 fn plan_scenario(scenario: Scenario, seed: u64, nodes: u8, end_ms: u64) -> Vec<Plan> {
     let outage = Scenario::outage_ms(end_ms);
+    let has_deployments =
+        matches!(scenario, Scenario::ZoneCut | Scenario::BrokenLink | Scenario::QuorumLoss);
     let mut plans = Vec::new();
 
     for slot in 0..u32::from(nodes) * SCENARIO_SLOTS {
@@ -59,8 +61,8 @@ fn plan_scenario(scenario: Scenario, seed: u64, nodes: u8, end_ms: u64) -> Vec<P
 
         let stop_ms = random.random_range(outage.start..=outage.start.midpoint(outage.end));
         let end = match (scenario, slot_in_zone) {
-            (Scenario::ZoneCut | Scenario::QuorumLoss, 0) => Some((stop_ms, StopReason::Left)),
-            (Scenario::ZoneCut | Scenario::QuorumLoss, 1) => Some((stop_ms, StopReason::Crashed)),
+            (_, 0) if has_deployments => Some((stop_ms, StopReason::Left)),
+            (_, 1) if has_deployments => Some((stop_ms, StopReason::Crashed)),
             (Scenario::HostHang, _) if site == 1 => Some((outage.start, StopReason::Hung)),
             _ => None,
         };

@@ -73,6 +73,32 @@ fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
 }
 
 #[test]
+fn the_coordination_workload_of_a_published_comparison_has_its_own_table() {
+    let dir = tempfile::tempdir().unwrap();
+    let arguments = [
+        "compare",
+        "--publish",
+        "--workload=coordination",
+        "--scenario=zone-cut",
+        "--seeds=1",
+        "--duration=8s",
+        "--target=ap-careful",
+    ];
+    // Such a short run may be inconclusive, which does not matter here.
+    let (code, output) = run(dir.path(), &arguments);
+    assert_ne!(code, 2, "{output}");
+
+    let history = dir.path().join("zone-cut-seed-1/ap-careful-coordination.jsonl");
+    let history: Value = serde_json::from_str(&fs::read_to_string(history).unwrap()).unwrap();
+    assert_eq!(history["changes"].as_array().unwrap().len(), 30, "{history}");
+    assert_eq!(history["final_lists"].as_object().unwrap().len(), 3, "{history}");
+
+    let tables = fs::read_to_string(dir.path().join("results.md")).unwrap();
+    assert!(tables.contains("| `coordination` workload | ap-careful |"), "{tables}");
+    assert!(!tables.contains("Calls fail"), "{tables}");
+}
+
+#[test]
 fn a_comparison_over_several_seeds_is_one_page_that_can_be_regenerated() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = [
@@ -161,6 +187,8 @@ fn invalid_arguments_fail_with_a_one_line_error() {
         (vec!["run", "--target=ap-careful", "--nodes=0"], "--nodes"),
         (vec!["run", "--target=ap-careful", "--scenario=flood"], "unknown scenario \"flood\""),
         (vec!["run", "--target=ap-careful", "--scenario=zone-cut", "--nodes=5"], "needs 3 nodes"),
+        (vec!["compare", "--publish", "--workload=lock"], "only registry and coordination"),
+        (vec!["demo", "--roost=/nowhere/roost"], "does not exist"),
         (vec!["run", "--target=roost", "--roost=/nowhere/roost"], "does not exist"),
         (vec!["run", "--target=rnacos", "--rnacos=/nowhere/rnacos"], "does not exist"),
     ] {

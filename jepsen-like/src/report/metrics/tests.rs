@@ -1,6 +1,6 @@
 //! Shows that each metric can fail, with a history whose values were worked out by hand.
 
-use super::METRICS;
+use super::{Workload, metrics_of};
 use crate::check::registry::tests::{SECOND, band, event_at, frame, ids};
 use crate::check::registry::{RunInfo, measure};
 use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
@@ -104,7 +104,8 @@ fn every_metric_has_its_known_value_in_a_faulty_history() {
     ];
 
     let run = faulty_run();
-    let actual = METRICS.each_ref().map(|metric| (metric.name, metric.of(&run)));
+    let actual = metrics_of(Workload::Registry).map(|(_, metric)| (metric.name, metric.of(&run)));
+    let actual: Vec<_> = actual.collect();
     assert_eq!(actual, expected.map(|(name, value)| (name, Some(value))));
 }
 
@@ -124,8 +125,9 @@ fn lists_that_follow_the_processes_and_the_network_are_never_wrong() {
     let run = run(&lists, vec![call(true, true)]);
 
     // Correct lists differ during a partition.
-    let costs = METRICS.iter().filter(|metric| !metric.name.starts_with("Two consumers"));
-    for metric in costs {
+    let costs = metrics_of(Workload::Registry)
+        .filter(|(_, metric)| !metric.name.starts_with("Two consumers"));
+    for (_, metric) in costs {
         assert_eq!(metric.of(&run).unwrap_or(0.0), 0.0, "{}", metric.name);
     }
 }
