@@ -194,6 +194,12 @@ picture() {
     [ "$(stat --format=%s "$out/report.png" 2>/dev/null || echo 0)" -gt 60000 ]
 }
 
+# The README's chaos command, as a reader runs it.
+readme_comparison() {
+    grep --quiet --line-regexp scripts/compare.sh README.md || { echo "check: README.md does not give scripts/compare.sh"; return 1; }
+    timeout --kill-after=30 900 scripts/compare.sh
+}
+
 # The comparison of registries; each other workload and each family of faults on roost; five nodes in a ring; nodes in
 # namespaces, on a bridge and on a switch of the suite. What this machine cannot do is left out with a line.
 chaos() {
@@ -202,6 +208,9 @@ chaos() {
     # A run is inconclusive if its clients get too few responses, so each needs about a core.
     await_all
     local BESIDE_MAX=2
+
+    # It starts three clusters at a time, so it runs alone.
+    step readme_comparison
 
     # Runs a workload on a target in the given mode, which is `protective` or `strict`. The long run uses both modes.
     in_mode() { # in_mode MODE SECONDS NAME TARGETS ARGUMENTS...

@@ -1,0 +1,11 @@
+#!/usr/bin/env bash
+# Runs roost and two AP registries under the same faults, and prints what consistency costs and what
+# it buys. Arguments go to `roost-jepsen demo`.
+#
+# This selects the same packages and features as scripts/dev.sh, so Cargo reuses that build.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+target=${CARGO_TARGET_DIR:-target}
+cargo build --workspace --bin roost --bin roost-jepsen --example grpc
+exec "$target/debug/roost-jepsen" demo --out "$target/compare" "$@"
