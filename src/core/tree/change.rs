@@ -162,6 +162,7 @@ impl Tree {
         self.on_access_change(path);
         self.update_service_index(path, before, after);
         self.update_consul_index(path, before, after);
+        self.keys.candidates.update(path, before, after);
 
         if let Some(before) = before {
             self.record_replacement(path, before, after);

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use super::candidates::CandidateIndex;
 use super::txn::{KeyBudget, key_value};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
@@ -32,6 +33,7 @@ pub(in crate::tree) struct KeyIndex {
     last_deleted: OrdMap<Data, Zxid>,
     /// The keys in `present` that ranges leave out. Derived from their `KeyState`.
     hidden: OrdSet<Data>,
+    pub(in crate::tree) candidates: CandidateIndex,
 }
 
 impl KeyIndex {
@@ -153,6 +155,12 @@ impl Tree {
         };
         let hidden = self.keys.present.iter().filter(|(_, path)| is_hidden(path));
         self.keys.hidden = hidden.map(|(key, _)| key.clone()).collect();
+
+        let mut candidates = CandidateIndex::default();
+        for path in self.keys.present.values() {
+            candidates.update(path, None, self.get(path.as_str()).map(Arc::as_ref));
+        }
+        self.keys.candidates = candidates;
     }
 
     /// Runs a read-only transaction against this state, leaving out [hidden](Tree::hides_key) keys.
@@ -198,6 +206,9 @@ impl Tree {
         undone: impl Iterator<Item = &'a Event>,
     ) -> Result<KeyTxnReply, Code> {
         let mut past = self.clone();
+        // The index describes the current keys, and queries do not need it.
+        past.keys.candidates = CandidateIndex::default();
+
         for event in undone {
             let Some(key) = event.path.key() else { continue };
 

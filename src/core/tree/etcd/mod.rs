@@ -1,5 +1,6 @@
-//! etcd's keys and transactions, and the history from which its watches resume.
+//! etcd's keys, transactions and locks, and the history from which its watches resume.
 
+mod candidates;
 pub(super) mod keys;
 pub(super) mod txn;
 pub(super) mod watch_history;

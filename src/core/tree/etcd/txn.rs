@@ -153,8 +153,20 @@ impl Tree {
         query: &KeyQuery,
         budget: &mut KeyBudget,
     ) -> Result<KeyPage, Code> {
-        // Stop counting one key past the budget, which is enough to make `spend` fail.
-        let count = self.keys.visible_to(query).take(budget.keys.saturating_add(1)).count();
+        // A limit of 0 means no limit. Otherwise, fetch one key more than the limit, to find out
+        // whether there are more.
+        let limit = match query.limit {
+            0 => usize::MAX,
+            limit => usize::try_from(limit).unwrap_or(usize::MAX),
+        };
+        let needed = limit.saturating_add(1);
+        let shortlist = self.shortlist_candidates(query, needed);
+
+        let count = match &shortlist {
+            Some(shortlist) => shortlist.count,
+            // Stop counting one key past the budget, which is enough to make `spend` fail.
+            None => self.keys.visible_to(query).take(budget.keys.saturating_add(1)).count(),
+        };
         budget.spend(count, 0)?;
         let mut page = KeyPage { count: count as u64, ..KeyPage::default() };
         if query.wanted == KeyProjection::Count {
@@ -167,18 +179,11 @@ impl Tree {
             is_between(create_revision(znode), query.created)
                 && is_between(znode.mzxid, query.modified)
         });
-
-        // A limit of 0 means no limit. Otherwise, fetch one key more than the limit, to find out
-        // whether there are more.
-        let limit = match query.limit {
-            0 => usize::MAX,
-            limit => usize::try_from(limit).unwrap_or(usize::MAX),
-        };
-        let needed = limit.saturating_add(1);
-        let mut found: Vec<(&Data, &Arc<Znode>)> = match (query.by, query.descending) {
+        let mut found: Vec<(&Data, &Arc<Znode>)> = match (shortlist, query.by, query.descending) {
+            (Some(shortlist), ..) => shortlist.keys,
             _ if query.sorts_page => matching.take(needed).collect(),
-            (KeyOrder::Key, false) => matching.take(needed).collect(),
-            (KeyOrder::Key, true) => matching.rev().take(needed).collect(),
+            (_, KeyOrder::Key, false) => matching.take(needed).collect(),
+            (_, KeyOrder::Key, true) => matching.rev().take(needed).collect(),
             _ => matching.collect(),
         };
 
