@@ -131,6 +131,13 @@ fn limit_files(groups: &str) -> Vec<String> {
     files.collect()
 }
 
+/// Returns how many connections, streams or similar items of `item_bytes` each a node may hold.
+/// This is `max`, or as many as fit in half of the memory available to this process.
+pub fn count_budget(max: usize, item_bytes: usize) -> usize {
+    let half = memory_bytes_max().and_then(|total| usize::try_from(total / 2).ok());
+    half.map_or(max, |half| max.min(half / item_bytes))
+}
+
 /// Returns a memory budget for one kind of client data, in bytes. The budget is `max`, capped at an
 /// eighth of the memory available to this process. The cap is never less than 16 MiB.
 pub fn memory_budget(max: usize) -> usize {

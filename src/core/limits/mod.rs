@@ -480,6 +480,15 @@ pub const HTTP2_REQUESTS_MAX: u32 = 100;
 /// Maximum number of requests, including streams, across all HTTP/2 connections of one port.
 /// Additional requests are rejected.
 pub const HTTP2_REQUESTS_TOTAL_MAX: usize = 131_072;
+/// The memory that an HTTP or gRPC connection counts as, in bytes. A port closes the connections
+/// that would take more than half of the node's memory.
+pub const CONNECTION_BYTES: usize = 32 << 10;
+/// The memory that an HTTP/2 request or stream counts as, in bytes. A port rejects the requests
+/// that would take more than half of the node's memory.
+pub const HTTP2_REQUEST_BYTES: usize = 16 << 10;
+/// The memory that a subscription counts as, in bytes. A node rejects the subscriptions that would
+/// take more than half of its memory.
+pub const SUBSCRIPTION_BYTES: usize = 8 << 10;
 /// Maximum size of the headers of an HTTP/2 request, in bytes. Larger requests are rejected
 /// with 431.
 pub const HTTP2_HEADERS_BYTES_MAX: u32 = 16 << 10;

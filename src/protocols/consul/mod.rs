@@ -129,7 +129,7 @@ impl ConsulServer {
             node,
             datacenters,
             stop,
-            connections: FairLimit::new(CONSUL_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(CONSUL_CONNECTIONS_MAX),
             writes: FairLimit::new(CONSUL_WRITES_MAX),
             check_updates: FairLimit::new(CONSUL_REPORTS_MAX),
             bodies: FairLimit::new(memory_budget(CONSUL_BODIES_BYTES_MAX)),
@@ -146,7 +146,7 @@ impl ConsulServer {
         let count = |counter: &AtomicUsize| counter.load(Ordering::Relaxed) as f64;
         vec![
             ("roost_consul_connections", self.connections.taken() as f64),
-            ("roost_consul_connections_max", CONSUL_CONNECTIONS_MAX as f64),
+            ("roost_consul_connections_max", self.connections.max() as f64),
             ("roost_consul_requests", count(&self.requests)),
             ("roost_consul_requests_failed", count(&self.failed_requests)),
             (

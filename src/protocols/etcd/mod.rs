@@ -121,7 +121,7 @@ impl EtcdServer {
             node,
             port,
             stop,
-            connections: FairLimit::new(ETCD_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(ETCD_CONNECTIONS_MAX),
             calls: FairLimit::new(ETCD_CALLS_MAX),
             request_counts: Default::default(),
             tokens: ActiveTokens::default(),
@@ -138,7 +138,7 @@ impl EtcdServer {
             ("roost_etcd_requests_failed", count(failed)),
             ("roost_etcd_calls", self.0.calls.taken() as f64),
             ("roost_etcd_connections", self.0.connections.taken() as f64),
-            ("roost_etcd_connections_max", ETCD_CONNECTIONS_MAX as f64),
+            ("roost_etcd_connections_max", self.0.connections.max() as f64),
         ]
     }
 

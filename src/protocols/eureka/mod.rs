@@ -109,7 +109,7 @@ impl EurekaServer {
             catalogue: Catalogue::new(node.clone()),
             node,
             response_cache: ResponseCache::default(),
-            connections: FairLimit::new(EUREKA_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(EUREKA_CONNECTIONS_MAX),
             requests: FairLimit::new(EUREKA_REQUESTS_MAX),
             bodies: FairLimit::new(memory_budget(EUREKA_BODIES_BYTES_MAX)),
             reads: AtomicU64::default(),
@@ -125,7 +125,7 @@ impl EurekaServer {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         vec![
             ("roost_eureka_connections", self.connections.taken() as f64),
-            ("roost_eureka_connections_max", EUREKA_CONNECTIONS_MAX as f64),
+            ("roost_eureka_connections_max", self.connections.max() as f64),
             ("roost_eureka_requests_under_way", self.requests.taken() as f64),
             ("roost_eureka_reads", value(&self.reads)),
             ("roost_eureka_registrations", value(&self.registrations)),

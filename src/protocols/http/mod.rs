@@ -186,7 +186,7 @@ impl HttpServer {
             extras,
             document: OnceLock::new(),
             bodies: FairLimit::new(memory_budget(HTTP_BODIES_BYTES_MAX)),
-            connections: FairLimit::new(HTTP_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(HTTP_CONNECTIONS_MAX),
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),
             overviews,
             restart_verdict: Default::default(),
@@ -221,7 +221,7 @@ impl HttpServer {
     pub fn gauges(&self) -> Vec<Gauge> {
         let mut gauges = vec![
             ("roost_http_connections", self.0.connections.taken() as f64),
-            ("roost_http_connections_max", HTTP_CONNECTIONS_MAX as f64),
+            ("roost_http_connections_max", self.0.connections.max() as f64),
             ("roost_http_requests_under_way_max", HTTP_REQUESTS_MAX as f64),
         ];
         gauges.extend(self.0.extras.gauges.iter().flat_map(|gauges| gauges()));

@@ -63,6 +63,6 @@ pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use priority::SESSION;
 pub(crate) use response_cache::{CachedResponse, ResponseCache};
-pub(crate) use serve::{BusyStatus, ServerSpec, plain_text_error, serve};
+pub(crate) use serve::{BusyStatus, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
 pub(crate) use wake::PollOnWake;

@@ -28,13 +28,13 @@ use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
 use roost_cluster::node::Node;
 use roost_core::identity::Peer;
 use roost_core::limits::{
-    GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX, HTTP_UNSENT_BYTES_MAX,
-    HTTP2_REQUESTS_TOTAL_MAX,
+    CONNECTION_BYTES, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX,
+    HTTP_UNSENT_BYTES_MAX, HTTP2_REQUEST_BYTES, HTTP2_REQUESTS_TOTAL_MAX,
 };
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
 use roost_net::panics::for_one_client;
-use roost_net::process::{ConnectionClass, descriptors_max, memory_budget};
+use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
 use super::browser;
@@ -69,6 +69,11 @@ pub(crate) struct ServerSpec {
     /// Formats the error for a request that is rejected before it reaches the router. gRPC calls
     /// that are rejected for lack of capacity get a gRPC status instead.
     pub(crate) reject: fn(ServiceError) -> Response,
+}
+
+/// Returns the limit on a port's connections: `max`, or fewer if the node has little memory.
+pub(crate) fn connection_limit(max: usize) -> FairLimit {
+    FairLimit::new(count_budget(max, CONNECTION_BYTES))
 }
 
 /// Builds a plain-text error response, for clients that only look at the status code.
@@ -136,7 +141,7 @@ pub(crate) async fn serve(
         spec: served,
         hosts,
         messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
-        requests: FairLimit::new(HTTP2_REQUESTS_TOTAL_MAX),
+        requests: FairLimit::new(count_budget(HTTP2_REQUESTS_TOTAL_MAX, HTTP2_REQUEST_BYTES)),
         unread: UnreadResponses::new(node.sessions().unread_responses()),
         node: node.clone(),
         shutdown: shutdown.clone(),

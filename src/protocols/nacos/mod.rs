@@ -137,7 +137,7 @@ impl NacosServer {
             stop,
             config_cache: ResponseCache::default(),
             clients: Clients::default(),
-            connections: FairLimit::new(NACOS_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(NACOS_CONNECTIONS_MAX),
             requests: FairLimit::new(NACOS_REQUESTS_MAX),
             bodies: FairLimit::new(memory_budget(NACOS_BODIES_BYTES_MAX)),
             messages: FairLimit::new(memory_budget(NACOS_MESSAGES_BYTES_MAX)),
@@ -153,7 +153,7 @@ impl NacosServer {
         let value = |counter: &AtomicU64| counter.load(Ordering::Relaxed) as f64;
         vec![
             ("roost_nacos_connections", connections.taken() as f64),
-            ("roost_nacos_connections_max", NACOS_CONNECTIONS_MAX as f64),
+            ("roost_nacos_connections_max", connections.max() as f64),
             ("roost_nacos_clients", clients.len() as f64),
             ("roost_nacos_reads", value(&counters.reads)),
             ("roost_nacos_registrations", value(&counters.registrations)),

@@ -124,7 +124,7 @@ impl XdsServer {
             node,
             networks,
             stop,
-            connections: FairLimit::new(XDS_CONNECTIONS_MAX),
+            connections: http_server::connection_limit(XDS_CONNECTIONS_MAX),
             streams: FairLimit::new(XDS_STREAMS_MAX),
             names: FairLimit::new(memory_budget(XDS_NAMES_BYTES_MAX)),
             bodies: FairLimit::new(XDS_BODIES_BYTES_MAX),
@@ -150,7 +150,7 @@ impl XdsServer {
         let value = |counter: &AtomicU64| counter.load(Relaxed) as f64;
         vec![
             ("roost_xds_connections", connections.taken() as f64),
-            ("roost_xds_connections_max", XDS_CONNECTIONS_MAX as f64),
+            ("roost_xds_connections_max", connections.max() as f64),
             ("roost_xds_streams", streams.taken() as f64),
             ("roost_xds_lists", value(sent)),
             ("roost_xds_lists_refused", value(refused_lists)),

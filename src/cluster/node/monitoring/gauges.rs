@@ -2,9 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use roost_core::limits::{
-    FILTERS_MAX, OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX, SUBSCRIPTIONS_MAX,
-};
+use roost_core::limits::{OUTBOX_TXNS_MAX, RENEWALS_MAX, SESSIONS_MAX};
 use roost_core::types::{Silence, Zxid};
 use roost_net::log_queue;
 
@@ -162,8 +160,8 @@ impl NodeMonitoring<'_> {
             ("roost_sessions_max", SESSIONS_MAX as f64),
             ("roost_writes_waiting_max", OUTBOX_TXNS_MAX as f64),
             ("roost_renewals_waiting_max", RENEWALS_MAX as f64),
-            ("roost_subscriptions_max", SUBSCRIPTIONS_MAX as f64),
-            ("roost_watched_paths_max", FILTERS_MAX as f64),
+            ("roost_subscriptions_max", self.node.inner.watching.subscriptions.max() as f64),
+            ("roost_watched_paths_max", self.node.inner.watching.filters.max() as f64),
         ];
 
         gauges.extend(expiry_gauges(applier));

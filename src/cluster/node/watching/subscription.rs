@@ -9,12 +9,13 @@ use tokio::sync::Notify;
 
 use roost_core::identity::client_address;
 use roost_core::limits::{
-    FILTER_BYTES, FILTERS_MAX, MESSAGES_PER_DELIVERY_MAX, SUBSCRIPTIONS_MAX, WATCHED_BYTES_MAX,
+    FILTER_BYTES, FILTERS_MAX, MESSAGES_PER_DELIVERY_MAX, SUBSCRIPTION_BYTES, SUBSCRIPTIONS_MAX,
+    WATCHED_BYTES_MAX,
 };
 use roost_core::tree::{Replay, Tree};
 use roost_core::types::{AclId, Error, Event, Feature, ZnodePath, Zxid};
 use roost_core::watch::{Message, Selection, Start, SubscriberId, Watched};
-use roost_net::process::memory_budget;
+use roost_net::process::{count_budget, memory_budget};
 
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::apply::applier::Applier;
@@ -109,8 +110,8 @@ struct FilterUsage {
 
 /// The node's limits on subscriptions and watched paths, which all clients share.
 pub(crate) struct SubscriptionBudget {
-    subscriptions: FairLimit,
-    filters: FairLimit,
+    pub(crate) subscriptions: FairLimit,
+    pub(crate) filters: FairLimit,
     /// The memory for the paths of ZooKeeper watches, in bytes.
     pub(super) watched: FairLimit,
 }
@@ -118,7 +119,7 @@ pub(crate) struct SubscriptionBudget {
 impl Default for SubscriptionBudget {
     fn default() -> SubscriptionBudget {
         SubscriptionBudget {
-            subscriptions: FairLimit::new(SUBSCRIPTIONS_MAX),
+            subscriptions: FairLimit::new(count_budget(SUBSCRIPTIONS_MAX, SUBSCRIPTION_BYTES)),
             filters: FairLimit::new(memory_budget(FILTERS_MAX * FILTER_BYTES) / FILTER_BYTES),
             watched: FairLimit::new(memory_budget(WATCHED_BYTES_MAX)),
         }
