@@ -1,5 +1,7 @@
 //! Lists recent deletions.
 
+use std::ops::ControlFlow;
+
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
@@ -7,8 +9,9 @@ use roost_cluster::node::{self, DeletedZnode, Node};
 use roost_core::api::Deletion;
 use roost_core::registry::EntryRole;
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, ZnodePath};
+use roost_core::types::{AclId, ZnodePath, Zxid};
 
+use super::long_reads::run_blocking;
 use super::{HttpResult, QueryRequest, answer, read};
 use crate::services::admin::{self, may_read_edit};
 
@@ -47,38 +50,60 @@ pub(crate) async fn get_deletions(
     QueryRequest { server, caller, params }: QueryRequest<DeletionsParams>,
 ) -> HttpResult {
     let limit = read::page_limit(Some(params.limit.unwrap_or(DEFAULT_LIMIT)))?;
-    let below = ZnodePath::parse(params.path.as_deref().unwrap_or("/"))?;
-    let tree = server.node().local();
-    let (all, since_ms) = server.node().monitoring().deletions_including_forgotten();
+    let path = params.path.as_deref().map(ZnodePath::parse).transpose()?;
 
-    let includes_path = |deletion: &&node::Deletion| {
+    // The response is small, but a single deletion can have very many znodes.
+    let node = server.node().clone();
+    let network = caller.client_network();
+    let list = move || list_deletions(&node, &caller.authority, path, limit);
+    let body = run_blocking(server.node(), network, 0, list).await?;
+    answer::ok(Zxid(body.zxid), &body)
+}
+
+fn list_deletions(
+    node: &Node,
+    authority: &[AclId],
+    path: Option<ZnodePath>,
+    limit: usize,
+) -> DeletionsBody {
+    let tree = node.local();
+    let reports_hidden = path.is_some();
+    let below = path.unwrap_or_else(ZnodePath::root);
+
+    let includes_path = |deletion: &node::Deletion| {
         let mut inside = deletion.values().filter(|(znode, _)| below.contains(znode.path.as_str()));
-        inside.any(|(_, value)| tree.may_read_past(value, &caller.authority))
+        inside.any(|(_, value)| tree.may_read_past(value, authority))
     };
-    let shown = all
-        .iter()
-        .filter(includes_path)
-        .filter_map(|deletion| describe(server.node(), &tree, &caller.authority, deletion));
-    let deletions: Vec<Deletion> = shown.take(limit).collect();
+
+    let mut deletions: Vec<Deletion> = Vec::new();
+    let mut hidden = None;
+    let since_ms = node.monitoring().visit_deletions(|deletion| {
+        if deletions.len() < limit && includes_path(&deletion) {
+            deletions.extend(describe(node, &tree, authority, &deletion));
+        }
+        if reports_hidden
+            && hidden.is_none()
+            && hides_something(&tree, authority, &deletion, &below)
+        {
+            hidden = Some(deletion.zxid());
+        }
+
+        let is_done = deletions.len() == limit && (hidden.is_some() || !reports_hidden);
+        if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    });
 
     // Refer only to a change that the caller may see. Otherwise it could probe for hidden names.
-    let is_hidden =
-        |deletion: &&node::Deletion| hides_something(&tree, &caller.authority, deletion, &below);
-    let hidden = params.path.and_then(|_| all.iter().find(is_hidden)).map(node::Deletion::zxid);
     let incomplete_after = hidden.and_then(|hidden| {
         let is_earlier_edit = |edit: &node::Edit| {
-            edit.zxid < hidden
-                && edit.path == below
-                && may_read_edit(&tree, &caller.authority, edit)
+            edit.zxid < hidden && edit.path == below && may_read_edit(&tree, authority, edit)
         };
-        let edit = server.node().monitoring().find_edits(is_earlier_edit, 1).0.pop();
+        let edit = node.monitoring().find_edits(is_earlier_edit, 1).0.pop();
 
         let deletion = deletions.iter().map(|listed| listed.deletion).find(|zxid| *zxid < hidden);
         deletion.max(edit.map(|edit| edit.zxid))
     });
 
-    let body = DeletionsBody { deletions, incomplete_after, since_ms, zxid: tree.zxid().0 };
-    answer::ok(tree.zxid(), &body)
+    DeletionsBody { deletions, incomplete_after, since_ms, zxid: tree.zxid().0 }
 }
 
 /// Returns whether `deletion` includes a znode at or under `root` that the client cannot get back.

@@ -4,7 +4,8 @@
 //! replaced policies. It excludes messages that consumers take from queues, and everything that
 //! only the registry writes.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -151,11 +152,34 @@ impl TxnDeletions {
 pub struct Deletion {
     /// The transactions, newest first.
     parts: Vec<Arc<TxnDeletions>>,
+    /// The details of all `parts`, which would otherwise be searched for each znode.
+    conditional_keys: BTreeSet<ZnodePath>,
+    dead_sessions: BTreeSet<SessionId>,
     /// Whether the earliest transactions have already been evicted.
     pub is_partial: bool,
 }
 
 impl Deletion {
+    fn new(newest: &Arc<TxnDeletions>) -> Deletion {
+        let (parts, conditional_keys, dead_sessions) = Default::default();
+        let mut deletion = Deletion { parts, conditional_keys, dead_sessions, is_partial: false };
+        deletion.push(newest);
+        deletion
+    }
+
+    /// Adds a transaction that is older than the others.
+    fn push(&mut self, part: &Arc<TxnDeletions>) {
+        self.conditional_keys.extend(part.details.conditional_keys.iter().cloned());
+        self.dead_sessions.extend(&part.details.dead_sessions);
+        self.parts.push(part.clone());
+    }
+
+    /// Returns whether `earlier` was too long before this deletion to be a part of it.
+    fn began_long_after(&self, earlier: &TxnDeletions) -> bool {
+        let first = self.parts.last();
+        first.is_none_or(|first| first.at.at_ms.saturating_sub(earlier.at.at_ms) > GROUP_GAP_MS_MAX)
+    }
+
     /// Returns the zxid of the newest transaction, which identifies the deletion. `parts` is
     /// ordered newest first.
     pub fn zxid(&self) -> u64 {
@@ -208,12 +232,12 @@ impl Deletion {
 
     /// Returns whether a conditional transaction created the deleted etcd key at `path`.
     pub fn is_conditional(&self, path: &ZnodePath) -> bool {
-        self.parts.iter().any(|part| part.details.conditional_keys.contains(path))
+        self.conditional_keys.contains(path)
     }
 
     /// Returns whether the providers of `session` were dead when its znodes were deleted.
     pub fn was_dead(&self, session: SessionId) -> bool {
-        self.parts.iter().any(|part| part.details.dead_sessions.contains(&session))
+        self.dead_sessions.contains(&session)
     }
 
     /// Yields the zxids of the deletion's transactions.
@@ -377,59 +401,88 @@ type DeletedBy<'a> = (&'a [AclId], SessionId);
 /// the leaves up, so an earlier transaction joins a deletion if it removed something under that
 /// deletion's paths.
 ///
-/// `last_evicted` is used to detect a deletion whose beginning is no longer remembered.
+/// Each deletion goes to `visit` as soon as it and all newer ones are complete, so a caller that
+/// only needs the latest ones does not pay for the rest. `last_evicted` is used to detect a
+/// deletion whose beginning is no longer remembered.
 fn group_deletions<'a>(
     parts: impl Iterator<Item = &'a Arc<TxnDeletions>>,
     last_evicted: Option<&'a Arc<TxnDeletions>>,
-) -> Vec<Deletion> {
-    let mut deletions: Vec<Deletion> = Vec::new();
-    // For each client, the index of the deletion being assembled, and its paths.
+    visit: &mut DeletionVisitor<'_>,
+) -> ControlFlow<()> {
+    // The deletions that have not been visited yet, and the number of those that have.
+    let mut pending: VecDeque<(DeletedBy<'_>, Deletion)> = VecDeque::new();
+    let mut visited = 0;
+    // For each client, the number of the deletion being assembled, and its paths.
     let mut open: HashMap<DeletedBy<'_>, (usize, HashSet<&str>)> = HashMap::new();
     let is_evicted =
         |part: &TxnDeletions| last_evicted.is_some_and(|evicted| evicted.at == part.at);
 
     for part in parts.chain(last_evicted) {
+        while let Some((client, newest)) = pending.front() {
+            if open.get(client).is_some_and(|(number, _)| *number == visited) {
+                if !newest.began_long_after(part) {
+                    break;
+                }
+                open.remove(client);
+            }
+            visited += 1;
+            pending.pop_front().map_or(ControlFlow::Continue(()), |(_, newest)| visit(newest))?;
+        }
+
         let client = (&part.authority[..], part.session);
         let top = ZnodePath::parse(part.common_root()).unwrap_or_else(|_| ZnodePath::root());
         let paths = part.znodes.iter().map(|znode| znode.path.as_str());
 
-        if let Some((index, group_paths)) = open.get_mut(&client)
-            && let Some(last) = deletions[*index].parts.last()
-            && last.at.at_ms.saturating_sub(part.at.at_ms) <= GROUP_GAP_MS_MAX
+        if let Some((number, group_paths)) = open.get_mut(&client)
+            && let (_, deletion) = &mut pending[*number - visited]
+            && !deletion.began_long_after(part)
             && top.self_and_ancestors().any(|path| group_paths.contains(path))
-            && part.can_continue_with(last)
+            && deletion.parts.last().is_some_and(|last| part.can_continue_with(last))
             // A single deletion never removes the same path twice.
             && !part.znodes.iter().any(|znode| group_paths.contains(znode.path.as_str()))
         {
             if is_evicted(part) {
-                deletions[*index].is_partial = true;
+                deletion.is_partial = true;
                 break;
             }
             group_paths.extend(paths);
-            deletions[*index].parts.push(part.clone());
+            deletion.push(part);
             continue;
         }
 
         if is_evicted(part) {
             break;
         }
-        open.insert(client, (deletions.len(), paths.collect()));
-        deletions.push(Deletion { parts: vec![part.clone()], is_partial: false });
+        open.insert(client, (visited + pending.len(), paths.collect()));
+        pending.push_back((client, Deletion::new(part)));
     }
-    deletions
+
+    pending.into_iter().try_for_each(|(_, deletion)| visit(deletion))
 }
 
+type DeletionVisitor<'a> = dyn FnMut(Deletion) -> ControlFlow<()> + 'a;
+
 impl Journal {
-    fn deletions(&self, now_ms: u64) -> (Vec<Deletion>, u64) {
+    fn visit_deletions(&self, now_ms: u64, visit: &mut DeletionVisitor<'_>) -> u64 {
         let records = self.records.lock();
         let parts: Vec<_> = records.deletions.latest_first().cloned().collect();
         let last_evicted = records.deletions.last_evicted.clone();
         let since = records.deletions.complete_since;
         drop(records);
 
+        let _ = group_deletions(parts.iter(), last_evicted.as_ref(), visit);
+
         let since_ms = since.map_or(now_ms, |since| since.at_ms);
-        let since_ms = since_ms.max(now_ms.saturating_sub(RETENTION_MS));
-        (group_deletions(parts.iter(), last_evicted.as_ref()), since_ms)
+        since_ms.max(now_ms.saturating_sub(RETENTION_MS))
+    }
+
+    fn deletions(&self, now_ms: u64) -> (Vec<Deletion>, u64) {
+        let mut deletions = Vec::new();
+        let since_ms = self.visit_deletions(now_ms, &mut |deletion| {
+            deletions.push(deletion);
+            ControlFlow::Continue(())
+        });
+        (deletions, since_ms)
     }
 }
 
@@ -447,9 +500,24 @@ impl NodeMonitoring<'_> {
         self.node.inner.applier.journal.deletions(self.node.wall_ms())
     }
 
+    /// Like [`NodeMonitoring::deletions_including_forgotten`], but passes each deletion to `visit`
+    /// until that breaks, and only returns the time.
+    pub fn visit_deletions(self, mut visit: impl FnMut(Deletion) -> ControlFlow<()>) -> u64 {
+        self.node.inner.applier.journal.visit_deletions(self.node.wall_ms(), &mut visit)
+    }
+
     /// Returns the deletion that the transaction `zxid` belongs to, if this node remembers it.
     pub fn deletion(self, zxid: u64) -> Option<Deletion> {
-        self.deletions().0.into_iter().find(|deletion| deletion.zxids().any(|other| other == zxid))
+        let mut found = None;
+        self.visit_deletions(|deletion| {
+            // Deletions are ordered by their last transaction.
+            if deletion.zxid() < zxid {
+                return ControlFlow::Break(());
+            }
+            found = Some(deletion).filter(|deletion| deletion.zxids().any(|other| other == zxid));
+            if found.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+        found.filter(|deletion| deletion.znodes().next().is_some())
     }
 }
 
@@ -534,6 +602,45 @@ mod tests {
         bed.delete("10.0.0.1", &["/app/token"]);
         bed.delete("10.0.0.1", &["/app/port", "/app"]);
         assert_eq!(bed.summaries(), [("/app".to_owned(), 2), ("/app/token".to_owned(), 1)]);
+    }
+
+    #[test]
+    fn the_latest_deletions_are_found_without_grouping_the_others() {
+        let (mut bed, _) = fixture();
+        for n in 0..100 {
+            put(&mut bed.tree, SessionId::NONE, &format!("/a/{n}"), "data");
+            bed.delete("10.0.0.1", &[&format!("/a/{n}")]);
+        }
+
+        let records = bed.journal.records.lock();
+        let mut examined = 0;
+        let parts = records.deletions.latest_first().inspect(|_| examined += 1);
+        let mut roots = Vec::new();
+        let flow = group_deletions(parts, None, &mut |deletion| {
+            roots.push(deletion.parts[0].common_root().to_owned());
+            if roots.len() == 2 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        });
+
+        assert!(flow.is_break());
+        assert_eq!(roots, ["/a/99", "/a/98"]);
+        assert!(examined < 5, "{examined} transactions");
+    }
+
+    #[test]
+    fn another_clients_deletions_do_not_split_a_deletion() {
+        let (mut bed, _) = fixture();
+        for at in ["/a/b", "/x/1", "/x/2", "/x/3"] {
+            put(&mut bed.tree, SessionId::NONE, at, "data");
+        }
+
+        bed.delete("10.0.0.1", &["/a/b"]);
+        bed.delete("10.0.0.2", &["/x/1"]);
+        bed.delete("10.0.0.2", &["/x/2"]);
+        bed.delete("10.0.0.1", &["/a"]);
+        bed.delete("10.0.0.2", &["/x/3"]);
+
+        let expected = [("/x/3", 1), ("/a", 2), ("/x/2", 1), ("/x/1", 1)];
+        assert_eq!(bed.summaries(), expected.map(|(root, count)| (root.to_owned(), count)));
     }
 
     #[test]

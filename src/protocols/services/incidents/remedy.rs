@@ -1,4 +1,5 @@
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -297,11 +298,19 @@ fn undoable_deletions(node: &Node, incident: &Incident) -> Vec<u64> {
         return Vec::new();
     }
 
-    let deletions = node.monitoring().deletions().0;
-    let relevant = deletions
-        .iter()
-        .filter(|candidate| candidate.zxids().any(|zxid| removed_at.contains(&zxid)));
-    relevant.map(|deletion| deletion.zxid()).collect()
+    let earliest = removed_at.iter().min();
+    let mut relevant = Vec::new();
+    node.monitoring().visit_deletions(|deletion| {
+        if earliest.is_some_and(|earliest| deletion.zxid() < *earliest) {
+            return ControlFlow::Break(());
+        }
+        let is_restorable = deletion.znodes().next().is_some();
+        if is_restorable && deletion.zxids().any(|zxid| removed_at.contains(&zxid)) {
+            relevant.push(deletion.zxid());
+        }
+        ControlFlow::Continue(())
+    });
+    relevant
 }
 
 /// Merges related actions into one. Returns `None` if there are none, or too many.
