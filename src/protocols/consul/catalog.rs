@@ -4,7 +4,7 @@
 //! A named node is a persistent znode. Its instances are ordinary registrations that need no
 //! heartbeats, and each has a [`NodeCopy`], which changes in the same transaction as the node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -32,7 +32,6 @@ struct TargetNode {
     name: String,
     path: ZnodePath,
     record: Option<CatalogNode>,
-    instances: Vec<ConsulRegistration>,
 }
 
 impl TargetNode {
@@ -56,12 +55,11 @@ impl TargetNode {
 
         let record = tree.catalog_node(&path);
         let name = record.as_ref().map_or(name, |record| record.name.clone());
-        let instances = registrations::on_node(request, &name).await;
-        Ok(TargetNode { name, path, record, instances })
+        Ok(TargetNode { name, path, record })
     }
 
-    fn instance(&self, id: &str) -> Option<&ConsulRegistration> {
-        self.instances.iter().find(|instance| instance.record.id == id)
+    async fn instance(&self, request: &ConsulRequest, id: &str) -> Option<ConsulRegistration> {
+        registrations::by_id_on_node(request, &self.name, id).await.into_iter().next()
     }
 }
 
@@ -85,7 +83,7 @@ pub(super) async fn register(
     }
 
     let node = definition.merge_node(target.record.clone()).map_err(invalid)?;
-    validate_checks(&definition, &target, &node)?;
+    validate_checks(&request, &definition, &target, &node).await?;
 
     // Try the later step first, so that a rejected request does not leave its instance behind.
     let service = definition.service.take();
@@ -94,7 +92,7 @@ pub(super) async fn register(
         change: &|existing| definition.merge_node(existing).map(Some),
         service_checks: &definition.service_checks,
     };
-    for op in update.plan(&request.server.node.local(), &target.instances)? {
+    for op in update.plan_locally(&request).await? {
         request.server.node.access().permit(SessionId::NONE, &request.caller.authority, &op)?;
     }
 
@@ -106,29 +104,34 @@ pub(super) async fn register(
 }
 
 /// Checks that every check belongs to the node or to exactly one of its instances.
-fn validate_checks(
+async fn validate_checks(
+    request: &ConsulRequest,
     definition: &CatalogDefinition,
     target: &TargetNode,
     node: &CatalogNode,
 ) -> Result<(), ConsulError> {
     let new_id = definition.service.as_ref().map(|new| &new.service.id);
 
-    // The service ID for each check ID, or `None` for the node's own checks.
-    let mut owners = BTreeMap::new();
-    for instance in &target.instances {
-        owners.extend(instance.own_checks().map(|check| (&check.id, Some(&instance.record.id))));
-    }
-
+    // Each check, with the service ID of its instance, or `None` for the node's own checks.
     let node_checks = node.checks.iter().map(|check| (check, None));
     let service_checks = definition.service_checks.iter().map(|(id, check)| (check, Some(id)));
-    for (check, owner) in node_checks.chain(service_checks) {
-        if let Some(id) = owner.filter(|id| owner != new_id && target.instance(id).is_none()) {
+    let checks: Vec<(&HealthCheck, Option<&String>)> = node_checks.chain(service_checks).collect();
+
+    let mut owners = BTreeMap::new();
+    for (check, owner) in checks {
+        if let Some(id) = owner
+            && owner != new_id
+            && target.instance(request, id).await.is_none()
+        {
             return Err(ConsulError::internal(format!(
                 "Missing service registration: check {:?} refers to the service ID {id:?}",
                 check.id
             )));
         }
-        if owners.insert(&check.id, owner).is_some_and(|previous| previous != owner) {
+
+        let stored = registrations::check_owners(request, &target.name, &check.id).await;
+        let stored = stored.last().map(|instance| Some(&instance.record.id));
+        if owners.insert(&check.id, owner).or(stored).is_some_and(|previous| previous != owner) {
             return Err(invalid(format!(
                 "the check ID {:?} is already in use elsewhere on this node",
                 check.id
@@ -145,8 +148,8 @@ async fn register_instance(
     node: &CatalogNode,
     update: &NodeUpdate<'_>,
 ) -> Result<(), ConsulError> {
-    let previous = update.target.instance(&instance.service.id);
-    if let Some(previous) = previous {
+    let previous = update.target.instance(request, &instance.service.id).await;
+    if let Some(previous) = &previous {
         permit(request, &previous.path, Right::Register)?;
         instance.service.checks = previous.own_checks().cloned().collect();
     }
@@ -160,7 +163,7 @@ async fn register_instance(
     update.put_service_checks(&mut instance.service).map_err(invalid)?;
     copy.update(node, &mut instance.service).map_err(invalid)?;
     instance.meta.insert(CONSUL_NODE_KEY.to_owned(), copy.encode());
-    store_instance(request, instance, previous).await
+    store_instance(request, instance, previous.as_ref()).await
 }
 
 /// Handles `PUT /v1/catalog/deregister`, which removes an instance, a check or a whole node. It
@@ -187,7 +190,7 @@ async fn remove_instance(
     target: &TargetNode,
     id: &str,
 ) -> Result<(), ConsulError> {
-    if let Some(instance) = target.instance(id) {
+    if let Some(instance) = target.instance(request, id).await {
         let paths = std::slice::from_ref(&instance.path);
         return Ok(services::remove(&request.server.node, &request.caller, paths).await?);
     }
@@ -208,8 +211,7 @@ async fn remove_check(
     target: &TargetNode,
     id: &str,
 ) -> Result<(), ConsulError> {
-    let has_check = |it: &&ConsulRegistration| it.own_checks().any(|check| check.id == id);
-    if let Some(instance) = target.instances.iter().find(has_check) {
+    if let Some(instance) = registrations::check_owners(request, &target.name, id).await.first() {
         let remove = |record: &mut CheckedService| record.checks.retain(|check| check.id != id);
         let node = &request.server.node;
         services::change_checks(node, &request.caller, &instance.path, remove).await?;
@@ -228,7 +230,7 @@ async fn remove_check(
 /// still sees the node after a failure can repeat the request.
 async fn remove_node(request: &ConsulRequest, target: &TargetNode) -> Result<(), ConsulError> {
     let node = &request.server.node;
-    let paths: Vec<ZnodePath> = target.instances.iter().map(|it| it.path.clone()).collect();
+    let paths = Vec::from_iter(registrations::on_node(request, &target.name).await);
     for path in &paths {
         permit(request, path, Right::Register)?;
     }
@@ -267,19 +269,54 @@ impl NodeUpdate<'_> {
         let catch_up = NodeUpdate { target: self.target, change: &Ok, service_checks: &[] };
 
         for update in [self, &catch_up] {
-            let instances = registrations::on_node(request, &self.target.name).await;
-            if update.plan(&node.local(), &instances)?.is_empty() {
+            let planned_at = node.local();
+            let affected = update.affected_instances(request, &planned_at).await?;
+            if update.plan(&planned_at, &affected)?.is_empty() {
                 break;
             }
 
-            let plan = |tree: &Tree| update.plan(tree, &instances);
+            // If another request changes the record first, any instance may be affected.
+            let all = registrations::on_node(request, &self.target.name).await;
+            let record = planned_at.catalog_node(&self.target.path);
+            drop(planned_at);
+            let plan = |tree: &Tree| {
+                let is_unchanged = tree.catalog_node(&self.target.path) == record;
+                update.plan(tree, if is_unchanged { &affected } else { &all })
+            };
             write::change(node, &request.caller.for_next_request(), plan).await?;
         }
         Ok(())
     }
 
+    /// Returns the ops that the update needs in this node's latest state.
+    async fn plan_locally(&self, request: &ConsulRequest) -> Result<Vec<Op>, ServiceError> {
+        let tree = request.server.node.local();
+        let affected = self.affected_instances(request, &tree).await?;
+        self.plan(&tree, &affected)
+    }
+
+    /// Returns the instances that the update may change. Clients repeat their registrations all the
+    /// time, so the node's other instances must not be read.
+    async fn affected_instances(
+        &self,
+        request: &ConsulRequest,
+        tree: &Tree,
+    ) -> Result<BTreeSet<ZnodePath>, ServiceError> {
+        let node = (self.change)(tree.catalog_node(&self.target.path));
+        let Some(node) = node.map_err(ServiceError::bad_arguments)? else {
+            return Ok(BTreeSet::new());
+        };
+
+        let mut paths = registrations::outdated_on_node(request, &self.target.name, &node).await;
+        for (id, _) in self.service_checks {
+            let instances = registrations::by_id_on_node(request, &self.target.name, id).await;
+            paths.extend(instances.into_iter().map(|instance| instance.path));
+        }
+        Ok(paths)
+    }
+
     /// Returns the ops that write the record and those of `instances` that change with it.
-    fn plan(&self, tree: &Tree, instances: &[ConsulRegistration]) -> Result<Vec<Op>, ServiceError> {
+    fn plan(&self, tree: &Tree, instances: &BTreeSet<ZnodePath>) -> Result<Vec<Op>, ServiceError> {
         let path = &self.target.path;
         let existing = tree.catalog_node(path);
         let node = (self.change)(existing.clone()).map_err(ServiceError::bad_arguments)?;
@@ -294,7 +331,7 @@ impl NodeUpdate<'_> {
         }
 
         for instance in instances {
-            let op = self.plan_instance(tree, &instance.path, &node);
+            let op = self.plan_instance(tree, instance, &node);
             ops.extend(op.map_err(ServiceError::bad_arguments)?);
         }
         Ok(ops)

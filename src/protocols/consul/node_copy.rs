@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use roost_core::registry::{CONSUL_NODE_KEY, CatalogNode, CheckedService};
+use roost_core::registry::{CONSUL_NODE_KEY, CatalogNode, CheckedService, HealthCheck};
+use roost_core::types::hash;
 
 use super::catalog_definition::put_check;
 
@@ -39,6 +40,19 @@ impl NodeCopy {
         serde_json::to_string(self).expect("strings always encode")
     }
 
+    /// Returns a hash of this copy and of the node's checks in `service`. It differs from
+    /// [`NodeCopy::fingerprint_for`] a node if [`NodeCopy::update`] has something to change.
+    pub(super) fn fingerprint(&self, service: &CheckedService) -> u64 {
+        let checks = service.checks.get(..self.check_ids.len()).unwrap_or_default();
+        hash_copy(&self.node, &self.check_ids, checks)
+    }
+
+    /// Returns the fingerprint of the copies that are up to date with `node`.
+    pub(super) fn fingerprint_for(node: &CatalogNode) -> u64 {
+        let check_ids: Vec<String> = node.checks.iter().map(|check| check.id.clone()).collect();
+        hash_copy(&CatalogNode { checks: Vec::new(), ..node.clone() }, &check_ids, &node.checks)
+    }
+
     /// Brings this copy, and the node's checks in `service`, up to date with `node`.
     pub(super) fn update(
         &mut self,
@@ -57,4 +71,8 @@ impl NodeCopy {
         self.node = CatalogNode { checks: Vec::new(), ..node.clone() };
         Ok(())
     }
+}
+
+fn hash_copy(node: &CatalogNode, check_ids: &[String], checks: &[HealthCheck]) -> u64 {
+    hash(&(node, check_ids, checks))
 }

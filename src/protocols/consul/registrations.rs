@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use roost_cluster::node::Consistency;
 use roost_core::access::Right;
 use roost_core::identity::superuser;
-use roost_core::registry::{CONSUL_NODE_KEY, CheckedService, HealthCheck, Protocol};
+use roost_core::registry::{CONSUL_NODE_KEY, CatalogNode, CheckedService, HealthCheck, Protocol};
 use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, Zxid, bare_host};
 
@@ -87,8 +88,11 @@ pub(super) enum IdKind {
 /// Something by which registrations are looked up.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RegistrationKey {
-    /// A node name.
-    Node(String),
+    /// A node name, and the [fingerprint](NodeCopy::fingerprint) of the instance's copy of that
+    /// node. Only instances that were registered through the catalog have a copy.
+    Node(String, Option<u64>),
+    /// The ID of a check that belongs to the instance itself, and the name of its node.
+    OwnCheckOnNode(String, String),
     /// A service or check ID, on any node.
     Id(IdKind, String),
     /// A service or check ID, and the name of its node.
@@ -118,7 +122,20 @@ impl Projection for Registrations {
         // An instance in the catalog has no application that could send requests from elsewhere.
         let is_from_agent = !registered.instance.metadata.contains_key(CONSUL_NODE_KEY);
 
-        let mut keys = vec![RegistrationKey::Node(node.clone())];
+        // Compare the checks as they are stored, not as the instance's health makes them appear.
+        let metadata = &registered.instance.metadata;
+        let copy = NodeCopy::from_metadata(metadata);
+        let fingerprint = copy
+            .as_ref()
+            .and_then(|copy| Some(copy.fingerprint(&CheckedService::from_metadata(metadata)?)));
+        let mut keys = vec![RegistrationKey::Node(node.clone(), fingerprint)];
+
+        let node_checks = copy.map(|copy| copy.check_ids).unwrap_or_default();
+        let own_checks = checks.iter().filter(|check| !node_checks.contains(&check.id));
+        keys.extend(
+            own_checks.map(|check| RegistrationKey::OwnCheckOnNode(check.id.clone(), node.clone())),
+        );
+
         let check_ids = checks.iter().map(|check| (IdKind::Check, &check.id));
         for (kind, id) in check_ids.chain([(IdKind::Service, id)]) {
             keys.push(RegistrationKey::IdOnNode(kind, id.clone(), node.clone()));
@@ -176,9 +193,63 @@ async fn lookup(
         .collect()
 }
 
-/// Returns all registrations on the node `name`, regardless of the caller's permissions.
-pub(super) async fn on_node(request: &ConsulRequest, name: &str) -> Vec<ConsulRegistration> {
-    lookup(request, &RegistrationKey::Node(name.to_owned()), usize::MAX, |_| true).await
+/// Returns the registrations with the service ID `id` on the node `name`. Like the other lookups by
+/// node, this ignores the caller's permissions.
+pub(super) async fn by_id_on_node(
+    request: &ConsulRequest,
+    name: &str,
+    id: &str,
+) -> Vec<ConsulRegistration> {
+    let key = RegistrationKey::IdOnNode(IdKind::Service, id.to_owned(), name.to_owned());
+    lookup(request, &key, usize::MAX, |_| true).await
+}
+
+/// Returns the registrations on the node `name` that have their own check with the ID `id`.
+pub(super) async fn check_owners(
+    request: &ConsulRequest,
+    name: &str,
+    id: &str,
+) -> Vec<ConsulRegistration> {
+    let key = RegistrationKey::OwnCheckOnNode(id.to_owned(), name.to_owned());
+    lookup(request, &key, usize::MAX, |_| true).await
+}
+
+/// Returns the paths of all registrations on the node `name`.
+pub(super) async fn on_node(request: &ConsulRequest, name: &str) -> BTreeSet<ZnodePath> {
+    with_fingerprints(request, name, [None..=Some(u64::MAX)]).await
+}
+
+/// Returns the paths of the registrations on the node `name` whose copy differs from `node`.
+pub(super) async fn outdated_on_node(
+    request: &ConsulRequest,
+    name: &str,
+    node: &CatalogNode,
+) -> BTreeSet<ZnodePath> {
+    let current = NodeCopy::fingerprint_for(node);
+    let below = current.checked_sub(1).map(|last| Some(0)..=Some(last));
+    let above = current.checked_add(1).map(|first| Some(first)..=Some(u64::MAX));
+    with_fingerprints(request, name, below.into_iter().chain(above)).await
+}
+
+async fn with_fingerprints(
+    request: &ConsulRequest,
+    name: &str,
+    ranges: impl IntoIterator<Item = RangeInclusive<Option<u64>>>,
+) -> BTreeSet<ZnodePath> {
+    let index = request.server.registrations.all(&[superuser()], "").await;
+    let tree = request.server.node.local();
+
+    let mut paths = BTreeSet::new();
+    for range in ranges {
+        let [first, last] = [range.start(), range.end()]
+            .map(|fingerprint| RegistrationKey::Node(name.to_owned(), *fingerprint));
+        let entries = index.projection.0.range((first, ZnodePath::root())..);
+        paths.extend(entries.take_while(|(key, _)| *key <= last).map(|(_, path)| path.clone()));
+    }
+
+    // Anyone can write a znode that looks like a registration.
+    paths.retain(|path| tree.own_session(path.as_str()).is_some());
+    paths
 }
 
 /// Finds the registration with `id` on the caller's host that the caller may modify. Other callers

@@ -128,8 +128,12 @@ async fn require_instance(
         checks => checks.iter().any(|check| check.id == id),
     };
 
-    let mut instances = registrations::on_node(request, node).await.into_iter();
-    let mut found = instances.find(|it| has_check(it) && it.is_modifiable_by(request));
+    let mut candidates = registrations::check_owners(request, node, id).await;
+    if let Some(service_id) = id.strip_prefix("service:") {
+        candidates.extend(registrations::by_id_on_node(request, node, service_id).await);
+    }
+
+    let mut found = candidates.into_iter().find(|it| has_check(it) && it.is_modifiable_by(request));
     if found.is_none() && node == request.node_name {
         found = registrations::find_behind_nat(request, IdKind::Check, id).await.ok();
     }

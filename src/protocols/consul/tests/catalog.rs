@@ -1,5 +1,7 @@
 //! Nodes, registrations through the catalog, sessions with checks, and clients behind NAT.
 
+use roost_core::tree::looked_up;
+
 use super::*;
 
 const REGISTER: &str = "/v1/catalog/register";
@@ -40,6 +42,42 @@ async fn the_catalog_knows_the_callers_own_node() {
     assert_eq!(bed.column("/v1/catalog/nodes", "/Node").await, json!([HOST]));
     let other = bed.send(OTHER_HOST, "GET /v1/catalog/nodes", "").await.json();
     assert_eq!(other[0]["Node"], OTHER_HOST);
+    bed.node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_repeated_registration_does_not_read_the_other_instances_of_its_node() {
+    let node = Box::pin(Node::with_commit_time(Tree::new(), None, Arc::new(Duration::default)));
+    let bed = TestBed::from_node(node.await);
+    let pod = |number: usize, node_status: &str| {
+        json!({
+            "Node": "k8s-sync", "Address": "192.0.2.1",
+            "Service": {"ID": format!("pod-{number}"), "Service": "web", "Port": number + 1},
+            "Checks": [
+                {"Name": "node", "Status": node_status},
+                {"CheckID": format!("ready-{number}"), "ServiceID": format!("pod-{number}")},
+            ],
+        })
+    };
+
+    let mut costs = Vec::new();
+    for numbers in [0..5, 5..50] {
+        for number in numbers {
+            bed.put_ok(REGISTER, pod(number, "passing")).await;
+        }
+        // Let the background tasks catch up. The clock is paused.
+        tokio::time::sleep(Duration::from_millis(1_234)).await;
+
+        let before = looked_up::total();
+        bed.put_ok(REGISTER, pod(0, "passing")).await;
+        costs.push(looked_up::total() - before);
+    }
+    assert!(costs[1] < costs[0] + 45, "{costs:?} lookups");
+
+    // A change to the node still reaches all of its instances.
+    bed.put_ok(REGISTER, pod(0, "warning")).await;
+    let statuses = bed.column("/v1/health/service/web", "/Checks/0/Status").await;
+    assert_eq!(statuses, json!(vec!["warning"; 50]));
     bed.node.stop().await;
 }
 
