@@ -521,6 +521,9 @@ pub const GRPC_MESSAGES_BYTES_MAX: usize = 64 << 20;
 /// Maximum memory for the cached responses that the clients of one protocol share, in bytes.
 /// Responses that do not fit are rebuilt for each request.
 pub const ANSWERS_BYTES_MAX: usize = 64 << 20;
+/// Maximum memory for the parsed labels that one pass over a service holds, in bytes. The labels of
+/// further registrations are dropped, and parsed again one at a time when they are needed.
+pub const PARSED_LABELS_BYTES_MAX: usize = 4 << 20;
 /// Number of client groups per namespace for which a protocol can always keep a service
 /// subscription. All clients in a group have the same view.
 pub const CLIENT_GROUPS_MIN: usize = 16;

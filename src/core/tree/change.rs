@@ -160,6 +160,7 @@ impl Tree {
         self.on_quota_change(path);
         self.on_policy_change(path);
         self.on_access_change(path);
+        self.record_indirect_change(path);
         self.update_service_index(path, before, after);
         self.update_consul_index(path, before, after);
         self.keys.candidates.update(path, before, after);

@@ -190,6 +190,8 @@ pub struct Tree {
     /// Derived from the znodes in service lists.
     services: Services,
     record_counts: RecordCounts,
+    /// See [`Tree::last_indirect_change`]. Replicas may differ in this field.
+    last_indirect_change: Zxid,
     /// The znodes with much data or many children.
     large: OrdSet<ZnodePath>,
     keys: KeyIndex,
@@ -288,6 +290,7 @@ impl Tree {
             providers: PathTable::default(),
             services: Services::default(),
             record_counts: RecordCounts::default(),
+            last_indirect_change: Zxid(0),
             large: OrdSet::new(),
             keys: KeyIndex::default(),
             consul: ConsulIndex::default(),

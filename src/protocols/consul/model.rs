@@ -14,7 +14,7 @@ use roost_core::types::{Zxid, map_of};
 
 use super::definition::WEIGHT_SCALE;
 use super::node_copy::NodeCopy;
-use crate::services::Registered;
+use crate::services::{PackedLabels, Registered};
 
 /// A health check as Consul clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -67,7 +67,7 @@ pub(super) struct ConsulInstance {
     pub(super) address: String,
     pub(super) port: u16,
     pub(super) tags: Vec<String>,
-    pub(super) meta: BTreeMap<String, String>,
+    pub(super) meta: PackedLabels,
     pub(super) tagged_addresses: BTreeMap<String, (String, u16)>,
     /// The weight on roost's scale.
     pub(super) weight: u32,
@@ -118,7 +118,7 @@ impl CatalogEntry {
             address: instance.host.clone(),
             port: instance.port,
             tags: CheckedService::instance_tags(instance),
-            meta: record.client_metadata(&instance.metadata),
+            meta: PackedLabels::new(&record.client_metadata(&instance.metadata)),
             node: if record.node.is_empty() { instance.host.clone() } else { record.node },
             named_node: node_copy.map(|copy| Box::new(copy.node)),
             tagged_addresses: record.tagged_addresses,
@@ -421,7 +421,7 @@ mod tests {
             address: "10.0.0.7".to_owned(),
             port: 8080,
             tags: vec!["v1".to_owned()],
-            meta: BTreeMap::from([("zone".to_owned(), "a".to_owned())]),
+            meta: PackedLabels::new(&BTreeMap::from([("zone".to_owned(), "a".to_owned())])),
             weights: ConsulWeights { passing: 1, warning: 1 },
             ..ConsulInstance::default()
         };

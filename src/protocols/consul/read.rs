@@ -95,9 +95,10 @@ pub(super) fn render_instances(
     instances: &[Arc<CatalogEntry>],
     render: Renderer,
     datacenter: &str,
-) -> (u64, Value) {
+) -> (u64, String) {
     let mut hasher = DefaultHasher::new();
-    let mut body = Vec::new();
+    // Encode each element at once, because a `Value` takes many times as much memory as its text.
+    let mut body = String::from("[");
     let unit = weight_unit(instances);
 
     for entry in instances.iter().filter(|entry| is_selected(options, entry)) {
@@ -111,10 +112,16 @@ pub(super) fn render_instances(
         if !values.is_empty() {
             (&entry.instance, &entry.checks, values.len()).hash(&mut hasher);
         }
-        body.extend(values);
+
+        for value in values {
+            if body.len() > 1 {
+                body.push(',');
+            }
+            body.push_str(&value.to_string());
+        }
     }
 
-    (hasher.finish(), Value::Array(body))
+    (hasher.finish(), body + "]")
 }
 
 /// Returns whether `entry` passes `?passing`, `?tag` and `?node-meta`.

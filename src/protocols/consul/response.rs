@@ -144,15 +144,14 @@ impl QueryMeta {
 }
 
 impl IndexedBody {
-    /// Serializes `body`, and compresses it if the client accepts gzip. `content_hash` defaults to
-    /// the hash of the serialized text.
+    /// Compresses the JSON `text` if the client accepts gzip. `content_hash` defaults to the hash
+    /// of the text.
     pub(super) fn new(
         index: u64,
         content_hash: Option<u64>,
-        body: &Value,
+        text: String,
         accepts_gzip: bool,
     ) -> IndexedBody {
-        let text = body.to_string();
         let content_hash = content_hash.unwrap_or_else(|| hash(&text));
         IndexedBody { index, content_hash, body: EncodedBody::new(text, accepts_gzip) }
     }
@@ -195,7 +194,7 @@ mod tests {
 
     #[test]
     fn index_is_never_zero() {
-        let body = IndexedBody::new(0, None, &Value::Null, true);
+        let body = IndexedBody::new(0, None, "null".to_owned(), true);
         let meta = QueryMeta { has_leader: true, age_ms: 3, consistency: "leader" };
         let headers = body.to_response(meta).headers().clone();
 

@@ -300,7 +300,7 @@ async fn read_services(
     let build = || {
         let (content, body) =
             render_instances(&request.options, &instances, render, &request.datacenter);
-        IndexedBody::new(index, Some(content), &body, request.accepts_gzip)
+        IndexedBody::new(index, Some(content), body, request.accepts_gzip)
     };
     Ok(request.server.response_cache.build(key, instances.len(), build).await)
 }
@@ -340,7 +340,7 @@ pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
             Err((build_json, count)) => {
                 let build = || {
                     let (content, body) = build_json();
-                    IndexedBody::new(index, content, &body, request.accepts_gzip)
+                    IndexedBody::new(index, content, body.to_string(), request.accepts_gzip)
                 };
                 request.server.response_cache.build(key, count, build).await
             }
@@ -423,7 +423,7 @@ mod tests {
     use super::*;
 
     fn body(index: u64, content: u64) -> IndexedBody {
-        IndexedBody::new(index, Some(content), &Value::Null, false)
+        IndexedBody::new(index, Some(content), Value::Null.to_string(), false)
     }
 
     #[test]

@@ -170,7 +170,7 @@ struct Inner {
     backups: Arc<Semaphore>,
     overviews: OverviewCache,
     restart_verdict: tokio::sync::Mutex<cluster::RestartVerdict>,
-    /// Encoded instance lists, shared by the streams that send them.
+    /// Encoded instance lists, shared by the reads and the streams that send them.
     lists: ResponseCache<Bytes>,
 }
 

@@ -34,6 +34,7 @@ mod greeting;
 pub(crate) mod grpc;
 mod handler;
 mod http2;
+mod joined_body;
 mod node;
 mod pacing;
 mod parameters;
@@ -55,6 +56,7 @@ pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read
 pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
+pub(crate) use joined_body::joined_body;
 pub(crate) use node::{
     build_response, check_readiness, client_network, reserve_response_memory, wait_for_failover,
     with_limits,

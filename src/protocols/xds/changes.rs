@@ -11,7 +11,7 @@ use super::constants::ResourceSet;
 use super::endpoints::{AssignmentCache, EndpointInstance};
 use super::limits::{XDS_CHANGES_MAX, XDS_CLUSTER_NAMES_BYTES_MAX, XDS_CLUSTERS_MAX};
 use super::resources::ResourceKind;
-use crate::services::{Projection, Registered};
+use crate::services::{PackedLabels, Projection, Registered};
 
 /// The projection of all services to xDS resources.
 pub(super) struct XdsProjection {
@@ -94,7 +94,7 @@ impl Projection for XdsProjection {
             weight: instance.weight,
             status: instance.status.clone(),
             health: registered.health.0,
-            metadata: instance.metadata.clone(),
+            metadata: PackedLabels::new(&instance.metadata),
             site: instance.site.clone().unwrap_or_default(),
         }
     }

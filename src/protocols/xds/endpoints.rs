@@ -23,6 +23,7 @@ use super::messages::{
     LocalityLbEndpoints, Percentage, Policy, SocketAddress, Struct, Value,
 };
 use super::resources::{ResourceKind, any};
+use crate::services::PackedLabels;
 
 /// The metadata key for an instance's zone.
 const ZONE: &str = "zone";
@@ -39,7 +40,7 @@ pub(super) struct EndpointInstance {
     pub(super) weight: u32,
     pub(super) status: String,
     pub(super) health: Health,
-    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) metadata: PackedLabels,
     /// The site of a failover instance. Empty for a local instance.
     pub(super) site: String,
 }
@@ -141,7 +142,7 @@ fn build_assignment(
         }
 
         let weight = u32::try_from(u64::from(instance.weight) / divisor).unwrap_or(u32::MAX).max(1);
-        let zone = instance.metadata.get(ZONE).map_or("", String::as_str);
+        let zone = instance.metadata.get(ZONE).unwrap_or_default();
         let locality =
             localities.entry((instance.site.as_str(), zone, instance.weight)).or_default();
         *locality.load_balancing_weight.get_or_insert_default() += weight;
@@ -171,18 +172,18 @@ fn build_assignment(
     (ClusterLoadAssignment { endpoints: localities.collect(), ..assignment }, omitted)
 }
 
-/// Returns an instance's metadata for Envoy, or `None` if it has none.
-fn endpoint_metadata(instance: &EndpointInstance) -> Option<EndpointMetadata> {
+/// Encodes an instance's metadata for Envoy. Returns `None` if it has none.
+fn endpoint_metadata(instance: &EndpointInstance) -> Option<Bytes> {
     let labels = instance.metadata.iter().filter(|(key, _)| !is_protocol_specific_key(key));
     let fields =
-        labels.map(|(key, value)| (key.clone(), Value { string_value: Some(value.clone()) }));
+        labels.map(|(key, value)| (key.to_owned(), Value { string_value: Some(value.to_owned()) }));
     let fields: BTreeMap<String, Value> = map_of(fields);
     if fields.is_empty() {
         return None;
     }
 
     let filter_metadata = map_of([(LOAD_BALANCER.to_owned(), Struct { fields })]);
-    Some(EndpointMetadata { filter_metadata })
+    Some(EndpointMetadata { filter_metadata }.encode_to_vec().into())
 }
 
 /// Returns an assignment without endpoints. With a `denial`, it also drops all calls, so that they
@@ -209,7 +210,7 @@ mod tests {
     ) -> Arc<EndpointInstance> {
         let host = host.to_owned();
         let status = status.to_owned();
-        let metadata = BTreeMap::from([(ZONE.to_owned(), zone.to_owned())]);
+        let metadata = PackedLabels::new(&BTreeMap::from([(ZONE.to_owned(), zone.to_owned())]));
         Arc::new(EndpointInstance {
             host,
             port: 80,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use prost::Message;
 use prost::bytes::Bytes;
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 /// `envoy.service.discovery.v3.DiscoveryRequest`, the state-of-the-world request, in which the
 /// client repeats all its subscriptions.
@@ -291,11 +291,17 @@ pub(super) struct LbEndpoint {
     /// `envoy.config.core.v3.HealthStatus`
     #[prost(int32, tag = "2")]
     pub(super) health_status: i32,
-    #[prost(message, optional, tag = "3")]
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) metadata: Option<EndpointMetadata>,
+    /// An encoded [`EndpointMetadata`], which takes a fraction of the memory of a decoded one.
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    #[serde(skip_serializing_if = "Option::is_none", serialize_with = "decoded_metadata")]
+    pub(super) metadata: Option<Bytes>,
     #[prost(message, optional, tag = "4")]
     pub(super) load_balancing_weight: Option<u32>,
+}
+
+fn decoded_metadata<S: Serializer>(encoded: &Option<Bytes>, json: S) -> Result<S::Ok, S::Error> {
+    let metadata = EndpointMetadata::decode(encoded.as_deref().unwrap_or_default());
+    metadata.map_err(serde::ser::Error::custom)?.serialize(json)
 }
 
 /// `envoy.config.core.v3.Metadata`

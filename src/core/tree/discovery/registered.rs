@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
 use crate::system::{
-    BACKUP, Effect, EffectRecord, InstanceJson, LastBackup, Patched, set_at_pointer,
+    BACKUP, EFFECTS, Effect, EffectRecord, InstanceJson, LINKS, LastBackup, Patched, set_at_pointer,
 };
 use crate::tree::{Tree, legacy};
-use crate::types::{Data, Feature, Op, SessionId, ZnodePath};
+use crate::types::{Data, Feature, Op, SessionId, ZnodePath, Zxid};
 
 impl Tree {
     /// Returns the record of the cluster's last backup, if there is one.
@@ -26,6 +26,20 @@ impl Tree {
     /// Returns the changes that overrides and drains have made to the registration at `path`.
     pub fn patched(&self, path: &ZnodePath) -> Patched {
         self.effect_record(path).map(|record| record.patched).unwrap_or_default()
+    }
+
+    /// Returns the zxid of the last change that can alter how a service looks without advancing the
+    /// revision of its lists: a change to permissions, to an effect record or to a site's link.
+    /// Loading a snapshot counts as such a change, so the result is only meaningful on this node.
+    pub fn last_indirect_change(&self) -> Zxid {
+        self.last_indirect_change.max(self.last_permission_change())
+    }
+
+    /// Keeps [`Tree::last_indirect_change`] up to date after the znode at `path` has changed.
+    pub(in crate::tree) fn record_indirect_change(&mut self, path: &ZnodePath) {
+        if path.as_str().starts_with(EFFECTS) || path.as_str().starts_with(LINKS) {
+            self.last_indirect_change = self.zxid;
+        }
     }
 
     /// Returns whether any effect records exist.

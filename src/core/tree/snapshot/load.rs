@@ -220,6 +220,7 @@ impl Loader {
         tree.services = tree.scan_services();
         tree.rebuild_key_index();
         tree.rebuild_consul_index();
+        tree.last_indirect_change = tree.zxid;
         Ok(tree)
     }
 

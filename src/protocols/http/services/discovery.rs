@@ -93,17 +93,17 @@ pub(crate) async fn prometheus_targets(
     let selections = selections.collect::<Result<Vec<Selection>, ServiceError>>()?;
     let bytes = view::estimate_large_response_bytes(&view.tree, &selections);
     long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
-        // Encode one service at a time, because the JSON takes less memory than the parsed
+        // Encode one instance at a time, because the JSON takes less memory than the parsed
         // instances.
         let mut text = vec![b'['];
         for selection in selections {
             let service = selection.service.clone();
-            for instance in list_instances(&server, tree, selection, false, &caller)? {
+            visit_instances(&server, tree, selection, false, &caller, |instance| {
                 if text.len() > 1 {
                     text.push(b',');
                 }
                 append_json(&mut text, &target_group(&service, &instance));
-            }
+            })?;
         }
         text.push(b']');
         Ok(answer::bytes_at(answer::JSON, tree.zxid(), text))
@@ -135,8 +135,13 @@ pub(crate) async fn nginx_upstream(
     let bytes = view::estimate_large_response_bytes(&view.tree, slice::from_ref(&selection));
     let name = name.to_owned();
     long_read(server.node().clone(), caller.client_network(), view, Some(bytes), move |tree| {
-        let text =
-            render_upstream(&name, &list_instances(&server, tree, selection, true, &caller)?);
+        let mut instances = Vec::new();
+        visit_instances(&server, tree, selection, true, &caller, |(id, health, instance)| {
+            // nginx has no use for the labels, which take most of an instance's memory.
+            instances.push((id, health, Instance { metadata: BTreeMap::new(), ..instance }));
+        })?;
+
+        let text = render_upstream(&name, &instances);
         let content_type = HeaderValue::from_static("text/plain; charset=utf-8");
         Ok(answer::bytes_at(content_type, tree.zxid(), text))
     })
@@ -161,32 +166,35 @@ fn select_service(namespace: &str, service: &str) -> Result<Selection, ServiceEr
 /// An instance with its ID and health.
 type NamedInstance = (String, Health, Instance);
 
-/// Returns a service's instances in all layouts, sorted by ID. Instances that lost their address to
-/// another session are omitted.
+/// Calls `visit` with a service's instances in all layouts, sorted by ID. Instances that lost their
+/// address to another session are omitted.
 ///
-/// A service that does not exist yields an empty list, because the tools would interpret an error
-/// as a failure of the registry.
-fn list_instances(
+/// A service that does not exist counts as empty, because the tools would interpret an error as a
+/// failure of the registry.
+fn visit_instances(
     server: &HttpServer,
     tree: &Tree,
     selection: Selection,
     healthy_only: bool,
     caller: &Caller,
-) -> Result<Vec<NamedInstance>, ServiceError> {
+    mut visit: impl FnMut(NamedInstance),
+) -> Result<(), ServiceError> {
     view::authorize(server.node(), caller, tree, &selection, Right::Read)?;
-    let mut instances = match ServiceView::new(tree, &caller.authority, selection) {
-        Ok(service) => service.instances(),
-        Err(err) if err.has_code(Code::NoNode) => return Ok(Vec::new()),
+    let service = match ServiceView::new(tree, &caller.authority, selection) {
+        Ok(service) => service,
+        Err(err) if err.has_code(Code::NoNode) => return Ok(()),
         Err(err) => return Err(err),
     };
 
+    let mut instances = service.instances();
     if healthy_only {
         instances.retain_healthy();
     }
-    let found = instances.all.into_iter();
-    Ok(found
-        .map(|(main, _)| (main.path.name().to_owned(), main.reported_health(), main.instance))
-        .collect())
+    for (main, _) in instances.all {
+        let main = service.with_labels(main);
+        visit((main.path.name().to_owned(), main.reported_health(), main.instance));
+    }
+    Ok(())
 }
 
 /// Returns an instance's `host:port`. Fails with the reason if other tools could not use it.

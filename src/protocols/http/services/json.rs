@@ -11,10 +11,11 @@ use roost_core::move_optional_fields;
 use roost_core::registry::{Category, CheckedService, Health, Instance};
 use roost_core::types::{ClusterMode, Stat, ZnodePath, Zxid, map_of};
 
+use super::lazy_array::LazyArray;
 use crate::services::Registered;
 use crate::services::discovery::delta::{Delta, RecentChanges};
 use crate::services::discovery::view::ListEntry;
-use crate::services::discovery::{Selection, ServiceView};
+use crate::services::discovery::{LabelBudget, Selection, ServiceView};
 
 #[derive(Debug, Default, Serialize, ToSchema)]
 #[schema(as = Service)]
@@ -24,9 +25,11 @@ pub(crate) struct ServiceBody<'a> {
     /// The service's namespace. Empty for the default namespace.
     namespace: &'a str,
     /// The service's instances, sorted by ID.
-    providers: Vec<Provider>,
+    #[schema(value_type = Vec<Provider>)]
+    providers: LazyArray<'a, Provider>,
     /// The service's consumers, sorted by list and ID.
-    consumers: Vec<ConsumerBody<'a>>,
+    #[schema(value_type = Vec<ConsumerBody<'a>>)]
+    consumers: LazyArray<'a, ConsumerBody<'a>>,
     /// Registrations that are hidden because another session registered the same address later.
     conflicts: Vec<Conflict<'a>>,
     /// Instances whose processes are dead, and that consumers therefore no longer call. Their
@@ -201,7 +204,13 @@ pub(crate) fn service_body<'a>(
         found.retain_healthy();
     }
 
-    let with_origins = |(main, others): (Registered<'a>, Vec<Registered<'a>>)| {
+    let sites: BTreeSet<&String> =
+        found.all.iter().filter_map(|(main, _)| main.instance.site.as_ref()).collect();
+    let freshness = |site: &String| Some((site.clone(), service.freshness(site)?));
+    let sites = map_of(sites.into_iter().filter_map(freshness));
+
+    let with_origins = move |(main, others): (Registered<'a>, Vec<Registered<'a>>)| {
+        let main = service.with_labels(main);
         let declared = service.declared_values(&main);
         let mut body = to_provider(main.path, &main.stat, main.health, main.instance);
         body.declared = declared;
@@ -212,16 +221,13 @@ pub(crate) fn service_body<'a>(
     let conflicts = found.conflicts.into_iter();
     let (revision, sign) = service.revision_and_checksum(true);
     let mut body = ServiceBody {
-        providers: found.all.into_iter().map(with_origins).collect(),
+        providers: LazyArray::new(found.all.into_iter().map(with_origins)),
+        sites,
         conflicts: conflicts.map(|(loser, winner)| Conflict::new(loser, winner)).collect(),
         revision: revision.0,
         sign: format_checksum(sign),
         ..ServiceBody::empty(&service.selection, zxid)
     };
-
-    let sites: BTreeSet<String> = body.providers.iter().filter_map(|it| it.site.clone()).collect();
-    let freshness = |site: String| service.freshness(&site).map(|freshness| (site, freshness));
-    body.sites = map_of(sites.into_iter().filter_map(freshness));
 
     let unparsable = found.unparsable.into_iter();
     body.unparsable =
@@ -229,22 +235,33 @@ pub(crate) fn service_body<'a>(
     body.gone =
         service.dead_entries().map(|(entry, reason)| to_gone(service, &entry, reason)).collect();
 
+    let mut budget = LabelBudget::default();
+    let mut consumers = Vec::new();
     for entry in service.entries(|category| category == Category::Consumer) {
         match entry.consumer() {
             Err(reason) => body.unparsable.push(UnparsableBody::new(&entry, reason)),
-            Ok(metadata) => {
-                let id = entry.path.name().to_owned();
-                let stat = entry.stat();
-                body.consumers.push(ConsumerBody {
-                    base: Consumer { id, metadata, session: owner_session(&stat) },
-                    czxid: stat.czxid.0,
-                    version: stat.version,
-                    layout: entry.list.layout.name(),
-                });
-            }
+            Ok(metadata) => consumers.push((entry, budget.admits(&metadata).then_some(metadata))),
         }
     }
+    let consumers = consumers.into_iter().map(|(entry, metadata)| to_consumer(&entry, metadata));
+    body.consumers = LazyArray::new(consumers);
     body
+}
+
+/// Converts a valid consumer to its JSON form. Without `metadata`, the entry is parsed again.
+fn to_consumer<'a>(
+    entry: &ListEntry<'a>,
+    metadata: Option<BTreeMap<String, String>>,
+) -> ConsumerBody<'a> {
+    let metadata = metadata.or_else(|| entry.consumer().ok()).unwrap_or_default();
+    let id = entry.path.name().to_owned();
+    let stat = entry.stat();
+    ConsumerBody {
+        base: Consumer { id, metadata, session: owner_session(&stat) },
+        czxid: stat.czxid.0,
+        version: stat.version,
+        layout: entry.list.layout.name(),
+    }
 }
 
 #[derive(Debug, Default, Serialize, ToSchema)]
@@ -260,7 +277,8 @@ pub(crate) struct ServiceDelta<'a> {
     /// Whether this is the complete list, which replaces the client's copy.
     pub(crate) full: bool,
     /// New and changed registrations, sorted by list and ID.
-    upsert: Vec<Provider>,
+    #[schema(value_type = Vec<Provider>)]
+    upsert: LazyArray<'a, Provider>,
     /// New and changed registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
     /// The paths of deleted registrations.
@@ -297,19 +315,18 @@ impl<'a> ServiceDelta<'a> {
             ..ServiceDelta::empty(&service.selection, since, to)
         };
 
+        let mut parsed = Vec::new();
         for (entry, instance) in changed {
             match instance {
-                Ok(instance) => {
-                    body.upsert.push(to_provider(
-                        entry.path,
-                        &entry.stat(),
-                        entry.health,
-                        instance,
-                    ));
-                }
+                Ok(instance) => parsed.push((entry, instance)),
                 Err(reason) => body.unparsable.push(UnparsableBody::new(&entry, reason)),
             }
         }
+
+        body.upsert = LazyArray::new(parsed.into_iter().map(move |(entry, instance)| {
+            let instance = instance.map_or_else(|| service.parse_again(&entry), |kept| *kept);
+            to_provider(entry.path, &entry.stat(), entry.health, instance)
+        }));
         body.with_removals(gone)
     }
 

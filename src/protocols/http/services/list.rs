@@ -7,14 +7,15 @@ use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::Happened;
+use roost_cluster::node::{Happened, Node};
 use roost_core::access::Right;
 use roost_core::api::{Condition, ServiceSummary};
 use roost_core::limits::ENTRIES_EXAMINED_MAX;
-use roost_core::tree::Lists;
+use roost_core::tree::{Lists, Tree};
 use roost_core::types::{Zxid, map_of};
 
 use super::json::{Conflict, ServiceBody, ServiceDelta, format_checksum, service_body};
+use super::list_cache::{self, CACHED_ENTRIES_MIN};
 use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
 use crate::http::sites::site_scope;
@@ -24,6 +25,7 @@ use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
     answer, long_read, read,
 };
+use crate::services::Caller;
 use crate::services::discovery::access::needs_full_list;
 use crate::services::discovery::delta::RecentChanges;
 use crate::services::discovery::list::Summary;
@@ -244,10 +246,10 @@ pub(crate) async fn get_service(
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
     view::authorize(server.node(), &caller, &view.tree, &selection, Right::Read)?;
-    let tag = {
+    let (tag, entries) = {
         let service = ServiceView::new(&view.tree, &caller.authority, selection.clone())?;
         // A delta has no consumers or rules, so they must not affect its ETag.
-        service_etag(service.revision_and_checksum(params.since.is_some()))
+        (service_etag(service.revision_and_checksum(params.since.is_some())), service.entry_count())
     };
 
     // The history is only needed for a delta. If `since` is ahead of this state, or the history no
@@ -261,6 +263,14 @@ pub(crate) async fn get_service(
             && !needs_full_list(&view.tree, &caller.authority, &selection, since)
     });
     let is_current = is_comparable && if_none_match.matches(&tag);
+    if since.is_none() && !is_current && entries >= CACHED_ENTRIES_MIN {
+        let list =
+            list_cache::full_list(&server, &caller, &view.tree, selection, params.healthy_only);
+        // Box the future, because every request for a service would have to carry it.
+        let response = Box::pin(list).await?;
+        return Ok(read::with_age(&view, answer::with_etag(response, &tag)));
+    }
+
     let past = since.filter(|_| is_comparable && !is_current).and_then(|since| {
         let resolved = selection.clone().resolve(&view.tree);
         RecentChanges::of_service(server.node(), &view.tree, &resolved, since)
@@ -342,8 +352,19 @@ pub(crate) async fn list_conflicts(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ConflictsParams>,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
-    let tree = &view.tree;
-    let zxid = view.tree.zxid();
+    let node = server.node().clone();
+    let network = caller.client_network();
+    let build = move |tree: &Tree| page_of_conflicts(server.node(), &caller, tree, &params);
+    long_read(node, network, view, None, build).await
+}
+
+fn page_of_conflicts(
+    node: &Node,
+    caller: &Caller,
+    tree: &Tree,
+    params: &ConflictsParams,
+) -> HttpResult {
+    let zxid = tree.zxid();
     let service_filter = params.service.as_deref();
     let all =
         tree.services().named(&params.namespace, service_filter.unwrap_or_default(), &params.after);
@@ -358,7 +379,7 @@ pub(crate) async fn list_conflicts(
         let Some((name, _)) = remaining.next() else { break };
         let selection = Selection::new(&params.namespace, name);
         // Skip services that the caller may not read, so that `next` never names one.
-        let service = ServiceView::for_listing(server.node(), &caller, tree, selection);
+        let service = ServiceView::for_listing(node, caller, tree, selection);
         let Some(service) = service else { continue };
 
         last = Some(name);
@@ -373,5 +394,5 @@ pub(crate) async fn list_conflicts(
     }
 
     let next = last.filter(|_| remaining.peek().is_some());
-    read::respond(&view, &Conflicts { conflicts, next, zxid: zxid.0 })
+    answer::ok(zxid, &Conflicts { conflicts, next, zxid: zxid.0 })
 }

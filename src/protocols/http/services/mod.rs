@@ -4,7 +4,9 @@
 pub(crate) mod discovery;
 pub(crate) mod drain;
 pub(crate) mod json;
+mod lazy_array;
 pub(crate) mod list;
+mod list_cache;
 pub(crate) mod list_stream;
 pub(crate) mod live;
 pub(crate) mod metadata;

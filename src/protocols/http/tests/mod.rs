@@ -15,6 +15,7 @@ mod hostile;
 mod incidents;
 mod increments;
 mod keys;
+mod large_services;
 mod layouts;
 mod list_stream;
 mod live;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roost_core::types::ZnodePath;
 
 use super::instances::{Address, Registered};
+use super::labels::LabelBudget;
 use super::view::ServiceView;
 
 /// The registrations of a service, indexed by address.
@@ -22,16 +23,18 @@ impl RegisteredAddresses {
     ///
     /// Returns every registration that may look different as a result, including those that share
     /// an address with a changed one. Each is paired with what clients see of it, which is `None`
-    /// if it is gone or `choose` hides it.
-    pub(crate) fn reload<'a>(
+    /// if it is gone or `choose` hides it. `choose` cannot rely on the labels.
+    pub(crate) fn reload<'a, 'v>(
         &mut self,
-        view: &ServiceView<'a>,
+        view: &'v ServiceView<'a>,
         paths: BTreeSet<ZnodePath>,
         choose: fn(Vec<Registered<'a>>) -> Vec<Registered<'a>>,
-    ) -> Vec<(ZnodePath, Option<Registered<'a>>)> {
+    ) -> impl Iterator<Item = (ZnodePath, Option<Registered<'a>>)> + use<'a, 'v> {
         let mut results = Vec::new();
         let mut changed = BTreeSet::new();
-        let mut loaded = BTreeMap::new();
+        // Registrations are large, so box them rather than pay for the spare room in collections.
+        let mut loaded: BTreeMap<ZnodePath, Box<Registered<'a>>> = BTreeMap::new();
+        let mut budget = LabelBudget::default();
 
         // Update the address of each dirty registration.
         for path in paths {
@@ -39,7 +42,7 @@ impl RegisteredAddresses {
                 self.by_address.entry(address.clone()).or_default().remove(&path);
                 changed.insert(address);
             }
-            let Some(entry) = view.registered_at(path.as_str()) else {
+            let Some(entry) = view.trimmed_at(path.as_str(), &mut budget) else {
                 results.push((path, None));
                 continue;
             };
@@ -48,17 +51,18 @@ impl RegisteredAddresses {
             self.by_path.insert(path.clone(), address.clone());
             self.by_address.entry(address.clone()).or_default().insert(path.clone());
             changed.insert(address);
-            loaded.insert(path, entry);
+            loaded.insert(path, Box::new(entry));
         }
 
         // Decide again which registrations are visible at each affected address.
         for address in changed {
             let group = &self.by_address[&address];
             let registered = group.iter().filter_map(|path| {
-                loaded.remove(path).or_else(|| view.registered_at(path.as_str()))
+                let entry = loaded.remove(path).map(|entry| *entry);
+                entry.or_else(|| view.trimmed_at(path.as_str(), &mut budget))
             });
             for entry in choose(registered.collect()) {
-                loaded.insert(entry.path.clone(), entry);
+                loaded.insert(entry.path.clone(), Box::new(entry));
             }
 
             results.extend(group.iter().map(|path| (path.clone(), loaded.remove(path))));
@@ -66,6 +70,7 @@ impl RegisteredAddresses {
                 self.by_address.remove(&address);
             }
         }
-        results
+
+        results.into_iter().map(|(path, entry)| (path, entry.map(|entry| view.with_labels(*entry))))
     }
 }

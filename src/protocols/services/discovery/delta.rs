@@ -9,6 +9,7 @@ use roost_core::registry::{Category, Instance, Layouts, List, health_record_targ
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
+use super::labels::LabelBudget;
 use super::selection::Selection;
 use super::view::{ListEntry, ServiceView};
 
@@ -21,7 +22,7 @@ pub(crate) struct Delta<'a> {
     pub(crate) is_full: bool,
     /// The new and changed registrations, sorted by list and ID. Each has its instance, or the
     /// reason that it could not be parsed.
-    pub(crate) changed: Vec<(ListEntry<'a>, Result<Instance, String>)>,
+    pub(crate) changed: Vec<(ListEntry<'a>, Result<KeptInstance, String>)>,
     /// The paths of the removed registrations. The value is true if the instance stopped sending
     /// heartbeats, and false if it was deregistered.
     pub(crate) removed: BTreeMap<&'a str, bool>,
@@ -31,6 +32,10 @@ pub(crate) struct Delta<'a> {
     /// The checksum of the list after applying the delta.
     pub(crate) checksum: u64,
 }
+
+/// An instance, or `None` if a large delta has left it to [`ServiceView::parse_again`] in order to
+/// save memory.
+type KeptInstance = Option<Box<Instance>>;
 
 /// The recent changes from which a delta is computed.
 #[derive(Clone, Debug)]
@@ -157,6 +162,7 @@ impl<'a> Delta<'a> {
         // Find the new and changed entries. With a complete history, only the entries that it
         // mentions have to be examined.
         let mut unlisted = Vec::new();
+        let mut budget = LabelBudget::default();
         let touched = baseline.filter(|(_, past)| past.is_complete).map(|(_, past)| {
             let mut paths = Vec::from_iter(past.paths());
             paths.sort_by_key(|&path| (path.parent_str(), path.name()));
@@ -183,7 +189,10 @@ impl<'a> Delta<'a> {
                 }
                 continue;
             }
-            delta.changed.push((entry, instance));
+
+            let keep =
+                |instance: Instance| budget.admits(&instance.metadata).then(|| Box::new(instance));
+            delta.changed.push((entry, instance.map(keep)));
         }
 
         // Deleted registrations are no longer in the tree, so they come from the history.

@@ -522,6 +522,7 @@ pub(super) mod tests {
     use rand::{Rng, SeedableRng};
 
     use roost_cluster::node::testing::{apply, path, put, with_session};
+    use roost_core::limits::PARSED_LABELS_BYTES_MAX;
     use roost_core::tree::looked_up;
     use roost_core::types::{Op, SessionId};
 
@@ -682,6 +683,19 @@ pub(super) mod tests {
         let changes = after.changes_since(&before);
         assert!(matches!(changes[..], [[None, Some(ComparedPort(5_000))]]));
         assert!(COMPARISONS.get() < 200, "{} comparisons", COMPARISONS.get());
+    }
+
+    #[test]
+    fn the_projection_gets_the_labels_that_were_dropped_during_a_reload() {
+        let (mut tree, session) = with_session();
+        let note = "x".repeat(PARSED_LABELS_BYTES_MAX / 8);
+        for port in 1..=10 {
+            let data = format!(r#"{{"host":"h","port":{port},"metadata":{{"note":"{note}"}}}}"#);
+            put(&mut tree, session, &format!("/services/web/providers/{port}"), &data);
+        }
+
+        let index = complete_index(&tree);
+        assert_eq!(index.instances("web").filter(|text| text.len() > note.len()).count(), 10);
     }
 
     #[test]

@@ -1,14 +1,17 @@
 //! The instances of a service, each with its registrations in all layouts.
 
+use std::mem;
+
 use roost_core::policy::Kind;
 use roost_core::registry::{
     CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, health_record_target,
-    retain_callable,
+    is_protocol_specific_key, retain_callable,
 };
 use roost_core::system::{EFFECTS, Effect};
 use roost_core::tree::Tree;
 use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normalize_host};
 
+use super::labels::LabelBudget;
 use super::view::ListEntry;
 
 /// The expected error of a time that is converted from the cluster clock to the wall clock, in ms.
@@ -29,9 +32,22 @@ pub(crate) struct Registered<'a> {
     pub(crate) status_by: StatusSource,
     /// The Consul-specific fields, with the current status of each check.
     pub(crate) checked: Option<CheckedService>,
+    /// Where to read the labels again, if [`Registered::trim`] has dropped them.
+    pub(super) trimmed_from: Option<Box<ListEntry<'a>>>,
 }
 
 impl<'a> Registered<'a> {
+    /// Drops the labels unless `budget` admits them. Only the keys that tell the protocol remain.
+    pub(super) fn trim(mut self, entry: &ListEntry<'a>, budget: &mut LabelBudget) -> Self {
+        let metadata = &mut self.instance.metadata;
+        if !budget.admits(metadata) {
+            let keys = mem::take(metadata).into_keys().filter(|key| is_protocol_specific_key(key));
+            metadata.extend(keys.map(|key| (key, String::new())));
+            self.trimmed_from = Some(Box::new(entry.clone()));
+        }
+        self
+    }
+
     /// Returns the health to report to users, which also reflects the results of checks.
     pub(crate) fn reported_health(&self) -> Health {
         let (recorded, _) = self.health;
@@ -177,19 +193,28 @@ impl<'a> Instances<'a> {
         registered.sort_by_key(|entry| (entry.kind.rank(), std::cmp::Reverse(entry.stat.czxid)));
         let mut kept: Vec<Registered<'a>> = Vec::with_capacity(registered.len());
 
+        // For each protocol, layout, group and release: the position in `kept` of the newest
+        // registration that has a session. Comparing with all kept ones would be quadratic.
+        let mut holders: Vec<usize> = Vec::new();
+
         for entry in registered {
-            let conflicts_with = |other: &&Registered<'a>| {
-                let same =
-                    |a: &Instance, b: &Instance| a.group == b.group && a.release == b.release;
+            let competes = |other: &&Registered<'a>| {
                 entry.source() == other.source()
-                    && same(&entry.instance, &other.instance)
-                    && entry.owner().zip(other.owner()).is_some_and(|(a, b)| a != b)
+                    && entry.instance.group == other.instance.group
+                    && entry.instance.release == other.instance.release
             };
 
-            match kept.iter().find(conflicts_with).map(|winner| winner.path) {
-                Some(winner) => self.conflicts.push((entry, winner)),
-                None => kept.push(entry),
+            if entry.owner().is_some() {
+                match holders.iter().map(|index| &kept[*index]).find(competes) {
+                    Some(holder) if holder.owner() != entry.owner() => {
+                        self.conflicts.push((entry, holder.path));
+                        continue;
+                    }
+                    Some(_) => {}
+                    None => holders.push(kept.len()),
+                }
             }
+            kept.push(entry);
         }
         kept
     }

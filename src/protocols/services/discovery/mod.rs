@@ -8,6 +8,7 @@
 //! | `freshness` | decides whether this node's state is recent enough for a client |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
 //! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
+//! | `labels` | bounds the memory for the labels of parsed instances |
 //! | `selection` | the service that a client requests, and which of its instances |
 //! | `list`, `delta` | the list of service names, and the changes to one service |
 
@@ -18,6 +19,7 @@ pub(crate) mod delta;
 pub(crate) mod freshness;
 mod index;
 mod instances;
+mod labels;
 pub(crate) mod list;
 mod names;
 mod projection;
@@ -30,6 +32,7 @@ pub(crate) use addresses::RegisteredAddresses;
 pub(crate) use catalogue::Catalogue;
 pub(crate) use index::{IndexedService, ServiceIndex};
 pub(crate) use instances::Registered;
+pub(crate) use labels::{LabelBudget, PackedLabels};
 pub(crate) use projection::Projection;
 pub(crate) use selection::{Selection, parse_label};
 pub(crate) use subscriber::{ChangeSubscriber, ServiceSubscriber, layout_watch};

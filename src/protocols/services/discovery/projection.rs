@@ -26,7 +26,8 @@ pub(crate) trait Projection: Default + Send + 'static {
     /// Converts a registration of `service` to the protocol's representation.
     fn instance(service: &str, registered: &Registered<'_>) -> Self::Instance;
 
-    /// Chooses which of the registrations at one address clients see.
+    /// Chooses which of the registrations at one address clients see. Of their labels, only
+    /// the keys that tell the protocol are certain to be present.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
         Registered::select_visible(registered, Self::PROTOCOL)
     }

@@ -17,9 +17,10 @@ use roost_core::registry::{
 };
 use roost_core::sites;
 use roost_core::tree::{Lists, Tree, Znode, permits};
-use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, map_of};
+use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, hash, map_of};
 
 use super::instances::{Address, Instances, Registered, instance_sort_key};
+use super::labels::LabelBudget;
 use super::selection::{Selection, is_dubbo_application};
 use crate::services::{Caller, ServiceError};
 
@@ -30,6 +31,7 @@ pub(crate) const NOT_PERMITTED: &str = "you may not read it: denied by its acces
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 
 /// A znode in a list of instances or consumers.
+#[derive(Clone)]
 pub(crate) struct ListEntry<'a> {
     pub(crate) path: &'a ZnodePath,
     pub(crate) list: List<'a>,
@@ -199,6 +201,32 @@ impl<'a> ServiceView<'a> {
         (revision, checksum)
     }
 
+    /// Returns a hash that changes on this node whenever the view shows something else to a client
+    /// with the same [visibility](Tree::visibility). Runs in O(lists).
+    pub(crate) fn version(&self) -> u64 {
+        let tree = self.tree;
+        let states = self.lists.iter().map(|(path, _)| {
+            (path, tree.services().list(path.as_str()).map(|state| (state.revision, state.sign)))
+        });
+
+        // Whether an application provides an interface is recorded outside of the lists.
+        let has_applications = !self.selection.applications.is_empty();
+        let other = if has_applications { tree.zxid() } else { tree.last_indirect_change() };
+        hash(&(
+            Vec::from_iter(states),
+            self.revision_and_checksum(false),
+            other,
+            tree.feature_level(),
+        ))
+    }
+
+    /// Returns the number of entries in all lists. Runs in O(lists).
+    pub(crate) fn entry_count(&self) -> usize {
+        let states =
+            self.lists.iter().filter_map(|(path, _)| self.tree.services().list(path.as_str()));
+        states.map(|state| state.entries).sum()
+    }
+
     /// Iterates over the entries in the lists whose category satisfies `is_wanted`, sorted by
     /// list and name. Entries of dead providers are skipped.
     pub(crate) fn entries(
@@ -327,24 +355,46 @@ impl<'a> ServiceView<'a> {
     ///
     /// An instance that is registered in several layouts appears once. If several sessions have
     /// registered the same address, only the newest registration appears.
+    ///
+    /// In a large service, the instances lack their labels. See [`ServiceView::with_labels`].
     pub(crate) fn instances(&self) -> Instances<'a> {
         let mut instances = Instances::default();
         let mut by_address: BTreeMap<Address, Vec<Registered<'a>>> = BTreeMap::new();
+        let mut budget = LabelBudget::default();
         for entry in self.entries(Category::is_instances) {
             match self.parse_registration(&entry) {
-                Ok(Some(parsed)) => by_address.entry(parsed.address()).or_default().push(parsed),
+                Ok(Some(parsed)) => {
+                    // Most addresses have one registration, and a `Vec` would make room for four.
+                    let group = by_address.entry(parsed.address());
+                    let group = group.or_insert_with(|| Vec::with_capacity(1));
+                    group.push(parsed.trim(&entry, &mut budget));
+                }
                 Ok(None) => {}
                 Err(reason) => instances.unparsable.push((entry, reason)),
             }
         }
 
+        instances.all.reserve_exact(by_address.len());
         for group in by_address.into_values() {
             instances.add(group);
         }
+        instances.all.sort_unstable_by(|(a, _), (b, _)| {
+            instance_sort_key(a.path).cmp(&instance_sort_key(b.path))
+        });
         instances
-            .all
-            .sort_by(|(a, _), (b, _)| instance_sort_key(a.path).cmp(&instance_sort_key(b.path)));
-        instances
+    }
+
+    /// Restores the labels of `registered`, if they were dropped to save memory.
+    pub(crate) fn with_labels(&self, mut registered: Registered<'a>) -> Registered<'a> {
+        if let Some(entry) = registered.trimmed_from.take() {
+            registered.instance.metadata = self.parse_again(&entry).metadata;
+        }
+        registered
+    }
+
+    /// Returns the instance of an entry for which [`ServiceView::instance`] has succeeded.
+    pub(crate) fn parse_again(&self, entry: &ListEntry<'_>) -> Instance {
+        self.instance(entry).expect("the state of a view does not change").instance
     }
 
     /// Like `entry_at`, but takes the path as a string.
@@ -356,6 +406,16 @@ impl<'a> ServiceView<'a> {
     /// Returns the registration at `path`, if it belongs to the service and the client may read it.
     pub(crate) fn registered_at(&self, path: &str) -> Option<Registered<'a>> {
         self.parse_registration(&self.find_entry(path)?).ok()?
+    }
+
+    /// Like [`ServiceView::registered_at`], but drops the labels unless `budget` admits them.
+    pub(super) fn trimmed_at(
+        &self,
+        path: &str,
+        budget: &mut LabelBudget,
+    ) -> Option<Registered<'a>> {
+        let entry = self.find_entry(path)?;
+        Some(self.parse_registration(&entry).ok()??.trim(&entry, budget))
     }
 
     /// Parses `entry` into a registration. Returns `None` if it is not selected. Fails with the
@@ -384,6 +444,7 @@ impl<'a> ServiceView<'a> {
             instance,
             status_by,
             checked,
+            trimmed_from: None,
         }))
     }
 }
