@@ -143,6 +143,8 @@ impl Tree {
     ) -> impl Iterator<Item = (&'a ZnodePath, &'a Arc<Znode>)> {
         let root = self.nodes.get_key_value(path).map(|(root, _)| root);
         std::iter::from_fn(move || {
+            #[cfg(any(test, feature = "testing"))]
+            looked_up::count();
             after = self.next_in_preorder(root?, after)?;
             self.nodes.get_key_value(after.as_str())
         })
@@ -299,28 +301,36 @@ impl Tree {
     }
 }
 
-/// Counts znode lookups, so that tests can check the cost of a request.
+/// Counts znode lookups and the steps of walks, so that tests can check the cost of a request.
 #[cfg(any(test, feature = "testing"))]
 pub mod looked_up {
-    use std::cell::Cell;
+    use std::cell::RefCell;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
     thread_local! {
-        static COUNT: Cell<u64> = const { Cell::new(0) };
+        static COUNT: RefCell<Arc<AtomicU64>> = RefCell::default();
     }
 
     pub(super) fn count() {
-        COUNT.set(COUNT.get() + 1);
+        COUNT.with_borrow(|count| count.fetch_add(1, Relaxed));
     }
 
     /// Returns the number of lookups that this thread has made.
     pub fn total() -> u64 {
-        COUNT.get()
+        COUNT.with_borrow(|count| count.load(Relaxed))
+    }
+
+    /// Returns a function that makes another thread add its lookups to those of this one.
+    pub fn share() -> impl Fn() + Send + Sync {
+        let count = COUNT.with_borrow(Arc::clone);
+        move || COUNT.set(count.clone())
     }
 
     /// Runs `work`, and returns its result along with the number of lookups that it made.
     pub fn during<T>(work: impl FnOnce() -> T) -> (T, u64) {
-        let before = COUNT.get();
+        let before = total();
         let result = work();
-        (result, COUNT.get() - before)
+        (result, total() - before)
     }
 }

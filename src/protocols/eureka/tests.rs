@@ -17,6 +17,7 @@ use roost_core::tree::Tree;
 use super::{EurekaServer, testing};
 use crate::http;
 use crate::http_server::testing::audited::check_audit_log;
+use crate::http_server::testing::cost::check_cost_of_api;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 
@@ -638,6 +639,11 @@ async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     let operations = source.matches(" EurekaOperation::").count();
     let router = |node: &Node| EurekaServer::new(node.clone()).router();
     check_permissions("eureka", operations, router).await;
+}
+
+#[test]
+fn no_operation_costs_more_in_a_larger_state() {
+    check_cost_of_api("eureka", |node| EurekaServer::new(node.clone()).router(), &[]);
 }
 
 #[tokio::test]

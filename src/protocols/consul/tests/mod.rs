@@ -32,6 +32,7 @@ use roost_net::testing::PollDeadline;
 
 use super::{ConsulServer, DATACENTER, router};
 use crate::http_server::testing::audited::check_audit_log;
+use crate::http_server::testing::cost::check_cost_of_api;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 use crate::services::discovery::{Selection, ServiceView};
@@ -724,6 +725,11 @@ async fn every_operation_requires_a_permission_and_leaks_nothing() {
     let source: String = include_str!("../mod.rs").split_whitespace().collect();
     let operations = source.matches(".route(\"/v1/").count();
     check_permissions("consul", operations, |node| TestBed::from_node(node.clone()).router).await;
+}
+
+#[test]
+fn no_operation_costs_more_in_a_larger_state() {
+    check_cost_of_api("consul", |node| TestBed::from_node(node.clone()).router, &[]);
 }
 
 #[tokio::test]

@@ -29,6 +29,7 @@ use super::messages::{
 };
 use super::{EtcdServer, router};
 use crate::http_server::testing::audited::check_audit_log;
+use crate::http_server::testing::cost::check_cost_of_api;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{Call, TestResponse, send};
 use crate::services::{Caller, admin};
@@ -549,6 +550,11 @@ async fn every_operation_requires_a_permission_and_leaks_nothing() {
     ];
     let operations = source.concat().matches("\"/v3/").count();
     check_permissions("etcd", operations, router_for).await;
+}
+
+#[test]
+fn no_operation_costs_more_in_a_larger_state() {
+    check_cost_of_api("etcd", router_for, &[]);
 }
 
 #[tokio::test]

@@ -21,7 +21,7 @@ const CLIENT: &str = "10.0.0.7";
 const SUPERUSER: &str = "Basic c3VwZXI6dGVzdA==";
 
 /// Returns the rows of `table` that belong to `api`, each as its second column and its request.
-fn rows_of(table: &'static str, api: &str) -> Vec<(&'static str, &'static str)> {
+pub(super) fn rows_of(table: &'static str, api: &str) -> Vec<(&'static str, &'static str)> {
     let rows = table.lines().filter_map(|row| row.strip_prefix(api)?.strip_prefix(' '));
     rows.map(|row| row.split_once(' ').unwrap()).collect()
 }

@@ -1,6 +1,7 @@
 //! Test helpers that send requests directly to an API's router, without a socket.
 
 pub(crate) mod audited;
+pub(crate) mod cost;
 pub(crate) mod permissions;
 
 use std::convert::Infallible;

@@ -29,6 +29,7 @@ use super::frame::{ClientMessage, encode_message};
 use super::{NacosServer, http, serve};
 use crate::http as api;
 use crate::http_server::testing::audited::check_audit_log;
+use crate::http_server::testing::cost::check_cost_of_api;
 use crate::http_server::testing::permissions::check_permissions;
 use crate::http_server::testing::{TestResponse, send};
 
@@ -558,6 +559,11 @@ async fn each_operation_needs_a_permission_and_reveals_nothing_without_it() {
     // Version 3 sends heartbeats as registrations, which have their own row in the table.
     check_permissions("nacos", operations + 1, |node| NacosFixture::from_node(node.clone()).router)
         .await;
+}
+
+#[test]
+fn no_operation_costs_more_in_a_larger_state() {
+    check_cost_of_api("nacos", |node| NacosFixture::from_node(node.clone()).router, &[]);
 }
 
 #[tokio::test]
