@@ -51,7 +51,9 @@ use tokio_util::task::TaskTracker;
 
 use access::AccessState;
 use apply::applier::{Applier, Progress};
+use apply::flows::{Charge, Flow};
 use apply::outbox::{self, Waiter};
+use apply::write_window::write_cost;
 use barrier::Barrier;
 use capacity::CapacityState;
 use capacity::admission::SpaceClaim;
@@ -63,6 +65,7 @@ use sessions::SessionsState;
 use watching::staleness::Staleness;
 use watching::subscription::SubscriptionBudget;
 
+use roost_core::identity::ClientId;
 use roost_core::limits::PARENT_PATH_BYTES_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Txn, Zxid};
@@ -342,11 +345,12 @@ impl Node {
 
     /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
     fn enqueue(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
-        self.enqueue_with_claim(request, waiter, SpaceClaim::default())
+        self.enqueue_with_claim(request, waiter, SpaceClaim::default()).map(drop)
     }
 
-    /// Like `enqueue`, for a request that is subject to the limit on the state.
-    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
+    /// Like `enqueue`, for a request that is subject to the limit on the state. Returns its
+    /// sequence number, unless it waits for its turn.
+    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<Option<u64>, Error> {
         let claim = self.claim_space(request)?;
         self.enqueue_with_claim(request, waiter, claim)
     }
@@ -356,7 +360,7 @@ impl Node {
         request: &mut Txn,
         waiter: Waiter,
         claim: SpaceClaim,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<u64>, Error> {
         let path_bytes = request.op.path_bytes();
         if path_bytes > PARENT_PATH_BYTES_MAX && !self.local().has(Feature::LongNames) {
             // Members at the initial feature level would be unable to decode the transaction.
@@ -372,9 +376,14 @@ impl Node {
         request.origin = Origin { node: self.id(), incarnation, seq: 0 };
         let encoded = outbox::encode(request)?;
 
-        self.inner.applier.outbox.lock().push(encoded, waiter, claim)?;
+        let (bytes, is_channel) = (encoded.len(), matches!(waiter, Waiter::Channel(_)));
+        let cost = write_cost(&request.op, bytes);
+        let flow = ClientId::of(&request.authority).map(|client| Flow { client, is_channel });
+        let charge = flow.map(|flow| Charge { flow, cost, bytes });
+
+        let seq = self.inner.applier.outbox.lock().push(encoded, waiter, claim, charge)?;
         self.inner.applier.outbox_grew.notify_one();
-        Ok(())
+        Ok(seq)
     }
 
     /// Returns a view of the state with the given `consistency`. Except for stale reads, waits

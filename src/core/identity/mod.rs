@@ -18,12 +18,14 @@
 //!   for the audit log. No ACL can contain that scheme, so it grants nothing.
 //! - Digests use SHA-1, because clients send ACLs that contain such digests. Use strong passwords.
 
+mod client;
 mod network;
 mod peer;
 mod proof;
 mod rules;
 mod subject;
 
+pub use client::{ClientId, client_user};
 pub use network::{ClientNetwork, Network, address_identity, client_address};
 pub use peer::{Credentials, Peer};
 pub use proof::{

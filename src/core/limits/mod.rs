@@ -170,6 +170,14 @@ pub const BATCH_BYTES_MAX: usize = 192 << 10;
 /// Maximum number of uncommitted Raft entries that the leader proposes. A higher value would make
 /// batches smaller, and a lower one would leave the disk idle.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
+/// Maximum work that one node's clients have on its way through the log, in small writes. It keeps
+/// the log busy even from a distant follower. Clients that use more than an equal share then wait.
+pub const WRITE_WINDOW_MAX: usize = 6 * BATCH_TXNS_MAX;
+/// The least to which that limit shrinks on a slow node while several clients write.
+pub const WRITE_WINDOW_MIN: usize = 64;
+/// The work that any client may have on its way through the log, in small writes. Beyond that, it
+/// may have to wait.
+pub const WRITE_SHARE_MIN: usize = 16;
 /// Maximum number of transaction chunks, from all nodes, queued on the leader. When the queue is
 /// full, the leader stops reading from the nodes' streams.
 pub const LANE_CHUNKS_MAX: usize = 256;

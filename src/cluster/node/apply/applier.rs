@@ -29,6 +29,7 @@ use super::outbox::Outbox;
 use super::replay::Replay;
 use super::spread;
 use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
+use super::write_window::WriteWindow;
 use crate::node::TxnResult;
 use crate::node::capacity::admission::StateLimit;
 use crate::node::journal::Journal;
@@ -106,6 +107,7 @@ pub(crate) struct Applier {
     /// Lock order: `subscribers` before `outbox`.
     pub(crate) subscribers: Mutex<Subscribers>,
     pub(crate) outbox: Mutex<Outbox>,
+    pub(crate) write_window: Mutex<WriteWindow>,
     /// Notified when a delayed delivery becomes due earlier than all the others.
     pub(crate) due_sooner: Notify,
     /// Notified when the published state has new permissions.
@@ -163,6 +165,7 @@ impl Applier {
             permissions_changed: Notify::new(),
             connections: AtomicU64::new(1),
             outbox: Mutex::new(Outbox::new()),
+            write_window: Mutex::default(),
             outbox_grew: Notify::new(),
             outbox_rewound: Notify::new(),
             expiry: Mutex::new(expiry),
@@ -285,13 +288,21 @@ impl Applier {
             return;
         }
 
+        let window = self.write_window.lock().size(self.clock.now_ms());
         let mut outbox = self.outbox.lock();
+        outbox.set_window(window);
+
         for (seq, result) in results {
             debug_assert!(
                 result.zxid <= self.root.load().zxid(),
                 "a transaction is published before its response is sent"
             );
             outbox.on_applied(seq, result, &mut subscribers.channels);
+        }
+
+        // Writes that were waiting for their turn may have moved up.
+        if outbox.has_unsent() {
+            self.outbox_grew.notify_one();
         }
 
         for seq in gaps {
@@ -420,6 +431,7 @@ impl ApplySink for Applier {
 
     fn will_apply(&self, index: u64, tree: &Tree, txns: &[Txn]) {
         self.work.set_pending(true);
+        self.write_window.lock().begin_entry(txns, self.clock.now_micros());
         if self.replay.needs_root_before(index, txns) {
             self.root.store(Arc::new(tree.clone()));
         }
@@ -520,6 +532,7 @@ impl ApplySink for Applier {
 
         // Wake waiting reads last, when the root that they will load is already published.
         self.set_progress(Some(index), tree.zxid());
+        self.write_window.lock().end_entry(bytes, self.clock.now_micros());
         self.work.record_progress();
         self.work.set_pending(false);
     }

@@ -6,6 +6,9 @@
 //! - The sequence numbers in the queue are contiguous.
 //! - `cursor`, the next sequence number to send, lies between the front and the end of the queue.
 //! - Slots are removed only from the front, once their transaction has been applied.
+//!
+//! The writes of a client that exceeds its share wait outside the queue, and have no sequence
+//! number yet (see [`flows`](super::flows)). They count towards the limits of the outbox.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -21,6 +24,7 @@ use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
+use crate::node::apply::flows::{Charge, Flow, FlowTable};
 use crate::node::capacity::admission::SpaceClaim;
 
 /// A pending write takes this multiple of its size, for its copies in the request, the op, the
@@ -29,10 +33,23 @@ const COPIES_PER_WRITE: usize = 4;
 /// A node with little memory queues fewer of the transactions that are larger than this, in bytes.
 const SMALL_TXN_BYTES_MAX: usize = 1 << 10;
 
+/// The error for a write that the outbox cannot take now.
+pub(crate) const QUEUE_FULL: Error =
+    Error::Busy { what: "the node's write queue", retry_after_ms: 100 };
+
 struct Slot {
     encoded: Bytes,
     waiter: Waiter,
     /// How much the transaction can add to the state, in bytes.
+    growth: u64,
+    /// `None` for roost's own writes, which never wait.
+    charge: Option<Charge>,
+}
+
+/// A transaction that has no sequence number yet.
+struct UnnumberedWrite {
+    encoded: Vec<u8>,
+    waiter: Waiter,
     growth: u64,
 }
 
@@ -45,6 +62,10 @@ pub(crate) enum Waiter {
 }
 
 impl Waiter {
+    fn is_cancelled(&self) -> bool {
+        matches!(self, Waiter::Once(waiter) if waiter.is_closed())
+    }
+
     /// Delivers `result`. `None` means that the outcome is unknown.
     fn complete(self, result: Option<TxnResult>, channels: &mut ChannelTable) {
         match (self, result) {
@@ -60,6 +81,9 @@ impl Waiter {
 /// The queue of pending transactions. The applier keeps it behind a mutex.
 pub(crate) struct Outbox {
     slots: VecDeque<Slot>,
+    flows: FlowTable<UnnumberedWrite>,
+    /// The number of writes that wait in `flows`.
+    waiting: usize,
 
     /// The sequence number of the first slot.
     front_seq: u64,
@@ -74,7 +98,7 @@ pub(crate) struct Outbox {
     bytes: usize,
     /// The total size up to which large transactions are accepted.
     large_bytes_max: usize,
-    /// The total growth of the slots.
+    /// The total growth of the transactions.
     growth: u64,
 }
 
@@ -83,6 +107,8 @@ impl Outbox {
         let budget = memory_budget(OUTBOX_BYTES_MAX * COPIES_PER_WRITE) / COPIES_PER_WRITE;
         Outbox {
             slots: VecDeque::new(),
+            flows: FlowTable::new(),
+            waiting: 0,
             front_seq: 1,
             cursor: 1,
             sent_before_rewind: 0,
@@ -92,33 +118,89 @@ impl Outbox {
         }
     }
 
-    /// Appends an encoded transaction, overwriting its sequence number with the next one. Its
-    /// result will go to `waiter`. Fails with `Busy` if the queue is full, or if the queued
-    /// transactions may use up the space that `claim` needs.
+    /// Accepts an encoded transaction, whose result will go to `waiter`. Returns its sequence
+    /// number, or `None` if it waits for its turn. Fails with `Busy` if the queue or the client's
+    /// share of it is full, or if the queued transactions may use up the space that `claim` needs.
     pub(crate) fn push(
         &mut self,
-        mut encoded: Vec<u8>,
+        encoded: Vec<u8>,
         waiter: Waiter,
         claim: SpaceClaim,
-    ) -> Result<(), Error> {
+        charge: Option<Charge>,
+    ) -> Result<Option<u64>, Error> {
         let is_small = encoded.len() <= SMALL_TXN_BYTES_MAX;
         let bytes_max = if is_small { OUTBOX_BYTES_MAX } else { self.large_bytes_max };
+        let free_txns = OUTBOX_TXNS_MAX.checked_sub(self.len() + 1);
+        let free_bytes = bytes_max.checked_sub(self.bytes + encoded.len());
+        let has_room = free_txns.zip(free_bytes).is_some_and(|(txns, bytes)| {
+            charge.as_ref().is_none_or(|charge| self.flows.has_room(charge, txns, bytes))
+        });
         let lacks_space = claim.growth > 0 && self.growth > claim.pending_growth_max;
-        if lacks_space
-            || self.slots.len() >= OUTBOX_TXNS_MAX
-            || self.bytes + encoded.len() > bytes_max
-        {
-            return Err(Error::Busy { what: "the node's write queue", retry_after_ms: 100 });
+        if lacks_space || !has_room {
+            return Err(QUEUE_FULL);
         }
-
-        let seq = self.front_seq + self.slots.len() as u64;
-        batch::set_seq(&mut encoded, seq);
-        tracing::debug!(seq, bytes = encoded.len(), "queued a write for the leader");
 
         self.bytes += encoded.len();
         self.growth += claim.growth;
-        self.slots.push_back(Slot { encoded: encoded.into(), waiter, growth: claim.growth });
-        Ok(())
+        let write = UnnumberedWrite { encoded, waiter, growth: claim.growth };
+
+        match charge {
+            Some(charge) if !charge.flow.is_channel && self.flows.must_wait(&charge.flow) => {
+                self.waiting += 1;
+                self.flows.enqueue(charge, write);
+                Ok(None)
+            }
+            charge => {
+                if let Some(charge) = &charge {
+                    self.flows.admit(charge);
+                }
+                Ok(Some(self.append(write, charge)))
+            }
+        }
+    }
+
+    /// Gives `write` the next sequence number, and returns that.
+    fn append(&mut self, write: UnnumberedWrite, charge: Option<Charge>) -> u64 {
+        let UnnumberedWrite { mut encoded, waiter, growth } = write;
+        let seq = self.seqs().end;
+        batch::set_seq(&mut encoded, seq);
+        tracing::debug!(seq, bytes = encoded.len(), "queued a write for the leader");
+
+        self.slots.push_back(Slot { encoded: encoded.into(), waiter, growth, charge });
+        seq
+    }
+
+    /// Returns whether a channel of `flow`, whose latest write was `last_seq`, has to hold back its
+    /// next one. A channel may always have one write, so that a busy session cannot starve a quiet
+    /// one behind the same proxy.
+    pub(crate) fn must_hold_back(&self, flow: &Flow, last_seq: u64) -> bool {
+        last_seq >= self.front_seq && self.flows.must_wait(flow)
+    }
+
+    pub(crate) fn set_window(&mut self, window: usize) {
+        self.flows.window = window;
+    }
+
+    /// Passes the share of a finished write on to the waiting writes of the same flow.
+    fn release(&mut self, finished: &Charge) {
+        self.flows.release(finished);
+
+        while let Some((charge, write)) = self.flows.next(&finished.flow) {
+            self.waiting -= 1;
+
+            // A cancelled request may have been cleaned up after, by a write that did not wait.
+            if write.waiter.is_cancelled() {
+                self.flows.release(&charge);
+                self.bytes -= write.encoded.len();
+                self.growth -= write.growth;
+            } else {
+                self.append(write, Some(charge));
+            }
+        }
+    }
+
+    pub(crate) fn has_unsent(&self) -> bool {
+        self.cursor < self.seqs().end
     }
 
     /// Returns the next unsent transactions and advances the cursor past them. Takes at most
@@ -195,6 +277,9 @@ impl Outbox {
         self.growth -= slot.growth;
         self.front_seq += 1;
         self.cursor = self.cursor.max(self.front_seq);
+        if let Some(charge) = &slot.charge {
+            self.release(charge);
+        }
 
         debug_assert_eq!(
             self.slots.is_empty(),
@@ -210,7 +295,7 @@ impl Outbox {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.slots.len()
+        self.slots.len() + self.waiting
     }
 
     /// Empties the queue, completing every transaction with an unknown outcome.
@@ -251,6 +336,8 @@ pub(crate) fn encode(txn: &Txn) -> Result<Vec<u8>, Error> {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::identity::ClientId;
+    use roost_core::limits::WRITE_WINDOW_MAX;
     use roost_core::types::{Origin, Reply, ZnodePath, Zxid};
     use roost_core::watch::Bounds;
 
@@ -259,7 +346,7 @@ mod tests {
     /// Queues a transaction and returns the receiver for its result.
     fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
-        outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default()).map(|()| receiver)
+        outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default(), None).map(|_| receiver)
     }
 
     fn txn(op: Op) -> Txn {
@@ -361,7 +448,7 @@ mod tests {
         let (waiter, mut keyed) = oneshot::channel();
         let with_key = Txn { idempotency_key: Some("k".into()), ..txn(check()) };
         outbox
-            .push(encode(&with_key).unwrap(), Waiter::Once(waiter), SpaceClaim::default())
+            .push(encode(&with_key).unwrap(), Waiter::Once(waiter), SpaceClaim::default(), None)
             .unwrap();
         let mut unkeyed = push(&mut outbox).unwrap();
         let mut later = push(&mut outbox).unwrap();
@@ -375,6 +462,70 @@ mod tests {
         assert!(matches!(unkeyed.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
         assert!(matches!(later.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
         assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [3]);
+    }
+
+    fn flow(name: &str) -> Flow {
+        Flow { client: ClientId::User(name.into()), is_channel: false }
+    }
+
+    fn push_as(outbox: &mut Outbox, name: &str) -> Result<oneshot::Receiver<TxnResult>, Error> {
+        let (waiter, receiver) = oneshot::channel();
+        let charge = Charge { flow: flow(name), cost: 1, bytes: encoded().len() };
+        let pushed =
+            outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default(), Some(charge));
+        pushed.map(|_| receiver)
+    }
+
+    /// Applies up to `count` transactions, each with its sequence number as the zxid.
+    fn apply(outbox: &mut Outbox, count: usize) {
+        let mut channels = ChannelTable::new(Bounds::default());
+        for _ in 0..count {
+            let Some(seq) = outbox.seqs().next() else { break };
+            outbox.on_applied(seq, result_at(seq), &mut channels);
+        }
+    }
+
+    #[test]
+    fn a_client_that_floods_the_queue_is_overtaken_and_keeps_its_order() {
+        let mut outbox = Outbox::new();
+        let mut heavy: Vec<_> = std::iter::from_fn(|| push_as(&mut outbox, "heavy").ok()).collect();
+        assert_eq!(heavy.len(), OUTBOX_TXNS_MAX / 4 * 3);
+
+        let mut overtaking = [push_as(&mut outbox, "light").unwrap(), push(&mut outbox).unwrap()];
+        apply(&mut outbox, WRITE_WINDOW_MAX + 2);
+        assert!(overtaking.iter_mut().all(|receiver| receiver.try_recv().is_ok()));
+
+        apply(&mut outbox, usize::MAX);
+        assert!(heavy.iter_mut().map(|receiver| receiver.try_recv().unwrap().zxid).is_sorted());
+        assert_eq!((outbox.len(), outbox.bytes), (0, 0));
+    }
+
+    #[test]
+    fn two_busy_clients_get_equal_shares_of_the_window() {
+        let mut outbox = Outbox::new();
+        outbox.set_window(100);
+        let mut receivers = [("first", 5_000), ("second", 1_000)].map(|(name, count)| {
+            (0..count).map(|_| push_as(&mut outbox, name).unwrap()).collect::<Vec<_>>()
+        });
+
+        apply(&mut outbox, 1_050);
+        let applied = receivers
+            .each_mut()
+            .map(|all| all.iter_mut().filter_map(|receiver| receiver.try_recv().ok()).count());
+        assert_eq!(applied, [550, 500]);
+    }
+
+    #[test]
+    fn a_waiting_write_is_dropped_with_its_request() {
+        let mut outbox = Outbox::new();
+        outbox.set_window(100);
+        let mut receivers: Vec<_> = (0..300).map(|_| push_as(&mut outbox, "a").unwrap()).collect();
+        let mut last = receivers.pop().unwrap();
+        drop(receivers);
+
+        apply(&mut outbox, usize::MAX);
+        assert_eq!(last.try_recv().unwrap().zxid, Zxid(101));
+        assert_eq!((outbox.len(), outbox.bytes), (0, 0));
     }
 
     #[test]

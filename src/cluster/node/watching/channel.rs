@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use roost_core::identity::client_address;
+use roost_core::identity::{ClientId, client_address};
 use roost_core::limits::WATCHES_REMOVED_AT_ONCE;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Error, EventType, Op, Owner, SessionId, Txn, ZnodePath};
@@ -20,7 +20,8 @@ use crate::node::Node;
 use crate::node::access::admit::reach_of_watch;
 use crate::node::access::permit::may_subscribe;
 use crate::node::apply::channels::{self, Inbox};
-use crate::node::apply::outbox::Waiter;
+use crate::node::apply::flows::Flow;
+use crate::node::apply::outbox::{QUEUE_FULL, Waiter};
 use crate::node::apply::subscribers::Subscribers;
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
@@ -31,6 +32,10 @@ pub struct Channel {
     owner: Owner,
     session: SessionId,
     authority: Vec<AclId>,
+    /// The share of the outbox that the channel's writes use. It follows from `authority`.
+    flow: Option<Flow>,
+    /// The sequence number of the latest write, or 0.
+    last_seq: u64,
     waker: Arc<Notify>,
     /// Known once a session is bound, because the cluster's id can no longer change then. Looking
     /// it up takes a lock that all connections share.
@@ -88,12 +93,18 @@ impl Node {
             id,
             owner,
             session,
+            flow: flow_of(&authority),
+            last_seq: 0,
             authority,
             waker,
             curator_by_default: None,
             watch_memory: watched,
         })
     }
+}
+
+fn flow_of(authority: &[AclId]) -> Option<Flow> {
+    ClientId::of(authority).map(|client| Flow { client, is_channel: true })
 }
 
 impl Channel {
@@ -125,6 +136,7 @@ impl Channel {
             return;
         }
         self.authority.push(identity);
+        self.flow = flow_of(&self.authority);
 
         let shared: Arc<[AclId]> = self.authority.clone().into();
         let applier = &self.node.inner.applier;
@@ -196,7 +208,15 @@ impl Channel {
 
     /// Submits a write without waiting for it. Its response arrives in the inbox after those of
     /// earlier writes. On failure, nothing was submitted and the op is handed back unchanged.
+    ///
+    /// `Busy` can mean that the client has used up its share. Try again after the next response.
     pub fn submit(&mut self, op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
+        if let Some(flow) = &self.flow
+            && self.node.inner.applier.outbox.lock().must_hold_back(flow, self.last_seq)
+        {
+            return Err((QUEUE_FULL, op));
+        }
+
         match self.translate_deletions(&op) {
             Ok(None) => self.submit_translated(op),
             // Hand back the client's own op, because a retry translates it again.
@@ -219,7 +239,10 @@ impl Channel {
         request.owner = (!self.session.is_none()).then_some(self.owner);
         let outcome = self.node.enqueue_if_space(&mut request, Waiter::Channel(self.id));
         self.authority = request.authority;
-        outcome.map_err(|err| (err, Box::new(request.op)))
+
+        let seq = outcome.map_err(|err| (err, Box::new(request.op)))?;
+        self.last_seq = seq.expect("a channel's writes never wait in the outbox");
+        Ok(())
     }
 
     /// Checks that the client may set a watch, and records any denial by a policy. Fails with
@@ -332,8 +355,24 @@ impl Drop for Channel {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::limits::WRITE_WINDOW_MAX;
+
     use super::*;
     use crate::node::testing::{path, put, with_session};
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_channels_leave_room_for_other_clients_and_for_quiet_channels() {
+        let node = Node::with_commit_time(Tree::new(), None, Arc::new(Default::default)).await;
+        let fill = |address: &str| {
+            let mut channel = node.open_channel(vec![AclId::new("ip", address)]).unwrap();
+            std::iter::from_fn(|| channel.submit(Box::new(Op::NOOP)).ok()).count()
+        };
+
+        // Nothing is applied meanwhile, because the test does not yield.
+        let accepted = ["10.0.0.1", "10.0.0.1", "10.0.0.2"].map(fill);
+        assert_eq!(accepted, [WRITE_WINDOW_MAX, 1, WRITE_WINDOW_MAX / 2]);
+        node.stop().await;
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_rejected_deletion_is_handed_back_without_its_hidden_deletions() {

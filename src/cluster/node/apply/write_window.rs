@@ -1,0 +1,111 @@
+//! Decides how much work this node's clients may have on its way through the log.
+//!
+//! Everything behind the outbox is first in, first out, so a write waits for all the work that was
+//! sent before it, through any node. While only one client writes, the window is large enough to
+//! keep the log busy. Otherwise, it holds what this node can apply in a few milliseconds. Every
+//! node applies every entry, so it notices the clients of other nodes without any message.
+
+use roost_core::identity::{client_address, client_user};
+use roost_core::limits::{WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
+use roost_core::types::{Op, Txn};
+
+/// Under contention, applying a full window takes this long, in microseconds.
+const APPLY_TARGET_US: u64 = 5_000;
+/// Contention lasts this long after two different clients have written, in milliseconds.
+const CONTENTION_MS: u64 = 10_000;
+/// The speed of applying is averaged over about this much work.
+const AVERAGED_COST: u64 = 4_096;
+/// This many bytes cost as much as one operation.
+const BYTES_PER_COST: usize = 1 << 10;
+
+/// Estimates the work of `op`, which is encoded in `bytes`. A small write costs 1.
+pub(crate) fn write_cost(op: &Op, bytes: usize) -> usize {
+    let operations = match op {
+        Op::Keys(txn) => txn.then.len().max(txn.otherwise.len()),
+        Op::ConsulKeys(operations) => operations.len(),
+        op => op.parts().len(),
+    };
+    operations.max(1) + bytes / BYTES_PER_COST
+}
+
+#[derive(Default)]
+pub(crate) struct WriteWindow {
+    /// The user or the address of the latest write by a client.
+    last_writer: String,
+    contended_until_ms: u64,
+
+    /// When the current entry began to be applied, and its cost.
+    entry: (u64, u64),
+    /// The cost of the recent entries, and the time that it took to apply them.
+    recent_cost: u64,
+    recent_us: u64,
+}
+
+impl WriteWindow {
+    /// Records that the node begins to apply `txns`.
+    pub(crate) fn begin_entry(&mut self, txns: &[Txn], now_us: u64) {
+        let cost: usize = txns.iter().map(|txn| write_cost(&txn.op, 0)).sum();
+        self.entry = (now_us, cost as u64);
+
+        for Txn { authority, .. } in txns {
+            let writer = client_user(authority).unwrap_or_else(|| client_address(authority));
+            if writer.is_empty() || writer == self.last_writer {
+                continue;
+            }
+
+            if !self.last_writer.is_empty() {
+                self.contended_until_ms = now_us / 1_000 + CONTENTION_MS;
+            }
+            writer.clone_into(&mut self.last_writer);
+        }
+    }
+
+    /// Records that the node has applied the current entry, which is `bytes` long.
+    pub(crate) fn end_entry(&mut self, bytes: u64, now_us: u64) {
+        let (began_us, cost) = std::mem::take(&mut self.entry);
+        if cost == 0 {
+            return;
+        }
+
+        self.recent_cost += cost + bytes / BYTES_PER_COST as u64;
+        self.recent_us += now_us.saturating_sub(began_us);
+        if self.recent_cost > AVERAGED_COST {
+            self.recent_cost /= 2;
+            self.recent_us /= 2;
+        }
+    }
+
+    /// Returns the size of the window, as a [cost](write_cost).
+    pub(crate) fn size(&self, now_ms: u64) -> usize {
+        let affordable = (APPLY_TARGET_US * self.recent_cost).checked_div(self.recent_us);
+        match affordable {
+            Some(cost) if now_ms < self.contended_until_ms => {
+                (cost as usize).clamp(WRITE_WINDOW_MIN, WRITE_WINDOW_MAX)
+            }
+            _ => WRITE_WINDOW_MAX,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::types::{AclId, SessionId};
+
+    use super::*;
+
+    #[test]
+    fn the_window_follows_the_speed_of_applying_only_while_several_clients_write() {
+        let mut window = WriteWindow::default();
+        let mut apply = |address: &str, now_ms: u64| {
+            let txn = Txn::new(SessionId::NONE, vec![AclId::new("ip", address)], Op::NOOP);
+            window.begin_entry(&vec![txn; 100], now_ms * 1_000);
+            window.end_entry(0, now_ms * 1_000 + APPLY_TARGET_US / 5);
+            window.size(now_ms)
+        };
+
+        assert_eq!(apply("10.0.0.1", 0), WRITE_WINDOW_MAX);
+        assert_eq!(apply("", 10), WRITE_WINDOW_MAX, "the leader is not a client");
+        assert_eq!(apply("10.0.0.2", 20), 500);
+        assert_eq!(apply("10.0.0.2", 20 + CONTENTION_MS), WRITE_WINDOW_MAX);
+    }
+}
