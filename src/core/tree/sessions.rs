@@ -252,13 +252,15 @@ impl Tree {
         }
     }
 
+    /// Returns the number of sessions that were opened or last resumed from `network`.
+    pub fn sessions_from(&self, network: ClientNetwork) -> usize {
+        self.sessions_by_site.get(&network).map_or(0, |count| *count)
+    }
+
     /// Returns whether the clients at `address` have used up their share of the sessions, although
     /// the overall limit has not been reached.
     pub fn has_share_of_sessions(&self, address: &str) -> bool {
-        let used = self
-            .sessions_by_site
-            .get(&ClientNetwork::parse_lossy(address))
-            .map_or(0, |count| *count);
+        let used = self.sessions_from(ClientNetwork::parse_lossy(address));
         let free = self.sessions_max.saturating_sub(self.sessions.len());
         free > 0 && used >= free.saturating_mul(ADDRESS_SHARE)
     }

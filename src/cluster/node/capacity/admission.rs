@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use roost_core::identity::client_address;
+use roost_core::identity::{ClientId, ClientNetwork, client_address};
 use roost_core::tree::{Tree, WritePriority};
 use roost_core::types::{Error, NodeId, Outcome, Txn};
 
@@ -11,6 +11,10 @@ use crate::node::Node;
 
 /// The reserves are percentages of the limit, or of this many bytes if that is more.
 const RESERVE_BASIS_BYTES_MIN: u64 = 8 << 20;
+/// A client is light while its demand is at most this percentage of the same basis.
+const LIGHT_DEMAND_PERCENT: u64 = 4;
+/// What a session adds to the demand of its address, in bytes.
+const SESSION_DEMAND_BYTES: u64 = 512;
 /// The baseline of a node that has yet to compare the current state with the limit.
 pub(super) const UNKNOWN_BASELINE: u64 = u64::MAX;
 
@@ -114,6 +118,33 @@ impl StateLimit {
         self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100 * percent
     }
 
+    /// Checks a write against the extended reserves, which begin where the others end. They are
+    /// only for light clients, so the client that has filled a reserve cannot lock out the rest.
+    /// `demand` is how much of the reserves the client has asked for.
+    fn claim_as_light_client(
+        &self,
+        used: u64,
+        growth: u64,
+        priority: WritePriority,
+        demand: u64,
+    ) -> Option<SpaceClaim> {
+        let percent = match priority {
+            WritePriority::Data => return None,
+            WritePriority::Lock => 19,
+            WritePriority::Registration => 22,
+            WritePriority::Session => 23,
+            WritePriority::System => 24,
+            WritePriority::InstanceUpdate => 25,
+        };
+        let one_percent = self.bytes_max.max(RESERVE_BASIS_BYTES_MIN) / 100;
+        let ceiling = self.baseline_at(used).saturating_add(one_percent * percent);
+        let left = ceiling.checked_sub(used + growth)?;
+
+        // A client leaves at least as much as it takes, so there is also room after a second one.
+        let is_light = demand <= left.min(one_percent * LIGHT_DEMAND_PERCENT);
+        is_light.then_some(SpaceClaim { growth, pending_growth_max: left / self.members })
+    }
+
     /// Checks a write that adds `growth` bytes to a state of `used` bytes. `priority` is only
     /// called if space is getting scarce.
     pub(super) fn claim(
@@ -167,6 +198,36 @@ fn applied_growth(
 }
 
 impl Node {
+    /// Returns a claim if `request` needs the reserves, and its client has used little of them.
+    fn claim_extended_reserve(
+        &self,
+        tree: &Tree,
+        limit: &StateLimit,
+        request: &Txn,
+        growth: u64,
+    ) -> Option<SpaceClaim> {
+        let used = tree.state_bytes();
+        if growth == 0 || used + growth <= limit.bytes_max || limit.full_disk.is_some() {
+            return None;
+        }
+
+        let client = ClientId::of(&request.authority)?;
+        let priority = tree.write_priority(request.session, &request.op);
+        if priority == WritePriority::Data {
+            return None;
+        }
+
+        // The tree's count also reveals a slow leak, and survives a restart. It is per address, so
+        // it must not count against a user, who may be the administrator on the same host.
+        let sessions = match &client {
+            ClientId::User(_) if !request.op.opens_session() => 0,
+            _ => tree.sessions_from(ClientNetwork::parse_lossy(client_address(&request.authority))),
+        };
+        let recent = self.inner.capacity.demand.lock().record(client, growth, self.now_ms());
+        let demand = recent.max(sessions as u64 * SESSION_DEMAND_BYTES);
+        limit.claim_as_light_client(used, growth, priority, demand)
+    }
+
     /// Checks that there is space for a client's `request`. Fails with `NoSpace`.
     pub(crate) fn claim_space(&self, request: &Txn) -> Result<SpaceClaim, Error> {
         let Txn { session, op, .. } = request;
@@ -174,6 +235,10 @@ impl Node {
         let Some(growth) = tree.growth(*session, op) else { return Ok(SpaceClaim::default()) };
 
         let limit = *self.inner.applier.state_limit.lock();
+        if let Some(claim) = self.claim_extended_reserve(&tree, &limit, request, growth) {
+            return Ok(claim);
+        }
+
         let claim = limit.claim(tree.state_bytes(), growth, || tree.write_priority(*session, op));
         let Err(err) = claim else { return claim };
 

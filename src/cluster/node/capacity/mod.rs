@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `voters` | derives the limit on the state from the resources of the voters |
 //! | `admission` | rejects the writes that would exceed that limit |
+//! | `demand` | tells the client that fills the reserves from the others |
 //! | `disk` | keeps the log from taking the space that the next snapshot needs |
 //!
 //! None of this is replicated. The client's own node rejects a write before it reaches the log,
@@ -11,6 +12,7 @@
 //! is always applied, so a state of any size can be opened.
 
 pub(super) mod admission;
+mod demand;
 pub(super) mod disk;
 #[cfg(test)]
 mod tests;
@@ -36,6 +38,7 @@ pub(super) struct CapacityState {
     pub(super) disk: DiskMonitor,
     /// The number of writes that were rejected for lack of space.
     rejections: AtomicU64,
+    demand: Mutex<demand::ReserveDemand>,
 }
 
 impl CapacityState {
@@ -46,6 +49,7 @@ impl CapacityState {
             report: Mutex::default(),
             disk: DiskMonitor::default(),
             rejections: AtomicU64::new(0),
+            demand: Mutex::default(),
         }
     }
 }

@@ -1,7 +1,7 @@
 use futures::future::join_all;
 
 use roost_core::tree::WritePriority;
-use roost_core::types::{CreateMode, Data, Error, Op, SessionId, Txn};
+use roost_core::types::{AclId, CreateMode, Data, Error, Op, SessionId, Txn};
 
 use super::admission::StateLimit;
 use super::disk::{DiskCondition, DiskMonitor};
@@ -198,5 +198,47 @@ async fn a_full_node_answers_the_retry_of_an_applied_write() {
     let first = node.submit(keyed.clone()).await.unwrap();
     node.set_state_bytes_max(node.local().state_bytes());
     assert_eq!(node.submit(keyed).await.unwrap(), first);
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn clients_that_use_up_the_reserves_leave_room_for_the_others() {
+    let node = Node::in_memory().await;
+    for folder in ["/services", "/locks", "/zookeeper/quota/team"] {
+        let ops = node.local().put_ops(&path(folder), Data::new(b""));
+        node.submit_ok(SessionId::NONE, Op::Multi(ops)).await;
+    }
+    node.submit_ok(SessionId::NONE, create("/data", &"x".repeat(1_000_000))).await;
+    node.set_state_bytes_max(node.local().state_bytes());
+
+    let is_accepted = async |address: &str, op: Op| {
+        let request = Txn::new(SessionId::NONE, vec![AclId::new("ip", address)], op);
+        match node.submit(request).await {
+            Ok(response) => response.result.is_ok(),
+            Err(Error::NoSpace(_)) => false,
+            Err(err) => panic!("{err}"),
+        }
+    };
+    let lease = || Op::Grant { lease: SessionId::NONE, timeout_ms: 600_000, password: [0; 16] };
+    let numbered = |prefix: &str, bytes: usize| {
+        let data = Some(Data::new(&vec![b'x'; bytes]));
+        node.local().create_op(&path(prefix), data, CreateMode::PersistentSequential)
+    };
+
+    // One client fills the last reserve with records, as it can with tokens.
+    for bytes in [50_000, 0] {
+        while is_accepted("10.0.0.1", numbered("/zookeeper/quota/team/n", bytes)).await {}
+    }
+    let lock = node.local().create_op(&path("/locks/a"), None, CreateMode::Container);
+    assert!(is_accepted("10.0.0.7", lock).await);
+
+    // A second one leaks leases.
+    while is_accepted("10.0.0.2", lease()).await {}
+
+    for op in [lease(), numbered("/services/n", 100), numbered("/zookeeper/quota/n", 100)] {
+        assert!(!is_accepted("10.0.0.1", op.clone()).await, "{op:?}");
+        assert!(is_accepted("10.0.0.7", op.clone()).await, "{op:?}");
+    }
+    assert!(!is_accepted("10.0.0.7", create("/more-data", "")).await);
     node.stop().await;
 }
