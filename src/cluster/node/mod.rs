@@ -115,6 +115,7 @@ pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use sessions::shares::ResponseMemory;
+pub use sessions::work_queue::WorkTurn;
 pub use start::{NodeOptions, StartError, Storage};
 pub use watching::channel::{Channel, ChannelWatches};
 pub use watching::consumers::{SubscriberInfo, SubscriberList};

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use roost_cluster::blocking::{SMALL_MAX, in_place};
+use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::reach_of;
 use roost_core::limits::{CONSUL_VALUE_BYTES_MAX, KEY_RANGE_BYTES_MAX};
 use roost_core::tree::Tree;
@@ -62,7 +62,7 @@ async fn get_key(request: &ConsulRequest, is_raw: bool) -> Result<Response, Cons
 
         Ok(QueryResult { value: entry, index: tree.consul_index(key), content_hash: None })
     };
-    let (entry, headers) = store::query(request, &path, read).await?;
+    let (entry, headers) = store::query(request, &path, |_| false, read).await?;
 
     Ok(match entry {
         // Some clients decode any body, so there must be none.
@@ -87,21 +87,18 @@ async fn list(request: &ConsulRequest, names_only: bool) -> Result<Response, Con
     let folder = ZnodePath::consul_folder(prefix).map_err(invalid_key)?;
     store::authorize_list(request, &folder)?;
 
-    let read_entries = |tree: &Tree| {
+    let read = |tree: &Tree| {
         let entries = tree.consul_entries(prefix, &request.caller.authority);
         let versions: Vec<_> = entries.iter().map(|entry| (&entry.key, entry.modified)).collect();
 
         // A query for an empty prefix returns whenever the index rises. Spring Cloud Consul polls
         // its prefixes in turn, so it would otherwise be stuck here while another one changes.
         let content_hash = tree.has_consul_znodes(prefix, 1).then(|| hash(&versions));
-        QueryResult { value: entries, index: tree.consul_prefix_index(prefix), content_hash }
+        Ok(QueryResult { value: entries, index: tree.consul_prefix_index(prefix), content_hash })
     };
-    let read = |tree: &Tree| {
-        let is_large = tree.has_consul_znodes(prefix, SMALL_MAX);
-        Ok(if is_large { in_place(|| read_entries(tree)) } else { read_entries(tree) })
-    };
+    let is_large = |tree: &Tree| tree.has_consul_znodes(prefix, SMALL_MAX);
     let watched = nearest_folder(&request.server.node.local(), folder);
-    let (entries, headers) = store::query(request, &watched, read).await?;
+    let (entries, headers) = store::query(request, &watched, is_large, read).await?;
 
     // The root always exists, so listing the names in an empty store succeeds.
     let lists_root = names_only && prefix.is_empty();

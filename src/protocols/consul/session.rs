@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 
-use roost_cluster::blocking::work_on;
+use roost_cluster::blocking::{SMALL_MAX, work_on};
 use roost_cluster::node::Consistency;
 use roost_core::access::Right;
 use roost_core::tree::Tree;
@@ -221,7 +221,7 @@ pub(super) async fn info(request: ConsulRequest) -> Result<Response, ConsulError
         let path = ZnodePath::from_consul_session(&request.path_param).ok();
         readable_sessions(tree, &request.caller.authority, path.iter())
     };
-    query_sessions(&request, select).await
+    query_sessions(&request, |_| false, select).await
 }
 
 /// Handles `GET /v1/session/list` and `GET /v1/session/node/{node}`.
@@ -229,17 +229,18 @@ pub(super) async fn list(request: ConsulRequest) -> Result<Response, ConsulError
     let host = request.path_param.as_str();
     let select = |tree: &Tree| {
         let Some(parent) = tree.get(CONSUL_SESSIONS) else { return Vec::new() };
-        let mut sessions = work_on(parent.num_children(), || {
-            readable_sessions(tree, &request.caller.authority, parent.children())
-        });
+        let mut sessions = readable_sessions(tree, &request.caller.authority, parent.children());
         sessions.retain(|session| host.is_empty() || session["Node"] == host);
         sessions
     };
-    query_sessions(&request, select).await
+    let is_large =
+        |tree: &Tree| tree.get(CONSUL_SESSIONS).is_some_and(|all| all.num_children() > SMALL_MAX);
+    query_sessions(&request, is_large, select).await
 }
 
 async fn query_sessions(
     request: &ConsulRequest,
+    is_large: impl Fn(&Tree) -> bool,
     select: impl Fn(&Tree) -> Vec<Value>,
 ) -> Result<Response, ConsulError> {
     let parent = sessions_path();
@@ -253,7 +254,7 @@ async fn query_sessions(
         let content_hash = Some(hash(&ids));
         Ok(QueryResult { value: sessions, index: tree.consul_sessions_index(), content_hash })
     };
-    let (sessions, headers) = store::query(request, &parent, read).await?;
+    let (sessions, headers) = store::query(request, &parent, is_large, read).await?;
     Ok(headers.add_to(json_response(&Value::Array(sessions))))
 }
 

@@ -27,7 +27,7 @@ use super::query_options::ConsistencyMode;
 use super::request::ConsulRequest;
 use super::response::{ConsulError, QueryMeta};
 use super::wait::{add_jitter_ms, check_login, read_state};
-use crate::http_server::wait_for_failover;
+use crate::http_server::{run_in_turn, wait_for_failover};
 use crate::services::{ChangeSubscriber, ServiceError, write};
 
 /// The minimum interval between two reads of a blocking query whose result stays the same.
@@ -105,17 +105,19 @@ pub(super) async fn current_state(
 
 /// Runs a query whose result `read` computes from the subtree at `watched`. If the client sent an
 /// index, the query blocks until the result differs from the one that it got with that index.
+/// `is_large` says whether `read` is long work.
 pub(super) async fn query<T>(
     request: &ConsulRequest,
     watched: &ZnodePath,
+    is_large: impl Fn(&Tree) -> bool,
     read: impl Fn(&Tree) -> Result<QueryResult<T>, ConsulError>,
 ) -> Result<(T, QueryHeaders), ConsulError> {
     let cache_key = request.cache_key_for(&hash(&request.caller.authority));
     let (result, meta) = match request.options.index {
-        Some(index) => block(request, watched, (cache_key, index), read).await?,
+        Some(index) => block(request, watched, (cache_key, index), is_large, read).await?,
         None => {
             let (tree, meta) = current_state(request).await?;
-            (read(&tree)?, meta)
+            (run_read(request, is_large(&tree), || read(&tree)).await?, meta)
         }
     };
 
@@ -126,11 +128,21 @@ pub(super) async fn query<T>(
     Ok((value, QueryHeaders { meta, index }))
 }
 
+/// Runs `read`. If it `is_large`, it waits for the client's turn.
+pub(super) async fn run_read<T>(
+    request: &ConsulRequest,
+    is_large: bool,
+    read: impl FnOnce() -> T,
+) -> T {
+    run_in_turn(&request.server.node, request.caller.client_network(), is_large, read).await
+}
+
 /// Reads until the result differs from the one at `known_index`, or until the query times out.
 async fn block<T>(
     request: &ConsulRequest,
     watched: &ZnodePath,
     (cache_key, known_index): (u64, u64),
+    is_large: impl Fn(&Tree) -> bool,
     read: impl Fn(&Tree) -> Result<QueryResult<T>, ConsulError>,
 ) -> Result<(QueryResult<T>, QueryMeta), ConsulError> {
     let ConsulServer { node, stop, response_hashes, blocking_queries, .. } = &*request.server;
@@ -149,7 +161,7 @@ async fn block<T>(
     loop {
         let (tree, meta) = current_state(request).await?;
         check_login(request)?;
-        let mut result = read(&tree)?;
+        let mut result = run_read(request, is_large(&tree), || read(&tree)).await?;
 
         // If this node does not know what the client has, the index decides at the first read.
         let content = result.content_hash.unwrap_or(result.index.0);

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
-use roost_cluster::blocking::in_place;
+use roost_cluster::blocking::SMALL_MAX;
 use roost_core::limits::{CONSUL_OPERATIONS_MAX, CONSUL_VALUE_BYTES_MAX};
 use roost_core::types::{
     ConsulConflict, ConsulFailure, ConsulOperation, ConsulOutcome, ConsulVerb, Data, Error, Op,
@@ -55,8 +55,10 @@ pub(super) async fn run(
 
     let (tree, meta) = store::current_state(&request).await?;
     let read = || tree.read_consul_keys(&operations, authority);
-    let has_prefix = operations.iter().any(|operation| operation.verb.takes_prefix());
-    let outcome = if has_prefix { in_place(read) } else { read() };
+    let is_large = operations.iter().any(|ConsulOperation { key, verb }| {
+        verb.takes_prefix() && tree.has_consul_znodes(key, SMALL_MAX / operations.len())
+    });
+    let outcome = store::run_read(&request, is_large, read).await;
     let outcome = outcome.map_err(|code| {
         store::explain_rejection(ServiceError::from_code(code).with_zxid(tree.zxid()))
     })?;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use roost_cluster::blocking::work_on;
+use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::Consistency;
-use roost_core::identity::client_address;
+use roost_core::identity::{Peer, client_address};
 use roost_core::tree::Tree;
 use roost_core::types::{
     Code, CompareTarget, Data, KeyCondition, KeyOrder, KeyPage, KeyProjection, KeyQuery, KeyRange,
@@ -23,6 +23,7 @@ use super::messages::{
 };
 use super::{revision, services};
 use crate::http_server::grpc::{Code as GrpcCode, Status};
+use crate::http_server::run_in_turn;
 use crate::services::ServiceError;
 use crate::services::discovery::freshness::read_local;
 
@@ -158,7 +159,9 @@ impl EtcdClient {
             _ => EXPENSIVE_READ_KEYS,
         });
         let examined = if is_past { EXPENSIVE_READ_KEYS } else { sizes.sum() };
-        Ok((work_on(examined, read)?.map_err(rejected_txn_status)?, tree.zxid()))
+        let site = Peer::client_network(self.peer.as_ref());
+        let reply = run_in_turn(node, site, examined > SMALL_MAX, read).await?;
+        Ok((reply.map_err(rejected_txn_status)?, tree.zxid()))
     }
 
     /// Returns a state whose zxid is at least `at`. Fails if `at` is a future revision.

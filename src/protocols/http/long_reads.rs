@@ -16,7 +16,7 @@ use roost_core::tree::Tree;
 use roost_core::types::Error;
 
 use super::{HttpResult, ServiceError, read};
-use crate::http_server::reserve_response_memory;
+use crate::http_server::{reserve_response_memory, work_turn};
 
 /// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the
 /// estimated response size: `Some(0)` if it is small enough to build inline, and `None` for a full
@@ -37,8 +37,8 @@ pub(crate) async fn long_read(
     }
 }
 
-/// Reserves `bytes` of response memory, then runs `work` on a blocking thread. A reservation of 0
-/// bytes is never rejected.
+/// Reserves `bytes` of response memory, then runs `work` on a blocking thread when it is the
+/// client's turn. A reservation of 0 bytes is never rejected.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     node: &Node,
     site: ClientNetwork,
@@ -46,8 +46,13 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ServiceError> {
     let memory = reserve_response_memory(node, site, bytes).await?;
-    // The thread holds the reservation until it finishes, even if the client disconnects first.
-    let task = tokio::task::spawn_blocking(move || (work(), memory));
+    let turn = work_turn(node, site).await;
+
+    // The thread holds both until it finishes, even if the client disconnects first.
+    let task = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        (work(), memory)
+    });
     let (output, _memory) = task.await.map_err(|err| Error::Io(err.to_string()))?;
     Ok(output)
 }

@@ -56,8 +56,8 @@ pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use node::{
-    build_response, check_readiness, client_network, reserve_response_memory, wait_for_failover,
-    with_limits,
+    build_response, check_readiness, client_network, reserve_response_memory, run_in_turn,
+    wait_for_failover, with_limits, work_turn,
 };
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;

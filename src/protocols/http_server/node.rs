@@ -7,10 +7,10 @@ use axum::http::Extensions;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_cluster::blocking::{SMALL_MAX, in_place};
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{Node, ResponseMemory};
-use roost_core::identity::Peer;
+use roost_cluster::node::{Node, ResponseMemory, WorkTurn};
+use roost_core::identity::{ClientId, Peer};
 use roost_core::types::Error;
 
 use crate::services::ServiceError;
@@ -65,6 +65,27 @@ pub(crate) async fn reserve_response_memory(
     memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
 }
 
+/// Waits until the client of the current request, at `site`, may do long work.
+pub(crate) async fn work_turn(node: &Node, site: ClientNetwork) -> WorkTurn {
+    node.sessions().work_turn(ClientId::Address(site)).await
+}
+
+/// Runs `work`. If it `is_long`, it waits for the client's turn, and does not block other tasks.
+pub(crate) async fn run_in_turn<T>(
+    node: &Node,
+    site: ClientNetwork,
+    is_long: bool,
+    work: impl FnOnce() -> T,
+) -> T {
+    if !is_long {
+        return work();
+    }
+
+    // Box the future, so that requests that do not wait stay small.
+    let _turn = Box::pin(work_turn(node, site)).await;
+    in_place(work)
+}
+
 /// Runs `build` to produce a response of about `bytes`. A large response first reserves memory, and
 /// fails if it cannot.
 pub(crate) async fn build_response<T>(
@@ -73,13 +94,10 @@ pub(crate) async fn build_response<T>(
     bytes: usize,
     build: impl FnOnce() -> T,
 ) -> Result<T, ServiceError> {
-    let count = bytes / INSTANCE_BYTES;
-    let _memory = if count > SMALL_MAX {
-        Some(reserve_response_memory(node, site, bytes).await?)
-    } else {
-        None
-    };
-    Ok(work_on(count, build))
+    let is_large = bytes / INSTANCE_BYTES > SMALL_MAX;
+    let _memory =
+        if is_large { Some(reserve_response_memory(node, site, bytes).await?) } else { None };
+    Ok(run_in_turn(node, site, is_large, build).await)
 }
 
 /// Runs `handler` with a permit from `requests`. Fails if there are too many concurrent requests,

@@ -25,13 +25,14 @@ const STORM_MS: u64 = 500;
 const STORM_BATCH_MS: u64 = 100;
 
 impl NodeSessions<'_> {
-    /// Raises the limits on concurrent new sessions and logins, which initially suit two cores.
-    /// Call this once, before serving clients.
+    /// Raises the limits on concurrent new sessions, logins and long work, which initially suit two
+    /// cores. Call this once, before serving clients.
     pub fn scale_admission(self, pools: PoolSizes) {
         let state = &self.node.inner.sessions;
         for gate in [&state.zk_gate, &state.request_gate] {
             gate.allow_up_to(SESSIONS_OPENING_MAX * pools.admission_factor);
         }
+        state.work_queue.allow_up_to(pools.client_threads);
         self.node.access().allow_more_hashes(pools.password_hashes.saturating_sub(1));
     }
 

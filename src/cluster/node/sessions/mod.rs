@@ -11,6 +11,7 @@
 //! | `overdue` | carries the remaining time of sessions over to the next leader |
 //! | `protection` | keeps providers listed when a service would lose too many at once |
 //! | `shares` | fairly divides the resources that the clients of all protocols share |
+//! | `work_queue` | lets clients take turns at long work |
 
 pub(crate) mod arrivals;
 pub(crate) mod confirmation;
@@ -21,6 +22,7 @@ pub(crate) mod overdue;
 pub(crate) mod protection;
 pub(crate) mod shares;
 pub(crate) mod stalls;
+pub(crate) mod work_queue;
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -48,6 +50,7 @@ pub(super) struct SessionsState {
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
     read_queue: ReadQueue,
+    work_queue: work_queue::WorkQueue,
     /// Until when the node counts as being in a reconnect storm, in ms.
     storm_until_ms: AtomicU64,
     shares: shares::ClientShares,
@@ -60,6 +63,7 @@ impl SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
             read_queue: ReadQueue::default(),
+            work_queue: work_queue::WorkQueue::new(clock.clone()),
             storm_until_ms: AtomicU64::new(0),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
