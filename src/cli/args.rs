@@ -491,6 +491,11 @@ pub enum Verb {
     ///
     /// Queries all nodes. Exits with status 1 if a problem is critical.
     Doctor,
+    /// Show the clients that cause the most work. Use it when the cluster is slow.
+    ///
+    /// Covers the last ten seconds on all nodes. WORK is the time spent on a client's requests, as
+    /// a percentage of one core.
+    Top,
     /// Search services and instances by name, address, metadata (`zone=b`) or session.
     Search {
         /// Search the paths and data of the znodes under this path instead.
@@ -775,6 +780,7 @@ mod tests {
         "transfer --to 2",
         "status",
         "doctor",
+        "top",
         "search --below /config colour",
         "incidents",
         "incidents acknowledge 1-0 --reason r",

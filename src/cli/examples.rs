@@ -188,6 +188,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("shell", "Open a shell on a remote cluster", "roost shell --endpoint http://roost-1:8081"),
     ("status", "Show the leader and the members", "roost status"),
     ("doctor", "Check the cluster for problems", "roost doctor"),
+    ("top", "Find the client that overloads the cluster", "roost top"),
     (
         "prepare",
         "Generate the files for three nodes in ./cluster",

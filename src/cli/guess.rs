@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 8] = [
     ("Znodes, as in zkCli", "ls get set create rm stat getacl setacl session shell"),
     (
         "Cluster",
-        "status doctor mode prepare init serve join leave promote transfer address restart-check backup restore recover dump mirror cert site sites",
+        "status doctor top mode prepare init serve join leave promote transfer address restart-check backup restore recover dump mirror cert site sites",
     ),
     ("Access and policies", "access whoami policy protection"),
     ("Others", "xds bench completions"),
@@ -48,7 +48,7 @@ const SUGGESTIONS: &[(&str, &str)] = &[
     ("subscribers", "roost service subscribers {web}"),
     ("find, describe pod", "roost search {web}"),
     (
-        "nodes, node, members, leader, info, catalog, operator, member, endpoint, get nodes, describe node, cluster-info, top, ping, ruok, \
+        "nodes, node, members, leader, info, catalog, operator, member, endpoint, get nodes, describe node, cluster-info, ping, ruok, \
          srvr, mntr, is-active",
         "roost status",
     ),

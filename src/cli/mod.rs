@@ -59,6 +59,7 @@ mod shell;
 mod signal;
 mod site;
 mod stopped;
+mod top;
 mod traffic;
 mod undo;
 mod watch;
@@ -258,7 +259,9 @@ pub async fn execute(args: Args) -> ExitCode {
     let is_read_only = matches!(
         command,
         Command::Backup(_)
-            | Command::Verb(Verb::Doctor | Verb::Status | Verb::Audit(_) | Verb::History { .. })
+            | Command::Verb(
+                Verb::Doctor | Verb::Top | Verb::Status | Verb::Audit(_) | Verb::History { .. }
+            )
     );
 
     // These commands create files that contain the cluster's data.
@@ -394,6 +397,7 @@ async fn execute_verb(verb: Verb, context: &mut Context) -> Result<(), CliError>
         }
         Verb::Status => cluster::status(context).await,
         Verb::Doctor => cluster::doctor(context).await,
+        Verb::Top => top::top(context).await,
         Verb::Search { below: Some(below), words } => {
             fleet::search_znodes(context, &below, &words).await
         }

@@ -387,6 +387,9 @@ pub(super) fn status_table(
             )
         }
     };
+    if digests.iter().flatten().any(|status| status.is_full) {
+        out += "FULL: the cluster rejects new data. Delete data or raise the limit (docs/CAPACITY.md)\n";
+    }
     if let Some(change) = &cluster.change {
         out += &format!("in progress: {change}\n");
     }

@@ -75,6 +75,11 @@ impl FairLimit {
         self.0.taken.load(Relaxed)
     }
 
+    /// Returns the number of units that the clients in `network` hold.
+    pub fn held_by(&self, network: ClientNetwork) -> usize {
+        self.0.by_network.lock().get(&network).map_or(0, |held| *held)
+    }
+
     /// Takes all but `left` units, to simulate many other addresses filling the pool.
     #[cfg(any(test, feature = "testing"))]
     pub fn all_but(&self, left: usize) -> Permit {

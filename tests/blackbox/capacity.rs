@@ -121,8 +121,10 @@ async fn a_full_cluster_rejects_data_in_each_protocol_and_accepts_registrations(
     assert_eq!(node.consul("PUT /v1/agent/service/register", &service).await.0, 200);
     let doctor = node.shell.run("--json doctor").await;
     assert!(doctor.out.contains("state_size"), "{doctor:?}");
+    assert!(node.shell.ok("status").await.contains("\nFULL: "));
 
     assert!(zookeeper.delete("/junk/100000-0").await && zookeeper.delete("/junk/100000-1").await);
+    assert!(!node.shell.ok("status").await.contains("FULL"));
     node.shell.ok(&create).await;
     assert!(node.etcd.call("maintenance/alarm", json!({})).await["alarms"].is_null());
 }

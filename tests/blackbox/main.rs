@@ -62,6 +62,7 @@ mod strict;
 mod subscribers;
 mod threads;
 mod tls;
+mod top;
 mod undo;
 mod undo_keys;
 mod undo_locks;

@@ -40,6 +40,7 @@ mod time;
 mod watching;
 mod writing;
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ use capacity::admission::SpaceClaim;
 use instances::InstancesState;
 use membership::ClusterState;
 use monitoring::MonitoringState;
+use monitoring::usage::describe_write;
 use peers::Peers;
 use sessions::SessionsState;
 use watching::staleness::Staleness;
@@ -108,7 +110,11 @@ pub use membership::automatic::{
 pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;
+pub use monitoring::request_meter::{
+    RequestMeter, attribute_request, charge_request, requesting_client,
+};
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
+pub use monitoring::usage::ClientUsage;
 pub use roost_core::overrides::preview as planned_effects;
 pub use roost_core::tree::FINGERPRINT_SEPARATOR;
 pub use sessions::confirmation::ConnectionHeartbeats;
@@ -384,6 +390,14 @@ impl Node {
 
         let seq = self.inner.applier.outbox.lock().push(encoded, waiter, claim, charge)?;
         self.inner.applier.outbox_grew.notify_one();
+
+        let usage = ClientUsage {
+            work_us: (cost as u64 * self.inner.applier.apply_ns_per_cost.load(Relaxed)) / 1_000,
+            stored_bytes: claim.growth,
+            waits: u64::from(seq.is_none()),
+            ..ClientUsage::default()
+        };
+        self.monitoring().record_usage(&request.authority, usage, || describe_write(&request.op));
         Ok(seq)
     }
 

@@ -17,7 +17,7 @@ use super::Node;
 use super::capacity::voters;
 use super::journal::{deletions, edits};
 use super::membership::{automatic, claim, level, members, newer_members};
-use super::monitoring::checkup;
+use super::monitoring::{checkup, heaviest};
 use super::progress::reports;
 use super::sessions::{expiry, liveness, overdue, protection, stalls};
 use super::writing::batcher::Chunk;
@@ -222,6 +222,9 @@ impl Handler for PeerDispatcher {
             CallKind::MemberList => respond_now(member, &payload, newer_members::serve),
             CallKind::Status => async move { members::serve(&member?, &payload).await }.boxed(),
             CallKind::About => std::future::ready(level::serve_about(&self.node)).boxed(),
+            CallKind::Facts if payload == heaviest::CLIENTS_QUERY => {
+                std::future::ready(member.and_then(|node| heaviest::serve(&node))).boxed()
+            }
             CallKind::Facts => {
                 std::future::ready(member.and_then(|node| checkup::serve(&node))).boxed()
             }

@@ -143,6 +143,10 @@ pub struct NodeStatus {
     /// there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub broken_links: Vec<BrokenLink>,
+    /// Whether the cluster is out of space, so that the node rejects new data. Omitted if it is
+    /// not.
+    #[serde(default, skip_serializing_if = "core::ops::Not::not")]
+    pub is_full: bool,
 }
 
 impl NodeStatus {
@@ -150,7 +154,14 @@ impl NodeStatus {
     pub fn new(state: DigestAnswer, stalled_percent: u64) -> NodeStatus {
         let stalled_percent = Some(stalled_percent);
         let serves = BTreeMap::new();
-        NodeStatus { state, stalled_percent, serves, not_ready: None, broken_links: Vec::new() }
+        NodeStatus {
+            state,
+            stalled_percent,
+            serves,
+            not_ready: None,
+            broken_links: Vec::new(),
+            is_full: false,
+        }
     }
 }
 

@@ -13,6 +13,7 @@
 
 mod access;
 mod checks;
+mod clients;
 mod cluster;
 mod edits;
 mod fleet;
@@ -38,6 +39,7 @@ pub use access::{
     WhoAmI,
 };
 pub use checks::InstanceCheck;
+pub use clients::{ClientLoad, HeaviestClients};
 pub use cluster::{
     Checkup, Cluster, DigestAnswer, DiscoveredNode, DiscoveredNodes, Finding, Member, MemberStatus,
     NewAddresses, NodeStatus, RecordBackup, Urgency,

@@ -59,6 +59,7 @@ mod tests {
         ("copy", Ok("RoostNodeCopied")),
         ("descriptors", Ok("RoostFewFileDescriptors")),
         ("disk", Ok("RoostDiskAlmostFull")),
+        ("heavy_clients", Err("a heavy client only delays itself, and may be a busy proxy")),
         ("lag", Ok("RoostNodeLags")),
         ("lost_providers", Ok("RoostServiceLostProviders")),
         ("memory", Ok("RoostMemoryAlmostFull")),

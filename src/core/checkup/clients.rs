@@ -5,9 +5,39 @@
 use std::collections::BTreeMap;
 
 use super::{BusyClient, Cluster, Finding, RejectedClient, Urgency, about, format_time_ago};
+use crate::api::{ClientLoad, HeaviestClients};
+
+/// A client that takes this percentage of a thread's time is reported.
+const HEAVY_WORK_PERCENT: u64 = 80;
+/// So is one that takes this percentage, and has had to wait [`THROTTLED_WAITS`] times.
+const THROTTLED_WORK_PERCENT: u64 = 5;
+const THROTTLED_WAITS: u64 = 100;
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     check_rejected_clients(cluster).into_iter().chain(check_busy_clients(cluster)).collect()
+}
+
+/// Reports the clients that overload the nodes, heaviest first.
+pub fn check_heavy_clients(heaviest: &HeaviestClients) -> Option<Finding> {
+    let describe = |client: &ClientLoad| {
+        let percent = client.work_percent(heaviest.period_ms);
+        let is_throttled = client.waits >= THROTTLED_WAITS && percent >= THROTTLED_WORK_PERCENT;
+        if percent < HEAVY_WORK_PERCENT && !is_throttled {
+            return None;
+        }
+
+        let per_s = client.requests * 1_000 / heaviest.period_ms.max(1);
+        let user = client.user.as_ref().map_or(String::new(), |user| format!("user {user} at "));
+        let path = client.paths.first().map_or(String::new(), |path| format!(", mostly {path}"));
+        let address = &client.address;
+        Some(format!("{user}{address} ({percent} % of a core, {per_s} requests per second{path})"))
+    };
+    let descriptions: Vec<String> = heaviest.clients.iter().filter_map(describe).collect();
+
+    let what = "clients are causing a heavy load";
+    let remedy = "check the applications at these addresses. `roost top` shows what they do. Their \
+         load can also make disks and nodes look slow";
+    about(Urgency::Warning, "heavy_clients", what, &descriptions, remedy)
 }
 
 /// Reports clients that repeat a read request in a tight loop, busiest first.
@@ -59,5 +89,36 @@ fn describe_rejection(client: &RejectedClient, now_ms: u64) -> String {
     match times {
         1 => format!("{address} ({why}; {when})"),
         _ => format!("{address} ({why}; {times} times, most recently {when})"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_named_if_it_fills_a_core_or_is_held_back() {
+        let message = |work_us, waits| {
+            let client = ClientLoad {
+                address: "10.0.0.7".to_owned(),
+                user: Some("shop".to_owned()),
+                requests: 120,
+                paths: vec!["GET /v1/kv/".to_owned()],
+                work_us,
+                waits,
+                ..ClientLoad::default()
+            };
+            let heaviest =
+                HeaviestClients { clients: vec![client], period_ms: 10_000, ..Default::default() };
+            check_heavy_clients(&heaviest).map(|finding| finding.message)
+        };
+
+        assert_eq!(
+            message(9_000_000, 0).unwrap(),
+            "clients are causing a heavy load: user shop at 10.0.0.7 (90 % of a core, 12 requests \
+             per second, mostly GET /v1/kv/)"
+        );
+        assert!(message(1_000_000, 500).is_some());
+        assert_eq!((message(5_000_000, 0), message(1_000, 500)), (None, None));
     }
 }

@@ -131,6 +131,15 @@ pub const RESTORED_BYTES_MAX: usize = 2 << 20;
 pub const MISSED_WRITES_BYTES_MAX: usize = 2 << 20;
 /// Number of metric samples that a node keeps, which covers one hour. The oldest are evicted first.
 pub const SAMPLES_KEPT_MAX: usize = 360;
+/// Maximum number of clients whose usage one thread counts within a second. The lighter half is
+/// then forgotten.
+pub const USAGE_CLIENTS_MAX: usize = 128;
+/// Maximum number of paths that are counted for one client. A new one replaces the rarest.
+pub const USAGE_PATHS_MAX: usize = 4;
+/// Maximum length of such a path, in characters. Longer ones are truncated.
+pub const USAGE_PATH_CHARS_MAX: usize = 100;
+/// Maximum number of clients that `roost top` lists. Lighter ones are left out.
+pub const HEAVIEST_CLIENTS_MAX: usize = 20;
 /// Maximum size of an encoded transaction, in bytes. Larger transactions are rejected with 413.
 pub const TXN_BYTES_MAX: usize = 6 << 20;
 /// The highest node ID that an operator can choose. Higher ones are rejected with `bad_arguments`.

@@ -406,6 +406,11 @@ impl Watches {
         self.watchers.get(&id).map_or(0, |watcher| watcher.path_bytes)
     }
 
+    /// Returns the number of watches that `id` has.
+    pub fn len_of(&self, id: WatcherId) -> usize {
+        self.watchers.get(&id).map_or(0, |watcher| watcher.keys.len())
+    }
+
     /// Returns the number of watches.
     pub fn len(&self) -> usize {
         self.watches

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use roost_cluster::fair_limit::ClientNetwork;
-use roost_cluster::node::{Node, View};
+use roost_cluster::node::{ClientUsage, Node, View, charge_request};
 use roost_core::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::Error;
@@ -47,6 +47,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
 ) -> Result<T, ServiceError> {
     let memory = reserve_response_memory(node, site, bytes).await?;
     let turn = work_turn(node, site).await;
+    let started_us = node.now_micros();
 
     // The thread holds both until it finishes, even if the client disconnects first.
     let task = tokio::task::spawn_blocking(move || {
@@ -54,6 +55,11 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
         (work(), memory)
     });
     let (output, _memory) = task.await.map_err(|err| Error::Io(err.to_string()))?;
+
+    // The request's meter does not see the work of other threads.
+    let mut usage = ClientUsage::default();
+    usage.work_us = node.now_micros().saturating_sub(started_us);
+    charge_request(usage);
     Ok(output)
 }
 

@@ -29,6 +29,7 @@ pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
     body.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
     body.broken_links = node.cluster().broken_links();
+    body.is_full = node.is_full();
     answer::ok(zxid, &body)
 }
 

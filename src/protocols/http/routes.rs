@@ -148,6 +148,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .for_operators(routes!(mode::get_mode), false, Gate::Clients)
         .for_operators(routes!(mode::set_mode), true, ADMINISTRATORS)
         .for_operators(routes!(cluster::get_checkup), false, OPERATORS)
+        .for_operators(routes!(cluster::get_heaviest_clients), false, OPERATORS)
         .for_operators(routes!(cluster::get_nodes), false, READERS)
         .for_operators(routes!(cluster::check_own_restart), false, Gate::Open)
         .for_operators(routes!(history::get_samples), false, READERS)

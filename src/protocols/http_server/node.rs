@@ -9,8 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::blocking::{SMALL_MAX, in_place};
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{Node, ResponseMemory, WorkTurn};
-use roost_core::identity::{ClientId, Peer};
+use roost_cluster::node::{Node, ResponseMemory, WorkTurn, requesting_client};
+use roost_core::identity::Peer;
 use roost_core::types::Error;
 
 use crate::services::ServiceError;
@@ -67,7 +67,7 @@ pub(crate) async fn reserve_response_memory(
 
 /// Waits until the client of the current request, at `site`, may do long work.
 pub(crate) async fn work_turn(node: &Node, site: ClientNetwork) -> WorkTurn {
-    node.sessions().work_turn(ClientId::Address(site)).await
+    node.sessions().work_turn(requesting_client(site)).await
 }
 
 /// Runs `work`. If it `is_long`, it waits for the client's turn, and does not block other tasks.

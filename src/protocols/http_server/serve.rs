@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::Body;
+use axum::body::{Body, HttpBody};
 use axum::http::header::{CONNECTION, DATE, RETRY_AFTER};
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -25,11 +25,11 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::Node;
+use roost_cluster::node::{Node, RequestMeter};
 use roost_core::identity::Peer;
 use roost_core::limits::{
-    GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX, HTTP_UNSENT_BYTES_MAX,
-    HTTP2_REQUESTS_TOTAL_MAX,
+    BODY_BYTES_MAX, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX,
+    HTTP_UNSENT_BYTES_MAX, HTTP2_REQUESTS_TOTAL_MAX,
 };
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
@@ -336,6 +336,10 @@ async fn open_connection(
         route = route_prefix(request.uri().path()),
         );
 
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        // The length is the client's claim, so it must not be able to overflow the totals.
+        let request_bytes = request.body().size_hint().lower().min(BODY_BYTES_MAX as u64);
+
         let is_queued = priority.may_queue(&request) && node.sessions().read_queue().is_saturated();
         let is_grpc = grpc::has_grpc_content_type(request.headers());
         let request = request.map(|body| match &call_bodies {
@@ -368,7 +372,12 @@ async fn open_connection(
 
             let mut response = match handling {
                 Ok((handling, slot)) => {
-                    let response = handling.await?;
+                    let network = ClientNetwork::from_ip(peer.ip());
+                    let describe = || format!("{method} {}", public_path(uri.path()));
+                    let mut meter = RequestMeter::new(&state.node, network, describe);
+                    let response = meter.run(handling).await?;
+                    meter.add_bytes(request_bytes + response.body().size_hint().lower());
+
                     let busy_status = response.extensions().get::<BusyStatus>().copied();
                     reader.track(response, slot).unwrap_or_else(|NoCapacity| {
                         let mut busy = state.busy_response(is_grpc);
@@ -473,6 +482,12 @@ fn route_prefix(path: &str) -> &str {
         Some((end, _)) => &path[..end],
         None => path,
     }
+}
+
+/// Returns a request path without the token or ID of a session, which would let its reader end that
+/// session.
+fn public_path(path: &str) -> &str {
+    if path.starts_with("/v1/session") { route_prefix(path) } else { path }
 }
 
 /// Returns whether a connection ended because the client closed it.

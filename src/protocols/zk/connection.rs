@@ -118,7 +118,7 @@ pub(super) async fn serve_connection(
             reply,
             zxid,
             turn,
-        }) => (channel, timeout_ms, requested_us, reply, zxid, turn),
+        }) => (*channel, timeout_ms, requested_us, reply, zxid, turn),
         Ok(HandshakeOutcome::Expired(reply)) => {
             flush_and_close(&mut stream, &reply).await;
             return "the session has expired";
@@ -335,6 +335,7 @@ impl ClientSocket {
             } else {
                 self.send(state.output())?;
             }
+            state.report_usage(now_us);
             parsed?;
 
             // Account for memory. A large request reserves its whole length, so that it can

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use roost_cluster::fair_limit::{ClientNetwork, Permit};
-use roost_cluster::node::{Channel, CloseReason, Inbox, TxnResult as WriteAnswer};
+use roost_cluster::node::{Channel, ClientUsage, CloseReason, Inbox, TxnResult as WriteAnswer};
 use roost_core::access::USER_SCHEME;
 use roost_core::jute::{
     EventType, Jute, KEEPER_STATE_CONNECTED, Reader, ReplyHeader, Request, RequestHeader, Response,
@@ -55,6 +55,10 @@ pub(super) struct ConnectionState {
     sasl: SaslExchange,
     /// The users that the client has authenticated as, each with the zxid of its creation.
     users: Vec<(String, Zxid)>,
+    /// What the requests have cost since the last report to the node. Pings are not counted.
+    usage: ClientUsage,
+    /// The latest read that has been answered since that report.
+    last_read: Option<Box<Request>>,
     pub(super) stats: Arc<ConnectionStats>,
 }
 
@@ -80,6 +84,8 @@ impl ConnectionState {
             is_closing: false,
             sasl: SaslExchange::default(),
             users: Vec::new(),
+            usage: ClientUsage::default(),
+            last_read: None,
             stats,
         }
     }
@@ -243,6 +249,9 @@ impl ConnectionState {
             return Ok(());
         }
 
+        self.usage.requests += 1;
+        self.usage.bytes += frame.len() as u64;
+
         let bytes = request
             .as_ref()
             .map_or(size_of::<PendingRequest>(), |decoded| estimate_memory(decoded, frame.len()));
@@ -267,6 +276,22 @@ impl ConnectionState {
         self.pending_bytes += bytes;
         self.pending.push_back(PendingRequest { xid, bytes, received_us: now_us, work: task });
         Ok(())
+    }
+
+    /// Reports what the client's requests have cost. Their work is the time since `started_us`.
+    pub(super) fn report_usage(&mut self, started_us: u64) {
+        if self.usage.bytes == 0 {
+            return;
+        }
+
+        let node = &self.server.node;
+        let mut usage = std::mem::take(&mut self.usage);
+        usage.work_us = node.now_micros().saturating_sub(started_us);
+
+        // The node describes writes itself.
+        let last_read = self.last_read.take();
+        let describe = || last_read.as_deref().map(intake::describe);
+        node.monitoring().record_usage(self.channel.authority(), usage, describe);
     }
 
     /// Submits the pending writes that precede the first read.
@@ -363,6 +388,7 @@ impl ConnectionState {
             let before = self.output.len();
             let result = self.reply(request, &root);
             if self.output.len() > before {
+                self.usage.bytes += (self.output.len() - before) as u64;
                 self.stats.record_reply(self.last_zxid.0 as i64, now_us, latency_us);
             }
             result?;
@@ -431,7 +457,8 @@ impl ConnectionState {
 
         let outcome = match task {
             PendingWork::Read(request) => {
-                reads::execute(root, Requester::from_channel(&self.channel), &request)
+                let request = self.last_read.insert(request);
+                reads::execute(root, Requester::from_channel(&self.channel), request)
             }
             PendingWork::Rearm(_) => Ok(Response::Empty.into()),
             PendingWork::Sync { path, .. } => Ok(Response::Path(path).into()),

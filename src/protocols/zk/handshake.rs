@@ -31,7 +31,7 @@ const TOO_MANY_SESSIONS: &str = "too many sessions";
 pub(super) enum HandshakeOutcome {
     /// The connection has a session.
     Connected {
-        channel: Channel,
+        channel: Box<Channel>,
 
         /// The negotiated session timeout.
         timeout_ms: u32,
@@ -149,6 +149,7 @@ async fn attach(
                 read_only: request.read_only.map(|_| false),
             });
             let turn = if request.session.is_none() { turn.until_registered() } else { None };
+            let channel = Box::new(channel);
             Ok(HandshakeOutcome::Connected { channel, timeout_ms, requested_us, reply, zxid, turn })
         }
         Err(failure) if failure.code == Code::SessionExpired => expired(),

@@ -71,8 +71,8 @@ pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Reques
     }
 }
 
-/// Describes a read request for the log.
-fn describe(request: &Request) -> String {
+/// Describes a read request for operators.
+pub(super) fn describe(request: &Request) -> String {
     match request {
         Request::Exists(body) => format!("exists {}", body.path),
         Request::GetChildren2(body) | Request::Read(ReadOp::GetChildren(body)) => {

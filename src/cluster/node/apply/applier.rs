@@ -107,7 +107,9 @@ pub(crate) struct Applier {
     /// Lock order: `subscribers` before `outbox`.
     pub(crate) subscribers: Mutex<Subscribers>,
     pub(crate) outbox: Mutex<Outbox>,
-    pub(crate) write_window: Mutex<WriteWindow>,
+    write_window: Mutex<WriteWindow>,
+    /// A copy of [`WriteWindow::ns_per_cost`], which every write reads.
+    pub(crate) apply_ns_per_cost: AtomicU64,
     /// Notified when a delayed delivery becomes due earlier than all the others.
     pub(crate) due_sooner: Notify,
     /// Notified when the published state has new permissions.
@@ -166,6 +168,7 @@ impl Applier {
             connections: AtomicU64::new(1),
             outbox: Mutex::new(Outbox::new()),
             write_window: Mutex::default(),
+            apply_ns_per_cost: AtomicU64::new(0),
             outbox_grew: Notify::new(),
             outbox_rewound: Notify::new(),
             expiry: Mutex::new(expiry),
@@ -532,7 +535,11 @@ impl ApplySink for Applier {
 
         // Wake waiting reads last, when the root that they will load is already published.
         self.set_progress(Some(index), tree.zxid());
-        self.write_window.lock().end_entry(bytes, self.clock.now_micros());
+        {
+            let mut window = self.write_window.lock();
+            window.end_entry(bytes, self.clock.now_micros());
+            self.apply_ns_per_cost.store(window.ns_per_cost(), Ordering::Relaxed);
+        }
         self.work.record_progress();
         self.work.set_pending(false);
     }

@@ -75,6 +75,11 @@ impl WriteWindow {
         }
     }
 
+    /// Returns about how long it takes to apply a small write, in nanoseconds.
+    pub(crate) fn ns_per_cost(&self) -> u64 {
+        (1_000 * self.recent_us).checked_div(self.recent_cost).unwrap_or(0)
+    }
+
     /// Returns the size of the window, as a [cost](write_cost).
     pub(crate) fn size(&self, now_ms: u64) -> usize {
         let affordable = (APPLY_TARGET_US * self.recent_cost).checked_div(self.recent_us);

@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
-    adapt_to_kubernetes, examine, round_trip_ms_max,
+    adapt_to_kubernetes, check_heavy_clients, examine, round_trip_ms_max,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
@@ -20,7 +20,7 @@ use crate::node::membership::level::measure_clock_skew;
 use crate::node::{Gauge, Node, NodeMonitoring};
 use crate::peer::CallKind;
 
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The number of slow queries in a row after which the network counts as slow.
 const ROUND_TRIP_ATTEMPTS: u32 = 3;
 
@@ -46,11 +46,12 @@ pub struct ProcessInfo {
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns the cluster's problems, omitting paths that `authority` may not see. Costs one call
+    /// Returns the cluster's problems, omitting paths that `authority` may not see. Costs two calls
     /// per member, plus O(znodes).
     pub async fn checkup(self, authority: Vec<AclId>) -> Result<Checkup, Error> {
         let status = self.node.cluster().status().await?;
-        let members = self.collect_facts(&status.members).await;
+        let (members, heaviest) =
+            futures::join!(self.collect_facts(&status.members), self.heaviest_clients());
         let has_responded =
             |member: &&CheckedMember| !matches!(member.answer, FactsResponse::Nothing(_));
         let answered = members.iter().filter(has_responded).map(|member| member.node).collect();
@@ -65,6 +66,11 @@ impl NodeMonitoring<'_> {
             examine(&Cluster { tree, authority, now_ms, obstacle, members })
         });
         let mut findings = examining.await.map_err(|_| Error::Stopping)?;
+        if let Some(finding) = check_heavy_clients(&heaviest) {
+            // It goes first among its equals, because it may be their cause.
+            let place = findings.partition_point(|other| other.urgency < finding.urgency);
+            findings.insert(place, finding);
+        }
         self.node.cluster().adapt_findings(&mut findings).await;
         if let Some(namespace) = &self.node.inner.monitoring.surroundings.kubernetes_namespace {
             adapt_to_kubernetes(&mut findings, namespace);

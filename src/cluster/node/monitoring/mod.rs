@@ -3,6 +3,9 @@
 //! | file | task |
 //! |---|---|
 //! | `busy` | detects clients that repeat a request in a tight loop |
+//! | `usage` | counts what each client has cost this node recently |
+//! | `request_meter` | measures one HTTP or gRPC request |
+//! | `heaviest` | collects the heaviest clients of all nodes |
 //! | `gauges` | the values for `/metrics` |
 //! | `samples` | the last hour of selected metrics |
 //! | `vitals` | checks that the node's tasks are running, its process gets CPU time, and its files are still in place |
@@ -11,7 +14,10 @@
 pub(crate) mod busy;
 pub(crate) mod checkup;
 pub(crate) mod gauges;
+pub(crate) mod heaviest;
+pub(crate) mod request_meter;
 pub(crate) mod samples;
+pub(crate) mod usage;
 pub(crate) mod vitals;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -26,6 +32,7 @@ use super::journal::departures::check_empty_services;
 #[derive(Default)]
 pub(super) struct MonitoringState {
     requests: busy::RequestSampler,
+    usage: usage::UsageTable,
     /// The number of problems of each kind that the leader's last checkup found, excluding those
     /// that have their own metric.
     problems: Mutex<BTreeMap<&'static str, u64>>,

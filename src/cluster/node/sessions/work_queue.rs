@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use roost_core::identity::ClientId;
 use roost_net::clock::Clock;
 
-use crate::node::NodeSessions;
+use crate::node::{ClientUsage, NodeSessions, charge_request};
 
 /// With a single turn, one long job would hold up all others.
 const TURNS_MIN: usize = 2;
@@ -135,7 +135,12 @@ impl Drop for WorkTurn {
 impl NodeSessions<'_> {
     /// Waits until it is `client`'s turn to do long work.
     pub async fn work_turn(self, client: ClientId) -> WorkTurn {
-        let turn = self.node.inner.sessions.work_queue.request_turn(&client);
+        let mut turn = self.node.inner.sessions.work_queue.request_turn(&client);
+        if let Ok(turn) = turn.try_recv() {
+            return turn;
+        }
+
+        charge_request(ClientUsage { waits: 1, ..ClientUsage::default() });
         turn.await.expect("the queue keeps the sender until it is this request's turn")
     }
 }

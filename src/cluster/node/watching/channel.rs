@@ -23,6 +23,7 @@ use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::flows::Flow;
 use crate::node::apply::outbox::{QUEUE_FULL, Waiter};
 use crate::node::apply::subscribers::Subscribers;
+use crate::node::monitoring::usage::{ClientUsage, describe_write};
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
 /// alive.
@@ -42,6 +43,7 @@ pub struct Channel {
     curator_by_default: Option<bool>,
     /// The memory reserved for the paths that the channel watches.
     watch_memory: Mutex<Permit>,
+    watch_count: Mutex<Permit>,
 }
 
 /// Access to a channel's watches while it is being polled.
@@ -99,6 +101,7 @@ impl Node {
             waker,
             curator_by_default: None,
             watch_memory: watched,
+            watch_count: Mutex::new(self.inner.watching.watch_counts.empty_permit(network)),
         })
     }
 }
@@ -214,6 +217,8 @@ impl Channel {
         if let Some(flow) = &self.flow
             && self.node.inner.applier.outbox.lock().must_hold_back(flow, self.last_seq)
         {
+            let usage = ClientUsage { waits: 1, ..ClientUsage::default() };
+            self.node.monitoring().record_usage(&self.authority, usage, || describe_write(&op));
             return Err((QUEUE_FULL, op));
         }
 
@@ -321,6 +326,7 @@ impl Channel {
             ChannelWatches { watches: &mut channels.watches, id: self.id, is_full },
         );
         watched.set(channels.watches.path_bytes(self.id));
+        self.watch_count.lock().set(channels.watches.len_of(self.id));
 
         let now = || ahead.moment(applier.clock.now_ms());
         let has_all = wants_notices && channels.take_notices(self.id, reveals_state, now, inbox);

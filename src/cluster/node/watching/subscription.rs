@@ -113,6 +113,15 @@ pub(crate) struct SubscriptionBudget {
     filters: FairLimit,
     /// The memory for the paths of ZooKeeper watches, in bytes.
     pub(super) watched: FairLimit,
+    /// Counts the ZooKeeper watches of each address, without limiting them.
+    pub(super) watch_counts: FairLimit,
+}
+
+impl SubscriptionBudget {
+    /// Returns the number of subscriptions and ZooKeeper watches of the clients in `network`.
+    pub(crate) fn watches_of(&self, network: ClientNetwork) -> usize {
+        self.subscriptions.held_by(network) + self.watch_counts.held_by(network)
+    }
 }
 
 impl Default for SubscriptionBudget {
@@ -121,6 +130,7 @@ impl Default for SubscriptionBudget {
             subscriptions: FairLimit::new(SUBSCRIPTIONS_MAX),
             filters: FairLimit::new(memory_budget(FILTERS_MAX * FILTER_BYTES) / FILTER_BYTES),
             watched: FairLimit::new(memory_budget(WATCHED_BYTES_MAX)),
+            watch_counts: FairLimit::new(usize::MAX),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Keys, sessions and transactions: the responses that clients branch on.
 
+use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::fair_limit::ClientNetwork;
-use roost_core::identity::superuser;
+use roost_core::identity::{ClientId, superuser};
 use roost_core::limits::CONSUL_VALUE_BYTES_MAX;
 use roost_core::types::{ConsulOperation, ConsulVerb, CreateMode, Data, Txn};
 use roost_net::testing::PollDeadline;
@@ -65,6 +66,31 @@ async fn keys_are_read_in_every_form() {
     let names = bed.get("/v1/kv/app/?keys&recurse&seperator=/").await.json();
     assert_eq!(names, json!(["app/a+b", "app/db/"]));
     assert_eq!(bed.get("/v1//health/service//web?index=&wait=0s").await.status, 200);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn only_large_reads_wait_for_a_turn() {
+    let bed = TestBed::new().await;
+    for folder in 0..=SMALL_MAX / 100 {
+        let set = |key| json!({"KV": {"Verb": "set", "Key": format!("many/{folder}/{key}")}});
+        assert_eq!(bed.put("/v1/txn", (0..100).map(set).collect()).await.status, 200);
+    }
+    bed.set("large/a", &"x".repeat(CONSUL_VALUE_BYTES_MAX)).await;
+
+    // Stale reads wait for nothing else.
+    for uri in ["/v1/kv/many/?recurse&stale", "/v1/kv/large/?recurse&stale"] {
+        let take_turn = || bed.node.sessions().work_turn(ClientId::User("other".into()));
+        let turns = [take_turn().await, take_turn().await];
+
+        let mut large = Box::pin(bed.get(uri));
+        assert!(futures::poll!(&mut large).is_pending(), "{uri}");
+        assert_eq!(bed.get("/v1/kv/many/0/?recurse").await.status, 200);
+        assert!(futures::poll!(&mut large).is_pending(), "{uri}");
+
+        drop(turns);
+        assert_eq!(large.await.status, 200);
+    }
     bed.node.stop().await;
 }
 

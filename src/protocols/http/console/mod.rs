@@ -21,7 +21,7 @@ macro_rules! files {
     ($($path:literal)+) => { &[$(($path, include_bytes!(concat!("web/", $path)))),+] };
 }
 const FILES: &[(&str, &[u8])] = files![
-    "actions.js" "api.js" "app.js" "audit.js" "changes.js" "headline.js" "icon.svg" "incidents.js"
+    "actions.js" "api.js" "app.js" "audit.js" "changes.js" "clients.js" "headline.js" "icon.svg" "incidents.js"
     "index.html" "keys.js" "lib/LICENSE" "lib/directive-helpers.js" "lib/directive.js" "lib/directives/repeat.js"
     "lib/lit-html.js" "load.js" "nodes.js" "overview.js" "parts.js" "policies.js" "rights.js" "sites.js"
     "search.js" "service.js" "services.js" "session.js" "shares.js" "span.js" "style.css" "text.js"

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 
-use roost_cluster::node::{Consistency, Node};
+use roost_cluster::node::{Consistency, Node, attribute_request};
 use roost_core::access::{Right, TOKENS, USER_SCHEME};
 use roost_core::identity::{self, Credentials, Peer};
 use roost_core::tree::Tree;
@@ -48,7 +48,8 @@ pub(crate) async fn identify(
     let address = peer.map_or("", |peer| &peer.address);
     // Box the future, so that the majority of requests, which have no credentials, use little
     // memory.
-    Identified(Box::pin(verify_credentials(node, address, authority, credentials)).await)
+    let verified = Box::pin(verify_credentials(node, address, authority, credentials)).await;
+    Identified(verified.inspect(|authority| attribute_request(authority)))
 }
 
 /// Verifies `credentials`, and adds the identities that they establish to the connection's

@@ -1,6 +1,7 @@
 // The nodes of the cluster, and the last hour of the one that serves this page.
 
 import { get, now, seldom } from './api.js';
+import { clientsTable } from './clients.js';
 import { html } from './lib/lit-html.js';
 import { badge, instead, line, linked, manualLink, rates, sentence, show, table } from './parts.js';
 import { bytes, duration, number, text } from './text.js';
@@ -15,6 +16,9 @@ export const cluster = seldom(500, async () => {
 /** What all nodes say about themselves, and the last hour of this one. Two pages show them. */
 export const facts = seldom(5_000, () => get('/v1/cluster/nodes'));
 export const samples = seldom(9_000, () => get('/v1/cluster/samples'));
+
+/** Only operators may see the clients. Others do not ask, because each rejected request is audited. */
+const clients = seldom(2_000, async () => ((await get('/v1/whoami')).may.includes('operate') ? get('/v1/cluster/clients') : undefined));
 
 const share = (value, all) => (all ? html`${number(value)} <small class="quiet">/ ${number(all)}</small>` : words.unknown);
 
@@ -110,11 +114,12 @@ export const nodes = {
   title: () => text.pages.nodes,
 
   // Without a majority, the others are slow to answer.
-  parts: () => ({ known: () => get('/v1/cluster', { known: true }), samples, cluster, nodes: facts }),
+  parts: () => ({ known: () => get('/v1/cluster', { known: true }), samples, cluster, nodes: facts, clients }),
 
-  view: ({ known, cluster = known, nodes, samples }) => html`
+  view: ({ known, cluster = known, nodes, samples, clients }) => html`
     <h1>${words.title}</h1>
     ${modeNote(cluster)}
     <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
+    ${clients?.value ? html`<section class="panel"><h2>${text.heaviestClients.title}</h2>${clientsTable(clients.value)}</section>` : ''}
     <section class="panel">${show(samples, charts)}</section>`,
 };

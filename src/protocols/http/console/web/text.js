@@ -640,6 +640,21 @@ export const text = {
     collecting: 'The charts appear once the node has collected a few samples.',
   },
 
+  heaviestClients: {
+    title: 'Heaviest clients in the last 10 s',
+    client: 'Client',
+    work: 'Work',
+    requests: 'Requests',
+    waits: 'Waits',
+    bytes: 'Traffic',
+    stored: 'Stored',
+    sessions: 'Sessions',
+    watches: 'Watches',
+    paths: 'Most used paths',
+    /** @param {number[]} nodes */
+    missing: (nodes) => `No figures from ${nodes.length > 1 ? 'nodes' : 'node'} ${nodes.join(', ')}.`,
+  },
+
   session: {
     title: (id) => `Session ${id}`,
     timeout: (ms) => `This session expires after ${duration(ms)} without a heartbeat.`,
