@@ -11,7 +11,7 @@ use roost_core::types::{Op, Txn};
 
 /// Under contention, applying a full window takes this long, in microseconds.
 const APPLY_TARGET_US: u64 = 5_000;
-/// Contention lasts this long after two different clients have written, in milliseconds.
+/// A client counts as active for this long after a write, in milliseconds.
 const CONTENTION_MS: u64 = 10_000;
 /// The speed of applying is averaged over about this much work.
 const AVERAGED_COST: u64 = 4_096;
@@ -32,6 +32,8 @@ pub(crate) fn write_cost(op: &Op, bytes: usize) -> usize {
 pub(crate) struct WriteWindow {
     /// The user or the address of the latest write by a client.
     last_writer: String,
+    /// Until when that client counts as active.
+    last_writer_until_ms: u64,
     contended_until_ms: u64,
 
     /// When the current entry began to be applied, and its cost.
@@ -47,16 +49,18 @@ impl WriteWindow {
         let cost: usize = txns.iter().map(|txn| write_cost(&txn.op, 0)).sum();
         self.entry = (now_us, cost as u64);
 
+        let now_ms = now_us / 1_000;
         for Txn { authority, .. } in txns {
             let writer = client_user(authority).unwrap_or_else(|| client_address(authority));
-            if writer.is_empty() || writer == self.last_writer {
+            if writer.is_empty() {
                 continue;
             }
 
-            if !self.last_writer.is_empty() {
-                self.contended_until_ms = now_us / 1_000 + CONTENTION_MS;
+            if writer != self.last_writer {
+                self.contended_until_ms = self.last_writer_until_ms;
+                writer.clone_into(&mut self.last_writer);
             }
-            writer.clone_into(&mut self.last_writer);
+            self.last_writer_until_ms = now_ms + CONTENTION_MS;
         }
     }
 
@@ -112,5 +116,6 @@ mod tests {
         assert_eq!(apply("", 10), WRITE_WINDOW_MAX, "the leader is not a client");
         assert_eq!(apply("10.0.0.2", 20), 500);
         assert_eq!(apply("10.0.0.2", 20 + CONTENTION_MS), WRITE_WINDOW_MAX);
+        assert_eq!(apply("10.0.0.1", 3 * CONTENTION_MS), WRITE_WINDOW_MAX, "the other one is idle");
     }
 }
