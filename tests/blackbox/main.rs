@@ -63,6 +63,7 @@ mod subscribers;
 mod textbook;
 mod threads;
 mod tls;
+mod top;
 mod undo;
 mod undo_keys;
 mod undo_locks;

@@ -40,6 +40,7 @@ mod time;
 mod watching;
 mod writing;
 
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -51,18 +52,22 @@ use tokio_util::task::TaskTracker;
 
 use access::AccessState;
 use apply::applier::{Applier, Progress};
+use apply::flows::{Charge, Flow};
 use apply::outbox::{self, Waiter};
+use apply::write_window::write_cost;
 use barrier::Barrier;
 use capacity::CapacityState;
 use capacity::admission::SpaceClaim;
 use instances::InstancesState;
 use membership::ClusterState;
 use monitoring::MonitoringState;
+use monitoring::usage::describe_write;
 use peers::Peers;
 use sessions::SessionsState;
 use watching::staleness::Staleness;
 use watching::subscription::SubscriptionBudget;
 
+use roost_core::identity::ClientId;
 use roost_core::limits::PARENT_PATH_BYTES_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Txn, Zxid};
@@ -105,13 +110,18 @@ pub use membership::automatic::{
 pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;
+pub use monitoring::request_meter::{
+    RequestMeter, attribute_request, charge_request, requesting_client,
+};
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
+pub use monitoring::usage::ClientUsage;
 pub use roost_core::overrides::preview as planned_effects;
 pub use roost_core::tree::FINGERPRINT_SEPARATOR;
 pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
 pub use sessions::shares::ResponseMemory;
+pub use sessions::work_queue::WorkTurn;
 pub use start::{NodeOptions, StartError, Storage};
 pub use watching::channel::{Channel, ChannelWatches};
 pub use watching::consumers::{SubscriberInfo, SubscriberList};
@@ -342,11 +352,12 @@ impl Node {
 
     /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
     fn enqueue(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
-        self.enqueue_with_claim(request, waiter, SpaceClaim::default())
+        self.enqueue_with_claim(request, waiter, SpaceClaim::default()).map(drop)
     }
 
-    /// Like `enqueue`, for a request that is subject to the limit on the state.
-    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
+    /// Like `enqueue`, for a request that is subject to the limit on the state. Returns its
+    /// sequence number, unless it waits for its turn.
+    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<Option<u64>, Error> {
         let claim = self.claim_space(request)?;
         self.enqueue_with_claim(request, waiter, claim)
     }
@@ -356,7 +367,7 @@ impl Node {
         request: &mut Txn,
         waiter: Waiter,
         claim: SpaceClaim,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<u64>, Error> {
         let path_bytes = request.op.path_bytes();
         if path_bytes > PARENT_PATH_BYTES_MAX && !self.local().has(Feature::LongNames) {
             // Members at the initial feature level would be unable to decode the transaction.
@@ -372,9 +383,22 @@ impl Node {
         request.origin = Origin { node: self.id(), incarnation, seq: 0 };
         let encoded = outbox::encode(request)?;
 
-        self.inner.applier.outbox.lock().push(encoded, waiter, claim)?;
+        let (bytes, is_channel) = (encoded.len(), matches!(waiter, Waiter::Channel(_)));
+        let cost = write_cost(&request.op, bytes);
+        let flow = ClientId::of(&request.authority).map(|client| Flow { client, is_channel });
+        let charge = flow.map(|flow| Charge { flow, cost, bytes });
+
+        let seq = self.inner.applier.outbox.lock().push(encoded, waiter, claim, charge)?;
         self.inner.applier.outbox_grew.notify_one();
-        Ok(())
+
+        let usage = ClientUsage {
+            work_us: (cost as u64 * self.inner.applier.apply_ns_per_cost.load(Relaxed)) / 1_000,
+            stored_bytes: claim.growth,
+            waits: u64::from(seq.is_none()),
+            ..ClientUsage::default()
+        };
+        self.monitoring().record_usage(&request.authority, usage, || describe_write(&request.op));
+        Ok(seq)
     }
 
     /// Returns a view of the state with the given `consistency`. Except for stale reads, waits

@@ -131,6 +131,15 @@ pub const RESTORED_BYTES_MAX: usize = 2 << 20;
 pub const MISSED_WRITES_BYTES_MAX: usize = 2 << 20;
 /// Number of metric samples that a node keeps, which covers one hour. The oldest are evicted first.
 pub const SAMPLES_KEPT_MAX: usize = 360;
+/// Maximum number of clients whose usage one thread counts within a second. The lighter half is
+/// then forgotten.
+pub const USAGE_CLIENTS_MAX: usize = 128;
+/// Maximum number of paths that are counted for one client. A new one replaces the rarest.
+pub const USAGE_PATHS_MAX: usize = 4;
+/// Maximum length of such a path, in characters. Longer ones are truncated.
+pub const USAGE_PATH_CHARS_MAX: usize = 100;
+/// Maximum number of clients that `roost top` lists. Lighter ones are left out.
+pub const HEAVIEST_CLIENTS_MAX: usize = 20;
 /// Maximum size of an encoded transaction, in bytes. Larger transactions are rejected with 413.
 pub const TXN_BYTES_MAX: usize = 6 << 20;
 /// The highest node ID that an operator can choose. Higher ones are rejected with `bad_arguments`.
@@ -170,6 +179,14 @@ pub const BATCH_BYTES_MAX: usize = 192 << 10;
 /// Maximum number of uncommitted Raft entries that the leader proposes. A higher value would make
 /// batches smaller, and a lower one would leave the disk idle.
 pub const BATCHES_IN_FLIGHT_MAX: usize = 2;
+/// Maximum work that one node's clients have on its way through the log, in small writes. It keeps
+/// the log busy even from a distant follower. Clients that use more than an equal share then wait.
+pub const WRITE_WINDOW_MAX: usize = 6 * BATCH_TXNS_MAX;
+/// The least to which that limit shrinks on a slow node while several clients write.
+pub const WRITE_WINDOW_MIN: usize = 64;
+/// The work that any client may have on its way through the log, in small writes. Beyond that, it
+/// may have to wait.
+pub const WRITE_SHARE_MIN: usize = 16;
 /// Maximum number of transaction chunks, from all nodes, queued on the leader. When the queue is
 /// full, the leader stops reading from the nodes' streams.
 pub const LANE_CHUNKS_MAX: usize = 256;

@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use roost_cluster::fair_limit::ClientNetwork;
-use roost_cluster::node::{Node, View};
+use roost_cluster::node::{ClientUsage, Node, View, charge_request};
 use roost_core::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::Error;
 
 use super::{HttpResult, ServiceError, read};
-use crate::http_server::reserve_response_memory;
+use crate::http_server::{reserve_response_memory, work_turn};
 
 /// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the
 /// estimated response size: `Some(0)` if it is small enough to build inline, and `None` for a full
@@ -37,8 +37,8 @@ pub(crate) async fn long_read(
     }
 }
 
-/// Reserves `bytes` of response memory, then runs `work` on a blocking thread. A reservation of 0
-/// bytes is never rejected.
+/// Reserves `bytes` of response memory, then runs `work` on a blocking thread when it is the
+/// client's turn. A reservation of 0 bytes is never rejected.
 pub(crate) async fn run_blocking<T: Send + 'static>(
     node: &Node,
     site: ClientNetwork,
@@ -46,9 +46,20 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, ServiceError> {
     let memory = reserve_response_memory(node, site, bytes).await?;
-    // The thread holds the reservation until it finishes, even if the client disconnects first.
-    let task = tokio::task::spawn_blocking(move || (work(), memory));
+    let turn = work_turn(node, site).await;
+    let started_us = node.now_micros();
+
+    // The thread holds both until it finishes, even if the client disconnects first.
+    let task = tokio::task::spawn_blocking(move || {
+        let _turn = turn;
+        (work(), memory)
+    });
     let (output, _memory) = task.await.map_err(|err| Error::Io(err.to_string()))?;
+
+    // The request's meter does not see the work of other threads.
+    let mut usage = ClientUsage::default();
+    usage.work_us = node.now_micros().saturating_sub(started_us);
+    charge_request(usage);
     Ok(output)
 }
 

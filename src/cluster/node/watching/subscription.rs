@@ -114,6 +114,15 @@ pub(crate) struct SubscriptionBudget {
     pub(crate) filters: FairLimit,
     /// The memory for the paths of ZooKeeper watches, in bytes.
     pub(super) watched: FairLimit,
+    /// Counts the ZooKeeper watches of each address, without limiting them.
+    pub(super) watch_counts: FairLimit,
+}
+
+impl SubscriptionBudget {
+    /// Returns the number of subscriptions and ZooKeeper watches of the clients in `network`.
+    pub(crate) fn watches_of(&self, network: ClientNetwork) -> usize {
+        self.subscriptions.held_by(network) + self.watch_counts.held_by(network)
+    }
 }
 
 impl Default for SubscriptionBudget {
@@ -122,6 +131,7 @@ impl Default for SubscriptionBudget {
             subscriptions: FairLimit::new(count_budget(SUBSCRIPTIONS_MAX, SUBSCRIPTION_BYTES)),
             filters: FairLimit::new(memory_budget(FILTERS_MAX * FILTER_BYTES) / FILTER_BYTES),
             watched: FairLimit::new(memory_budget(WATCHED_BYTES_MAX)),
+            watch_counts: FairLimit::new(usize::MAX),
         }
     }
 }
