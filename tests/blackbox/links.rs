@@ -37,7 +37,7 @@ async fn start(change: impl Fn(&mut Node)) -> (Cluster, Firewall, Shell) {
     let mut cluster = Cluster::configure(1..=3, |node, _| change(node));
     let rules = watch::Sender::new(Rules::new());
     let mut proxies = JoinSet::new();
-    let mut init = "init".to_owned();
+    let mut init = "init --strict".to_owned();
 
     for node in &mut cluster.nodes {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
