@@ -9,6 +9,7 @@ use futures::FutureExt;
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::blocking;
 use roost_cluster::fair_limit::ClientNetwork;
 use roost_cluster::node::{ClientUsage, Node, View, charge_request};
 use roost_core::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
@@ -50,7 +51,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     let started_us = node.now_micros();
 
     // The thread holds both until it finishes, even if the client disconnects first.
-    let task = tokio::task::spawn_blocking(move || {
+    let task = blocking::run(move || {
         let _turn = turn;
         (work(), memory)
     });
@@ -98,7 +99,7 @@ mod tests {
 
     use super::*;
 
-    #[tokio::test]
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn memory_stays_reserved_after_the_client_disconnects() {
         let node = Node::in_memory().await;
         let site = ClientNetwork::parse_lossy("10.0.0.1");
