@@ -130,6 +130,12 @@ impl TemplateKeys {
         request.await
     }
 
+    /// Returns whether performing `reads` again gives the loaded results.
+    async fn is_up_to_date(&self, client: &Client, reads: &BTreeSet<KeyRead>) -> bool {
+        let again = self.stale_if_slow(load_all(client, reads)).await;
+        again.is_ok_and(|(results, _)| **self.loaded.borrow() == results)
+    }
+
     /// Waits until the result of one of `reads` may have changed after the zxid `since`.
     async fn wait_for_change(&self, client: &Client, reads: &BTreeSet<KeyRead>, since: u64) {
         let filters: Vec<WatchFilter> = reads.iter().filter_map(KeyRead::watch_filter).collect();
@@ -141,6 +147,14 @@ impl TemplateKeys {
 
         // A stream only reports that it is stale once it has been connected.
         let mut update = self.stale_if_slow(stream.next_update()).await;
+
+        // For the same reason, it cannot know which cluster `since` came from. The address may have
+        // begun to lead to another one after the load.
+        let is_quiet = matches!(update, Ok(StreamUpdate::Event(WatchEvent::Progress { .. })));
+        if is_quiet && !self.is_up_to_date(client, reads).await {
+            return;
+        }
+
         loop {
             match update {
                 Ok(StreamUpdate::Event(WatchEvent::Progress { .. })) if stream.is_stale() => {}
