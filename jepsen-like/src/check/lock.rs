@@ -24,7 +24,7 @@ use super::{Verdict, format_time};
 
 /// The shortest session timeout at which roost guarantees that a holder is warned in time.
 pub const WARNED_TIMEOUT_US_MIN: u64 = 3_000_000;
-/// The interval at which the Go clients of etcd and Consul check for an expired session.
+/// How often the etcd and Consul Go clients check for an expired session.
 const GO_POLL_US: u64 = 1_000_000;
 
 /// One acquisition of the lock.
