@@ -11,7 +11,7 @@ readme=$PWD/README.md
 for tool in curl python3 pgrep; do
     command -v "$tool" >/dev/null || { echo "readme: $tool is not installed: the tour of README.md is skipped"; exit 0; }
 done
-for port in 8171 8172 8173 8081 8082 8083 8091 8092 8093 8101 8111 8121 9001; do
+for port in 8171 8172 8173 8081 8082 8083 8091 8092 8093 8101 8111 8121 9001 9002; do
     if (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then
         echo "readme: port $port is taken, which the tour of README.md needs: stop what listens there" >&2
         exit 1

@@ -25,7 +25,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "run",
         "Register it only while its health check passes",
-        "roost run --service web --port 9001 --check http://127.0.0.1:9001/health -- ./server",
+        "roost run --service web --port 9001 --check /health -- ./server",
     ),
     ("services", "List all services", "roost services"),
     ("services", "List only the services that have problems", "roost services --troubled"),

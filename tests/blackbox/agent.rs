@@ -17,11 +17,25 @@ async fn provider_count(client: &Client, service: &str) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_command_without_a_check_is_registered_with_a_warning_if_its_port_is_closed() {
+    let cluster = Cluster::start(1).await;
+    let addr = format!("127.0.0.1:{}", cluster.ports.get(10));
+
+    let args = ["run", "--service", "web", "--addr", &addr, "--", "sleep", "600"];
+    let mut process =
+        Process::roost(&args, &cluster.endpoints(), &create_log(cluster.dir.path(), "run"));
+
+    process.wait_for_output("add --check tcp").await;
+    assert_eq!(provider_count(&cluster.client_from(0), "web").await, 1);
+    process.signal(Signal::SIGTERM);
+    process.wait_for_exit().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_is_registered_only_while_its_check_passes() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client_from(0);
     let port = cluster.ports.get(10);
-    let check = format!("tcp://127.0.0.1:{port}");
     let addr = format!("127.0.0.1:{port}");
     let in_namespace = client.in_namespace("red");
 
@@ -34,7 +48,7 @@ async fn a_command_is_registered_only_while_its_check_passes() {
         "--addr",
         &addr,
         "--check",
-        &check,
+        "tcp",
         "--check-interval",
         "50ms",
         "--check-fail",

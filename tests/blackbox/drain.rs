@@ -17,6 +17,8 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// Like a real server, a provider needs a while to open its port.
+const STARTUP: Duration = Duration::from_secs(1);
 const PROVIDERS: usize = 3;
 const CONSUMERS: usize = 4;
 
@@ -30,6 +32,7 @@ struct Provider {
 
 impl Provider {
     async fn start(registry: &Registry, reserved: &ReservedPort) -> Provider {
+        tokio::time::sleep(STARTUP).await;
         let listener = reserved.listen().await;
         let port = reserved.addr().port();
         let served = Arc::new(AtomicU64::new(0));

@@ -22,6 +22,8 @@ from suite import PATIENCE_S, main, wait_for
 # Covers the polling intervals of HAProxy and Eureka, and requests that are slow on a busy machine.
 GRACE_S = 5
 CALL_INTERVAL_S = 0.02
+# Like rolling_server.py, a server that registers itself needs a while to open its port.
+STARTUP_S = 2
 # The first requests wait for a dozen programs to start.
 START_S = 4 * PATIENCE_S
 
@@ -69,7 +71,7 @@ class WrappedInstance(Instance):
     def start(self) -> None:
         self.process = self.site.spawn(
             *("roost", "--json", "run", "--service", self.service, "--addr", self.address, "--timeout-ms", 60_000),
-            *("--check", f"tcp://{self.address}", "--check-interval", "200ms", "--check-timeout", f"{PATIENCE_S}s"),
+            *("--check", "tcp", "--check-interval", "200ms", "--check-timeout", f"{PATIENCE_S}s"),
             *("--drain-timeout", f"{PATIENCE_S}s", "--drain-grace", f"{GRACE_S}s", "--", *self.server),
             stderr=subprocess.PIPE,
         )
@@ -85,6 +87,7 @@ class EtcdInstance(Instance):
 
     def start(self) -> None:
         self.process = self.site.etcd_program()
+        time.sleep(STARTUP_S)
         self.address = ask(self.process, "start")
 
     def stop(self) -> None:

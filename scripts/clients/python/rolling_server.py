@@ -2,12 +2,16 @@
 
     rolling_server.py http|grpc PORT
 
-It has no graceful shutdown, so a request that arrives after SIGTERM fails.
+It opens its port late and has no graceful shutdown, so a request fails if it arrives during the start or after SIGTERM.
 """
 
 import http.server
 import sys
+import time
 from concurrent import futures
+
+# Like a real server, this one needs a while to start.
+STARTUP_S = 2
 
 protocol, port = sys.argv[1:]
 address = f"127.0.0.1:{port}"
@@ -40,6 +44,7 @@ def serve_grpc() -> None:
     server.wait_for_termination()
 
 
+time.sleep(STARTUP_S)
 if protocol == "grpc":
     serve_grpc()
 else:

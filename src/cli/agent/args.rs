@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::super::parse;
 use super::super::service::{InstanceArgs, NamespaceArgs};
-use super::check::{Check, Threshold};
+use super::check::{CheckArg, Threshold};
 
 #[derive(Debug, clap::Args)]
 pub struct RunArgs {
@@ -19,12 +19,13 @@ pub struct RunArgs {
     /// Time in milliseconds after which the registration expires if roost cannot deregister it.
     #[arg(long, default_value_t = 5_000, value_parser = clap::value_parser!(u64).range(1_000..=600_000))]
     pub timeout_ms: u64,
-    /// Only keep the command registered while this health check passes. tcp://HOST:PORT must accept
-    /// a connection, http://HOST:PORT/PATH must return 2xx without a redirect,
-    /// grpc://HOST:PORT[/SERVICE] must report SERVING, and cmd:COMMAND must exit with status 0 in a
-    /// shell.
+    /// Only keep the command registered while this health check passes. Without a check, it is
+    /// registered before it is ready. tcp://HOST:PORT must accept a connection,
+    /// http://HOST:PORT/PATH must return 2xx without a redirect, grpc://HOST:PORT[/SERVICE] must
+    /// report SERVING, and cmd:COMMAND must exit with status 0 in a shell. To check the instance's
+    /// own address, write only tcp, http, grpc, or an HTTP path such as /health.
     #[arg(long, value_name = "CHECK")]
-    pub check: Option<Check>,
+    pub check: Option<CheckArg>,
     /// Interval between health checks.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "2s")]
     pub check_interval: Duration,

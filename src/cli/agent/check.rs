@@ -44,6 +44,47 @@ impl FromStr for Check {
     }
 }
 
+/// The value of `--check`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CheckArg {
+    /// A check that names its own target.
+    Complete(Check),
+    /// A probe of the address that the instance registers.
+    OwnAddress { scheme: String, path: String },
+}
+
+impl FromStr for CheckArg {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<CheckArg, String> {
+        let (scheme, path) = match text {
+            "tcp" | "http" | "grpc" => (text, ""),
+            _ if text.starts_with('/') => ("http", text),
+            _ => {
+                return text.parse().map(CheckArg::Complete).map_err(|reason| {
+                    format!("{reason}. For the instance's own address, write tcp, grpc or /PATH")
+                });
+            }
+        };
+        Ok(CheckArg::OwnAddress { scheme: scheme.to_owned(), path: path.to_owned() })
+    }
+}
+
+impl CheckArg {
+    /// Returns the check for an instance that registers `host` and `port`.
+    pub(super) fn resolve(&self, host: &str, port: u16) -> Result<Check, String> {
+        match self {
+            CheckArg::Complete(check) => Ok(check.clone()),
+            CheckArg::OwnAddress { scheme, path } if host.contains(':') => {
+                format!("{scheme}://[{host}]:{port}{path}").parse()
+            }
+            CheckArg::OwnAddress { scheme, path } => {
+                format!("{scheme}://{host}:{port}{path}").parse()
+            }
+        }
+    }
+}
+
 impl Check {
     /// Runs the check once. Fails with the reason if it does not pass within `limit`.
     async fn run(&self, limit: Duration) -> Result<(), String> {
@@ -199,7 +240,7 @@ pub(super) async fn run_checks(
 
 #[cfg(test)]
 mod tests {
-    use super::{Check, CheckHealth, Threshold};
+    use super::{Check, CheckArg, CheckHealth, Threshold};
 
     fn health(pass: &str, fail: &str) -> CheckHealth {
         CheckHealth::new(pass.parse().unwrap(), fail.parse().unwrap())
@@ -229,6 +270,22 @@ mod tests {
         }
         assert!("true".parse::<Check>().unwrap_err().contains("cmd:"));
         assert_eq!("cmd:true".parse::<Check>(), Ok(Check::Command("true".to_owned())));
+    }
+
+    #[test]
+    fn a_short_check_uses_the_address_of_the_instance() {
+        for (short, host, complete) in [
+            ("tcp", "web-1", "tcp://web-1:9000"),
+            ("tcp", "::1", "tcp://[::1]:9000"),
+            ("grpc", "10.0.0.1", "grpc://10.0.0.1:9000"),
+            ("http", "web-1", "http://web-1:9000"),
+            ("/health?full", "web-1", "http://web-1:9000/health?full"),
+            ("tcp://other:1", "web-1", "tcp://other:1"),
+        ] {
+            let check = short.parse::<CheckArg>().unwrap().resolve(host, 9_000);
+            assert_eq!(check.unwrap(), complete.parse().unwrap(), "{short}");
+        }
+        assert!("udp".parse::<CheckArg>().unwrap_err().contains("write tcp, grpc or /PATH"));
     }
 
     #[tokio::test]

@@ -22,6 +22,7 @@ pub(super) mod args;
 pub(super) mod check;
 mod keys;
 mod lines;
+mod port;
 pub(super) mod render;
 mod rendered;
 pub(super) mod run;

@@ -29,7 +29,7 @@ use roost_net::threads::spawn;
 use super::super::args::GlobalArgs;
 use super::super::output::{CliError, escape_controls, local};
 use super::args::RunArgs;
-use super::{check, registry};
+use super::{check, port, registry};
 
 /// The longest that a termination signal is delayed after the drain, while the command is being
 /// deregistered.
@@ -48,6 +48,9 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     let registry = registry(&args.of, global)?;
     let registration = args.instance.registration(&global.endpoint[0])?;
     let restarts = Arc::new(check::RestartDetector::new(&registration.host, registration.port));
+    let check =
+        args.check.as_ref().map(|check| check.resolve(&registration.host, registration.port));
+    let check = check.transpose().map_err(CliError::Usage)?;
     let service = ServiceProvider { name: args.service.clone(), registration };
     let sessions = open_session_store(&args, &service)?;
 
@@ -78,7 +81,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
 
     // Without a check, the command counts as healthy from the start.
     let (report, health) = watch::channel(args.check.is_none());
-    let check_task = args.check.clone().map(|check| {
+    let check_task = check.map(|check| {
         let health = check::CheckHealth::new(args.check_pass, args.check_fail);
         spawn(check::run_checks(
             check,
@@ -90,6 +93,10 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
             move |line, text| log_to_stderr(as_json, line, text),
         ))
     });
+
+    if args.check.is_none() {
+        spawn(command.clone().warn_if_listed_too_early());
+    }
 
     let registered = command.outcome.subscribe();
     let deadline_missed =
@@ -266,6 +273,23 @@ impl RegisteredCommand {
             }
         }
         left
+    }
+
+    /// Warns if the command's port is still closed when the command is first registered.
+    async fn warn_if_listed_too_early(self: Arc<RegisteredCommand>) {
+        // The sender is a field of `self`, so the wait cannot fail.
+        let _ = self.outcome.subscribe().wait_for(Result::is_ok).await;
+
+        let host = self.service.registration.host.clone();
+        let port = self.service.registration.port;
+        let is_closed = tokio::task::spawn_blocking(move || port::is_closed(&host, port)).await;
+        if is_closed.unwrap_or(false) && !self.stop.is_cancelled() {
+            let text = format!(
+                "warning: the instance is listed, but nothing listens on port {port} yet, so calls \
+                 to it fail. To register it only once it is ready, add --check tcp"
+            );
+            self.log_event("port_closed", None, &text);
+        }
     }
 
     /// Registers the command again if it still accepts connections, and returns whether it does.
