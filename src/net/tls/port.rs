@@ -40,6 +40,9 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 /// The length of a ClientHello up to and including its legacy version field: the record header, the
 /// message header and the version.
 const HELLO_BYTES: usize = 11;
+/// The start of the request that the container image's health check sends. The image has no TLS
+/// client, so the check takes the rejection of its plaintext as a sign that the node is running.
+const HEALTH_CHECK: &[u8] = b"GET /healthz ";
 const TLS_1_2: [u8; 2] = [3, 3];
 /// A fatal `protocol_version` alert, which tells the client that its TLS version is not supported.
 const PROTOCOL_VERSION_ALERT: [u8; 7] = [0x15, 3, 1, 0, 2, 2, 70];
@@ -404,10 +407,10 @@ impl Port {
             return Ok(Greeting::Plain);
         };
 
-        let mut prefix = [0; HELLO_BYTES];
+        let mut prefix = [0; HEALTH_CHECK.len()];
         let count = timeout(read_timeout, stream.peek(&mut prefix)).await??;
         if count > 0 && prefix[0] == HANDSHAKE_RECORD {
-            if count == HELLO_BYTES && prefix[HELLO_BYTES - 2..] < TLS_1_2[..] {
+            if count >= HELLO_BYTES && prefix[HELLO_BYTES - 2..HELLO_BYTES] < TLS_1_2[..] {
                 // Reject old TLS versions here, because rustls would only report a generic
                 // handshake failure.
                 tls.record_rejection(name, peer, None, OLD_VERSION);
@@ -419,7 +422,12 @@ impl Port {
         }
 
         if *is_required && count > 0 {
-            tls.record_rejection(name, peer, None, WITHOUT_TLS);
+            // A load balancer that sends the same request really is misconfigured.
+            let is_own_health_check =
+                prefix == HEALTH_CHECK && peer.ip().to_canonical().is_loopback();
+            if !is_own_health_check {
+                tls.record_rejection(name, peer, None, WITHOUT_TLS);
+            }
             return Ok(Greeting::Refused);
         }
         Ok(Greeting::Plain)

@@ -78,6 +78,8 @@ const BACKUP_PATHS: [&str; 2] = ["/v1/cluster/backup", "/v1/cluster/restore"];
 /// The route that nodes and CLI commands use to identify the node at an address, before they
 /// authenticate.
 const CLUSTER_PATH: &str = "/v1/cluster";
+/// The web console identifies itself with this header and value.
+const CONSOLE_HEADER: (&str, &str) = ("x-requested-with", "roost-console");
 const METRICS_PATH: &str = "/metrics";
 const SESSIONS_PREFIX: &str = "/v1/sessions/";
 /// How long a session heartbeat waits for its credentials to be verified.
@@ -140,6 +142,14 @@ fn is_session_upkeep(parts: &Parts) -> bool {
         && parts.headers.contains_key(SESSION)
 }
 
+/// Returns whether a request without credentials only serves to find out whether they are needed.
+/// The console does that with every read, until a 401 makes it show its login form.
+fn is_login_probe(parts: &Parts) -> bool {
+    let (name, value) = CONSOLE_HEADER;
+    let is_console = parts.headers.get(name).is_some_and(|sent| sent == value);
+    parts.method == Method::GET && (is_console || parts.uri.path() == CLUSTER_PATH)
+}
+
 /// Authenticates the client and stores its identity in the request's extensions. Fails if the
 /// client may not use this route.
 async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceError> {
@@ -158,8 +168,7 @@ async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceE
         return Err(ServiceError::with_message(Code::NoAuth, message));
     }
     let keeps_session = is_session_upkeep(&parts);
-    let is_anonymous_probe =
-        parsed.is_none() && parts.method == Method::GET && parts.uri.path() == CLUSTER_PATH;
+    let is_anonymous_probe = parsed.is_none() && is_login_probe(&parts);
 
     let mut identified = match (authenticate_owner(node, &parts, parsed)?, credentials) {
         (Some(owner), _) => owner,
@@ -181,7 +190,7 @@ async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceE
         let access = tree.access();
         access.are_logins_required()
             && !access.is_authenticated(authority)
-            && !access.may_anywhere(authority, Right::Read)
+            && !front.gate.admits(access, authority)
     };
     if is_anonymous_probe && identified.authority().is_ok_and(is_shut_out) {
         // The probe is expected to fail, so do not report it as a rejected client.

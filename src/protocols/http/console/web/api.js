@@ -60,8 +60,9 @@ export const login = {
 };
 
 function headers(more = {}) {
-  // With this header, a 401 does not open the login window of the browser.
-  const all = { 'X-Requested-With': 'fetch', ...more };
+  // With this header, a 401 does not open the login window of the browser. With this value, the node does not report the console as
+  // a rejected client while nobody has logged in.
+  const all = { 'X-Requested-With': 'roost-console', ...more };
   const kept = login.get();
   if (kept) all.Authorization ??= kept;
   return all;
