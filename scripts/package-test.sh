@@ -63,16 +63,16 @@ install scripts/package-test/systemctl "$base/usr/local/sbin/systemctl"
 cp "$dir"/packages/*.deb "$base/opt"
 printf '127.0.0.1 localhost\n10.77.0.1 roost-1\n10.77.0.2 roost-2\n10.77.0.3 roost-3\n10.77.0.4 roost-4\n' >"$base/etc/hosts"
 
-# The blocks of shell in three parts of the manual: install, prepare, copy, start, initialise; configure and initialise an open cluster;
-# Kubernetes.
+# The blocks of shell in four parts of the manual: install, prepare, copy, start, initialise; configure and initialise an open cluster;
+# Kubernetes; grant, provide, look up, check.
 awk -v into="$machines/block" '
-    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster" || $0 == "## Kubernetes") }
+    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster" || $0 == "## Kubernetes" || /^## Connect /) }
     inside && /^```sh$/ { count++; block = into count; next }
     /^```/ { block = ""; next }
     block { print >block }
 ' docs/INSTALL.md
 is() { [ "$2" = "$3" ] || failed "$1: '$2' instead of '$3'"; }
-is "blocks of shell in docs/INSTALL.md" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 8
+is "blocks of shell in docs/INSTALL.md" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 12
 # block N MACHINE: runs one as a reader would who has chosen a number and a secret.
 secret=0123456789abcdef0123456789abcdef
 block() {
@@ -131,6 +131,17 @@ for n in 1 2 3; do block 4 "$n"; done
 grep -q "only accepts the administrator" "$machines/refused" || failed "the error does not mention authentication: $(cat "$machines/refused")"
 block 5 9 >"$machines/status" || failed "the secured cluster is not created: $(cat "$machines/status")"
 grep -q '^accepts writes' "$machines/status" || failed "no secured cluster: $(cat "$machines/status")"
+
+# Its first applications. Like a reader, the shell waits until the provider has registered.
+{
+    cat "$machines/block9" "$machines/block10"
+    echo "trap 'kill %1; wait' EXIT"
+    echo 'until roost service get web 2>/dev/null | grep -q :9001; do jobs -r | grep -q .; sleep 0.1; done'
+    cat "$machines/block11" "$machines/block12"
+} >"$machines/blockfirst"
+block first 9 >"$machines/first" 2>&1 || failed "the first applications do not work: $(cat "$machines/first")"
+grep -q '^10.77.0.9:9001 .* up ' "$machines/first" || failed "the consumer finds no provider: $(cat "$machines/first")"
+
 ! ROOST_ENDPOINTS=https://roost-2:8081 ROOST_CA=/opt/cluster/ca.crt roost 9 create /open 2>"$machines/refused" ||
     failed "the cluster requires no login"
 for n in 1 2 3; do

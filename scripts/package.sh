@@ -145,7 +145,7 @@ make_crate() {
     local name=roost-$version
     mkdir "$scratch/$name"
     # `roost dev`, `roost prepare` and `roost cert` keep secrets here. The packages may be here, too.
-    tar --exclude={./target,./data,./cluster,./ca.key,./.git,./fuzz,node_modules} \
+    tar --exclude={./target,./data,./cluster,./certs,./ca.key,./.git,./fuzz,node_modules} \
         --exclude="./$(realpath --relative-to=. "$out")" --create . | tar --directory="$scratch/$name" --extract
     pack "$name.crate" "$name"
     finish "$name.crate"

@@ -43,6 +43,21 @@ fn broken_node(prefix: Vec<u8>) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_file_name_that_looks_like_a_subcommand_gets_a_warning() {
+    let cluster = Cluster::start(1).await;
+    for (name, has_warning) in [("list", true), ("./status", false), ("monday", false)] {
+        let mut command = Command::new(ROOST);
+        command.args(["backup", name]).env("ROOST_ENDPOINTS", cluster.endpoints());
+        let output = command.current_dir(cluster.dir.path()).output().unwrap();
+
+        // Scripts that were written for earlier versions still get their backup.
+        assert!(output.status.success() && cluster.dir.path().join(name).exists(), "{output:?}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(stderr.contains("is not a subcommand"), has_warning, "{stderr}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     let mut cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);

@@ -2,12 +2,19 @@
 //! start.
 
 use std::fs;
-use std::path::Path;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use nix::sys::signal::Signal;
 use roost::config::Config;
 use roost::server::local_endpoint;
-use roost::tls::names_in;
+use roost::tls::{TlsFiles, names_in};
+use roost_core::checkup::COUNTED;
+use roost_net::tls::Connector;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
 
 use crate::harness::{Ports, Process, ROOST, Shell, eventually};
 
@@ -60,25 +67,25 @@ async fn nodes_with_automatic_membership_share_one_directory() {
     shell.fails(1, &format!("{prepare} --add d"), &["the same files"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_prepared_cluster_is_never_open() {
-    let parent = tempfile::tempdir().unwrap();
-    let ports = Ports::reserve();
-    let dir = parent.path().join("cluster");
-    let names = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
+/// The nodes of the clusters that these tests start.
+const NAMES: [&str; 3] = ["127.0.0.1", "127.0.0.2", "127.0.0.3"];
 
-    let prepare = || {
-        let dir_arg = dir.display().to_string();
-        let names = names.iter();
-        Command::new(ROOST).args(["prepare", "--dir", &dir_arg]).args(names).output().unwrap()
-    };
-    let prepared = prepare();
+/// Runs `roost prepare` in `parent`.
+fn prepare(parent: &Path) -> Output {
+    Command::new(ROOST).arg("prepare").args(NAMES).current_dir(parent).output().unwrap()
+}
+
+fn data_dir(parent: &Path, name: &str) -> PathBuf {
+    parent.join(format!("data-{name}"))
+}
+
+/// Prepares a cluster in `parent`, and returns the directory with its files. The files are adapted,
+/// because the test uses other directories, and the default ports may be in use.
+fn prepare_locally(parent: &Path, ports: &Ports) -> PathBuf {
+    let prepared = prepare(parent);
     assert!(prepared.status.success(), "{prepared:?}");
-    let again = prepare();
-    assert!(!again.status.success() && text(&again.stderr).contains("exists"), "{again:?}");
+    let dir = parent.join("cluster");
 
-    // Adapt the generated files: the test uses other directories, and the default ports may be in
-    // use.
     let with_test_ports = |text: &str| {
         let ports = [(8081, ports.get(0)), (7081, ports.get(1)), (2181, ports.get(2))];
         let replace = |text: String, (usual, own): (u16, u16)| {
@@ -88,25 +95,134 @@ async fn a_prepared_cluster_is_never_open() {
     };
     let env = dir.join("env");
     fs::write(&env, with_test_ports(&fs::read_to_string(&env).unwrap())).unwrap();
-    let data_of = |name: &str| parent.path().join(format!("data-{name}"));
-    for name in names {
+    for name in NAMES {
         let files = dir.join(name);
-        let data = data_of(name);
+        let data = data_dir(parent, name);
         let config = files.join("node.toml");
         let text = with_test_ports(&fs::read_to_string(&config).unwrap()).replace("0.0.0.0", name);
         let text = text.replace("/etc/roost", &files.display().to_string());
         fs::write(&config, text.replace("/var/lib/roost", &data.display().to_string())).unwrap();
     }
+    dir
+}
 
-    let start = || {
-        let start = |name: &str| {
-            let config = dir.join(name).join("node.toml").display().to_string();
-            let log = parent.path().join(format!("log-{name}"));
-            Process::roost(&["serve", "--config", &config], "", &log)
-        };
-        names.map(start)
+fn start_nodes(parent: &Path) -> [Process; 3] {
+    NAMES.map(|name| {
+        let config = parent.join("cluster").join(name).join("node.toml").display().to_string();
+        Process::roost(&["serve", "--config", &config], "", &parent.join(format!("log-{name}")))
+    })
+}
+
+/// Sends a request that the console sends before anyone has logged in, and returns the status line.
+async fn get_like_the_console(dir: &Path, port: u16, path: &str) -> String {
+    let files = TlsFiles { ca: Some(dir.join("ca.crt")), certificate: None, key: None };
+    let connector = Connector::from_files(&files).unwrap();
+    let address = format!("{}:{port}", NAMES[0]);
+    let socket = TcpStream::connect(&address).await.unwrap();
+    let mut stream = BufReader::new(connector.handshake(socket, &address).await.unwrap());
+
+    let request = format!(
+        "GET /v1/{path} HTTP/1.1\r\nHost: {address}\r\nX-Requested-With: roost-console\r\n\r\n"
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    stream.flush().await.unwrap();
+
+    let mut status = String::new();
+    stream.read_line(&mut status).await.unwrap();
+    status
+}
+
+#[test]
+fn git_ignores_the_prepared_secrets() {
+    let parent = tempfile::tempdir().unwrap();
+    assert!(prepare(parent.path()).status.success());
+    assert_eq!(fs::read_to_string(parent.path().join("cluster/.gitignore")).unwrap(), "*\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
+    // These findings depend on the machine that runs the test, and on its load.
+    const OF_THE_MACHINE: &[&str] = &[
+        "disk",
+        "disk_room",
+        "heavy_clients",
+        "lag",
+        "overloaded",
+        "slow_disk",
+        "slow_network",
+        "small_node",
+        "stalled",
+    ];
+
+    let parent = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let dir = prepare_locally(parent.path(), &ports);
+    let _nodes = start_nodes(parent.path());
+    let created = run(&dir, "", "init --strict --wait");
+    assert!(created.status.success(), "{created:?}");
+
+    // Run the manual's commands for the first applications.
+    let (_, section) = include_str!("../../docs/INSTALL.md").split_once("## Connect ").unwrap();
+    let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
+    let [grant, provide, look_up, _doctor] = blocks.collect::<Vec<_>>()[..] else {
+        panic!("the steps in docs/INSTALL.md have changed");
     };
-    let nodes = start();
+    let shell = |block: &str| {
+        let bin = Path::new(ROOST).parent().unwrap().display();
+        let script = format!("set -e; PATH='{bin}':$PATH; . cluster/env; {block}");
+        let mut command = Command::new("sh");
+        command.args(["-c", &script]).current_dir(parent.path());
+        command
+    };
+    let granted = shell(grant).output().unwrap();
+    assert!(granted.status.success(), "{granted:?}");
+
+    // A socket of this test stands in for the manual's web server.
+    let port = ports.get(10).to_string();
+    let _server = TcpListener::bind(format!("127.0.0.1:{port}")).unwrap();
+    let (provide, _) = provide.split_once(" -- ").unwrap();
+    let provide = format!("exec env {provide} -- sleep 600");
+    let mut provider =
+        Process::spawn(shell(&provide.replace("9001", &port)), &parent.path().join("provider"));
+    provider.wait_for_output("as an instance of web").await;
+    let found = shell(look_up).output().unwrap();
+    assert!(text(&found.stdout).contains(&port), "{found:?}");
+
+    // The container image checks the node's health, and someone opens the console's login form.
+    let mut health_check = Command::new("bash");
+    health_check.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/packaging/container/healthy"));
+    let status = health_check.env("ROOST_HTTP_PORT", ports.get(0).to_string()).status().unwrap();
+    assert!(status.success());
+    for path in ["whoami", "overview", "version/watch", "cluster/checkup"] {
+        let response = get_like_the_console(&dir, ports.get(0), path).await;
+        assert!(response.starts_with("HTTP/1.1 401"), "{path}: {response}");
+    }
+
+    // The `RoostProblem` alert counts these findings too.
+    let checkup: Value = serde_json::from_slice(&run(&dir, "", "--json doctor").stdout).unwrap();
+    for finding in checkup["findings"].as_array().unwrap() {
+        let code = finding["code"].as_str().unwrap();
+        let is_quiet = finding["urgency"] == "notice" && !COUNTED.contains(&code);
+        assert!(is_quiet || OF_THE_MACHINE.contains(&code), "{finding:#}");
+    }
+
+    // An application that lacks credentials is still reported.
+    run(&dir, "unset ROOST_AUTH_FILE;", "service get web");
+    assert!(text(&run(&dir, "", "doctor").stdout).contains("clients are being rejected"));
+
+    provider.signal(Signal::SIGTERM);
+    provider.wait_for_exit().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prepared_cluster_is_never_open() {
+    let parent = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let dir = prepare_locally(parent.path(), &ports);
+    let again = prepare(parent.path());
+    assert!(!again.status.success() && text(&again.stderr).contains("exists"), "{again:?}");
+
+    let nodes = start_nodes(parent.path());
 
     let no_credentials = "unset ROOST_AUTH_FILE;";
     let rejection = eventually("a response", async || {
@@ -151,8 +267,10 @@ async fn a_prepared_cluster_is_never_open() {
     let config = Config::load(&dir.join("127.0.0.1/node.toml")).unwrap();
     let own = local_endpoint(config).unwrap();
     assert_eq!(own.0, format!("https://127.0.0.1:{}", ports.get(0)));
-    let as_root =
-        format!("{no_credentials} export ROOST_DATA_DIR='{}';", data_of(names[0]).display());
+    let as_root = format!(
+        "{no_credentials} export ROOST_DATA_DIR='{}';",
+        data_dir(parent.path(), NAMES[0]).display()
+    );
     let saved = parent.path().join("saved");
     let [save, restore] = ["backup", "restore"].map(|verb| format!("{verb} '{}'", saved.display()));
 
@@ -163,10 +281,10 @@ async fn a_prepared_cluster_is_never_open() {
     assert!(saved.status.success(), "{saved:?}");
 
     drop(nodes);
-    for name in names {
-        fs::remove_dir_all(data_of(name)).unwrap();
+    for name in NAMES {
+        fs::remove_dir_all(data_dir(parent.path(), name)).unwrap();
     }
-    let _nodes = start();
+    let _nodes = start_nodes(parent.path());
 
     let rejection = eventually("a refusal", async || {
         let stderr = text(&run(&dir, "", &restore).stderr);

@@ -20,6 +20,7 @@ use roost_cluster::raft::{Content, apply_txn, read_batch};
 use roost_core::tree::Tree;
 
 use super::args::GlobalArgs;
+use super::confirm::confirm_likely_mistake;
 use super::output::{CliError, Output, counted, format_time, local};
 use super::signal::interrupted;
 use super::stopped::{EntryPosition, StoppedNode};
@@ -30,6 +31,11 @@ use target::{BackupOutput, Saved};
 
 /// The file name that means stdin or stdout.
 const STDIO_NAME: &str = "-";
+/// Words that people try as subcommands, and that `roost backup` would take for a file name.
+const LIKELY_SUBCOMMANDS: &[&str] = &[
+    "check", "create", "delete", "get", "info", "inspect", "list", "ls", "new", "now", "remove",
+    "restore", "rm", "run", "save", "show", "start", "status",
+];
 /// The timeout for recording a backup in the cluster.
 const RECORDED_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -85,6 +91,7 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
     }
 
     let file = file.ok_or_else(|| CliError::Usage("specify the file to write".to_owned()))?;
+    confirm_file_name(&file)?;
     let recipients = keys::resolve_recipients(&encrypt_to)?;
     let saving = async {
         let target = BackupOutput::create(&file, &recipients)?;
@@ -107,6 +114,20 @@ pub(super) async fn execute(args: BackupArgs, global: &GlobalArgs) -> Result<(),
         record(&client, &saved.head).await;
     }
     report(&saved, output)
+}
+
+/// Warns if the name of `file` was probably meant as a subcommand, and asks on a terminal.
+fn confirm_file_name(file: &Path) -> Result<(), CliError> {
+    let Some(word) = LIKELY_SUBCOMMANDS.iter().find(|word| file.as_os_str() == **word) else {
+        return Ok(());
+    };
+
+    let warning = format!(
+        "`{word}` is not a subcommand, so this writes a backup to a file named {word}. If you mean \
+         that, write ./{word}. `roost backup verify FILE` shows what a backup contains, and \
+         `roost restore FILE` restores it"
+    );
+    confirm_likely_mistake(&warning, "Write the backup?")
 }
 
 /// Records the backup in the cluster. A failure is only a warning, because the backup is already

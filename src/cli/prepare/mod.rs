@@ -108,6 +108,9 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
         cert::create(&path, text, mode).map_err(path_error(path.display()))
     };
 
+    // The directory is often created inside a repository, and none of its files may be committed.
+    write(dir.join(".gitignore"), "*\n", 0o644)?;
+
     let now_s = Clock::system().wall_ms() / 1_000;
     let authority = Authority::generate(AUTHORITY_DAYS, now_s).map_err(local)?;
     cert::write(dir, "ca", &authority)?;
