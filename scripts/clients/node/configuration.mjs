@@ -187,6 +187,33 @@ const tests = {
     });
   },
 
+  async 'typing after "Create key" names the key, in the current store and folder'() {
+    for (const [params, expected] of [
+      [{}, ['consul', 'new.json']],
+      [{ store: 'etcd', prefix: 'typed/' }, ['etcd', 'typed/new.json']],
+      [{ store: 'nacos' }, ['nacos', 'new.json']],
+    ]) {
+      await visit('configuration', params, async (page, dialog) => {
+        await click(page, 'Create key…');
+        await page.keyboard.type('new.json');
+        const values = ['store', 'key'].map((name) => dialog.locator(`[name=${name}]`).inputValue());
+        assert.deepEqual(await Promise.all(values), expected);
+      });
+    }
+  },
+
+  async 'the search box finds a key of any store by a part of its name'() {
+    await consul.put('searched/port', '8080');
+    await etcd.put('/searched/host', 'db-1');
+    await visit('overview', {}, async (page) => {
+      await page.locator('#search').fill('searched');
+      await page.getByRole('option', { name: '/searched/host' }).waitFor();
+      await page.locator('#search').fill('searched/port');
+      await page.keyboard.press('Enter');
+      await shownValue(page, '8080').waitFor();
+    });
+  },
+
   async 'a Nacos entry is created only once its YAML is valid'() {
     await visit('configuration', { store: 'nacos' }, async (page, dialog) => {
       await click(page, 'Create key…');

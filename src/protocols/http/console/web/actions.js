@@ -2,8 +2,8 @@
 //
 // An action is an object:
 //   title, about      what the window says
-//   fields            {name: {label, kind, value, options, hint, isShown, format}}; the kind `text` is an editor for `format(values)`,
-//                     which marks the `line` of an error
+//   fields            {name: {label, kind, value, options, hint, isShown, hasFocus, format}}; the kind `text` is an editor for
+//                     `format(values)`, which marks the `line` of an error
 //   check(values)     asks the node what would happen, and returns {lines, view, mustType, isPointless, accept}; called again when a
 //                     field changes. `accept` is called if this result is the one that the window shows.
 //   mustReview        nothing can be sent until the check of the latest input is shown. An error with `needsReview` repeats the check.
@@ -57,7 +57,11 @@ export function start(action) {
   document.querySelector('#action').showModal();
   // A browser would put the caret at the end of the text, and the focus on the frame of an editor that scrolls.
   document.querySelector('#action textarea')?.setSelectionRange(0, 0);
-  document.querySelector('#action :is(input, select, textarea)')?.focus({ preventScroll: true });
+  const named = Object.keys(action.fields).find((name) => action.fields[name].hasFocus);
+  const first = document.querySelector(named ? `#action [name=${named}]` : '#action :is(input, select, textarea)');
+  first?.focus({ preventScroll: true });
+  // The name of a new key starts with the current folder.
+  if (named) first.setSelectionRange(first.value.length, first.value.length);
   check();
 }
 

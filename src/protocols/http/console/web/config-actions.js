@@ -132,7 +132,7 @@ export function createKey({ store, namespace, key }) {
     fields: {
       store: storeField(store),
       namespace: namespaceField(namespace),
-      key: { label: words.key, value: key, required: true },
+      key: { label: words.key, value: key, required: true, hasFocus: true },
       value: { label: words.value, kind: 'text', format: formatOf },
       format: formatField('auto', ['auto', 'text', ...CHECKED_FORMATS]),
       reason: reasonField,

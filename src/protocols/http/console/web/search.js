@@ -1,11 +1,11 @@
-// The field at the top: it finds services, instances, hosts, sessions, znodes and pages, and understands `drain 10.0.3.5`.
+// The field at the top: it finds services, instances, hosts, sessions, keys, znodes and pages, and understands `drain 10.0.3.5`.
 
 import { start } from './actions.js';
 import { search } from './api.js';
-import { keyOrFolderHref } from './config-names.js';
+import { keyHref, keyOrFolderHref, storeText } from './config-names.js';
 import { html, nothing } from './lib/lit-html.js';
 import { fullName, go, href, instanceHref, redraw, serviceHref } from './parts.js';
-import { parseKeyName } from './stored-keys.js';
+import { keyText, parseKeyName } from './stored-keys.js';
 import { text } from './text.js';
 import { deregisterGroup, drainGroup, groupName, takeOutGroup } from './traffic.js';
 
@@ -60,7 +60,10 @@ async function show() {
   const wanted = words.trim();
   if (!wanted) return close();
   const isNeeded = () => wanted === words.trim();
-  const answer = await find(wanted, RESULTS_MAX, isNeeded).catch(() => ({ services: [], instances: [] }));
+  const [answer, stored] = await Promise.all([
+    find(wanted, RESULTS_MAX, isNeeded).catch(() => ({ services: [], instances: [] })),
+    search('/v1/keys', ['keys'], { text: wanted, limit: RESULTS_MAX }, isNeeded).catch(() => ({ keys: [] })),
+  ]);
   if (!isNeeded()) return;
   const services = answer.services.map(({ name, namespace }) => ({
     kind: text.search.service,
@@ -73,12 +76,17 @@ async function show() {
     more: fullName(one.namespace, one.service),
     to: instanceHref(one.service, one.namespace, one.path),
   }));
+  // A key also matches by its value, but its name is the more likely target.
+  const isNamed = (key) => keyText(key).toLowerCase().includes(wanted.toLowerCase());
+  const keys = stored.keys
+    .sort((one, other) => isNamed(other) - isNamed(one))
+    .map((key) => ({ kind: text.search.key, name: keyText(key), more: storeText(key), to: keyHref(key) }));
   const group = groupOf(wanted);
   const all = { kind: text.search.instances, name: group?.ip ? text.search.onHost(wanted) : text.search.all(wanted), to: href('services', { q: wanted }) };
   // A word that only one instance has means that instance. Of a group, others may be lost.
   const isOne = instances.length === 1 && !group?.selector;
   const found = isOne ? [...instances, ...(group ? [all] : [])] : [...(group || instances.length ? [all] : []), ...instances];
-  results = [...places(wanted), ...services, ...found];
+  results = [...places(wanted), ...services, ...found, ...keys];
   chosen = Math.min(chosen, Math.max(results.length - 1, 0));
   redraw();
 }

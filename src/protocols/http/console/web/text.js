@@ -192,7 +192,7 @@ export const text = {
   },
 
   search: {
-    label: 'Search services, addresses, metadata',
+    label: 'Search services, addresses, keys',
     nothing: 'No results.',
     service: 'service',
     instance: 'instance',
