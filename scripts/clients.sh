@@ -72,7 +72,7 @@ install_roost_clients() {
     rm -rf "$work/roost" && mkdir -p "$work/roost" && cp -r "$here/../../clients" "$work/roost/clients" || return
     "$work/venv/bin/pip" install --quiet --disable-pip-version-check --force-reinstall "$work/roost/clients/python" || return
     echo '{"private": true}' >"$work/roost/package.json"
-    (cd "$work/roost" && npm install --install-links --no-audit --no-fund --loglevel=error ./clients/javascript) &&
+    (cd "$work/roost" && npm install --no-audit --no-fund --loglevel=error "$(npm pack --silent ./clients/javascript)") &&
         touch "$installed"
 }
 
@@ -136,7 +136,8 @@ suite() {
     consul:applications) "$here/install-applications.sh" "$work" && "$python" "$here/python/consul_applications.py" ;;
     console)
         # Modules are found beside the script.
-        cp "$here"/node/{browser,console,shop}.mjs "$work/node/" && (cd "$work/node" && node console.mjs)
+        cp "$here"/node/{browser,console,shop}.mjs "$here/../../tests/manual-questions.txt" "$work/node/" &&
+            (cd "$work/node" && node console.mjs)
         ;;
     console:configuration)
         cp "$here"/node/{browser,configuration}.mjs "$work/node/" && (cd "$work/node" && node configuration.mjs)

@@ -46,7 +46,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "roost service deregister web web-1 --force",
     ),
     ("manual", "Read the backup guide", "roost manual backup"),
-    ("manual", "Find a page by its title", "roost manual 'web console'"),
+    ("manual", "Search all pages", "roost manual firewall ports"),
     ("manual", "Export the manual as a website", "roost manual --site ./manual"),
     ("search", "Find the instances of web in zone b", "roost search web zone=b"),
     (

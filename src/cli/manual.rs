@@ -11,18 +11,23 @@ use clap_mangen::{Man, roff};
 use tempfile::NamedTempFile;
 
 use roost_protocols::http;
-use roost_protocols::manual::{Manual, Sources};
+use roost_protocols::manual::{Manual, SearchResult, Sources};
 
 use super::output::{CliError, Output, local};
 
 /// The man section for user commands.
 const SECTION: &str = "1";
+/// The number of sections that a search lists.
+const RESULTS_MAX: usize = 8;
+/// The length of the excerpt under each search result, in characters.
+const EXCERPT_CHARS: usize = 100;
 
 #[derive(Debug, clap::Args)]
 pub struct ManualArgs {
-    /// Page to print: its name, such as `backup`, its title, or words from its title. If omitted,
-    /// lists all pages.
-    pub page: Option<String>,
+    /// A page to print, by its name, such as `backup`, or by its title. PAGE#SECTION prints one
+    /// section. Any other words are searched for in the whole manual. If omitted, lists all pages.
+    #[arg(value_name = "WORDS")]
+    pub page: Vec<String>,
     /// Export the manual to this directory as a searchable website. Created if missing.
     #[arg(long, value_name = "DIR", conflicts_with = "page")]
     pub site: Option<PathBuf>,
@@ -48,7 +53,7 @@ pub(super) fn all() -> Manual {
 
 pub(super) fn manual(args: &ManualArgs) -> Result<(), CliError> {
     let manual = all();
-    let text = match (&args.site, &args.page) {
+    let text = match (&args.site, args.page.as_slice()) {
         (Some(dir), _) => {
             let files = manual.site().iter().map(|(name, file)| (name.clone(), file.clone()));
             write_files(dir, files).map_err(|err| {
@@ -56,17 +61,48 @@ pub(super) fn manual(args: &ManualArgs) -> Result<(), CliError> {
             })?;
             format!("{}\n", dir.join("index.html").display())
         }
-        (None, Some(page)) => find_page(&manual, page)?,
-        (None, None) => list_pages(&manual.pages().collect::<Vec<_>>()),
+        (None, []) => list_pages(&manual.pages().collect::<Vec<_>>()),
+        (None, words) => look_up(&manual, &words.join(" "))?,
     };
     Output { json: false }.write(text.as_bytes())
 }
 
-/// Returns the Markdown of the page that `query` selects. A page's name takes precedence over a
-/// whole title, and a whole title over words from a title.
-fn find_page(manual: &Manual, query: &str) -> Result<String, CliError> {
-    if let Some(text) = manual.markdown(query) {
+/// Returns the page or the section that `query` selects, or else the results of a search for it.
+fn look_up(manual: &Manual, query: &str) -> Result<String, CliError> {
+    if let Some(text) = manual.section(query).or_else(|| find_page(manual, query)) {
         return Ok(text);
+    }
+
+    let results = manual.search(query, RESULTS_MAX);
+    if results.is_empty() {
+        return Err(local(format!(
+            "the manual has nothing about {query}: list the pages with `roost manual`"
+        )));
+    }
+    Ok(results.iter().map(format_result).collect::<Vec<_>>().join("\n"))
+}
+
+/// Formats a search result, with the command that prints its section.
+fn format_result(SearchResult { name, title, heading, text, .. }: &SearchResult) -> String {
+    let place = if title == heading { heading.clone() } else { format!("{title}: {heading}") };
+
+    let mut excerpt = String::new();
+    for word in text.split_whitespace() {
+        if excerpt.chars().count() + word.chars().count() >= EXCERPT_CHARS {
+            excerpt += " …";
+            break;
+        }
+        excerpt += " ";
+        excerpt += word;
+    }
+    format!("{place}\n {excerpt}\n  roost manual {name}\n")
+}
+
+/// Returns the Markdown of the page that `query` selects. A page's name takes precedence over a
+/// whole title, and a whole title over words that occur in only one title.
+fn find_page(manual: &Manual, query: &str) -> Option<String> {
+    if let Some(text) = manual.markdown(query) {
+        return Some(text);
     }
 
     let wanted = lowercase_words(query);
@@ -82,13 +118,8 @@ fn find_page(manual: &Manual, query: &str) -> Result<String, CliError> {
         }
     }
 
-    if names.len() > 1 {
-        let names = names.join(", ");
-        return Err(local(format!("several pages match {query}: choose one of {names}")));
-    }
-    names.first().and_then(|name| manual.markdown(name)).ok_or_else(|| {
-        local(format!("the manual has no page {query}: list the pages with `roost manual`"))
-    })
+    let [name] = names[..] else { return None };
+    manual.markdown(name)
 }
 
 /// Splits `text` into lowercase words, without punctuation.
@@ -341,7 +372,7 @@ mod tests {
     fn every_page_is_found_by_its_title() {
         let manual = all();
         for (name, title) in manual.pages() {
-            assert!(find_page(&manual, title).ok() == manual.markdown(name), "{title}");
+            assert!(find_page(&manual, title) == manual.markdown(name), "{title}");
         }
     }
 
@@ -360,15 +391,31 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_or_unknown_title_is_an_error() {
+    fn everyday_questions_are_answered_by_the_first_result() {
         let manual = all();
-        for (query, expected) in [
-            ("migrate", "choose one of MIGRATION_ZOOKEEPER, MIGRATION"),
-            ("web nothing", "the manual has no page web nothing"),
-            ("?", "the manual has no page ?"),
-        ] {
-            let message = find_page(&manual, query).unwrap_err().to_string();
-            assert!(message.contains(expected), "{message}");
+        let questions = include_str!("../../tests/manual-questions.txt").lines();
+        for line in questions.filter(|line| !line.starts_with('#')) {
+            let (section, question) = line.split_once(' ').unwrap();
+            let found = look_up(&manual, question).unwrap();
+            let command = format!("  roost manual {section}");
+            assert_eq!(found.lines().nth(2), Some(command.as_str()), "{question}\n{found}");
+        }
+    }
+
+    #[test]
+    fn a_section_is_printed_with_its_subsections_only() {
+        let text = look_up(&all(), "install#connect-the-first-applications").unwrap();
+        assert!(text.starts_with("## Connect") && text.contains("\n### Open the ports"), "{text}");
+
+        let text = look_up(&all(), "INSTALL#open-the-ports-in-the-firewall").unwrap();
+        assert!(text.starts_with("### Open the ports") && !text.contains("### Log in"), "{text}");
+    }
+
+    #[test]
+    fn a_search_without_results_is_an_error() {
+        for query in ["xyzzy", "?"] {
+            let message = look_up(&all(), query).unwrap_err().to_string();
+            assert!(message.contains("the manual has nothing about"), "{message}");
         }
     }
 
@@ -376,7 +423,7 @@ mod tests {
     fn the_site_is_written_as_files_that_need_no_server() {
         let dir = tempfile::tempdir().unwrap();
         let site = dir.path().join("site");
-        manual(&ManualArgs { page: None, site: Some(site.clone()) }).unwrap();
+        manual(&ManualArgs { page: Vec::new(), site: Some(site.clone()) }).unwrap();
         let index = fs::read_to_string(site.join("index.html")).unwrap();
         assert!(index.contains("href=\"SECURITY.html\"") && !index.contains("../ui/"));
         assert!(names(&site).contains(&"search.js".to_owned()));

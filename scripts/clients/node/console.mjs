@@ -4,7 +4,7 @@
 // With ROOST_SCREENSHOTS=DIR it first draws each page with the data of a shop: in both colour schemes, and as on a phone.
 
 import assert from 'node:assert/strict';
-import { mkdirSync } from 'node:fs';
+import { mkdirSync, readFileSync } from 'node:fs';
 
 import { launchBrowser } from './browser.mjs';
 import { openShop } from './shop.mjs';
@@ -790,8 +790,15 @@ const tests = {
     });
   },
 
-  async 'the search of the manual answers a question'() {
+  async 'the search of the manual answers everyday questions'() {
+    const questions = [...readFileSync(new URL('manual-questions.txt', import.meta.url), 'utf8').matchAll(/^(\w+)#(\S+) (.+)$/gm)];
+    assert.ok(questions.length > 0);
     await visit('docs/', async (page) => {
+      for (const [, name, anchor, question] of questions) {
+        await page.getByLabel('Search the manual').fill(question);
+        assert.equal(await page.locator('search a').first().getAttribute('href'), `${name}.html#${anchor}`, question);
+      }
+      await page.reload();
       await page.keyboard.press('/');
       await page.keyboard.type('How do I replace a dead node?');
       await page.keyboard.press('Enter');
@@ -861,6 +868,20 @@ const tests = {
         await page.locator('form.login button').click();
       };
       const refusal = { expected: [/status of 40[13]/] };
+      // Neither the login form nor logging out makes `roost doctor` report a rejected client.
+      const denials = async () => (await ask('GET', '/v1/cluster/checkup', undefined, admin)).findings.filter(({ code }) => code === 'refused_clients');
+      const counts = async () => JSON.stringify(await denials()).match(/not authenticated(; \d+ times)?/g);
+      const before = await counts();
+      await visit(
+        'ui/',
+        async (page) => {
+          await logIn(page, name, process.env.ROOST_SUPER.split(':')[1]);
+          await page.getByRole('button', { name: 'Log out' }).click();
+          await page.getByLabel('Username').waitFor();
+        },
+        refusal,
+      );
+      assert.deepEqual(await counts(), before);
       await visit(
         'ui/service?name=shop',
         async (page) => {

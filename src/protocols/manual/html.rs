@@ -9,6 +9,10 @@ pub(super) struct Section {
     pub(super) anchor: String,
     pub(super) heading: String,
     pub(super) text: String,
+    /// The level of the heading, from 1 to 6.
+    pub(super) level: usize,
+    /// The offset of the heading in the page's Markdown.
+    pub(super) offset: usize,
 }
 
 /// The URL of a link. If it points to a page of the manual, `title` replaces a file name in the
@@ -24,7 +28,8 @@ pub(super) fn render(
     markdown: &str,
     resolve_link: impl Fn(&str) -> Option<LinkTarget>,
 ) -> (String, Vec<Section>) {
-    let events: Vec<Event<'_>> = Parser::new_ext(markdown, Options::ENABLE_TABLES).collect();
+    let parser = Parser::new_ext(markdown, Options::ENABLE_TABLES);
+    let (events, ranges): (Vec<_>, Vec<_>) = parser.into_offset_iter().unzip();
     let mut anchors = Anchors::default();
     let mut sections: Vec<Section> = Vec::new();
     let mut is_heading = false;
@@ -47,8 +52,13 @@ pub(super) fn render(
             Event::Start(Tag::Heading { level, classes, attrs, .. }) => {
                 is_heading = true;
                 let anchor = anchors.next_anchor(&heading_text(&events[index..]));
-                let (heading, text) = Default::default();
-                sections.push(Section { anchor: anchor.clone(), heading, text });
+                sections.push(Section {
+                    anchor: anchor.clone(),
+                    heading: String::new(),
+                    text: String::new(),
+                    level: level as usize,
+                    offset: ranges[index].start,
+                });
                 Event::Start(Tag::Heading { level, id: Some(anchor.into()), classes, attrs })
             }
             Event::Start(Tag::Link { link_type, dest_url, title, id }) => {

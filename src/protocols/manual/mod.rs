@@ -8,11 +8,12 @@
 //! generated from the source code, so that nothing is written twice. The file itself has a copy of
 //! that text after the line, which `tests/blackbox/reference_pages.rs` keeps up to date.
 //!
-//! `html` converts Markdown to HTML, and escapes raw HTML. The stylesheet and the search script are
-//! in `web/`.
+//! `html` converts Markdown to HTML, and escapes raw HTML. `search` builds the index that both the
+//! site and `roost manual` use. The stylesheet and the site's search script are in `web/`.
 
 mod html;
 mod reference;
+mod search;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use html::{LinkTarget, Section, escape_html};
+use search::{Document, Index};
 
 /// Reference material that other layers supply. These are functions, because most nodes never need
 /// the text.
@@ -44,6 +46,20 @@ pub struct ErrorCode {
     pub number: Option<i32>,
     /// What the error means, or what to do about it.
     pub meaning: String,
+}
+
+/// A section of the manual that matches a search.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct SearchResult {
+    /// The section's name as `PAGE#anchor`, which [`Manual::section`] accepts.
+    pub name: String,
+    /// The title of the section's page.
+    pub title: &'static str,
+    /// The section's heading.
+    pub heading: String,
+    /// The section's text, without markup.
+    pub text: String,
 }
 
 /// A page of the manual.
@@ -115,8 +131,9 @@ const FILES: &[(&str, &[u8])] = files! {
     "config/monitoring/prometheus-rules.yml" "config/monitoring/grafana-dashboard.json" "packaging/kubernetes/roost.yaml"
     "packaging/kubernetes/roost-automatic.yaml"
 };
-/// The generated script that contains the search index: the text of every section.
+/// The generated scripts that contain the text of every section, and the search index.
 const SECTIONS: &str = "sections.js";
+const INDEX: &str = "search-index.js";
 
 /// The manual for this version of roost.
 #[derive(Debug)]
@@ -151,6 +168,35 @@ impl Manual {
         PAGES.iter().find(has_name).map(|page| self.expand(page))
     }
 
+    /// Returns a section and its subsections as Markdown. `name` has the form `PAGE#anchor`.
+    pub fn section(&self, name: &str) -> Option<String> {
+        let (page, anchor) = name.split_once('#')?;
+        let markdown = self.markdown(page)?;
+        let (_, sections) = html::render(&markdown, |_| None);
+
+        let mut rest = sections.iter().skip_while(|section| section.anchor != anchor);
+        let section = rest.next()?;
+        let next = rest.find(|next| next.level <= section.level);
+        let end = next.map_or(markdown.len(), |next| next.offset);
+        Some(format!("{}\n", markdown[section.offset..end].trim_end()))
+    }
+
+    /// Returns up to `limit` sections that match `query`, in the same order as the site's search.
+    pub fn search(&self, query: &str, limit: usize) -> Vec<SearchResult> {
+        let (_, sections) = self.render_pages();
+        let found = build_index(&sections).search(query).into_iter().take(limit);
+        let results = found.map(|position| {
+            let (page, section) = &sections[position];
+            SearchResult {
+                name: format!("{}#{}", page.name, section.anchor),
+                title: page.title(),
+                heading: section.heading.clone(),
+                text: section.text.clone(),
+            }
+        });
+        results.collect()
+    }
+
     /// Returns all files of the site, keyed by name.
     pub fn site(&self) -> &BTreeMap<String, Vec<u8>> {
         self.site.get_or_init(|| self.build())
@@ -178,22 +224,31 @@ impl Manual {
         format!("{before}{text}")
     }
 
+    /// Returns the HTML of each page, and the sections of all pages.
+    fn render_pages(&self) -> (Vec<String>, Vec<(&'static Page, Section)>) {
+        let mut bodies = Vec::new();
+        let mut sections = Vec::new();
+        for page in PAGES {
+            let (body, page_sections) =
+                html::render(&self.expand(page), |link| resolve_link(page.file, link));
+            bodies.push(body);
+            sections.extend(page_sections.into_iter().map(|section| (page, section)));
+        }
+        (bodies, sections)
+    }
+
     fn build(&self) -> BTreeMap<String, Vec<u8>> {
         let mut site = BTreeMap::new();
         for (file, bytes) in FILES {
             site.insert(file_name(file).to_owned(), bytes.to_vec());
         }
 
-        // Render the pages, and build the search index from their sections.
-        let mut sections = Vec::new();
-        let mut bodies = Vec::new();
-        for page in PAGES {
-            let (body, page_sections) =
-                html::render(&self.expand(page), |link| resolve_link(page.file, link));
-            sections.extend(page_sections.into_iter().map(|section| index_entry(page, section)));
-            bodies.push((page, body));
-        }
-        let sections = serde_json::Value::Array(sections);
+        let (bodies, sections) = self.render_pages();
+        let index = build_index(&sections).to_json();
+        site.insert(INDEX.to_owned(), format!("const INDEX = {index};\n").into_bytes());
+
+        let sections: serde_json::Value =
+            sections.into_iter().map(|(page, section)| section_entry(page, section)).collect();
         site.insert(SECTIONS.to_owned(), format!("const SECTIONS = {sections};\n").into_bytes());
 
         // Asset URLs include a checksum, so that browsers can cache them and still fetch new
@@ -204,7 +259,7 @@ impl Manual {
         }
         let version = format!("{:08x}", checksum.finalize());
 
-        for (page, body) in bodies {
+        for (page, body) in PAGES.iter().zip(bodies) {
             let document = self.render_document(page, &body, &version);
             site.insert(format!("{}.html", page.name), document.into());
         }
@@ -232,6 +287,7 @@ impl Manual {
              <title>{title} – roost {release}</title>\n\
              <link rel=\"stylesheet\" href=\"style.css?{version}\">\n\
              <script defer src=\"{SECTIONS}?{version}\"></script>\n\
+             <script defer src=\"{INDEX}?{version}\"></script>\n\
              <script defer src=\"search.js?{version}\"></script>\n\
              <header><a href=\"index.html\">roost {release}</a>{console}<search>\
              <input type=\"search\" placeholder=\"Search the manual (/)\" aria-label=\"Search the manual\">\
@@ -250,10 +306,32 @@ impl Page {
         let heading = self.text.lines().find_map(|line| line.strip_prefix("# "));
         heading.unwrap_or(self.name)
     }
+
+    /// Returns the factor for this page's scores in a search. Someone who asks a question usually
+    /// wants a guide, and rarely the history or the internals.
+    fn search_weight(&self) -> f64 {
+        match self.part {
+            _ if self.name == "CHANGELOG" => 0.3,
+            "Contribute" => 0.3,
+            "Operate" | "Develop" => 1.0,
+            "" | "Move" | "Interfaces" => 0.85,
+            _ => 0.6,
+        }
+    }
 }
 
-/// Returns a section's entry in the search index: URL, page title, heading and text.
-fn index_entry(page: &Page, Section { anchor, heading, text }: Section) -> serde_json::Value {
+fn build_index(sections: &[(&Page, Section)]) -> Index {
+    let documents = sections.iter().map(|(page, section)| Document {
+        title: page.title(),
+        heading: &section.heading,
+        text: &section.text,
+        weight: page.search_weight(),
+    });
+    Index::new(&documents.collect::<Vec<_>>())
+}
+
+/// Returns a section's entry in the site's list of sections: URL, page title, heading and text.
+fn section_entry(page: &Page, Section { anchor, heading, text, .. }: Section) -> serde_json::Value {
     serde_json::json!([format!("{}.html#{anchor}", page.name), page.title(), heading, text])
 }
 

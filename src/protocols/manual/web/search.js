@@ -1,55 +1,59 @@
-// The search of the manual. The more words of the question a section has, and the rarer they are, the earlier it comes. Headings count
-// most.
+// The search of the manual. search.rs has scored each term in each section. The first three functions add up those scores exactly as it
+// does for `roost manual`.
 "use strict";
 
 const input = document.querySelector("search input");
 const list = document.querySelector("search ol");
-const texts = SECTIONS.map(([, page, heading, text]) => [heading, page, text].map(it => it.toLowerCase()));
-const WEIGHTS = [8, 4, 1];
-// They say nothing about the topic.
-const IGNORED = new Set("a an and can do does for how i in is it my of on the to turn what when where with".split(" "));
 
-/** Returns what finds a word at the beginning of others, without a usual ending: `monitoring` finds `monitor`. */
-function finder(word) {
-  const stem = word.replace(/^(\w{4,})(ing|ed|es)$/, "$1").replace(/^(\w{3,})s$/, "$1");
-  return new RegExp(`(?<![a-z0-9])${stem.replace(/[^\w ]/g, "\\$&")}`);
+/** Returns the terms to look up for a query. */
+function queryTerms(query) {
+  const words = (query.match(/\w+/g) ?? []).map(word => word.toLowerCase());
+  const topic = words.filter(word => !INDEX.ignored.includes(word));
+  return (topic.length ? topic : words).map(word => {
+    const ending = INDEX.endings.find(ending => word.endsWith(ending) && word.length >= ending.length + INDEX.stemCharsMin);
+    return ending ? word.slice(0, -ending.length) : word;
+  });
 }
 
-/** Returns the places of the sections that answer a question, the best first. */
-function search(finders) {
-  const scores = texts.map(() => 0);
-  for (const finder of finders) {
-    const found = texts.map(parts => parts.reduce((sum, part, at) => sum + (finder.test(part) ? WEIGHTS[at] : 0), 0));
-    const rarity = Math.log(texts.length / (found.filter(Boolean).length + 0.5));
-    // One rare word in the text counts more than the others in a heading.
-    found.forEach((sum, at) => { if (sum) scores[at] += rarity * (10 + sum); });
+/** Returns the score of a term in each section. An unknown term stands for all terms that start with it. */
+function scores(term) {
+  const known = Object.hasOwn(INDEX.terms, term) ? [term] : Object.keys(INDEX.terms).filter(other => other.startsWith(term));
+  const best = new Map();
+  for (const [at, score] of known.flatMap(other => INDEX.terms[other])) best.set(at, Math.max(score, best.get(at) ?? 0));
+  return best;
+}
+
+/** Returns the positions of the sections that match, best first. */
+function search(terms) {
+  const totals = new Map();
+  for (const [at, score] of terms.flatMap(term => [...scores(term)])) {
+    const { sum, count } = totals.get(at) ?? { sum: 0, count: 0 };
+    totals.set(at, { sum: sum + score, count: count + 1 });
   }
-  const places = [...scores.keys()].filter(at => scores[at] > 0);
-  return places.sort((a, b) => scores[b] - scores[a] || a - b);
+  const rank = at => totals.get(at).sum * totals.get(at).count;
+  return [...totals.keys()].sort((a, b) => rank(b) - rank(a) || a - b);
 }
 
-function excerpt(text, finders) {
-  const found = finders.map(finder => text.toLowerCase().search(finder)).filter(at => at >= 0);
-  const at = Math.max(0, Math.min(...found, text.length) - 40);
+function excerpt(text, terms) {
+  const found = terms.map(term => text.search(new RegExp(`\\b${term}`, "i"))).filter(at => at >= 0);
+  const at = found.length ? Math.max(0, Math.min(...found) - 40) : 0;
   return (at ? "…" : "") + text.slice(at, at + 140);
 }
 
 function show() {
-  const words = input.value.toLowerCase().split(/[\s,;?!]+/).filter(Boolean);
-  const topic = words.filter(word => !IGNORED.has(word));
-  const finders = (topic.length ? topic : words).map(finder);
-  const found = search(finders);
+  const terms = queryTerms(input.value);
+  const found = search(terms);
   list.replaceChildren(...found.slice(0, 12).map(at => {
     const [href, page, heading, text] = SECTIONS[at];
     const link = Object.assign(document.createElement("a"), { href });
     const title = Object.assign(document.createElement("b"), { textContent: page === heading ? page : `${page}: ${heading}` });
-    link.append(title, excerpt(text, finders));
+    link.append(title, excerpt(text, terms));
     const item = document.createElement("li");
     item.append(link);
     return item;
   }));
-  if (finders.length && !found.length) list.textContent = "Nothing found";
-  list.hidden = !finders.length;
+  if (terms.length && !found.length) list.textContent = "Nothing found";
+  list.hidden = !terms.length;
 }
 
 input.addEventListener("input", show);
