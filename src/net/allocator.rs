@@ -72,7 +72,53 @@ impl CollectionSchedule {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+
     use super::*;
+
+    /// The allocator of the `roost` binary.
+    #[global_allocator]
+    static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+    fn page_bytes() -> u64 {
+        let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
+        let mut words = maps.split_whitespace().skip_while(|word| *word != "KernelPageSize:");
+        words.nth(1).unwrap().parse::<u64>().unwrap() << 10
+    }
+
+    /// Returns how many of `addresses` lie in pages that are in physical memory.
+    fn count_resident(addresses: &[usize]) -> usize {
+        let page_bytes = page_bytes();
+        let pages = File::open("/proc/self/pagemap").unwrap();
+
+        // Each page has an entry of 64 bits, the highest of which is set if the page is present.
+        let is_resident = |address: &&usize| {
+            let mut entry = [0; 8];
+            pages.read_exact_at(&mut entry, **address as u64 / page_bytes * 8).unwrap();
+            u64::from_ne_bytes(entry) >> 63 == 1
+        };
+        addresses.iter().filter(is_resident).count()
+    }
+
+    #[test]
+    fn mimalloc_releases_what_other_threads_have_freed_when_a_thread_collects() {
+        // Like the buffers of connections, the blocks have many sizes, and are freed elsewhere.
+        let blocks: Vec<_> = (0..8_192).map(|index| vec![1_u8; 1_024 + index % 64 * 128]).collect();
+        let addresses: Vec<_> = blocks.iter().map(|block| block.as_ptr() as usize).collect();
+        assert_eq!(count_resident(&addresses), addresses.len());
+        std::thread::spawn(|| drop(blocks)).join().unwrap();
+
+        // The first round collects the pages, and a later one releases them.
+        for _ in 0..ROUNDS {
+            collect_on_this_thread();
+            if count_resident(&addresses) < addresses.len() / 4 {
+                return;
+            }
+            std::thread::sleep(CHECK_INTERVAL);
+        }
+        panic!("{} of {} blocks are still resident", count_resident(&addresses), addresses.len());
+    }
 
     #[test]
     fn memory_is_collected_only_after_a_large_share_of_the_tasks_has_ended() {

@@ -314,4 +314,45 @@ mod tests {
             assert_eq!(finished > TASKS / 2, is_batched, "{finished} tasks ran first");
         }
     }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn tokio_resumes_a_yielded_task_after_the_expected_number_of_polls() {
+        const YIELDS: usize = 100;
+
+        // This task is always ready, so the worker never runs out of work.
+        let polls = Arc::new(AtomicUsize::default());
+        let counted = polls.clone();
+        let busy = tokio::spawn(std::future::poll_fn(move |context| {
+            counted.fetch_add(1, Relaxed);
+            context.waker().wake_by_ref();
+            std::task::Poll::<()>::Pending
+        }));
+
+        let yielding = tokio::spawn(async move {
+            let before = polls.load(Relaxed);
+            for _ in 0..YIELDS {
+                yield_now().await;
+            }
+            (polls.load(Relaxed) - before) / YIELDS
+        });
+
+        let per_yield = yielding.await.unwrap();
+        busy.abort();
+        assert!(per_yield.abs_diff(POLLS_PER_YIELD) <= POLLS_PER_YIELD / 10, "{per_yield} polls");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn tokio_keeps_most_of_a_backlog_in_its_global_queue() {
+        const TASKS: usize = 10_000;
+
+        let spawning = tokio::spawn(async {
+            for _ in 0..TASKS {
+                tokio::spawn(async {});
+            }
+            Handle::current().metrics().global_queue_depth()
+        });
+
+        let depth = spawning.await.unwrap();
+        assert!(depth > TASKS * 9 / 10, "{depth} tasks");
+    }
 }

@@ -83,4 +83,36 @@ mod tests {
         let put = PutRequest { value, ..PutRequest::default() };
         assert!(check(&txn(vec![RequestOp { request_put: Some(put), ..RequestOp::default() }])));
     }
+
+    /// The check uses functions that prost does not document, and stops where they fail. If prost
+    /// decoded more than they can skip, a client could hide any number of operations behind it.
+    #[test]
+    fn no_prefix_hides_operations_that_prost_decodes() {
+        let success = vec![RequestOp::default(); 16];
+        let operations = TxnRequest { success, ..TxnRequest::default() }.encode_to_vec();
+
+        // Field 9 is unknown, so decoding skips it whatever its wire type is.
+        let valid: [&[u8]; 7] = [
+            b"\x48\xff\xff\x01",                     // A varint.
+            b"\x49\x00\x00\x00\x00\x00\x00\x00\x00", // 64 bits.
+            b"\x4a\x02\xff\xff",                     // Bytes.
+            b"\x4b\x4b\x48\x01\x4c\x4c",             // Nested groups.
+            b"\x4d\x00\x00\x00\x00",                 // 32 bits.
+            b"\xc8\x80\x00\x01",                     // A key that is longer than necessary.
+            b"\x12\x80\x80\x00",                     // A length that is longer than necessary.
+        ];
+        for prefix in valid {
+            assert!(TxnRequest::decode(&*[prefix, &operations].concat()).is_ok(), "{prefix:?}");
+        }
+
+        let all_short = (0..=u16::MAX).map(|bytes| bytes.to_be_bytes().to_vec());
+        for prefix in valid.map(<[u8]>::to_vec).into_iter().chain(all_short) {
+            let encoded = [&*prefix, &operations].concat();
+            let Ok(txn) = TxnRequest::decode(&*encoded) else { continue };
+
+            let decoded = txn.compare.len() + txn.success.len() + txn.failure.len();
+            let counted = 100 - remaining_budget(&encoded, KEY_TXN_LEVELS_MAX, 100).unwrap();
+            assert!(counted >= decoded, "{prefix:?}: counted {counted} of {decoded}");
+        }
+    }
 }

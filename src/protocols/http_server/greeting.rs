@@ -2,7 +2,8 @@
 //!
 //! h2 flushes its settings before it reads anything. It then reads the client's settings, which
 //! have usually arrived with the preface, and flushes again. Joining both writes saves a system
-//! call and a packet for each client of a reconnect storm.
+//! call and a packet for each client of a reconnect storm. `h2_assumptions` tests that h2
+//! still behaves like this.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;

@@ -32,6 +32,8 @@ mod compression;
 mod frame;
 mod greeting;
 pub(crate) mod grpc;
+#[cfg(test)]
+mod h2_assumptions;
 mod handler;
 mod http2;
 mod joined_body;

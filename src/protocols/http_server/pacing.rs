@@ -5,6 +5,7 @@
 //! meanwhile. Well-behaved clients exceed both limits whenever they send a burst or the node
 //! pauses. [`PacedSocket`] therefore delivers such frames in batches, and the connection's task
 //! consumes each batch before it allows the next one. The rest of a burst waits in the kernel.
+//! `h2_assumptions` tests that h2 still has these limits.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -27,7 +28,7 @@ const END_STREAM: u8 = 1;
 
 /// h2 charges its budget for `DATA` frames with less than 256 bytes of data. Padding can add as
 /// many bytes again.
-const SMALL_FRAME_BYTES: usize = 512;
+pub(super) const SMALL_FRAME_BYTES: usize = 512;
 
 /// The number of paced frames that h2 has received in the current batch. Clones share it.
 #[derive(Clone, Default)]

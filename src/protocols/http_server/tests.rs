@@ -16,19 +16,25 @@ use super::grpc::{self, Messages};
 use super::http2::PREFACE;
 use super::{Http2, ServerSpec, plain_text_error, serve};
 
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
+pub(super) const DATA: u8 = 0;
+pub(super) const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const GOAWAY: u8 = 7;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
+pub(super) const SETTINGS: u8 = 4;
+pub(super) const GOAWAY: u8 = 7;
+pub(super) const END_STREAM: u8 = 1;
+pub(super) const END_HEADERS: u8 = 4;
 const CANCEL: u32 = 8;
 
 /// A framed gRPC message with a one-byte payload.
 const MESSAGE: [u8; 6] = [0, 0, 0, 0, 1, 7];
 /// The number of messages in a burst. They all fit into the initial flow control window.
 const BURST: usize = 10_000;
+
+/// Encodes an HTTP/2 frame.
+pub(super) fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+    let length = (payload.len() as u32).to_be_bytes();
+    [&length[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+}
 
 /// An HTTP/2 client that queues frames and then sends them in a single write.
 struct RawClient {
@@ -77,10 +83,7 @@ impl RawClient {
     }
 
     fn queue(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-        self.unsent.extend(&(payload.len() as u32).to_be_bytes()[1..]);
-        self.unsent.extend([kind, flags]);
-        self.unsent.extend(stream.to_be_bytes());
-        self.unsent.extend(payload);
+        self.unsent.extend(frame(kind, flags, stream, payload));
     }
 
     /// Queues the HEADERS frame that starts a gRPC call of `path` on `stream`.
