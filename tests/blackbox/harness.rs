@@ -47,6 +47,12 @@ pub(crate) fn from_env(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
+/// Returns the number of client threads of each node. Many threads expose races that a small
+/// machine's default of two would hide.
+pub(crate) fn client_threads() -> u64 {
+    from_env("ROOST_THREADS", 16)
+}
+
 /// Returns the seed for a test, which is `ROOST_SEED` or else 1, and prints it.
 pub(crate) fn seed() -> u64 {
     let seed = from_env("ROOST_SEED", 1);
@@ -111,6 +117,9 @@ impl Process {
         let file = OpenOptions::new().create(true).append(true).open(log).unwrap();
         let output = file.try_clone().unwrap();
         command.stdin(Stdio::null()).stdout(output).stderr(file).env_remove("RUST_LOG");
+        if !command.get_envs().any(|(name, _)| name == "ROOST_THREADS") {
+            command.env("ROOST_THREADS", client_threads().to_string());
+        }
         Process { child: command.spawn().unwrap(), log: log.to_owned() }
     }
 

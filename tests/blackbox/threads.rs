@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::harness::{Node, Ports, Process, ROOST, roost_with};
+use crate::harness::{Cluster, Node, Ports, Process, ROOST, client_threads, roost_with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_starts_the_requested_number_of_client_threads() {
@@ -16,6 +16,13 @@ async fn a_node_starts_the_requested_number_of_client_threads() {
     let mut process = Process::spawn(command, &node.dir.join("log"));
 
     process.wait_for_output("client_threads=5").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_nodes_of_these_tests_have_many_client_threads() {
+    let mut cluster = Cluster::start(1).await;
+    let expected = format!("client_threads={}", client_threads());
+    cluster.nodes[0].process().wait_for_output(&expected).await;
 }
 
 #[tokio::test]

@@ -253,7 +253,10 @@ impl Cluster {
             window_ms: setup.window_ms,
         };
 
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+        // Many threads expose races that a single one would hide.
+        let threads = std::env::var("ROOST_THREADS").map_or(16, |text| text.parse().unwrap());
+        let runtime =
+            Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap();
         let node = match runtime.spawn(Node::start(options)).await.unwrap() {
             Ok(node) => node,
             Err(error) => {
