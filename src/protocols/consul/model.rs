@@ -82,8 +82,9 @@ pub(super) struct CatalogEntry {
     pub(super) checks: Vec<Check>,
     /// Whether the instance was registered through the agent endpoints of this site.
     pub(super) is_native: bool,
-    /// Whether the instance is draining. It is then left out of the lists of its service, because
-    /// consumers such as Spring Cloud Consul call instances regardless of their checks.
+    /// Whether the instance is draining, by itself or in an evacuation. It is then left out of the
+    /// lists of its service, because consumers such as Spring Cloud Consul call instances
+    /// regardless of their checks.
     pub(super) is_draining: bool,
     pub(super) create_index: u64,
     pub(super) modify_index: u64,
@@ -137,7 +138,7 @@ impl CatalogEntry {
             instance: listed,
             checks,
             is_native: is_from_agent && instance.site.is_none(),
-            is_draining: instance.status == "draining",
+            is_draining: instance.status == "draining" || registered.is_evacuated(),
             create_index: registered.stat.czxid.0,
             modify_index: modified,
         }

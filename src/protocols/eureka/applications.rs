@@ -77,6 +77,15 @@ impl App {
         self.by_id.keys().filter_map(|id| self.get(id, self.healthy_count > 0))
     }
 
+    /// Returns the visible instances that have the host name and the port of `instance`, by ID.
+    fn at_endpoint_of(&self, instance: &EurekaInstance) -> BTreeMap<&str, &Arc<EurekaInstance>> {
+        let members = self.by_address.get(&instance.endpoint).into_iter().flat_map(Members::values);
+        let visible = members.filter_map(|member| {
+            Some((member.id.as_str(), self.get(&member.id, self.healthy_count > 0)?))
+        });
+        map_of(visible.filter(|(_, other)| other.endpoint == instance.endpoint))
+    }
+
     /// Shows or hides a registration.
     fn set_visible(&mut self, key: Key, member: &Arc<EurekaRegistration>, is_visible: bool) {
         let same_id = self.by_id.entry(member.id.clone()).or_default();
@@ -428,8 +437,11 @@ impl Applications {
         }
 
         let is_deleted = |(_, action): &(Arc<EurekaInstance>, Action)| *action == Action::Deleted;
-        for (_, changes) in &mut listed {
+        for (name, changes) in &mut listed {
             changes.sort_by_key(is_deleted);
+            if let Some(app) = self.apps.get(name) {
+                repeat_successors(app, changes);
+            }
         }
         listed.sort_by_key(|(_, changes)| changes.iter().all(is_deleted));
         listed
@@ -440,6 +452,18 @@ impl Applications {
             self.apps.iter().map(|(name, app)| (name.clone(), matching_instances(app, &predicate)));
         apps.filter(|(_, instances)| !instances.is_empty()).collect()
     }
+}
+
+/// Moves or adds to the end of `changes` the instances of `app` that have the host name and the
+/// port of a deleted one. eureka-js-client ignores IDs, so the deletion removes them too.
+fn repeat_successors(app: &App, changes: &mut Vec<(Arc<EurekaInstance>, Action)>) {
+    let deleted = changes.iter().filter(|(_, action)| *action == Action::Deleted);
+    let successors: BTreeMap<_, _> =
+        map_of(deleted.flat_map(|(instance, _)| app.at_endpoint_of(instance)));
+
+    let moved: BTreeSet<_> = successors.values().map(|it| Arc::as_ptr(it)).collect();
+    changes.retain(|(instance, _)| !moved.contains(&Arc::as_ptr(instance)));
+    changes.extend(successors.values().map(|it| (Arc::clone(it), Action::Added)));
 }
 
 /// Returns whether the comma-separated list `vips` contains `vip`, ignoring case.
@@ -539,6 +563,25 @@ mod tests {
                     "the other instance remains"
                 );
             }
+        }
+    }
+
+    #[test]
+    fn a_successor_at_the_same_host_name_and_port_follows_the_deletion() {
+        // The successor can have another IP address, and so be listed before the deletion.
+        for successor_host in ["10.0.0.7", "10.1.0.7"] {
+            let mut tree = Tree::new();
+            let mut index = ServiceIndex::new(&Tree::new(), "", &[]);
+            register(&mut tree, "/services/shop/providers/a@east", "10.0.0.7", 80, SPRING);
+            visible_ids(&mut index, &tree);
+            register(&mut tree, "/services/shop/providers/a", successor_host, 80, SPRING);
+            visible_ids(&mut index, &tree);
+            deregister(&mut tree, "/services/shop/providers/a@east");
+            assert_eq!(visible_ids(&mut index, &tree), ["a"]);
+
+            let delta = index.projection.find(&Query::Delta).unwrap();
+            let actions: Vec<Action> = delta[0].1.iter().map(|(_, action)| *action).collect();
+            assert_eq!(actions, [Action::Deleted, Action::Added], "{successor_host}");
         }
     }
 

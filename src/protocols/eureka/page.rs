@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use roost_core::types::Zxid;
+use roost_core::types::{Zxid, bare_host, normalize_host};
 
 use super::format::{Format, escape_xml, write_xml};
 use super::instance::{InstanceFacts, render_instance};
@@ -16,6 +16,8 @@ pub(super) struct EurekaInstance {
     pub(super) status: &'static str,
     /// The comma-separated `vipAddress` and `secureVipAddress`.
     pub(super) vips: [Option<String>; 2],
+    /// The normalized `hostName` and the `port`, by which eureka-js-client identifies an instance.
+    pub(super) endpoint: (String, u16),
     /// When the instance last changed, in milliseconds since the Unix epoch.
     pub(super) changed_ms: u64,
     /// The fields as JSON. The closing brace is missing, so that `actionType` can be appended.
@@ -49,10 +51,14 @@ impl EurekaInstance {
         let vip = |name: &str| fields.get(name)?.as_str().map(str::to_owned);
         let vips = [vip("vipAddress"), vip("secureVipAddress")];
 
+        let host = fields.get("hostName").and_then(Value::as_str).unwrap_or_default();
+        let port = fields.get("port").and_then(|port| u16::try_from(port["$"].as_u64()?).ok());
+        let endpoint = (normalize_host(bare_host(host)), port.unwrap_or_default());
+
         let mut json = Value::Object(fields).to_string();
         json.pop();
         json.shrink_to_fit();
-        EurekaInstance { status, vips, changed_ms: facts.changed_ms, json }
+        EurekaInstance { status, vips, endpoint, changed_ms: facts.changed_ms, json }
     }
 
     fn write(&self, out: &mut String, action: Action, format: Format) {

@@ -105,3 +105,27 @@ async fn a_named_node_does_not_list_the_instances_of_its_namesake_in_another_sit
     assert_eq!(remote[0]["ServiceName"], "web");
     bed.node.stop().await;
 }
+
+#[tokio::test]
+async fn an_evacuated_instance_is_left_out_even_without_passing() {
+    let bed = linked_site("west", "east", Datacenters::default()).await;
+    let apply = async |op| {
+        bed.node.submit(Txn::new(SessionId::NONE, vec![superuser()], op)).await.unwrap();
+    };
+
+    let local = ZnodePath::parse("/services/web/providers/b").unwrap();
+    let data = Data::new(br#"{"host":"10.0.0.1","port":80}"#);
+    apply(Op::Multi(bed.node.local().put_ops(&local, data))).await;
+
+    let list = local.parent().unwrap();
+    let term = bed.node.cluster().local_status().term;
+    for (change, count) in
+        [(ImportChange::Withdraw { list: list.clone() }, 1), (ImportChange::Reinstate { list }, 2)]
+    {
+        apply(Op::Import { site: "west".to_owned(), changes: vec![change], term }).await;
+        for uri in ["/v1/health/service/web", "/v1/catalog/service/web"] {
+            assert_eq!(bed.get(uri).await.json().as_array().unwrap().len(), count, "{uri}");
+        }
+    }
+    bed.node.stop().await;
+}

@@ -4,10 +4,10 @@ use std::mem;
 
 use roost_core::policy::Kind;
 use roost_core::registry::{
-    CheckedService, Health, Instance, LayoutKind, Protocol, StatusSource, health_record_target,
-    is_protocol_specific_key, retain_callable,
+    CheckedService, Health, Instance, LayoutKind, OUT_OF_SERVICE, Protocol, StatusSource,
+    health_record_target, is_protocol_specific_key, retain_callable,
 };
-use roost_core::system::{EFFECTS, Effect};
+use roost_core::system::{EFFECTS, EVACUATION_OVERRIDE, Effect};
 use roost_core::tree::Tree;
 use roost_core::types::{SessionId, Stat, ZnodePath, Zxid, bare_host, normalize_host};
 
@@ -77,6 +77,19 @@ impl<'a> Registered<'a> {
         let by = self.tree.patched(self.path).by;
         let policy = self.tree.policies().get(Kind::Overrides, by.get("/status")?)?;
         Some(&policy.reason)
+    }
+
+    /// Returns whether the instance is out of service because its site is evacuated.
+    pub(crate) fn is_evacuated(&self) -> bool {
+        if self.status_by != StatusSource::Operator || self.instance.status != OUT_OF_SERVICE {
+            return false;
+        }
+
+        // A Dubbo provider is taken out by a rule, which leaves no record of its own.
+        if self.kind.has_rules() {
+            return self.instance.site.is_none() && self.tree.is_instance_withdrawn(self.path);
+        }
+        self.tree.patched(self.path).by.values().any(|by| by == EVACUATION_OVERRIDE)
     }
 
     /// Returns whether an override or a drain determines the weight.
