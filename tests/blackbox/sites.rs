@@ -173,3 +173,31 @@ async fn sites_warn_administrators_about_services_that_they_cannot_read() {
     assert_eq!(west.run(&format!("{west_admin} access open")).await.code, 0);
     assert!(!west.ok("sites").await.contains("web"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_for_a_service_covers_its_failover_instances_in_every_layout() {
+    let clusters = [Cluster::start(1).await, Cluster::start(1).await];
+    let [east, west] = clusters.each_ref().map(|it| Shell { endpoints: it.endpoints() });
+
+    // On an overloaded machine, `link` can give up waiting while the link is still coming up.
+    let token = east.ok("site invite west --as east").await;
+    west.run(&format!("site link {}", token.trim())).await;
+    east.ok(r#"policy set export all '{"pattern":"/**"}' --reason test"#).await;
+    register(&west, "b", "10.1.0.1").await;
+
+    let admin = format!("--auth {}", west.ok("access user admin").await.trim());
+    west.ok("access grant administer '/**' --to user:admin").await;
+    west.ok("access grant follow '/services/**' --to anyone").await;
+    assert_eq!(west.run(&format!("{admin} access require --force")).await.code, 0);
+
+    let endpoint = r#"'{"Op":0,"Addr":"10.0.0.1:80"}'"#;
+    east.ok(&format!("create --parents /etcd/web/=e {endpoint}")).await;
+    wait_for_instances(&west, "", &["=e@east", "b"]).await;
+
+    // The grant covers neither the key itself, nor its copy, nor a local instance in that layout.
+    for read in ["get /etcd/web/=e@east", "service get web --site east"] {
+        assert!(west.run(read).await.err.contains("requires the read permission"), "{read}");
+    }
+    west.ok(&format!("{admin} create /etcd/web/=w {}", endpoint.replace("10.0.", "10.1."))).await;
+    assert!(west.run("service get web").await.err.contains("requires the read permission"));
+}

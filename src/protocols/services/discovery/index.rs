@@ -23,7 +23,7 @@ use super::addresses::RegisteredAddresses;
 use super::instances::{instance_sort_key, record_target};
 use super::projection::Projection;
 use super::selection::Selection;
-use super::view::{self, ServiceView, may_subscribe_to_list};
+use super::view::{self, ServiceView};
 use crate::services::ServiceError;
 
 /// An immutable snapshot of a service, shared by all clients that have the same view.
@@ -508,7 +508,7 @@ fn authorized_view<'a>(
 ) -> Result<ServiceView<'a>, ServiceError> {
     let service = ServiceView::new(tree, authority, Selection::new(namespace, name))?;
     let mut lists = service.subscribed_lists().into_iter();
-    if lists.all(|path| may_subscribe_to_list(tree, authority, path)) {
+    if lists.all(|path| service.grants().allow_subscribing(path)) {
         Ok(service)
     } else {
         Err(service.denied_error())

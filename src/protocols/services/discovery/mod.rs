@@ -5,6 +5,7 @@
 //! | `catalogue` | caches a protocol's view of the services for all of its clients. `projection` defines the view, `index` keeps it in sync with the tree, `recent` shares a lookup among clients, and `names` looks up names ignoring case |
 //! | `subscriber` | lets clients subscribe to changes |
 //! | `access` | detects changes of permissions that affect what a subscriber sees |
+//! | `grants` | which grants a client needs for the lists of a service |
 //! | `freshness` | decides whether this node's state is recent enough for a client |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
 //! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
@@ -17,6 +18,7 @@ mod addresses;
 mod catalogue;
 pub(crate) mod delta;
 pub(crate) mod freshness;
+mod grants;
 mod index;
 mod instances;
 mod labels;

@@ -19,6 +19,7 @@ use roost_core::sites;
 use roost_core::tree::{Lists, Tree, Znode, permits};
 use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, hash, map_of};
 
+use super::grants::ServiceGrants;
 use super::instances::{Address, Instances, Registered, instance_sort_key};
 use super::labels::LabelBudget;
 use super::selection::{Selection, is_dubbo_application, is_optional};
@@ -92,10 +93,9 @@ impl<'a> ServiceView<'a> {
             !is_optional(list) || tree.readable(path.as_str(), authority).is_ok()
         });
 
-        for (path, _) in &lists {
-            let path = path.as_str();
-            let readable = tree.readable(path, authority);
-            readable.map_err(|code| ServiceError::unreadable(tree, authority, path, code))?;
+        let grants = ServiceGrants { tree, authority, selection: &selection };
+        if let Some((path, _)) = lists.iter().find(|(path, _)| !grants.allow_reading(path)) {
+            return Err(ServiceError::unreadable(tree, authority, path.as_str(), Code::NoAuth));
         }
         if lists.is_empty() {
             return Err(selection.not_found_error().with_zxid(tree.zxid()));
@@ -113,8 +113,8 @@ impl<'a> ServiceView<'a> {
     ) -> Result<ServiceView<'a>, ServiceError> {
         let service = ServiceView::new(tree, authority, selection)?;
         let may_subscribe = |(path, list): &(&ZnodePath, List<'_>)| {
-            (is_optional(list) || tree.may(authority, path.as_str(), Right::Follow))
-                && (!list.category.is_instances() || may_subscribe_to_list(tree, authority, path))
+            (is_optional(list) || service.grants().allow(path, Right::Follow))
+                && (!list.category.is_instances() || service.grants().allow_subscribing(path))
         };
         if service.lists.iter().all(may_subscribe) {
             Ok(service)
@@ -133,11 +133,15 @@ impl<'a> ServiceView<'a> {
     ) -> Option<ServiceView<'a>> {
         let service = ServiceView::new(tree, &caller.authority, selection).ok()?;
         let is_permitted = |(path, list): &(&ZnodePath, List<'_>)| {
-            tree.may(&caller.authority, path.as_str(), Right::Read)
+            service.grants().allow(path, Right::Read)
                 && (!list.category.is_instances()
                     || authorize_list(node, caller, path.as_str()).is_ok())
         };
         service.lists.iter().all(is_permitted).then_some(service)
+    }
+
+    pub(super) fn grants(&self) -> ServiceGrants<'_> {
+        ServiceGrants { tree: self.tree, authority: self.authority, selection: &self.selection }
     }
 
     /// Returns the error for a client that may not subscribe to the service.
@@ -281,7 +285,8 @@ impl<'a> ServiceView<'a> {
         }
 
         let may_read = permits(znode.acl(), self.authority, Perms::READ)
-            && self.tree.may(self.authority, path.as_str(), Right::Read);
+            && (self.tree.may(self.authority, path.as_str(), Right::Read)
+                || (znode.site().is_some() && self.grants().cover_failover(Right::Read)));
         let health = self.tree.entry_health(path, list.layout, znode.stat().czxid);
         Some(ListEntry { path, list, health, znode, may_read })
     }
@@ -478,7 +483,8 @@ pub(crate) fn find_denied_path(
         paths.extend(path.ok().and_then(|path| path.parent()));
     }
 
-    paths.into_iter().find(|path| !tree.may(authority, path.as_str(), right))
+    let grants = ServiceGrants { tree, authority, selection };
+    paths.into_iter().find(|path| !grants.allow(path, right))
 }
 
 /// Checks that the caller has `right` on a service, and that policies allow it to subscribe to all
@@ -547,7 +553,17 @@ pub(crate) fn is_service(tree: &Tree, lists: Lists<'_>) -> bool {
 /// one of the service's lists and all of that list's ancestors. Runs in O(lists).
 pub(crate) fn is_browsable(tree: &Tree, authority: &[AclId], lists: Lists<'_>) -> bool {
     let may_list = |list: &ZnodePath| tree.readable(list.as_str(), authority).is_ok();
-    lists.iter().any(|list| tree.is_discoverable(list, authority) && may_list(list))
+    if lists.iter().any(|list| tree.is_discoverable(list, authority) && may_list(list)) {
+        return true;
+    }
+
+    // A list of failover instances needs no grant of its own.
+    lists.iter().any(|path| {
+        let Some(list) = tree.layouts().list_at(path.as_str()) else { return false };
+        let selection = &Selection::new(list.namespace, &list.service);
+        ServiceGrants { tree, authority, selection }.allow_reading(path)
+            && tree.acls_permit_since(path, tree.zxid(), authority)
+    })
 }
 
 /// The numbers of a service's registrations, and the names of their layouts.
@@ -628,7 +644,11 @@ fn count_entries<'a>(
     let mut layouts = BTreeSet::new();
     for (path, list) in lists {
         let Some(state) = tree.services().list(path.as_str()) else { continue };
-        if state.entries == 0 || tree.readable(path.as_str(), authority).is_err() {
+        let may_read = || {
+            let selection = &Selection::new(list.namespace, &list.service);
+            ServiceGrants { tree, authority, selection }.allow_reading(path)
+        };
+        if state.entries == 0 || (tree.readable(path.as_str(), authority).is_err() && !may_read()) {
             continue;
         }
 
