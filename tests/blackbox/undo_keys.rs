@@ -130,6 +130,30 @@ async fn a_public_key_that_returns_to_a_private_folder_becomes_private() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reader_that_was_removed_or_added_since_does_not_get_an_earlier_value() {
+    let node = TestNode::start().await;
+    let shell = &node.shell;
+    let own = "ip:127.0.0.1:cdrwa";
+    let shared = format!("{own},ip:192.0.2.1:r");
+
+    shell.ok("kv put app/port x").await;
+    shell.ok(&format!("setacl consul:app/ {shared}")).await;
+    shell.ok("kv put app/secret x").await;
+    shell.ok("kv rm app/secret").await;
+    shell.ok(&format!("setacl consul:app/ {own}")).await;
+
+    shell.ok("undo consul:app/secret").await;
+    let folder = shell.json("getacl consul:app/").await;
+    assert_eq!(shell.json("getacl consul:app/secret").await["acl"], folder["acl"]);
+
+    shell.ok("kv put app/secret harmless").await;
+    shell.ok(&format!("setacl consul:app/secret {shared}")).await;
+    let outcome = shell.run("undo consul:app/secret").await;
+    assert!(outcome.out.contains("it has further readers now"), "{outcome:?}");
+    assert_eq!(shell.ok("get consul:app/secret").await, "harmless\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_purged_overwrite_is_no_reason_to_revert_an_earlier_revocation() {
     let node = TestNode::start().await;
     for line in [

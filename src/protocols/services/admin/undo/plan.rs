@@ -23,8 +23,8 @@ const OWNED: &str = "it now belongs to a session or lease, so it may be a lock";
 const RECREATED: &str = "it has been recreated with different data, which was kept";
 const CHANGED_AGAIN: &str = "it has been changed again since: undo that change first";
 const KEY_CHANGED: &str = "its key has been changed or deleted since";
-const WAS_PRIVATE: &str = "its former value was private, but anyone can read it now: restrict its \
-     access control list first";
+const WAS_PRIVATE: &str = "its former value was private, but it has further readers now: restrict \
+     its access control list first";
 
 /// What an undo or a restore changes in one state of the tree.
 #[derive(Default)]
@@ -52,6 +52,31 @@ pub(crate) fn item_path(path: &ZnodePath) -> ZnodePath {
 
 fn is_public(acl: &[Acl]) -> bool {
     permits(acl, &[], Perms::READ)
+}
+
+/// Returns whether `rule` lets an identity read that `acl` does not.
+fn adds_reader(rule: &Acl, acl: &[Acl]) -> bool {
+    let is_same_reader = |other: &Acl| other.id == rule.id && other.perms.allows(Perms::READ);
+    rule.perms.allows(Perms::READ)
+        && !permits(acl, std::slice::from_ref(&rule.id), Perms::READ)
+        && !acl.iter().any(is_same_reader)
+}
+
+/// Returns whether `acl` lets anyone read whom `other` does not.
+fn has_further_readers(acl: &[Acl], other: &[Acl]) -> bool {
+    !is_public(other) && (is_public(acl) || acl.iter().any(|rule| adds_reader(rule, other)))
+}
+
+/// Returns `acl` without the readers that `guard` does not allow. If it is public, or none of its
+/// readers is left, returns `guard`, which is what a new key would get.
+fn narrow(acl: &AclList, guard: &AclList) -> AclList {
+    if !has_further_readers(acl, guard) {
+        return acl.clone();
+    }
+
+    let rules: AclList = acl.iter().filter(|rule| !adds_reader(rule, guard)).cloned().collect();
+    let has_reader = rules.iter().any(|rule| rule.perms.allows(Perms::READ));
+    if has_reader && !is_public(acl) { rules } else { guard.clone() }
 }
 
 /// Returns whether the znode at `path` is a key, a part of one, or a folder of keys.
@@ -127,13 +152,13 @@ impl RestorePlan {
         }
         private.retain(|_, znode| znode.session.is_none() && !is_public(&znode.acl));
 
-        for znode in self.creations.iter_mut().filter(|znode| is_public(&znode.acl)) {
+        for znode in &mut self.creations {
             // Only keys inherit the list of their folder.
             let levels = if is_among_keys(&znode.path) { usize::MAX } else { 1 };
             let guard =
                 znode.path.self_and_ancestors().take(levels).find_map(|path| private.get(path));
             if let Some(guard) = guard {
-                znode.acl = guard.acl.clone();
+                znode.acl = narrow(&znode.acl, &guard.acl);
             }
         }
 
@@ -223,6 +248,13 @@ impl Planner<'_> {
         deletion.is_some_and(|deletion| znode.stat().mzxid.0 >= deletion.zxid())
     }
 
+    /// Returns whether `folder` is known to have had its access control list at the deletion.
+    fn predates_deletion(&self, folder: &Znode) -> bool {
+        let stat = folder.stat();
+        let deleted_at = self.request.deletion.as_ref().and_then(|deletion| deletion.zxids().min());
+        stat.aversion == 0 && deleted_at.is_some_and(|zxid| stat.czxid.0 < zxid)
+    }
+
     fn create_missing(&mut self, znodes: &[&DeletedZnode]) {
         let missing = znodes.iter().filter(|znode| is_missing(self.tree, znode));
         for znode in missing {
@@ -231,22 +263,24 @@ impl Planner<'_> {
         }
     }
 
-    /// If anyone could read a key or a folder of keys, but the existing folder that it returns to
-    /// is or was private, returns that folder's access control list. A new key would get it too.
+    /// If a key or a folder of keys returns to an existing folder that is or was private, returns
+    /// its access control list without the readers that the folder does not allow.
     fn guarding_acl(&self, znode: &DeletedZnode) -> Option<AclList> {
-        if !is_public(&znode.acl) || !is_among_keys(&znode.path) {
+        if !is_among_keys(&znode.path) {
             return None;
         }
 
         let mut ancestors = znode.path.self_and_ancestors().skip(1);
         let (path, folder) = ancestors.find_map(|path| Some((path, self.tree.get(path)?)))?;
-        if !is_public(folder.acl()) {
-            return Some(folder.acl().clone());
+        let former = self.former_acls.get(path).copied();
+        if is_public(folder.acl()) {
+            // Someone may have recreated a private folder as a public one.
+            return former.filter(|_| is_public(&znode.acl)).map(|acl| narrow(&znode.acl, acl));
         }
 
-        // Someone may have recreated a private folder as a public one.
-        let former = self.former_acls.get(path)?;
-        (!is_public(former)).then(|| AclList::clone(former))
+        // A private key can have other readers than its folder on purpose.
+        let is_unchanged = former == Some(folder.acl()) || self.predates_deletion(folder);
+        (is_public(&znode.acl) || !is_unchanged).then(|| narrow(&znode.acl, folder.acl()))
     }
 
     /// Handles a deleted item that exists again.
@@ -301,8 +335,10 @@ impl Planner<'_> {
             return;
         }
 
-        let was_private = |znode: &&DeletedZnode| znode.path == *path && !is_public(&znode.acl);
-        if !ops.is_empty() && is_public(current.acl()) && item.znodes.iter().any(was_private) {
+        let was_private = |znode: &&DeletedZnode| {
+            znode.path == *path && has_further_readers(current.acl(), &znode.acl)
+        };
+        if !ops.is_empty() && item.znodes.iter().any(was_private) {
             return self.refuse(path, WAS_PRIVATE, false);
         }
 
@@ -347,7 +383,7 @@ impl Planner<'_> {
             if znode.ephemeral_owner().is_some() {
                 return Err("a session holds it now, so only that client should change it");
             }
-            if !is_new_part && !is_public(&first.acl) && is_public(znode.acl()) {
+            if !is_new_part && has_further_readers(znode.acl(), &first.acl) {
                 return Err(WAS_PRIVATE);
             }
 
