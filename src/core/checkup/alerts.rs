@@ -35,11 +35,12 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 10] = [
+    const SOURCES: [&str; 11] = [
         include_str!("../../cluster/node/membership/automatic/advice.rs"),
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("certificates.rs"),
         include_str!("clients.rs"),
+        include_str!("exposure.rs"),
         include_str!("links.rs"),
         include_str!("members.rs"),
         include_str!("network.rs"),
@@ -59,6 +60,7 @@ mod tests {
         ("copy", Ok("RoostNodeCopied")),
         ("descriptors", Ok("RoostFewFileDescriptors")),
         ("disk", Ok("RoostDiskAlmostFull")),
+        ("exposed_services", Err("it can be intended, as for Dubbo with a password")),
         ("heavy_clients", Err("a heavy client only delays itself, and may be a busy proxy")),
         ("lag", Ok("RoostNodeLags")),
         ("lost_providers", Ok("RoostServiceLostProviders")),

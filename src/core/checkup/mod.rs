@@ -6,6 +6,7 @@
 mod alerts;
 mod certificates;
 mod clients;
+mod exposure;
 mod kubernetes;
 mod links;
 mod members;
@@ -195,6 +196,7 @@ pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(certificates::examine(cluster));
     findings.extend(clients::examine(cluster));
     findings.extend(state::examine(cluster));
+    findings.extend(exposure::examine(cluster));
     findings.extend(sites::examine(cluster));
 
     findings.sort_by_key(|finding| finding.urgency);

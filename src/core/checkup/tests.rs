@@ -425,3 +425,40 @@ fn remedies_on_kubernetes_need_no_shell_on_a_machine() {
     }
     assert!(single_finding(&findings, "node_down").remedy.contains("kubectl -n shop logs"));
 }
+
+#[test]
+fn restricted_service_is_reported_while_dns_or_xds_exposes_it() {
+    let instance = br#"{"host":"10.0.0.1","port":80}"#.to_vec();
+    let mut tree = tree(&[
+        ("/services", Vec::new()),
+        ("/services/pay", Vec::new()),
+        ("/services/pay/providers", Vec::new()),
+        ("/services/pay/providers/a", instance),
+        ("/roost", Vec::new()),
+        ("/roost/policies", Vec::new()),
+        ("/roost/policies/admission", Vec::new()),
+    ]);
+    let message = |tree: &Tree, protocol: &str, networks: &str| {
+        let mut facts = facts(&[]);
+        facts.settings.insert(format!("{protocol}.listen"), "set".to_owned());
+        facts.settings.insert(format!("{protocol}.networks"), networks.to_owned());
+        let mut findings = run_checkup(tree, vec![member(1, facts)]).into_iter();
+        findings.find(|finding| finding.code == "exposed_services").map(|finding| finding.message)
+    };
+    assert_eq!(message(&tree, "dns", "10.0.0.0/8"), None);
+
+    let path = ZnodePath::parse("/services/pay/providers/a").unwrap();
+    let acl = vec![Acl { perms: Perms::ALL, id: AclId::new("ip", "10.0.0.1") }];
+    apply(&mut tree, 8, Op::SetAcl { path, acl, aversion: None });
+    assert!(message(&tree, "dns", "10.0.0.0/8").unwrap().ends_with("with DNS: pay"));
+    assert!(message(&tree, "xds", "10.0.0.0/8").unwrap().ends_with("with xDS: pay"));
+    assert_eq!(message(&tree, "xds", "none"), None);
+    assert_eq!(message(&tree, "consul", "10.0.0.0/8"), None);
+
+    let policy = br#"{"set_by":"a","reason":"b","pattern":"/services/pay/**",
+        "allow":[{"what":"subscribe","who":["10.0.0.1"]}]}"#;
+    let path = ZnodePath::parse("/roost/policies/admission/pay").unwrap();
+    let create = tree.create_op(&path, Some(Data::new(policy)), CreateMode::Persistent);
+    apply(&mut tree, 9, create);
+    assert_eq!(message(&tree, "dns", "10.0.0.0/8"), None);
+}
