@@ -168,7 +168,7 @@ pub struct DrainedMany {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(utoipa::ToSchema))]
 pub struct NotDrained {
-    /// The path of the instance's registration.
+    /// The path of the instance's registration, or of its folder if the caller may not read it.
     pub path: String,
     /// The reason that the instance cannot be drained.
     pub message: String,

@@ -390,6 +390,7 @@ impl Tree {
         self.reconcile_health();
         self.reconcile_overrides();
         self.reconcile_hidden_keys();
+        self.restrict_record_events();
         debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
 
         if let Some(key) = key {

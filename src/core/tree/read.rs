@@ -32,7 +32,7 @@ impl Tree {
         }
 
         let znode = self.get(path).ok_or(Code::NoNode)?;
-        if !permits(&znode.acl, authority, Perms::READ) {
+        if !permits(&znode.acl, authority, Perms::READ) || self.hides_record(path, authority) {
             return Err(Code::NoAuth);
         }
         Ok(znode)
@@ -45,6 +45,7 @@ impl Tree {
             path.self_and_ancestors().skip(1).filter_map(|ancestor| self.get(ancestor));
         ancestors.all(|znode| permits(&znode.acl, authority, Perms::READ))
             && self.may(authority, path.as_str(), Right::Read)
+            && !self.hides_record(path.as_str(), authority)
     }
 
     /// Returns whether the subscription policies allow a client to see the znode at `path`. Reads

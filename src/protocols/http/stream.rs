@@ -437,7 +437,9 @@ impl SnapshotEncoder {
     /// written.
     fn write_znode(&self, path: &ZnodePath, is_first: bool, out: &mut Vec<u8>) -> bool {
         let Some(znode) = self.tree.get(path.as_str()) else { return false };
-        if !permits(znode.acl(), &self.authority, Perms::READ) {
+        if !permits(znode.acl(), &self.authority, Perms::READ)
+            || self.tree.hides_record(path.as_str(), &self.authority)
+        {
             return false;
         }
 

@@ -309,6 +309,7 @@ pub(crate) async fn get_children(
     let is_complete = params.stats || !view.tree.layouts().is_textbook_list(path.as_str());
     let listed = znode
         .children_after(after)
+        .filter(|child| !view.tree.hides_record(child.as_str(), &caller.authority))
         .filter(|child| is_complete || !view.tree.is_unlisted_for(child, caller.session));
 
     let (children, more) = read::collect_page(listed, limit, |child| {

@@ -45,7 +45,7 @@ pub struct ClientView<'a> {
     pub(in crate::tree) znode: &'a Znode,
     view: View<'a>,
     /// The names of the children that are left out, because their providers are dead, out of
-    /// service or listed under another name.
+    /// service or listed under another name, or because they are records of hidden instances.
     hidden: BTreeSet<&'a str>,
     /// The number of instances in `hidden` that are dead or out of service.
     dead: usize,
@@ -194,7 +194,12 @@ impl Tree {
             Ok(znode) => match self.data_with_check_status(path, znode) {
                 Some(data) => Ok(new_view(znode, View::Provider(data, znode.mzxid))),
                 None => {
-                    let view = self.hide_dead_instances(new_view(znode, View::Plain), [path]);
+                    let mut view = self.hide_dead_instances(new_view(znode, View::Plain), [path]);
+                    if path.starts_with("/roost/") {
+                        let records = znode.children();
+                        let hidden = records.filter(|it| self.hides_record(it.as_str(), authority));
+                        view.hidden.extend(hidden.map(ZnodePath::name));
+                    }
                     Ok(self.hide_unlisted_providers(view, path, session))
                 }
             },

@@ -4,4 +4,5 @@ pub(super) mod acl_table;
 pub(super) mod changes;
 mod denial;
 pub(super) mod past;
+pub(super) mod records;
 pub(super) mod visibility;

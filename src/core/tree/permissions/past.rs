@@ -12,6 +12,7 @@
 //!
 //! Once either table has evicted an entry, nothing up to that entry's revision is readable.
 
+use super::records::record_subject;
 use crate::access::Right;
 use crate::codec;
 use crate::identity::permits;
@@ -84,9 +85,13 @@ impl Tree {
 
     /// Returns whether the access control lists of `path` and its ancestors let a client read them.
     /// That includes the znodes that were deleted at or after `zxid`, so that a deletion never
-    /// reveals what a list has hidden.
+    /// reveals what a list has hidden. For a record of an instance, the lists of that instance
+    /// count too.
     pub fn acls_permit_since(&self, path: &ZnodePath, zxid: Zxid, authority: &[AclId]) -> bool {
-        path.self_and_ancestors().all(|path| {
+        let subject = record_subject(path.as_str());
+        let mut paths = subject.iter().chain([path]).flat_map(ZnodePath::self_and_ancestors);
+
+        paths.all(|path| {
             self.get(path).is_none_or(|znode| permits(&znode.acl, authority, Perms::READ))
                 && self.deleted_acls_permit(path, zxid, authority)
         })

@@ -28,6 +28,7 @@ mod one_change;
 mod overview;
 mod permissions;
 mod policies;
+mod private_instances;
 mod protection;
 mod prune;
 mod refusals;

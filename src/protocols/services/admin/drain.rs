@@ -4,6 +4,7 @@
 //! This module also warns when a drain leaves a service without traffic, and cancels drains before
 //! their deadline.
 
+use std::collections::BTreeSet;
 use std::slice;
 use std::time::Duration;
 
@@ -217,6 +218,9 @@ fn check_range(name: &str, value: u64, max: u64) -> Result<u64, ServiceError> {
 /// The number of drains that are started concurrently.
 const CONCURRENT_DRAINS: usize = 16;
 
+const HIDDEN_INSTANCES: &str = "the request selects instances that you may neither read nor \
+     drain: log in as a user that their access control list allows";
+
 /// Drains all selected instances. Each is drained separately, because some layouts cannot represent
 /// a draining instance. `namespace` applies to `body.services`.
 pub(crate) async fn drain_many(
@@ -234,6 +238,7 @@ pub(crate) async fn drain_many(
         ));
     }
 
+    let is_named_by_caller = instances.is_some();
     let paths = match instances {
         Some(paths) => {
             paths.iter().map(|path| ZnodePath::parse(path)).collect::<Result<Vec<_>, _>>()?
@@ -251,11 +256,21 @@ pub(crate) async fn drain_many(
     let (paths, denied): (Vec<_>, Vec<_>) =
         paths.into_iter().partition(|path| may_drain(&tree, &caller, path));
 
+    // The name of a Dubbo provider is its whole URL, so only a folder stands for hidden instances.
+    let (denied, hidden): (Vec<_>, Vec<_>) =
+        denied.into_iter().partition(|path| is_named_by_caller || may_see(&tree, &caller, path));
+    let hiding_folders: BTreeSet<ZnodePath> =
+        hidden.iter().map(|path| visible_ancestor(&tree, &caller, path)).collect();
+    let deny_hidden = || ServiceError::with_message(Code::NoAuth, HIDDEN_INSTANCES);
+
     // Fail only if every instance is denied. Otherwise, the denied ones are listed in the response.
-    if paths.is_empty()
-        && let Some(path) = denied.first()
-    {
-        return Err(deny_drain(node, &caller, path));
+    if paths.is_empty() {
+        if let Some(path) = denied.first() {
+            return Err(deny_drain(node, &caller, path));
+        }
+        if !hidden.is_empty() {
+            return Err(deny_hidden());
+        }
     }
 
     let not_drained = |path: &ZnodePath, cause: ServiceError| {
@@ -264,6 +279,7 @@ pub(crate) async fn drain_many(
         NotDrained { path, message }
     };
     let refused = denied.iter().map(|path| not_drained(path, deny_drain(node, &caller, path)));
+    let refused = refused.chain(hiding_folders.iter().map(|it| not_drained(it, deny_hidden())));
     let mut response = DrainedMany {
         instances: Vec::new(),
         refused: refused.collect(),
@@ -291,6 +307,20 @@ pub(crate) async fn drain_many(
         }
     }
     Ok(response)
+}
+
+fn may_see(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {
+    let authority = &caller.authority;
+    tree.is_discoverable(path, authority)
+        && tree.readable(path.as_str(), authority).is_ok()
+        && tree.discloses(path, authority)
+}
+
+/// Returns the closest ancestor of `path` whose name the caller may know.
+fn visible_ancestor(tree: &Tree, caller: &Caller, path: &ZnodePath) -> ZnodePath {
+    let mut ancestors = std::iter::successors(path.parent(), ZnodePath::parent);
+    let visible = ancestors.find(|ancestor| tree.is_discoverable(ancestor, &caller.authority));
+    visible.unwrap_or_else(ZnodePath::root)
 }
 
 fn may_drain(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {

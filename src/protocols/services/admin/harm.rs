@@ -170,12 +170,20 @@ pub(super) fn export_harm(
 
 /// Returns as much of `harmed` as the client may know.
 fn redact(tree: &Tree, authority: &[AclId], harmed: HarmedService) -> Option<HarmedService> {
-    if is_visible(tree, authority, &harmed.namespace, &harmed.service) {
-        return Some(harmed);
+    let HarmedService { namespace, service, .. } = &harmed;
+    if !is_visible(tree, authority, namespace, service) && !may_know_all_services(tree, authority) {
+        return None;
     }
 
-    // The ID of a Dubbo provider is its whole URL.
-    may_know_all_services(tree, authority).then(|| HarmedService { ids: Vec::new(), ..harmed })
+    // The ID of a Dubbo provider is its whole URL, and its list can be the only restricted one.
+    let lists = tree.services().lists(namespace, service);
+    let may_know = |id: &String| {
+        let mut holders = lists.iter().filter(|list| tree.get(&format!("{list}/{id}")).is_some());
+        is_visible(tree, authority, namespace, service)
+            && holders.all(|list| tree.readable(list.as_str(), authority).is_ok())
+    };
+    let knows_all = harmed.ids.iter().all(may_know);
+    Some(if knows_all { harmed } else { HarmedService { ids: Vec::new(), ..harmed } })
 }
 
 /// Returns whether warnings may name services that the client cannot read. That reveals nothing to

@@ -1,0 +1,86 @@
+//! Keeps roost's own records from revealing the instances that an access control list hides.
+//!
+//! Drains, effects, blocks and some overrides are named after the path of an instance, which for a
+//! Dubbo provider is its whole URL. They share a few folders under `/roost`, so no list of their
+//! own could hide those names. A record is therefore as private as its *subject* is at the time of
+//! the read. Nothing here changes the replicated state.
+
+use percent_encoding::percent_decode_str;
+
+use crate::identity::permits;
+use crate::policy::{self, Kind};
+use crate::system::{DRAINS, EFFECTS, TOMBSTONES};
+use crate::tree::Tree;
+use crate::types::{Acl, AclId, AclList, EventKind, Perms, ZnodePath};
+
+/// Returns the path of the instance after which the record at `path` is named, if it is such a
+/// record. The instance need not exist.
+pub(in crate::tree) fn record_subject(path: &str) -> Option<ZnodePath> {
+    if !path.starts_with("/roost/") {
+        return None;
+    }
+
+    let decode = |name: &str| ZnodePath::parse(&percent_decode_str(name).decode_utf8().ok()?).ok();
+    match path.rsplit_once('/')? {
+        (DRAINS | EFFECTS, name) => decode(name),
+        (TOMBSTONES, name) => decode(name.strip_prefix("path=")?),
+        _ => {
+            let (_, name) =
+                policy::parse_path(path).filter(|(kind, _)| *kind == Kind::Overrides)?;
+            let named = decode(name.strip_suffix(policy::VALUES_SUFFIX).unwrap_or(name))?;
+
+            // The override of a single instance is named after its path, or after its service and
+            // its address.
+            let parent = named.parent()?;
+            if parent.name() == "providers" {
+                return Some(named);
+            }
+            parent.child("providers").ok()?.child(named.name()).ok()
+        }
+    }
+}
+
+impl Tree {
+    /// Returns whether the znode at `path` is a record of an instance that an access control list
+    /// hides from the client. Such a record is left out of listings, and cannot be read.
+    pub fn hides_record(&self, path: &str, authority: &[AclId]) -> bool {
+        let Some(subject) = record_subject(path) else { return false };
+        let Some(record) = self.get(path) else { return false };
+        !self.acls_permit_since(&subject, record.czxid, authority)
+    }
+
+    /// Gives the events of records the readers of their subjects, by which every kind of watch
+    /// filters them.
+    pub(in crate::tree) fn restrict_record_events(&mut self) {
+        for index in 0..self.events.len() {
+            let Some(subject) = record_subject(self.events[index].path.as_str()) else { continue };
+            let readers = self.nearest_restriction(&subject);
+            let has_subject = self.get(subject.as_str()).is_some();
+
+            let event = &mut self.events[index];
+            if let Some(readers) = readers.filter(|_| permits(&event.acl, &[], Perms::READ)) {
+                event.acl = readers;
+            }
+
+            // An effect holds values of its instance, whose own list is no longer known.
+            let is_effect = event.path.parent_str() == Some(EFFECTS);
+            if is_effect && !has_subject && event.kind == EventKind::Deleted {
+                event.data = None;
+            }
+        }
+    }
+
+    /// Returns the rules for the readers of the closest restricted znode at or above `path`.
+    fn nearest_restriction(&self, path: &ZnodePath) -> Option<AclList> {
+        let mut znodes = path.self_and_ancestors().filter_map(|path| self.get(path));
+        let restricted = znodes.find(|znode| !permits(&znode.acl, &[], Perms::READ))?;
+
+        let readers = restricted.acl.iter().filter(|rule| rule.perms.allows(Perms::READ));
+        let mut rules: Vec<Acl> = readers.cloned().collect();
+        if rules.is_empty() {
+            // An empty list would let everyone read.
+            rules.push(Acl::everyone(Perms(0)));
+        }
+        Some(rules.into())
+    }
+}

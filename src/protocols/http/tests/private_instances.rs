@@ -1,0 +1,101 @@
+//! Drains, overrides and blocks must not reveal an instance that an access control list hides, even
+//! if everyone may read `/roost`.
+
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::json;
+
+use roost_core::types::ZnodePath;
+
+use super::{TestApi, advance_until};
+
+/// The credentials `a:a`.
+const OWNER: (&str, &str) = ("authorization", "Basic YTph");
+const SECRET: &str = "s3cr3t";
+const LIST: &str = "/dubbo/Pay/providers";
+
+/// Registers a Dubbo provider with a token and a native instance with a label, in lists that only
+/// their owner may read.
+async fn register_private_instances(api: &TestApi) {
+    let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
+    for list in [LIST, "/services/pay/providers"] {
+        assert_eq!(api.post(&format!("/v1/znodes{list}?parents=true"), "").await.status, 201);
+        assert_eq!(api.send(&format!("PUT /v1/acl{list}"), &[OWNER], owner_only).await.status, 200);
+    }
+
+    let (_, token) = api.open_session().await;
+    let headers = [OWNER, ("roost-session", &token)];
+    let encode = |text: &str| utf8_percent_encode(text, NON_ALPHANUMERIC).to_string();
+    let name = encode(&format!("dubbo://10.0.0.1:20880/Pay?interface=Pay&token={SECRET}"));
+    let create = format!("POST /v1/znodes{LIST}/{}?mode=ephemeral", encode(&name));
+    assert_eq!(api.send(&create, &headers, "").await.status, 201);
+
+    let native = json!({"id": "a", "host": "10.0.0.1", "port": 80, "metadata": {"key": SECRET}});
+    let registered = api.send("POST /v1/services/pay/providers", &headers, native.to_string());
+    assert_eq!(registered.await.status, 201);
+}
+
+#[tokio::test]
+async fn refused_drain_names_only_the_folder_of_a_hidden_instance() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    let drain = async |dry_run: bool| {
+        let body = json!({"ip": "10.0.0.1", "deadline_ms": 600_000, "dry_run": dry_run});
+        let response = api.post("/v1/drains", body.to_string()).await;
+        assert!(!response.json().to_string().contains(SECRET), "{}", response.json());
+        response
+    };
+    for dry_run in [true, false] {
+        assert_eq!(drain(dry_run).await.status, 403);
+    }
+
+    // The caller must still learn that the host is not free of traffic.
+    let (_, token) = api.open_session().await;
+    api.register(&token, "web", json!({"id": "w", "host": "10.0.0.1", "port": 81})).await;
+    for dry_run in [true, false] {
+        let response = drain(dry_run).await.json();
+        assert_eq!(response["instances"], json!(["/services/web/providers/w"]));
+        assert_eq!(response["refused"][0]["path"], LIST);
+    }
+}
+
+#[tokio::test]
+async fn records_are_as_private_as_their_instances() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+    let since = api.node.local().zxid().0;
+
+    let labels = json!({"reason": "test", "pattern": "/services/**", "labels": {"key": "new"}});
+    assert_eq!(
+        api.send("PUT /v1/policies/overrides/all", &[], labels.to_string()).await.status,
+        200
+    );
+    let instance = ZnodePath::parse("/services/pay/providers/a").unwrap();
+    let has_effect = || !api.node.local().patched(&instance).before.is_empty();
+    advance_until(&api.node, "the override takes effect", has_effect).await;
+
+    let drain = json!({"ip": "10.0.0.1:20880", "deadline_ms": 600_000});
+    assert_eq!(api.send("POST /v1/drains", &[OWNER], drain.to_string()).await.status, 200);
+    let block = json!({"selector": {"token": SECRET}, "block_ms": 600_000, "reason": "test"});
+    assert_eq!(api.send("POST /v1/deregister", &[OWNER], block.to_string()).await.status, 200);
+
+    for uri in [
+        "/v1/children/roost/drains".to_owned(),
+        "/v1/children/roost/effects?values=true".to_owned(),
+        "/v1/children/roost/tombstones".to_owned(),
+        "/v1/search/znodes?text=token".to_owned(),
+        "/v1/audit".to_owned(),
+        "/v1/poll?watch=subtree:/roost".to_owned(),
+        format!("/v1/poll?watch=subtree:/roost&since={since}"),
+    ] {
+        for (headers, is_shown) in [(&[][..], false), (&[OWNER], true)] {
+            let response = api.send(&format!("GET {uri}"), headers, "").await;
+            let text = response.json().to_string();
+            assert_eq!((response.status, text.contains(SECRET)), (200, is_shown), "{uri}: {text}");
+        }
+    }
+
+    // ZooKeeper clients list children through another path.
+    let tree = api.node.local();
+    assert_eq!(tree.client_view("/roost/tombstones", &[], false).unwrap().num_children(), 0);
+}
