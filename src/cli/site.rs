@@ -11,7 +11,7 @@ use roost_client::client::Client;
 use roost_client::client::model::{
     InviteSite, LinkSite, LinkState, LinkedSite, SiteEvacuation, Sites, full_name,
 };
-use roost_core::sites::INVITATION_PREFIX;
+use roost_core::sites::{INVITATION_PREFIX, Invitation};
 
 use super::output::{CliError, counted, escape_controls, local, path_error, table_with_heading};
 use super::{Context, parse};
@@ -182,11 +182,14 @@ fn link_row(link: &LinkedSite) -> Vec<String> {
 }
 
 fn read_token(argument: &str) -> Result<String, CliError> {
-    match argument {
-        token if token.starts_with(INVITATION_PREFIX) => Ok(token.to_owned()),
-        "-" => io::read_to_string(io::stdin()).map_err(path_error("standard input")),
-        file => roost_net::text::read(Path::new(file)).map_err(path_error(file)),
-    }
+    let text = match argument {
+        token if Invitation::unwrap_token(token).starts_with(INVITATION_PREFIX) => token.to_owned(),
+        "-" => io::read_to_string(io::stdin()).map_err(path_error("standard input"))?,
+        file => roost_net::text::read(Path::new(file)).map_err(path_error(file))?,
+    };
+
+    // Nodes before version 0.8.0 do not unwrap the token themselves.
+    Ok(Invitation::unwrap_token(&text))
 }
 
 /// Waits until the first import from `site` has finished and that site has reached this one.

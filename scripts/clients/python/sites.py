@@ -137,8 +137,8 @@ class SitesTest(unittest.TestCase):
     def start(self, *arguments, **environment):
         return self.stack.enter_context(Program(*arguments, **environment))
 
-    def kazoo(self, site):
-        client = KazooClient(site["zk"], timeout=PATIENCE_S)
+    def kazoo(self, site, chroot=""):
+        client = KazooClient(site["zk"] + chroot, timeout=PATIENCE_S)
         client.start(PATIENCE_S)
         self.stack.callback(client.close)
         self.stack.callback(client.stop)
@@ -169,6 +169,19 @@ class SitesTest(unittest.TestCase):
 
         names = {self.remote: f"{self.remote}@east", self.local: str(self.local)}
         self.check_failover(register, self.watch_children("/services/zk/providers"), names.get)
+
+    def test_kazoo_watches_a_copy_across_a_restart_of_the_only_instance(self):
+        register = self.register_by_command("solo")
+        deregister = register(self.east, self.remote)
+        consumer = self.kazoo(self.west, "/ns/@east")
+        wait_for(lambda: consumer.exists("/services/solo/providers"), "the copy")
+        seen = []
+        consumer.ChildrenWatch("/services/solo/providers", seen.append)
+
+        deregister()
+        wait_for(lambda: seen[-1] == [], "the empty list")
+        register(self.east, self.local)
+        self.expect(lambda: seen[-1], str(self.local))
 
     def test_kazoo_with_the_urls_of_dubbo(self):
         providers = "/dubbo/com.example.Pay/providers"

@@ -46,6 +46,12 @@ impl CandidateInstance<'_> {
         self.was_healthy() && self.silent_ms().is_none()
     }
 
+    /// Returns whether the instance fails its probes. Consumers get such an instance only if there
+    /// is no other, because the probes may then be at fault.
+    pub(super) fn is_failing(&self) -> bool {
+        self.health > Health::Suspect
+    }
+
     /// Returns whether the instance worked when its site last responded.
     fn was_healthy(&self) -> bool {
         self.health.is_healthy() && !self.is_stopped
@@ -106,13 +112,13 @@ impl<'a> SubsetChoice<'a> {
         if self.remote(|it| it.was_healthy() && !it.is_in_evacuated_remote_site()).is_empty() {
             self.chosen.extend(self.local(|it| it.is_listed));
         }
-        if self.chosen.iter().all(|index| self.candidates[*index].health > Health::Suspect) {
+        if self.chosen.iter().all(|index| self.candidates[*index].is_failing()) {
             self.add_last_resort();
         }
 
         // An overridden instance stays visible to operators for as long as it would be needed.
         if is_evacuated || self.count_healthy(&self.local) < min {
-            self.chosen.extend(self.remote(|it| it.is_stopped && it.is_listed));
+            self.chosen.extend(self.remote(|it| it.is_stopped && it.is_listed && !it.is_failing()));
         }
         self.chosen
     }
@@ -156,7 +162,7 @@ impl<'a> SubsetChoice<'a> {
 
         self.select(tier, |it| {
             it.site.is_some_and(|site| sites.contains(&site.name))
-                && (it.is_healthy() || it.is_listed)
+                && (it.is_healthy() || (it.is_listed && !it.is_failing()))
         })
     }
 
@@ -179,14 +185,22 @@ impl<'a> SubsetChoice<'a> {
 
     /// Adds the instances that are most likely to work, because any is better than an empty list.
     fn add_last_resort(&mut self) {
+        let is_wanted =
+            |it: &CandidateInstance<'_>| !it.is_stopped && !it.is_in_evacuated_remote_site();
         let has_remote = self.add_first_tier(|it| it.is_cut_off())
-            || self.add_first_tier(|it| !it.is_stopped && !it.is_in_evacuated_remote_site());
+            || self.add_first_tier(|it| is_wanted(it) && !it.is_failing());
         if has_remote {
             return;
         }
 
+        // The doubtful instances of an evacuated site have probably been switched off. Listing them
+        // as suspect would also hide the local instances that merely fail their probes.
         self.chosen.extend(&self.local);
-        if self.local(|it| it.health <= Health::Suspect).is_empty() {
+        if !self.local.is_empty() || self.add_first_tier(is_wanted) {
+            return;
+        }
+
+        if !self.add_first_tier(|it| !it.is_stopped && !it.is_failing()) {
             self.add_first_tier(|it| !it.is_stopped);
         }
     }

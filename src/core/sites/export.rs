@@ -18,7 +18,8 @@ use crate::identity::permits;
 use crate::limits::{EXPORT_BYTES_MAX, EXPORT_CHANGES_MAX, EXPORT_PAGE_ZNODES_MAX};
 use crate::policy::{self, Kind};
 use crate::registry::{
-    Category, EntryRole, LayoutKind, StoredEntry, has_sequence_number, health_record_target,
+    Category, EntryRole, LayoutKind, StoredEntry, has_sequence_number, health_folder_path,
+    health_record_target,
 };
 use crate::system::{EFFECTS, Effect, split_namespace};
 use crate::tree::Tree;
@@ -137,6 +138,10 @@ impl<'a> Exporter<'a> {
         }
 
         changed.extend(self.nacos_mappings_of(&dubbo_lists));
+        changed.extend(self.unhealthy_peers_of(&changed));
+        if changed.len() > EXPORT_CHANGES_MAX {
+            return None;
+        }
 
         let mut page = self.empty_page();
         let mut bytes = 0;
@@ -166,6 +171,28 @@ impl<'a> Exporter<'a> {
         }
 
         Some(page)
+    }
+
+    /// Returns the unhealthy instances that are exported only as a last resort, and share a list
+    /// with one of the `changed` paths. Any change to that list can add or remove them.
+    fn unhealthy_peers_of(self, changed: &BTreeSet<ZnodePath>) -> Vec<ZnodePath> {
+        let tree = self.tree;
+        let hides_health = |path: &&str| {
+            tree.layouts().list_at(path).is_some_and(|list| list.layout != LayoutKind::Roost)
+        };
+        let lists: BTreeSet<&str> = changed.iter().filter_map(ZnodePath::parent_str).collect();
+
+        let mut unhealthy = Vec::new();
+        for list in lists.into_iter().filter(hides_health) {
+            let folder = health_folder_path(list).ok().and_then(|it| tree.get(it.as_str()));
+            let records = folder.into_iter().flat_map(|folder| folder.children());
+            let instances = records.filter_map(|record| health_record_target(record.as_str()));
+            unhealthy.extend(instances.filter(|path| {
+                tree.reported_health(path) == ReportedHealth::Unhealthy
+                    && self.is_local_instance(path)
+            }));
+        }
+        unhealthy
     }
 
     /// Returns the exported Nacos mappings of the applications with these `lists`. Dubbo writes a

@@ -115,7 +115,7 @@ pub(super) fn plan(
             && let Some(mut remote) = outlook.registrations.remove(index)
         {
             if site.has_stale_copies {
-                remote.health = Health::Suspect;
+                remote.health = remote.health.max(Health::Suspect);
             }
             wanted.entry(&site.name).or_default().push(remote);
         }
@@ -218,9 +218,12 @@ fn instance_changes(
                 push(change);
             }
 
-            // An instance that is worse than suspect never becomes a failover instance.
-            let health =
-                if health.is_healthy() { ReportedHealth::Healthy } else { ReportedHealth::Suspect };
+            // A dead instance never becomes a failover instance.
+            let health = match health {
+                Health::Healthy => ReportedHealth::Healthy,
+                Health::Suspect => ReportedHealth::Suspect,
+                Health::Unhealthy | Health::Gone => ReportedHealth::Unhealthy,
+            };
             if let Some(change) = health_change(tree, path, health).filter(|_| is_free) {
                 push(change);
             }

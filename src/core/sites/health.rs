@@ -48,7 +48,7 @@ pub(super) fn staleness_changes(
 
         for (path, znode) in lists.flat_map(|list| children(tree, list)) {
             let record = tree.finding(path, znode.stat().czxid);
-            if znode.num_children() == 0 && record.is_some_and(|(it, _)| it.stale) != is_stale {
+            if !znode.is_imported_folder() && record.is_some_and(|(it, _)| it.stale) != is_stale {
                 let change = ImportChange::SetStale { path: path.clone(), is_stale };
                 changes.push(SiteChange { site: site.name.clone(), change });
             }

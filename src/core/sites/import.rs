@@ -13,8 +13,11 @@ use crate::api::{ExportPage, ExportedZnode};
 use crate::limits::UNREADABLE_LISTS_BYTES_MAX;
 use crate::registry::{EntryRole, Layouts, StoredEntry};
 use crate::system::split_namespace;
-use crate::tree::Tree;
+use crate::tree::{Tree, Znode};
 use crate::types::{Data, Feature, IMPORTED_LEASE, ImportChange, Op, ZnodePath};
+
+/// How long the list of a copy is kept once it is empty, in ms.
+pub(super) const COPY_LIST_RETENTION_MS: u64 = 86_400_000;
 
 /// What a site cannot import. It says so in its export requests, and the exporter stores that with
 /// the link, to tell its own operators.
@@ -159,8 +162,9 @@ impl Importer {
         if scan.after.is_some() {
             self.scan = Some(scan);
         } else {
-            let obsolete = copies(tree, site).filter(|path| !scan.confirmed.contains(*path));
-            changes.extend(obsolete.map(|path| ImportChange::Remove { path: path.clone() }));
+            let copies = leaves(tree, site).filter(|(_, znode)| !znode.is_imported_folder());
+            let obsolete = copies.filter(|(path, _)| !scan.confirmed.contains(*path));
+            changes.extend(obsolete.map(|(path, _)| ImportChange::Remove { path: path.clone() }));
             self.since = scan.zxid;
         }
 
@@ -178,13 +182,21 @@ fn note_unreadable(lists: &mut BTreeSet<String>, path: &str) {
 
 /// Returns the changes that remove every copy from `site`.
 pub fn remove_all_copies(tree: &Tree, site: &str) -> Vec<ImportChange> {
-    copies(tree, site).map(|path| ImportChange::Remove { path: path.clone() }).collect()
+    leaves(tree, site).map(|(path, _)| ImportChange::Remove { path: path.clone() }).collect()
 }
 
-/// Iterates over the copies from `site`. The tree removes empty folders, so these are the leaves.
-fn copies<'a>(tree: &'a Tree, site: &'a str) -> impl Iterator<Item = &'a ZnodePath> {
+/// Returns the lists from `site` that have been empty for so long at `cluster_ms` that their
+/// services have probably been decommissioned. Takes O(copies).
+pub fn abandoned_copy_lists(tree: &Tree, site: &str, cluster_ms: u64) -> Vec<ZnodePath> {
+    let is_old = |since_ms: u64| cluster_ms.saturating_sub(since_ms) >= COPY_LIST_RETENTION_MS;
+    let lists = leaves(tree, site).filter(|(_, znode)| znode.emptied_at_ms().is_some_and(is_old));
+    lists.map(|(path, _)| path.clone()).collect()
+}
+
+/// Iterates over the copies from `site`, and over its empty lists.
+fn leaves<'a>(tree: &'a Tree, site: &'a str) -> impl Iterator<Item = (&'a ZnodePath, &'a Znode)> {
     let znodes = copy_roots(tree, site).flat_map(move |root| tree.subtree(root.as_str()));
-    znodes.filter(|(_, znode)| znode.num_children() == 0).map(|(path, _)| path)
+    znodes.filter(|(_, znode)| znode.num_children() == 0).map(|(path, znode)| (path, &**znode))
 }
 
 /// Returns the data of an exported znode if this site also takes it for an instance or for Dubbo's

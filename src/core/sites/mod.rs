@@ -73,7 +73,7 @@ pub use addresses::AddressUpdate;
 pub use export::Exporter;
 pub use forecast::{FailoverForecast, LostExport, RemainingInstances};
 pub use holdover::{Holdover, SiteRebuild};
-pub use import::{Importer, ImporterReport, remove_all_copies};
+pub use import::{Importer, ImporterReport, abandoned_copy_lists, remove_all_copies};
 pub use names::{DEFAULT_DATACENTER, DatacenterError, Datacenters, SiteScope};
 pub use omissions::{omissions, policy_mistakes};
 pub use planner::{FailoverPlanner, SiteChange};

@@ -150,6 +150,7 @@ impl<'a> ServiceOutlook<'a> {
             let Some((copied_list, _)) = tree.layouts().entry_at(&remote.copy) else { continue };
             let listed_from = tree.get(remote.path.as_str()).and_then(|znode| znode.site());
             let (attributes, ignored) = reader.read(&copied_list, &remote.path, &shown);
+            let checked = shown.checked.as_ref();
 
             self.candidates.push(CandidateInstance {
                 path: remote.path.clone(),
@@ -157,7 +158,7 @@ impl<'a> ServiceOutlook<'a> {
                 address: host_port(&shown.instance),
                 attributes,
                 ignored,
-                health: remote.health,
+                health: checked.map_or(remote.health, |it| it.reported_health(remote.health)),
                 is_listed: listed_from == Some(site.name.as_str()),
                 is_stopped: !shown.instance.wants_traffic(),
                 is_monitored: false,

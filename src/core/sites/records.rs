@@ -131,8 +131,15 @@ impl Invitation {
 
     /// Decodes a token. Returns `None` if it is not an invitation or is damaged.
     pub fn from_token(token: &str) -> Option<Invitation> {
-        let encoded = token.trim().strip_prefix(INVITATION_PREFIX)?;
+        let token = Invitation::unwrap_token(token);
+        let encoded = token.strip_prefix(INVITATION_PREFIX)?;
         serde_json::from_slice(&BASE64_URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()
+    }
+
+    /// Removes what mail programs insert into a long word: line breaks, indentation, quote markers
+    /// and the `=` of a soft line break. None of these characters occurs in a token.
+    pub fn unwrap_token(text: &str) -> String {
+        text.replace(|c: char| c.is_whitespace() || matches!(c, '>' | '=' | '\u{200b}'), "")
     }
 }
 

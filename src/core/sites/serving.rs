@@ -4,6 +4,7 @@
 //! has no alternative would lose the service, and two evacuated sites would send their traffic to
 //! each other.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -27,11 +28,17 @@ pub(super) struct LocalInstance {
     pub(super) health: Health,
 }
 
+/// The group and the version of an instance.
+type Variant = (Option<String>, Option<String>);
+
 /// An instance list of this site.
 pub(super) struct LocalList<'a> {
     tree: &'a Tree,
+    path: &'a str,
     pub(super) list: List<'a>,
     rules: DubboRules,
+    /// The results of [`LocalList::has_working_peer`] so far.
+    working_variants: RefCell<BTreeMap<Variant, bool>>,
 }
 
 impl<'a> LocalList<'a> {
@@ -45,12 +52,13 @@ impl<'a> LocalList<'a> {
         let rules = rules.filter(|rule| !rule.name().ends_with(EVACUATION_OVERRIDE));
         let rules = DubboRules::new(rules.filter_map(|rule| parse_rule(rule.name()).ok()));
 
-        Some(LocalList { tree, list, rules })
+        Some(LocalList { tree, path, list, rules, working_variants: RefCell::default() })
     }
 
     /// Returns the child at `path` if other sites may have it: a local instance that receives
     /// traffic. An importer that understands health also gets those that would if they were not
-    /// failing, provided that the clients of the list's layout can see an instance's health.
+    /// failing. If the clients of the list's layout cannot see an instance's health, it gets an
+    /// unhealthy instance only as a last resort.
     pub(super) fn exportable(
         &self,
         path: &ZnodePath,
@@ -58,12 +66,35 @@ impl<'a> LocalList<'a> {
         with_health: bool,
     ) -> Option<LocalInstance> {
         self.instance(path, znode).filter(|LocalInstance { shown, health, .. }| {
+            let instance = &shown.instance;
             if with_health && self.list.layout == LayoutKind::Roost {
-                shown.instance.wants_traffic() || shown.status_by == StatusSource::Checks
-            } else {
-                shown.instance.wants_traffic() && *health <= Health::Suspect
+                return instance.wants_traffic() || shown.status_by == StatusSource::Checks;
             }
+
+            let is_last_resort =
+                || with_health && *health == Health::Unhealthy && !self.has_working_peer(instance);
+            instance.wants_traffic() && (*health <= Health::Suspect || is_last_resort())
         })
+    }
+
+    /// Returns whether the list has a healthy or suspect instance with the group and the version of
+    /// `instance`.
+    fn has_working_peer(&self, instance: &Instance) -> bool {
+        let is_working_peer = |peer: LocalInstance| {
+            let shown = peer.shown.instance;
+            peer.health <= Health::Suspect
+                && shown.wants_traffic()
+                && (shown.group == instance.group && shown.release == instance.release)
+        };
+        let search = || {
+            let paths = self.tree.get(self.path).into_iter().flat_map(|list| list.children());
+            let mut peers =
+                paths.filter_map(|path| self.instance(path, self.tree.get(path.as_str())?));
+            peers.any(is_working_peer)
+        };
+
+        let variant = (instance.group.clone(), instance.release.clone());
+        *self.working_variants.borrow_mut().entry(variant).or_insert_with(search)
     }
 
     /// Returns the child at `path` if it is a local instance.
@@ -104,13 +135,13 @@ impl<'a> LocalList<'a> {
     }
 
     /// Returns what consumers would see of a copy if it were a failover instance in this list.
-    /// Returns `None` if it receives no traffic in its own site.
+    /// Returns `None` if its own site would not even use it as a last resort.
     pub(super) fn preview(&self, remote: &RemoteInstance) -> Option<EffectiveInstance> {
         let RemoteInstance { path, data, instance, health, .. } = remote;
         let mut shown = effective(path.name(), instance.clone(), &BTreeMap::new(), *health);
         let is_critical =
             shown.checked.as_ref().is_some_and(|it| it.worst_status() == CheckStatus::Critical);
-        if *health > Health::Suspect || is_critical {
+        if *health == Health::Gone || (is_critical && !shown.instance.wants_traffic()) {
             return None;
         }
 

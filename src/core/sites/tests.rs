@@ -8,15 +8,17 @@ mod sharing;
 
 use serde_json::{Value, json};
 
+use super::import::COPY_LIST_RETENTION_MS;
 use super::*;
 use crate::api::{ExportPage, ExportedZnode, LinkState, SiteAddress};
 use crate::identity::{address_identity, superuser};
 use crate::limits::EXPORT_PAGE_ZNODES_MAX;
+use crate::registry::Health;
 use crate::tree::Tree;
 use crate::tree::testing::{path, via_snapshot};
 use crate::types::{
-    Acl, AclId, Code, CreateMode, Data, Event, ImportChange, Op, Outcome, Perms, Reply, SessionId,
-    Txn, TxnTime,
+    Acl, AclId, Code, CreateMode, Data, Event, EventKind, ImportChange, KeyRequest, KeyTxn, Op,
+    Outcome, Perms, Reply, SessionId, Txn, TxnTime,
 };
 
 const WEB: &str = "/services/web/providers";
@@ -295,7 +297,7 @@ fn copies_follow_the_exporter_and_are_not_exported_again() {
     east.set_policy("overrides", "a", json!({"pattern": "/**", "status": "out_of_service"}));
     east.apply(Op::ApplyOverrides { path: path(&format!("{WEB}/a")) });
     west.pull(&east);
-    assert!(west.tree.get("/ns/@east").is_none(), "empty folders are removed");
+    assert_eq!(west.children("/ns/@east/services/web/providers"), [""; 0]);
     assert_eq!(west.children(WEB), [""; 0]);
 }
 
@@ -475,4 +477,85 @@ fn nothing_is_imported_after_an_unlink() {
     west.importer = Importer::new("east");
     west.pull(&east);
     assert!(west.tree.subtree("/").all(|(_, znode)| znode.site().is_none()));
+}
+
+#[test]
+fn an_invitation_survives_being_wrapped_by_a_mail_program() {
+    let host = SiteAddress { name: "east".to_owned(), ..SiteAddress::default() };
+    let invitation =
+        Invitation { host, guest: "west".to_owned(), secret: "s".to_owned(), expires_at_ms: 1 };
+    let token = invitation.to_token();
+
+    for line_break in ["\n", "\r\n", " \n  ", "\n> > ", "=\r\n"] {
+        for width in [6, 72] {
+            let lines = token.as_bytes().chunks(width).map(|line| str::from_utf8(line).unwrap());
+            let wrapped: String = lines.map(|line| format!("{line_break}{line}")).collect();
+            assert!(Invitation::from_token(&wrapped) == Some(invitation.clone()), "{wrapped}");
+        }
+    }
+    assert!(Invitation::from_token(&token[..token.len() - 4]).is_none());
+}
+
+#[test]
+fn the_list_of_a_copy_outlives_its_last_instance() {
+    let (mut east, mut west) = east_and_west();
+    east.create("/etcd/user.rpc/=7", "10.0.0.1:80", CreateMode::Ephemeral);
+    west.pull(&east);
+    let list = format!("/ns/@east{WEB}");
+    let created = |site: &TestSite| site.tree.get(&list).map(|list| list.stat().czxid);
+    let original = created(&west);
+
+    // Neither the deletion nor a complete export removes the list. A folder of keys goes, as it
+    // does in its own site.
+    east.delete(&format!("{WEB}/a"));
+    east.delete("/etcd/user.rpc/=7");
+    west.pull(&east);
+    west.importer = Importer::new("east");
+    west.pull(&east);
+    assert_eq!(created(&west), original);
+    assert!(west.tree.get("/ns/@east/etcd").is_none());
+
+    // The list is not an instance that could become stale.
+    west.update_link(|link| link.state = LinkState::Unreachable);
+    assert_eq!(west.planner.plan(&west.tree, 0), []);
+
+    assert!(abandoned_copy_lists(&west.tree, "east", COPY_LIST_RETENTION_MS - 1).is_empty());
+    assert_eq!(abandoned_copy_lists(&west.tree, "east", COPY_LIST_RETENTION_MS), [path(&list)]);
+    west.import("east", vec![ImportChange::Remove { path: path(&list) }]);
+    assert!(west.tree.get("/ns/@east").is_none());
+}
+
+#[test]
+fn a_local_key_replaces_a_failover_instance_with_a_single_put() {
+    let (mut east, mut west) = east_and_west();
+    let at = path("/etcd/user.rpc/=7");
+    east.create(at.as_str(), "10.0.0.1:80", CreateMode::Ephemeral);
+    west.pull(&east);
+    west.update_link(|link| link.state = LinkState::Unreachable);
+    west.update_link(|link| link.last_contact_ms = Some(0));
+    west.plan();
+    let before = west.tree.get(at.as_str()).unwrap().stat();
+
+    let lease = SessionId::from_lease(7);
+    west.session = SessionId::NONE;
+    west.apply(Op::Grant { lease, timeout_ms: 1_000, password: [7; 16] });
+    west.events.clear();
+
+    let key = at.key().unwrap();
+    let value = Some(Data::new(b"10.1.0.1:80"));
+    let then = vec![KeyRequest::Put { key, value, lease: Some(lease), wants_former: false }];
+    west.try_apply(Vec::new(), Op::Keys(KeyTxn { then, ..KeyTxn::default() })).unwrap();
+
+    let events = west.events.iter().filter(|(_, event)| event.path == at);
+    assert!(events.map(|(_, event)| event.kind).eq([EventKind::DataChanged]));
+
+    let znode = west.tree.get(at.as_str()).unwrap();
+    let stat = znode.stat();
+    assert_eq!((stat.czxid, stat.version, stat.ephemeral_owner), (before.czxid, 1, lease));
+    assert_eq!(znode.site(), None);
+    assert_eq!(west.tree.health(&at, stat.czxid).0, Health::Healthy);
+
+    let loaded = via_snapshot(&west.tree);
+    assert_eq!(loaded.digest(), west.tree.digest());
+    assert_eq!(loaded.services(), west.tree.services());
 }

@@ -15,6 +15,8 @@ use crate::types::{ImportChange, ZnodePath, truncate_message};
 const NO_ALTERNATIVE: &str = "no other site has it";
 const NONE_HEALTHY: &str = "no other available site has a healthy instance";
 const FAILOVER_OFF: &str = "its failover policy is off";
+const EXCLUDED: &str =
+    "this site cannot list the instances of other sites: `roost doctor` says why";
 const NO_STATUS: &str = "its framework cannot mark instances as out of service";
 
 /// Returns the changes that leave only the chosen local instances of `service` in service.
@@ -77,6 +79,11 @@ pub(super) fn staying_reasons(
             continue;
         }
 
+        if let Some(reason) = local_obstacle(outlook, staying) {
+            reasons.insert(site.clone(), reason);
+            continue;
+        }
+
         let is_in_site = |it: &CandidateInstance<'_>| {
             it.site.map_or(&topology.own_name, |site| &site.name) == site
         };
@@ -84,6 +91,7 @@ pub(super) fn staying_reasons(
         let reason = match describe_missing(&staying.attributes, others.map(|it| &it.attributes)) {
             Some(missing) => format!("{NONE_HEALTHY} with {missing}"),
             None if outlook.policy.is_none() => FAILOVER_OFF.to_owned(),
+            None if outlook.has_excluded_copies => EXCLUDED.to_owned(),
             None if outlook.candidates.iter().all(is_in_site) => NO_ALTERNATIVE.to_owned(),
             None => NONE_HEALTHY.to_owned(),
         };
@@ -96,6 +104,29 @@ pub(super) fn staying_reasons(
     }
 
     reasons
+}
+
+/// If another site has a working replacement for `staying`, returns the setting of this site that
+/// keeps it from being used.
+fn local_obstacle(outlook: &ServiceOutlook<'_>, staying: &CandidateInstance<'_>) -> Option<String> {
+    let allowed = outlook.policy.as_ref()?.sites.as_ref();
+
+    for other in &outlook.candidates {
+        let Some(site) = other.site.filter(|site| site.is_available()) else { continue };
+        if !other.health.is_healthy() || !staying.attributes.is_subset(&other.attributes) {
+            continue;
+        }
+
+        let name = &site.name;
+        if allowed.is_some_and(|allowed| !allowed.contains(name)) {
+            return Some(format!("its failover policy does not list {name}"));
+        }
+        if other.is_stopped {
+            return Some(format!("an override keeps traffic away from the instances of {name}"));
+        }
+    }
+
+    None
 }
 
 /// Returns the evacuated sites that have tags or clusters which no listed instance has, each with a

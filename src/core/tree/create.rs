@@ -69,6 +69,9 @@ impl Tree {
         self.check_creation_quota(&pending, existing)?;
 
         // Nothing below can fail, so a rejected request changes nothing.
+        if existing.is_some_and(|existing| self.is_updated_in_place(existing, &pending)) {
+            return self.take_over_key(&pending, rules);
+        }
         if existing.is_some() {
             self.unlink(&path);
         }
@@ -123,6 +126,32 @@ impl Tree {
         let is_restart = |owner| self.is_restarted(pending.path, existing, pending.data, owner);
 
         is_failover_instance || pending.owner().is_some_and(is_restart)
+    }
+
+    /// Returns whether `pending` is an etcd key that replaces a failover instance. In etcd, a key
+    /// changes at most once per revision, so it cannot be deleted and created again.
+    fn is_updated_in_place(&self, existing: &Znode, pending: &PendingZnode<'_>) -> bool {
+        existing.site().is_some()
+            && pending.path.key().is_some()
+            && self.has(Feature::StableImports)
+    }
+
+    /// Gives the failover instance at the path of `pending` its value and its lease, like a put to
+    /// any other existing key.
+    fn take_over_key(
+        &mut self,
+        pending: &PendingZnode<'_>,
+        rules: Vec<Acl>,
+    ) -> Result<Reply, Code> {
+        let PendingZnode { path, data, lifetime, .. } = *pending;
+        self.make_local(path, rules, lifetime);
+        self.replace_data(path, self.data_to_store(path, data), None)?;
+
+        if pending.is_conditional() {
+            let state = self.require_znode(path)?.key_state();
+            self.set_key_state(path, KeyState { is_conditional: true, ..state });
+        }
+        Ok(Reply::Created { path: path.clone(), stat: self.require_znode(path)?.stat() })
     }
 
     /// Fails with `NoAuth` if an operator has blocked the znode's path or address.

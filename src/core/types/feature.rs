@@ -187,6 +187,9 @@ table! {
         /// The textbook layout reads the data of its providers and lists its consumers. A provider
         /// that a drain or an override takes out of service is hidden from its list.
         TextbookDetails = 7,
+        /// The list of a copy outlives its last instance, and an etcd put updates a failover
+        /// instance in place instead of deleting it first.
+        StableImports = 7,
     }
 
     /// Returns the feature level that activates the feature.

@@ -7,6 +7,7 @@
 //! | `upkeep` | tests and stores the addresses and the authority that the other site announces |
 //! | `dialer` | opens connections to other sites |
 //! | `failover` | one task that writes the failover instances and finishes unlinking |
+//! | `empty_lists` | one task that removes the lists of copies that have long been empty |
 //! | `confirmations` | carries the age of the copies over to the next leader |
 //! | `removals` | counts the consumers that have yet to learn that an imported instance is gone |
 //! | `reports` | counts the consumers that were notified of an evacuation |
@@ -17,6 +18,7 @@
 
 mod confirmations;
 mod dialer;
+mod empty_lists;
 mod failover;
 mod puller;
 mod removals;
@@ -105,6 +107,8 @@ impl Importing {
         let reports = SharedReports::default();
         let failover = failover::run(self.clone(), reports.clone());
         let _failover = AbortOnDropHandle::new(tokio::spawn(boxed(failover)));
+        let empty_lists = empty_lists::run(self.clone());
+        let _empty_lists = AbortOnDropHandle::new(tokio::spawn(boxed(empty_lists)));
         let mut running: BTreeMap<String, RunningLink> = BTreeMap::new();
 
         while self.node.instances().importing_term() == Some(self.term) {

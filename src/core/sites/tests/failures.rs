@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::network::{App, Network};
 use super::{TestSite, WEB};
@@ -280,4 +280,66 @@ fn an_evacuation_distinguishes_a_missing_service_from_an_evacuated_one() {
     network.set_evacuated(WEST, WEST, true);
     assert_eq!(network.called(EAST), "e");
     assert_eq!(reason(&network), "no other available site has a healthy instance");
+}
+
+#[test]
+fn instances_that_all_fail_their_probes_stay_listed_in_every_site() {
+    for app in [PLAIN, App { version: Some("1"), ..PLAIN }] {
+        let mut network = Network::new(2);
+        let first = network.start(EAST, "e1", app);
+        let second = network.start(EAST, "e2", app);
+        network.set_health(EAST, &first, Health::Unhealthy);
+        assert_eq!(network.called(WEST), "e2");
+
+        network.set_health(EAST, &second, Health::Unhealthy);
+        assert_eq!(network.called(WEST), "e1? e2?");
+        assert_eq!(network.seen(WEST, "")["e1"].health, Health::Unhealthy);
+
+        network.set_health(EAST, &first, Health::Healthy);
+        assert_eq!(network.called(WEST), "e1");
+
+        // A framework that cannot see health would call every copy.
+        assert_eq!(network.seen(WEST, "@east").contains_key("e2"), app.version.is_none());
+    }
+}
+
+#[test]
+fn a_dead_and_evacuated_site_does_not_replace_instances_that_fail_their_probes() {
+    let mut network = Network::new(2);
+    let local = network.start(EAST, "e", PLAIN);
+    network.start(WEST, "w", PLAIN);
+    network.run(0);
+
+    network.set_link(EAST, WEST, LinkState::Unreachable);
+    network.set_evacuated(EAST, WEST, true);
+    network.set_health(EAST, &local, Health::Unhealthy);
+    assert_eq!(network.called(EAST), "e?");
+}
+
+#[test]
+fn an_evacuation_names_the_local_rule_that_keeps_another_site_from_taking_over() {
+    let reason_with = |kind: &str, fields: Value| {
+        let mut network = Network::new(3);
+        network.start(EAST, "e", PLAIN);
+        network.start(WEST, "10.1.0.1", PLAIN);
+        network.sites[EAST].set_policy(kind, "test", fields);
+        network.set_evacuated(EAST, EAST, true);
+        assert_eq!(network.called(EAST), "e");
+        network.sites[EAST].planner.staying("east").remove(0).reason
+    };
+
+    for (kind, mut fields, expected) in [
+        ("failover", json!({"sites": ["north"]}), "its failover policy does not list west"),
+        ("failover", json!({"mode": "off"}), "its failover policy is off"),
+        (
+            "overrides",
+            json!({"ip": "10.1.0.1", "status": "out_of_service"}),
+            "an override keeps traffic away from the instances of west",
+        ),
+        ("admission", json!({"deny": [{"who": ["site:west"]}]}), "`roost doctor` says why"),
+    ] {
+        fields["pattern"] = json!("/services/**");
+        let reason = reason_with(kind, fields);
+        assert!(reason.ends_with(expected), "{reason}");
+    }
 }

@@ -226,6 +226,44 @@ impl Model {
             }
         }
     }
+
+    /// Checks that failing probes never empty a list, that a remote instance which fails them is
+    /// only a last resort, and that a dead, evacuated site never hides a local instance.
+    fn check_last_resort(&self, at: usize) {
+        let seen = self.network.seen(at, "");
+
+        for (host, instance) in &self.instances {
+            let is_stopped = |by| self.stopped.contains(&(by, host.clone()));
+            let is_usable = instance.health == Health::Unhealthy
+                && instance.app.check.is_none()
+                && self.network.can_reach(at, instance.site)
+                && (instance.site == at || self.permitted[at].contains(&instance.site))
+                && !is_stopped(at)
+                && !is_stopped(instance.site);
+            if !is_usable {
+                continue;
+            }
+
+            let called: Vec<_> = seen
+                .iter()
+                .filter(|(_, it)| it.wants_traffic && it.health != Health::Gone)
+                .filter(|(_, it)| it.version.as_deref() == instance.app.version)
+                .filter(|(_, it)| it.group.as_deref() == instance.app.group)
+                .collect();
+            assert!(!called.is_empty(), "site {at} lists nothing instead of {host}: {seen:#?}");
+
+            if instance.site != at && called.iter().any(|(_, it)| looks_healthy(it)) {
+                assert!(!seen.contains_key(host), "site {at} needlessly lists {host}: {seen:#?}");
+            }
+
+            let given_up = self.evacuations.iter().filter(|(by, _)| *by == at);
+            for (_, site) in given_up.filter(|(_, site)| !self.network.can_reach(at, *site)) {
+                let has_its_instance =
+                    called.iter().any(|(host, _)| host.starts_with(&format!("10.0.{site}.")));
+                assert!(!has_its_instance, "site {at} prefers {site} to {host}: {seen:#?}");
+            }
+        }
+    }
 }
 
 fn looks_healthy(seen: &Seen) -> bool {
@@ -257,6 +295,7 @@ fn consumers_get_a_working_instance_and_never_take_a_failed_one_for_healthy() {
             model.network.run(pause_ms);
             if pause_ms > 0 || model.evacuations.is_empty() {
                 sites.clone().for_each(|at| model.check_lists(at, pause_ms == UNREACHABLE_HOLD_MS));
+                sites.clone().for_each(|at| model.check_last_resort(at));
             }
         }
 

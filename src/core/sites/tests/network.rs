@@ -10,7 +10,8 @@ use crate::api::LinkState;
 use crate::identity::superuser;
 use crate::overrides;
 use crate::registry::{
-    CheckStatus, CheckedService, DubboRules, Health, HealthCheck, NACOS_CLUSTER, parse_rule,
+    CheckStatus, CheckedService, DubboRules, Health, HealthCheck, Instance, NACOS_CLUSTER,
+    parse_rule,
 };
 use crate::sites::serving::children;
 use crate::sites::{
@@ -63,8 +64,10 @@ impl App {
 }
 
 /// What a consumer sees of an instance.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Seen {
+    pub(super) version: Option<String>,
+    pub(super) group: Option<String>,
     pub(super) health: Health,
     pub(super) check: Option<CheckStatus>,
     pub(super) wants_traffic: bool,
@@ -177,6 +180,7 @@ impl Network {
         if state == LinkState::Linked {
             self.importers.insert((at, other), Importer::new(site.other));
         } else if state == LinkState::Unlinking {
+            site.delete(secrets.as_str());
             site.import(site.other, remove_all_copies(&site.tree, site.other));
             site.delete(link_path(site.other).unwrap().as_str());
         }
@@ -268,7 +272,8 @@ impl Network {
 
             let check = shown.checked.map(|checked| checked.worst_status());
             let wants_traffic = shown.instance.wants_traffic();
-            seen.insert(shown.instance.host, Seen { health, check, wants_traffic });
+            let Instance { host, release: version, group, .. } = shown.instance;
+            seen.insert(host, Seen { version, group, health, check, wants_traffic });
         }
         seen
     }

@@ -230,7 +230,7 @@ impl Tree {
             None => None,
         };
 
-        // A put replaces a failover instance, as if the key did not exist.
+        // A put that replaces a failover instance passes the same checks as one for a new key.
         if let Some((path, znode)) = self.get_key(key).filter(|(_, znode)| znode.site().is_none()) {
             let path = path.clone();
             let current_value = znode.data.clone();

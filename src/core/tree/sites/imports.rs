@@ -7,13 +7,15 @@
 
 use crate::identity::is_super;
 use crate::limits::DATA_BYTES_MAX;
+use crate::registry::{LayoutKind, health_record_path};
 use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::tree::apply::OpClient;
 use crate::tree::discovery::folders::FolderOwner;
 use crate::tree::discovery::overriding::Incarnation;
+use crate::tree::permissions::acl_table;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
-    AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
+    Acl, AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,
     is_below_keys,
 };
 
@@ -21,6 +23,18 @@ impl Znode {
     /// Returns the site that this znode was imported from, or `None` for a local znode.
     pub fn site(&self) -> Option<&str> {
         imported_from(&self.acl)
+    }
+
+    /// Returns whether this is a folder that holds copies, or has held some.
+    pub(crate) fn is_imported_folder(&self) -> bool {
+        self.site().is_some() && self.created() != 0
+    }
+
+    /// Returns the cluster time at which this znode lost its last child, or `None` if it has
+    /// children or has never had any. Nodes can differ in this time.
+    pub(crate) fn emptied_at_ms(&self) -> Option<u64> {
+        let state = self.child_state.as_ref().filter(|_| self.num_children() == 0)?;
+        (state.created != 0).then_some(state.last_removal_ms)
     }
 }
 
@@ -52,7 +66,7 @@ impl Tree {
                 | ImportChange::PutProtected { .. }
                 | ImportChange::ProvideProtected { .. }
                 | ImportChange::AddToMapping { .. } => {}
-                ImportChange::Remove { path } => self.remove_imported(site, path),
+                ImportChange::Remove { path } => self.remove_imported(site, path, is_linked),
                 ImportChange::Withdraw { list } => self.set_withdrawn(list, true),
                 ImportChange::Reinstate { list } => self.set_withdrawn(list, false),
                 ImportChange::SetHealth { path, health } => self.import_health(site, path, *health),
@@ -125,6 +139,29 @@ impl Tree {
         }
     }
 
+    /// Turns the failover instance at `path` into a local znode with the access control list
+    /// `rules` and the given `lifetime`. Its data stays, and there is no event.
+    pub(in crate::tree) fn make_local(
+        &mut self,
+        path: &ZnodePath,
+        rules: Vec<Acl>,
+        lifetime: Lifetime,
+    ) {
+        let Some(znode) = self.get(path.as_str()).cloned() else { return };
+        if let Ok(record) = health_record_path(path) {
+            self.remove_record(&record);
+        }
+
+        // Quotas and the service index depend on whether a znode is imported, so they must see the
+        // new list, which `replace_acl` would not show them.
+        let acl = acl_table::intern(&mut self.acls, rules);
+        acl_table::release(&mut self.acls, &znode.acl);
+        self.update_data(path.as_str(), znode.data.clone(), |local| {
+            local.acl = acl;
+            local.lifetime = lifetime;
+        });
+    }
+
     pub(in crate::tree) fn can_import(&self, path: &ZnodePath, data: Option<&Data>) -> bool {
         let root = path.as_str().split('/').nth(1).unwrap_or_default();
         !["", "roost", "zookeeper"].contains(&root)
@@ -173,8 +210,19 @@ impl Tree {
         true
     }
 
-    /// Removes an imported znode, and the imported folders that are empty without it.
-    fn remove_imported(&mut self, site: &str, path: &ZnodePath) {
+    /// Removes an imported znode, and the imported folders that are empty without it. While the
+    /// site `is_linked`, the list of an instance stays, because deleting it would end the watches
+    /// of its ZooKeeper consumers.
+    fn remove_imported(&mut self, site: &str, path: &ZnodePath, is_linked: bool) {
+        let is_entry = self.get(path.as_str()).is_some_and(|znode| !znode.is_imported_folder());
+        let list = self.layouts().list_at(path.parent_str().unwrap_or_default());
+
+        // A folder of etcd keys disappears with its last key in its own site too.
+        let keeps_list = is_linked
+            && is_entry
+            && self.has(Feature::StableImports)
+            && list.is_some_and(|it| it.category.is_instances() && it.layout != LayoutKind::Etcd);
+
         let mut next = Some(path.clone());
         while let Some(path) = next
             && let Some(znode) = self.get(path.as_str())
@@ -182,7 +230,7 @@ impl Tree {
             && znode.num_children() == 0
         {
             self.unlink(&path);
-            next = path.parent();
+            next = path.parent().filter(|_| !keeps_list);
         }
     }
 }

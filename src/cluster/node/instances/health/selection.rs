@@ -59,7 +59,11 @@ impl ProbeSelection {
             let next = wanted.range((path.clone(), None::<String>)..).next();
             next.is_some_and(|((next, _), _)| next == path)
         };
-        let is_dropped = |path: &ZnodePath| !is_probed(path) && !checks::has_ttl_check(tree, path);
+        // The health of a failover instance comes from its own site.
+        let is_local = |path: &str| tree.get(path).is_some_and(|znode| znode.site().is_none());
+        let is_dropped = |path: &ZnodePath| {
+            is_local(path.as_str()) && !is_probed(path) && !checks::has_ttl_check(tree, path)
+        };
         let dropped = tree.unhealthy().filter(|(path, _)| is_dropped(path));
         let dropped = dropped.take(FINDINGS_DROPPED_AT_ONCE_MAX).collect();
         ProbeSelection { wanted, is_complete, dropped }
