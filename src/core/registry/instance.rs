@@ -26,6 +26,8 @@ pub const STATUSES: [&str; 4] = [STATUS_DEFAULT, "starting", "draining", "out_of
 pub const EUREKA: &str = "eureka-instance";
 /// The metadata key for an instance's Nacos cluster. Spring Cloud Alibaba uses the same key.
 pub const NACOS_CLUSTER: &str = "nacos.cluster";
+/// The metadata key that marks a copy of a Kubernetes endpoint. Its value names the cluster.
+pub const MIRROR_CLUSTER: &str = "roost-mirror-cluster";
 
 /// The protocol through which an instance in the native layout was registered. A provider can
 /// register the same address through several protocols.

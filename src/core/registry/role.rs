@@ -18,7 +18,7 @@ use serde_json::{Map, Value};
 use super::custom::Layouts;
 use super::edition::Edition;
 use super::error::EntryError;
-use super::instance::{Instance, parse_object};
+use super::instance::{Instance, MIRROR_CLUSTER, parse_object};
 use super::parse::{self, EntryFormat, ValueSource};
 use super::place::{Category, LayoutKind, List, PROVIDERS};
 use crate::types::{
@@ -113,6 +113,21 @@ impl Layouts {
         data: Option<&[u8]>,
     ) -> Result<Instance, EntryError> {
         parse::parse_instance_with_edition(self.edition(), list, name, data)
+    }
+
+    /// Returns whether `data` at `path` is a copy that `roost mirror --kubernetes` would write. Such
+    /// a znode is a registration although it is persistent.
+    ///
+    /// The tree calls this function too, so any change to its result requires a new feature level.
+    pub fn is_endpoint_copy(&self, path: &str, data: Option<&[u8]>) -> bool {
+        let Some((parent, name)) = path.rsplit_once('/') else { return false };
+        let Some(list) = self.list_at(parent) else { return false };
+
+        matches!(list.layout, LayoutKind::Roost)
+            && list.category.is_instances()
+            && self
+                .parse_instance(&list, name, data)
+                .is_ok_and(|instance| instance.metadata.contains_key(MIRROR_CLUSTER))
     }
 
     fn role_in_list(&self, list: &List<'_>, name: &str, entry: &StoredEntry<'_>) -> EntryRole {

@@ -190,6 +190,9 @@ table! {
         /// The list of a copy outlives its last instance, and an etcd put updates a failover
         /// instance in place instead of deleting it first.
         StableImports = 7,
+        /// A write to the copy of a Kubernetes endpoint sets the instance's own values, even if
+        /// they equal those of an override.
+        EndpointCopies = 7,
     }
 
     /// Returns the feature level that activates the feature.

@@ -10,7 +10,7 @@ use roost_core::access::Right;
 use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
 use roost_core::policy::Reach;
 use roost_core::tree::Tree;
-use roost_core::types::{self, Code, Op, Reply, ZnodePath};
+use roost_core::types::{self, Code, CreateMode, Op, Reply, ZnodePath};
 
 use super::answer::{self, OCTETS, etag, exact_etag, with_etag};
 use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
@@ -159,11 +159,7 @@ pub(crate) async fn create_znode(
 
     let (reply, zxid) = match &op {
         Op::Create { parent, .. } if parents => {
-            let plan = |tree: &Tree| {
-                let mut ops = tree.create_missing_ops([parent]);
-                ops.push(op.clone());
-                Ok(write::combine_ops(ops))
-            };
+            let plan = |tree: &Tree| Ok(write::combine_ops(with_parents(tree, parent, &op)));
             write::submit_planned(server.node(), &caller, plan, write::settle_create).await?
         }
         _ => {
@@ -180,6 +176,25 @@ pub(crate) async fn create_znode(
     };
     let body = Created { path: path.to_string(), stat: Stat::from(&stat), zxid: zxid.0 };
     Ok(answer::json_at(StatusCode::CREATED, zxid, &body))
+}
+
+/// Returns the ops that create the missing ancestors up to `parent`, followed by `create`.
+fn with_parents(tree: &Tree, parent: &ZnodePath, create: &Op) -> Vec<Op> {
+    // The copy of a Kubernetes endpoint is created like any other registration: it inherits the ACL
+    // of a private namespace, and its folders can be removed once the service is abandoned.
+    if let Op::Create { name, data, acl, mode: CreateMode::Persistent, .. } = create
+        && acl.is_empty()
+        && let Ok(path) = parent.child(name)
+        && tree.layouts().is_endpoint_copy(path.as_str(), data.as_deref())
+    {
+        let mut ops = tree.create_missing_list_ops([parent]);
+        ops.push(tree.create_op(&path, data.clone(), CreateMode::Persistent));
+        return ops;
+    }
+
+    let mut ops = tree.create_missing_ops([parent]);
+    ops.push(create.clone());
+    ops
 }
 
 /// Replaces the data of a znode.

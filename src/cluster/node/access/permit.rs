@@ -248,6 +248,14 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
         matches!(lifetime, Some(Lifetime::Ephemeral(_)))
     };
 
+    // The copies of Kubernetes endpoints are persistent, so that they outlive their mirror.
+    // `Register` is enough for them, as it is for other instances that never expire, such as
+    // Consul's.
+    let is_copy = |path: &str, data: Option<&[u8]>| root.layouts().is_endpoint_copy(path, data);
+    let holds_copy = |path: &ZnodePath| {
+        root.get(path.as_str()).is_some_and(|znode| is_copy(path.as_str(), znode.bytes()))
+    };
+
     // Requires `Write`, but accepts `Register` if `is_register_enough`. The error always names
     // `Write`, so it does not reveal whether the znode exists.
     let or_write = |path: &ZnodePath, is_register_enough: bool| {
@@ -277,15 +285,21 @@ fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(Stri
                     RequiredPermission { path, right, is_met }
                 }
                 None if is_provider_metadata(&path) => need(&path, Right::Register),
+                None if is_copy(&path, data.as_deref()) => need(&path, Right::Register),
                 None => need(&path, Right::Write),
             }
         }
         Op::SetData { path, data, .. } => system_need(path.as_str(), data.as_deref(), false)
             .unwrap_or_else(|| {
-                or_write(path, is_registration(path) || is_provider_metadata(path.as_str()))
+                // A mirror must learn that its copy is gone, instead of being denied.
+                let updates_copy = is_copy(path.as_str(), data.as_deref())
+                    && (holds_copy(path) || root.get(path.as_str()).is_none());
+                let is_metadata = is_provider_metadata(path.as_str());
+                or_write(path, is_registration(path) || is_metadata || updates_copy)
             }),
         Op::Delete { path, .. } => system_need(path.as_str(), None, false).unwrap_or_else(|| {
-            or_write(path, is_registration(path) || root.get(path.as_str()).is_none())
+            let is_missing = root.get(path.as_str()).is_none();
+            or_write(path, is_registration(path) || is_missing || holds_copy(path))
         }),
         Op::SetAcl { path, .. } => system_need(path.as_str(), None, false)
             .unwrap_or_else(|| need(path.as_str(), Right::Write)),

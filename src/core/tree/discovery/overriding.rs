@@ -58,16 +58,21 @@ impl Tree {
             self.end_drain_of_earlier_run(incarnation, run_id);
         }
 
-        // The owner and an import always write the instance's own values, even if they equal those
-        // of an override. Any other client has probably read the overridden data and changed a part
-        // of it, so the operator's values must be removed first. The same applies to a transaction
-        // that has just written the effect record, as the leader does below feature level 5.
+        // The owner, an import and a mirror always write the instance's own values, even if they
+        // equal those of an override. Any other client has probably read the overridden data and
+        // changed a part of it, so the operator's values must be removed first. The same applies to
+        // a transaction that has just written the effect record, as the leader does below feature
+        // level 5.
         let is_new = incarnation.czxid == self.zxid;
         let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
         let is_import = self.has(Feature::VerbatimJson) && self.is_from_other_site(path);
+        let is_mirror = self.has(Feature::EndpointCopies)
+            && !self.has_written_effect(path)
+            && self.layouts().is_endpoint_copy(path.as_str(), data.as_deref());
         if !is_new
             && !is_owner
             && !is_import
+            && !is_mirror
             && let Some(record) = self.effect_record(path)
         {
             own.restore(&record);
