@@ -287,10 +287,11 @@ pub enum Command {
     /// The node keeps everything in its log, and becomes the only voter of a cluster with a new id,
     /// which the empty nodes then join. Writes that had not reached the node are lost.
     Recover(RecoverArgs),
-    /// Mirror data between roost and ZooKeeper, etcd, Consul, Eureka or Nacos.
+    /// Mirror data between roost and ZooKeeper, etcd, Consul, Eureka, Nacos or Kubernetes.
     ///
     /// Copies a tree between ZooKeeper and roost, or service instances between roost and etcd,
-    /// Consul, Eureka or Nacos, in either direction.
+    /// Consul, Eureka or Nacos, in either direction. With --kubernetes, it copies the endpoints of
+    /// Kubernetes Services into roost.
     ///
     /// With --follow, the mirror prints its status every minute:
     /// `current: lag 0.2 s, 0 changes to copy` or `behind: …` (with --json: {"state", "lag_ms",

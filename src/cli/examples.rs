@@ -270,6 +270,11 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "Mirror leased keys between etcd and roost",
         "roost mirror --etcd http://etcd-1:2379 --to roost-1:2379",
     ),
+    (
+        "mirror",
+        "In a pod, copy the endpoints of the labeled Kubernetes Services",
+        "roost mirror --kubernetes --to roost-1:8081",
+    ),
     ("cert ca", "Create a certificate authority", "roost cert ca --dir certs"),
     (
         "cert node",

@@ -22,6 +22,8 @@
 //! A `bridge` mirrors instances between roost and another registry, in both directions. `registry`
 //! compares the two sides, and `eureka`, `consul`, `nacos` and `etcd` read and write them. Their
 //! HTTP clients are in `client`, because applications can use them too.
+//!
+//! `kubernetes` copies the endpoints of Services into roost, in one direction and by its own rules.
 
 mod batch;
 pub(crate) mod bridge;
@@ -34,6 +36,7 @@ mod eureka;
 mod files;
 mod follow;
 mod known;
+pub(crate) mod kubernetes;
 mod lists;
 pub(crate) mod nacos;
 mod place;

@@ -34,6 +34,7 @@ mod logging;
 mod manual;
 mod members;
 mod mirror;
+mod mirror_kubernetes;
 mod mistakes;
 mod mixed_versions;
 mod monitoring;

@@ -96,6 +96,8 @@ async fn alerts_and_dashboard_use_metrics_that_a_node_has() {
         words.filter(|word| word.starts_with("roost_") || word.starts_with("process_")).collect();
     assert!(used.len() > 20, "{used:?}");
 
-    let missing: Vec<_> = used.iter().filter(|name| !exported.contains(**name)).collect();
+    // The mirror exports its metrics itself, and its own test checks them.
+    let of_nodes = used.iter().filter(|name| !name.starts_with("roost_mirror_"));
+    let missing: Vec<_> = of_nodes.filter(|name| !exported.contains(**name)).collect();
     assert!(missing.is_empty(), "no node has {missing:?}");
 }

@@ -369,3 +369,21 @@ groups:
           summary: "{{ $labels.instance }} is using {{ $value | humanizePercentage }} of its machine's or container's memory"
           description: "The node is at risk of being OOM-killed. Give it more memory, or delete unused znodes."
           console: *console
+      # These two are for `roost mirror --kubernetes`. Scrape it in a job whose name does not begin with "roost", because it is not a node.
+      - alert: RoostMirrorStale
+        # One current mirror of a cluster is enough. A cluster whose mirrors are all down is forgotten after a day.
+        expr: |
+          group by (job, kubernetes_cluster) (last_over_time(roost_mirror_sync_age_seconds[1d]))
+            unless on (job, kubernetes_cluster) roost_mirror_sync_age_seconds <= 60
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "roost no longer follows the pods of the Kubernetes cluster {{ $labels.kubernetes_cluster }}"
+          description: "No mirror is running and up to date, so consumers may call pods that are gone. The mirror's log shows the cause."
+      - alert: RoostMirrorIncomplete
+        expr: max by (job, kubernetes_cluster) (roost_mirror_problems) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some pods of the Kubernetes cluster {{ $labels.kubernetes_cluster }} are missing from roost"
+          description: "Look for `not copied` in the mirror's log, which names each Service and the reason."

@@ -1,5 +1,6 @@
 //! `roost mirror`: copies a tree between servers that speak the ZooKeeper protocol.
 
+mod kubernetes;
 mod registry;
 
 use std::path::{Path, PathBuf};
@@ -48,9 +49,15 @@ const TO_AUTH: &str = "ROOST_TO_AUTH";
 /// The options that only apply when copying znodes.
 const TREE_ONLY_OPTIONS: [&str; 7] =
     ["follow", "verify", "path", "as_path", "existing", "kinds_from", "recheck"];
+/// The options that select a source other than Kubernetes.
+const OTHER_SOURCES: [&str; 6] = ["from", "from_files", "eureka", "consul", "nacos", "etcd"];
+/// The default for `--recheck` when copying znodes.
+const RECHECK_DEFAULT: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("origin").required(true))]
+#[command(group = ArgGroup::new("origin"))]
+// --kubernetes is not an origin, because it can be combined with --finish.
+#[command(group = ArgGroup::new("task").args(OTHER_SOURCES).args(["kubernetes", "finish"]).multiple(true).required(true))]
 pub struct MirrorArgs {
     /// ZooKeeper or roost servers to copy from.
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', group = "origin", value_parser = parse_address)]
@@ -79,14 +86,27 @@ pub struct MirrorArgs {
     /// Like --eureka, but for the leased keys in etcd, such as http://HOST:2379.
     #[arg(long, value_name = "URL", value_delimiter = ',', group = "origin", conflicts_with_all = TREE_ONLY_OPTIONS)]
     pub etcd: Vec<String>,
+    /// Copy the endpoints of the Kubernetes Services with the label roost/mirror=true into roost,
+    /// until interrupted. In a pod, omit the URL to use the pod's service account. Elsewhere, give
+    /// the API server's URL, and a file with a token as --from-auth-file.
+    #[arg(
+        long,
+        value_name = "URL",
+        conflicts_with_all = OTHER_SOURCES,
+        conflicts_with_all = ["follow", "verify", "path", "as_path", "existing", "kinds_from"]
+    )]
+    pub kubernetes: Option<Option<String>>,
+    #[command(flatten)]
+    pub kubernetes_options: kubernetes::KubernetesArgs,
     /// Finish a migration: delete the copies of ephemeral znodes, and the mirror's own records in
-    /// the target.
+    /// the target. With --kubernetes, delete the copies of the cluster's endpoints.
     #[arg(long, group = "origin", conflicts_with_all = ["follow", "verify"])]
     pub finish: bool,
     /// ZooKeeper or roost servers to copy to. For roost, use the port from `zk.listen`. With
     /// --eureka, --consul, --nacos or --etcd, use the port from `eureka.listen`, `consul.listen`,
-    /// `nacos.listen` or `etcd.listen` instead.
-    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true, value_parser = parse_address)]
+    /// `nacos.listen` or `etcd.listen` instead. With --kubernetes, use the port from `http.listen`,
+    /// or use --endpoint and --auth-file as in other commands.
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required_unless_present = "kubernetes", value_parser = parse_address)]
     pub to: Vec<String>,
     /// Copy only this znode and its descendants.
     #[arg(long, value_name = "PATH", default_value = "/", value_parser = parse_mirror_path)]
@@ -111,15 +131,17 @@ pub struct MirrorArgs {
     #[command(flatten)]
     pub identity: IdentityArgs,
     /// With --follow, the interval between full comparisons. These also detect changed access
-    /// control lists.
-    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse::duration)]
-    pub recheck: Duration,
+    /// control lists. Defaults to 10m. With --kubernetes, the interval between searches for copies
+    /// that someone else has changed, which defaults to 1m.
+    #[arg(long, value_name = "TIME", value_parser = parse::duration)]
+    pub recheck: Option<Duration>,
     /// Username and password for the source: a ZooKeeper digest user, or a user of Eureka, Consul,
     /// Nacos or etcd. Consul and Nacos also accept a token. Prefer the environment variable,
     /// because other users of this machine can see command-line arguments.
     #[arg(long, env = FROM_AUTH, hide_env_values = true, value_name = "NAME:PASSWORD")]
     pub from_auth: Option<String>,
-    /// File with credentials for the source, one NAME:PASSWORD per line.
+    /// File with credentials for the source, one NAME:PASSWORD per line. With --kubernetes, the
+    /// file contains a token, and is read again for every request.
     #[arg(long, value_name = "FILE")]
     pub from_auth_file: Option<PathBuf>,
     /// Username and password for the target. With --eureka, --consul or --nacos, this can also be a
@@ -271,6 +293,16 @@ async fn mirror_registry(
 pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(), CliError> {
     let output = Output { json: global.json };
 
+    if let Some(url) = &args.kubernetes {
+        warn_of_secrets(&args);
+        return kubernetes::execute(url.as_deref(), &args, global).await;
+    }
+    if args.kubernetes_options.is_used() {
+        let message = "--cluster-name, --address-family, --kubernetes-ca and --metrics-listen need \
+             --kubernetes";
+        return Err(CliError::Usage(message.to_owned()));
+    }
+
     // Mirror another registry if one was given, and a znode tree otherwise.
     let registries: [(&str, &[String], &str, RegistryClient); 4] = [
         ("Eureka", &args.eureka, "/eureka", |servers, _| Box::new(EurekaClient(servers))),
@@ -327,7 +359,7 @@ pub(super) async fn execute(args: MirrorArgs, global: &GlobalArgs) -> Result<(),
             ExistingArg::Replace => ConflictPolicy::Replace,
         },
         lifetimes: load_lifetimes(&args.kinds_from, &args.identity)?,
-        recheck: args.recheck,
+        recheck: args.recheck.unwrap_or(RECHECK_DEFAULT),
         progress: Arc::new(Progress::default()),
         clock: Clock::system(),
         tell: Box::new(|text| eprintln!("roost: {text}")),

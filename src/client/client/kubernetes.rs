@@ -1,31 +1,201 @@
-//! A minimal client for the Kubernetes API, for commands that run in a pod.
+//! A minimal client for the Kubernetes API.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use hyper::body::Bytes;
+use hyper::body::{Bytes, Incoming};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE};
-use hyper::{Method, Request};
+use hyper::{Method, Request, Response};
 use serde_json::Value;
 use tokio::time::timeout;
+use url::{Host, Url};
 
-use roost_net::probe::full_body;
+use roost_net::probe::{full_body, strip_credentials};
+use roost_net::text;
 use roost_net::tls::TlsFiles;
 
-use super::transport::{Transport, read};
+use super::transport::{Transport, next_chunk, read};
 use super::{Error, Refusal};
 
 /// The directory in which Kubernetes mounts the credentials of a pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The timeout for one request, including its response.
 const TIMEOUT: Duration = Duration::from_secs(30);
+/// The maximum size of one event of a watch. A larger one fails the watch. Kubernetes limits an
+/// object to a fraction of this.
+const EVENT_BYTES_MAX: usize = 32 << 20;
+
+/// A client for an API server.
+#[derive(Clone, Debug)]
+pub struct KubernetesApi {
+    url: Url,
+    token_file: Option<PathBuf>,
+    transport: Transport,
+}
+
+impl KubernetesApi {
+    /// Refers to the API server at `url`, which defaults to `https`. Fails if the URL is invalid,
+    /// or the file with the bearer token cannot be read.
+    pub fn new(
+        url: &str,
+        ca: Option<PathBuf>,
+        token_file: Option<PathBuf>,
+    ) -> Result<KubernetesApi, Error> {
+        let text = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
+        let is_usable =
+            |url: &Url| ["http", "https"].contains(&url.scheme()) && !url.authority().contains('@');
+        let Some(url) = Url::parse(&text).ok().filter(is_usable) else {
+            return Err(Error::Invalid(format!(
+                "{:?} is not the URL of an API server: expected https://HOST:PORT, without \
+                 credentials",
+                strip_credentials(url)
+            )));
+        };
+
+        if let Some(file) = &token_file {
+            read_trimmed(file)?;
+        }
+        let transport = Transport::new(TlsFiles { ca, ..TlsFiles::default() });
+        Ok(KubernetesApi { url, token_file, transport })
+    }
+
+    /// Refers to the API server of the pod's cluster, as the pod's service account. Fails outside
+    /// of a pod.
+    pub fn in_cluster() -> Result<KubernetesApi, Error> {
+        let host = read_variable("KUBERNETES_SERVICE_HOST")?;
+        let host = if host.contains(':') { format!("[{host}]") } else { host };
+        let port = read_variable("KUBERNETES_SERVICE_PORT")?;
+        read_account_file("token")?;
+
+        let file = |name| Some(Path::new(ACCOUNT_DIR).join(name));
+        KubernetesApi::new(&format!("https://{host}:{port}"), file("ca.crt"), file("token"))
+    }
+
+    /// Returns whether the host in the server's URL is an IPv6 address.
+    pub fn has_ipv6_address(&self) -> bool {
+        matches!(self.url.host(), Some(Host::Ipv6(_)))
+    }
+
+    /// Returns the body of the resource at `path`, which can include a query.
+    pub async fn get(&self, path: &str) -> Result<Bytes, Error> {
+        self.send(Method::GET, path, String::new()).await
+    }
+
+    /// Starts the watch that `path` and its query describe.
+    pub async fn watch(&self, path: &str) -> Result<KubernetesEvents, Error> {
+        let response = self.within_timeout(self.open(Method::GET, path, String::new())).await?;
+        Ok(KubernetesEvents { body: response.into_body(), buffer: Vec::new(), scanned: 0 })
+    }
+
+    async fn send(&self, method: Method, path: &str, body: String) -> Result<Bytes, Error> {
+        let exchange = async {
+            let response = self.open(method, path, body).await?;
+            read(response).await.map_err(|err| self.unreachable(err.message()))
+        };
+        self.within_timeout(exchange).await
+    }
+
+    /// Sends a request, and returns a successful response as soon as its headers have arrived.
+    async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        body: String,
+    ) -> Result<Response<Incoming>, Error> {
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("{}{path}", self.base_url()))
+            .header(CONTENT_TYPE, "application/json");
+
+        // Read the token for every request, because the kubelet rotates it.
+        if let Some(file) = &self.token_file {
+            request = request.header(AUTHORIZATION, format!("Bearer {}", read_trimmed(file)?));
+        }
+
+        let response = self.transport.send(request, full_body(Bytes::from(body))).await;
+        let response = response.map_err(|err| self.unreachable(err.message()))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+
+        let body = read(response).await.map_err(|err| self.unreachable(err.message()))?;
+        let object: Value = serde_json::from_slice(&body).unwrap_or_default();
+        if !object.is_object() {
+            return Err(self.unreachable(&format!("the response ({status}) is not a JSON object")));
+        }
+
+        let cause = object["message"].as_str().unwrap_or_default();
+        Err(Error::Refused(Refusal {
+            status: status.as_u16(),
+            code: "refused".to_owned(),
+            message: format!("the Kubernetes API returned {status}: {cause}"),
+            ..Refusal::default()
+        }))
+    }
+
+    async fn within_timeout<T>(
+        &self,
+        exchange: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        timeout(TIMEOUT, exchange)
+            .await
+            .map_err(|_| Error::Timeout(format!("{} is not responding", self.base_url())))?
+    }
+
+    fn base_url(&self) -> &str {
+        self.url.as_str().trim_end_matches('/')
+    }
+
+    fn unreachable(&self, reason: &str) -> Error {
+        Error::Unreachable(format!("{}: {reason}", self.base_url()))
+    }
+}
+
+/// The events of a watch, each of which is one line of JSON.
+#[derive(Debug)]
+pub struct KubernetesEvents {
+    body: Incoming,
+    buffer: Vec<u8>,
+    /// The number of bytes at the start of `buffer` that are known to contain no line break.
+    scanned: usize,
+}
+
+impl KubernetesEvents {
+    /// Returns the next event, or `None` if the server has ended the watch. Fails if the connection
+    /// is lost, or is silent for 30 s.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let broken = |reason: &str| Error::Unreachable(format!("the watch has failed: {reason}"));
+
+        loop {
+            let unscanned = &self.buffer[self.scanned..];
+            if let Some(index) = unscanned.iter().position(|byte| *byte == b'\n') {
+                let rest = self.buffer.split_off(self.scanned + index + 1);
+                self.scanned = 0;
+                return Ok(Some(std::mem::replace(&mut self.buffer, rest)));
+            }
+
+            self.scanned = self.buffer.len();
+            if self.scanned > EVENT_BYTES_MAX {
+                return Err(broken("an event is too large"));
+            }
+
+            match next_chunk(&mut self.body).await.map_err(|reason| broken(&reason))? {
+                Some(chunk) => self.buffer.extend_from_slice(&chunk),
+                None if self.buffer.is_empty() => return Ok(None),
+                None => return Err(broken("it ended in the middle of an event")),
+            }
+        }
+    }
+}
 
 /// A named object in the pod's own namespace, such as a Secret or a ConfigMap. It may not exist.
 #[derive(Clone, Debug)]
 pub struct KubernetesObject {
-    collection_url: String,
+    api: KubernetesApi,
+    /// The path of the objects of this kind in the namespace.
+    collection: String,
     name: String,
-    transport: Transport,
 }
 
 impl KubernetesObject {
@@ -38,24 +208,15 @@ impl KubernetesObject {
             )));
         }
 
-        let host = read_variable("KUBERNETES_SERVICE_HOST")?;
-        let host = if host.contains(':') { format!("[{host}]") } else { host };
-        let port = read_variable("KUBERNETES_SERVICE_PORT")?;
+        let api = KubernetesApi::in_cluster()?;
         let namespace = read_account_file("namespace")?;
-        let ca = Some(Path::new(ACCOUNT_DIR).join("ca.crt"));
-
-        Ok(KubernetesObject {
-            collection_url: format!(
-                "https://{host}:{port}/api/v1/namespaces/{namespace}/{resource}"
-            ),
-            name: name.to_owned(),
-            transport: Transport::new(TlsFiles { ca, ..TlsFiles::default() }),
-        })
+        let collection = format!("/api/v1/namespaces/{namespace}/{resource}");
+        Ok(KubernetesObject { api, collection, name: name.to_owned() })
     }
 
     /// Returns the object, or `None` if it does not exist.
     pub async fn get(&self) -> Result<Option<Value>, Error> {
-        match self.send(Method::GET, &self.url(), String::new()).await {
+        match self.send(Method::GET, &self.path(), String::new()).await {
             Err(Error::Refused(refusal)) if refusal.status == 404 => Ok(None),
             result => result.map(Some),
         }
@@ -66,9 +227,9 @@ impl KubernetesObject {
     pub async fn save(&self, mut object: Value) -> Result<bool, Error> {
         object["metadata"]["name"] = self.name.as_str().into();
         let result = if object["metadata"]["resourceVersion"].is_string() {
-            self.send(Method::PUT, &self.url(), object.to_string()).await
+            self.send(Method::PUT, &self.path(), object.to_string()).await
         } else {
-            self.send(Method::POST, &self.collection_url, object.to_string()).await
+            self.send(Method::POST, &self.collection, object.to_string()).await
         };
 
         match result {
@@ -77,45 +238,18 @@ impl KubernetesObject {
         }
     }
 
-    fn url(&self) -> String {
-        format!("{}/{}", self.collection_url, self.name)
+    fn path(&self) -> String {
+        format!("{}/{}", self.collection, self.name)
     }
 
-    async fn send(&self, method: Method, url: &str, body: String) -> Result<Value, Error> {
-        // Read the token for every request, because the kubelet rotates it.
-        let request = Request::builder()
-            .method(method)
-            .uri(url)
-            .header(CONTENT_TYPE, "application/json")
-            .header(AUTHORIZATION, format!("Bearer {}", read_account_file("token")?));
-
-        let unreachable = |reason: &str| Error::Unreachable(format!("{url}: {reason}"));
-        let exchange = async {
-            let response = self.transport.send(request, full_body(Bytes::from(body))).await;
-            let response = response.map_err(|error| unreachable(error.message()))?;
-            let status = response.status();
-            let body = read(response).await.map_err(|error| unreachable(error.message()))?;
-            Ok::<_, Error>((status, body))
-        };
-        let (status, body) = timeout(TIMEOUT, exchange)
-            .await
-            .map_err(|_| Error::Timeout(format!("{url} is not responding")))??;
+    async fn send(&self, method: Method, path: &str, body: String) -> Result<Value, Error> {
+        let body = self.api.send(method, path, body).await?;
 
         let object: Value = serde_json::from_slice(&body).unwrap_or_default();
         if !object.is_object() {
-            return Err(unreachable(&format!("the response ({status}) is not a JSON object")));
+            return Err(self.api.unreachable("the response is not a JSON object"));
         }
-        if status.is_success() {
-            return Ok(object);
-        }
-
-        let cause = object["message"].as_str().unwrap_or_default();
-        Err(Error::Refused(Refusal {
-            status: status.as_u16(),
-            code: "refused".to_owned(),
-            message: format!("the Kubernetes API returned {status}: {cause}"),
-            ..Refusal::default()
-        }))
+        Ok(object)
     }
 }
 
@@ -126,10 +260,14 @@ fn read_variable(name: &str) -> Result<String, Error> {
 }
 
 fn read_account_file(name: &str) -> Result<String, Error> {
-    match std::fs::read_to_string(Path::new(ACCOUNT_DIR).join(name)) {
+    read_trimmed(&Path::new(ACCOUNT_DIR).join(name)).map_err(|err| {
+        Error::Invalid(format!("{}: the pod needs a service account token", err.message()))
+    })
+}
+
+fn read_trimmed(path: &Path) -> Result<String, Error> {
+    match text::read(path) {
         Ok(text) => Ok(text.trim().to_owned()),
-        Err(err) => Err(Error::Invalid(format!(
-            "cannot read {ACCOUNT_DIR}/{name}: {err}: the pod needs a service account token"
-        ))),
+        Err(err) => Err(Error::Invalid(format!("cannot read {}: {err}", path.display()))),
     }
 }

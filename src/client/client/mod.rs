@@ -58,7 +58,7 @@ pub use credentials::Credentials;
 pub use error::{Error, Refusal};
 pub use keys::{DeleteKey, KeyFilter, Purge, PutKey};
 #[doc(hidden)]
-pub use kubernetes::KubernetesObject;
+pub use kubernetes::{KubernetesApi, KubernetesEvents, KubernetesObject};
 pub use request::{Client, jittered};
 pub use roost_core::api as model;
 pub use roost_core::watch::WatchKind;
