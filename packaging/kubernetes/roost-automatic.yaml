@@ -16,7 +16,7 @@ spec:
       app: "roost"
 
 ---
-# Only the setup Jobs use the Kubernetes API. The nodes have no access to it.
+# The setup Jobs use the Kubernetes API. The nodes have no access to it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -341,7 +341,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: roost-secret-a2faed15
+  name: roost-secret-d898b2fc
   labels:
     app.kubernetes.io/name: roost
     app.kubernetes.io/instance: "roost"
@@ -432,7 +432,7 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: roost-init-a2faed15
+  name: roost-init-d898b2fc
   labels:
     app.kubernetes.io/name: roost
     app.kubernetes.io/instance: "roost"

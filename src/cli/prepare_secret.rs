@@ -28,6 +28,8 @@ const OLD_SETTINGS: &str = "node.toml";
 const NAMES: &str = "node.names";
 /// The entry with the value of `login` from which `access.administrator` was last computed.
 const APPLIED_LOGIN: &str = "login.applied";
+/// The entry with the NAME:PASSWORD of `roost mirror --kubernetes`.
+const MIRROR_LOGIN: &str = "mirror-login";
 /// How long the CA and the certificate are valid. Nothing renews them.
 const VALIDITY_DAYS: u32 = 3_650;
 /// The keys of an old configuration that the chart's pods must set for themselves.
@@ -56,6 +58,9 @@ pub struct PrepareSecretArgs {
     /// File with the administrator's NAME:PASSWORD, which replaces the Secret's `login`.
     #[arg(long, value_name = "FILE")]
     login_file: Option<PathBuf>,
+    /// Also generate a password for this user, as which the mirror authenticates.
+    #[arg(long, value_name = "NAME")]
+    mirror_user: Option<String>,
 }
 
 pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -69,6 +74,10 @@ pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Re
         let login = std::fs::read_to_string(path)
             .map_err(|err| local(format!("cannot read {}: {err}", path.display())))?;
         entries.insert("login".to_owned(), login);
+    }
+    if let Some(user) = &args.mirror_user {
+        let generate = || format!("{user}:{}", new_secret());
+        entries.entry(MIRROR_LOGIN.to_owned()).or_insert_with(generate);
     }
 
     complete(&mut entries, &args.names).map_err(|err| local(format!("Secret {name}: {err}")))?;

@@ -15,8 +15,8 @@ PORT = 24443
 ETCD_URL = "http://127.0.0.1:24379"
 DIRECTORY = WORK / "control-plane"
 CONTROLLERS = (
-    "statefulset,job,cronjob,endpointslice,disruption,garbagecollector,namespace,serviceaccount,"
-    "pvc-protection,root-ca-cert-publisher"
+    "statefulset,deployment,replicaset,job,cronjob,endpointslice,disruption,garbagecollector,namespace,"
+    "serviceaccount,pvc-protection,root-ca-cert-publisher"
 )
 WATCHED = {
     "pods": "/api/v1",
@@ -36,19 +36,28 @@ class ControlPlane:
 
         start("etcd", data_dir=DIRECTORY / "etcd", listen_client_urls=ETCD_URL, advertise_client_urls=ETCD_URL,
               listen_peer_urls="http://127.0.0.1:24380")
-        start("kube-apiserver", etcd_servers=ETCD_URL, bind_address="0.0.0.0", advertise_address=GATEWAY,
-              secure_port=PORT, tls_cert_file=DIRECTORY / "tls.crt", tls_private_key_file=DIRECTORY / "tls.key",
-              token_auth_file=DIRECTORY / "tokens", authorization_mode="RBAC",
-              service_cluster_ip_range="10.89.0.0/16,fd00:89::/112",
-              service_account_issuer=f"https://{GATEWAY}:{PORT}", service_account_key_file=DIRECTORY / "tls.crt",
-              service_account_signing_key_file=DIRECTORY / "tls.key")
-        wait_until("the API server is ready", lambda: self.request("GET", "/readyz"))
+        self.start_api_server()
         start("kube-controller-manager", kubeconfig=os.environ["KUBECONFIG"], controllers=CONTROLLERS,
               leader_elect="false", secure_port=0, root_ca_file=DIRECTORY / "ca.crt")
 
         self.objects: dict[str, dict[tuple[str, str], Json]] = {resource: {} for resource in WATCHED}
         for resource in WATCHED:
             spawn(self.watch, resource)
+
+    def start_api_server(self) -> None:
+        self.api_server = start(
+            "kube-apiserver", etcd_servers=ETCD_URL, bind_address="0.0.0.0", advertise_address=GATEWAY,
+            secure_port=PORT, tls_cert_file=DIRECTORY / "tls.crt", tls_private_key_file=DIRECTORY / "tls.key",
+            token_auth_file=DIRECTORY / "tokens", authorization_mode="RBAC",
+            service_cluster_ip_range="10.89.0.0/16,fd00:89::/112",
+            service_account_issuer=f"https://{GATEWAY}:{PORT}", service_account_key_file=DIRECTORY / "tls.crt",
+            service_account_signing_key_file=DIRECTORY / "tls.key")
+        wait_until("the API server is ready", lambda: self.request("GET", "/readyz"))
+
+    def restart_api_server(self) -> None:
+        self.api_server.kill()
+        self.api_server.wait()
+        self.start_api_server()
 
     def write_credentials(self) -> None:
         (DIRECTORY / "tokens").write_text(f"{self.token},admin,admin,system:masters\n")
@@ -83,7 +92,7 @@ class ControlPlane:
     def watch(self, resource: str) -> None:
         """Follows the changes to a resource, and starts over whenever the watch ends or times out."""
         while True:
-            with suppress(OSError, HTTPException):
+            with suppress(OSError, HTTPException, json.JSONDecodeError):
                 self.list_and_watch(resource)
             time.sleep(0.2)
 
@@ -105,7 +114,7 @@ def key_of(item: Json) -> tuple[str, str]:
     return item["metadata"]["namespace"], item["metadata"]["name"]
 
 
-def start(program: str, **options: object) -> None:
+def start(program: str, **options: object) -> subprocess.Popen[bytes]:
     flags = [f"--{name.replace('_', '-')}={value}" for name, value in options.items()]
     with open(DIRECTORY / f"{program}.log", "w") as log:
-        subprocess.Popen([TOOLS / program, *flags], stdout=log, stderr=log, start_new_session=True)
+        return subprocess.Popen([TOOLS / program, *flags], stdout=log, stderr=log, start_new_session=True)

@@ -1,6 +1,6 @@
 """A stand-in for the scheduler and the kubelet. A real kubelet would change the host.
 
-It supports pods with one container, init containers, HTTPS probes, preStop hooks and grace periods.
+It supports pods with one container, init containers, HTTP and HTTPS probes, preStop hooks and grace periods.
 It ignores resource limits and placement, and restarts a container without a growing delay.
 An image with the tag `missing` cannot be pulled.
 """
@@ -11,7 +11,7 @@ import subprocess
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
-from http.client import HTTPException, HTTPSConnection
+from http.client import HTTPConnection, HTTPException, HTTPSConnection
 
 from container import Container
 from control_plane import ControlPlane, key_of
@@ -96,7 +96,7 @@ class Pod:
     def send(self, method: str, subresource: str, body: Json) -> bool:
         try:
             self.api.request(method, f"/api/v1/namespaces/{self.namespace}/pods/{self.name}{subresource}", body)
-        except OSError:
+        except (OSError, HTTPException):
             return False
         return True
 
@@ -104,9 +104,15 @@ class Pod:
         while self.metadata() and not self.send(method, subresource, body):
             time.sleep(TICK_S)
 
-    def run(self) -> None:
+    def bind(self) -> bool:
+        # An earlier request may have succeeded just before the API server was killed.
+        if (pod := self.api.get("pods", self.namespace, self.name)) and "nodeName" in pod["spec"]:
+            return True
         binding = {"metadata": {"name": self.name, "uid": self.uid}, "target": {"name": NODE}}
-        self.wait_for(lambda: self.volumes.has_claims() and self.send("POST", "/binding", binding))
+        return self.send("POST", "/binding", binding)
+
+    def run(self) -> None:
+        self.wait_for(lambda: self.volumes.has_claims() and self.bind())
         if self.wait_for(self.volumes.update) and self.wait_for(self.has_image):
             self.address = self.network.attach()
             self.run_containers()
@@ -226,7 +232,11 @@ class Probe:
         return self.result
 
     def succeeds(self) -> bool:
-        connection = HTTPSConnection(self.address, self.port, timeout=self.spec["timeoutSeconds"], context=PROBE_TLS)
+        timeout = self.spec["timeoutSeconds"]
+        connection = HTTPConnection(self.address, self.port, timeout=timeout)
+        if self.spec["httpGet"]["scheme"] == "HTTPS":
+            connection = HTTPSConnection(self.address, self.port, timeout=timeout, context=PROBE_TLS)
+
         with suppress(OSError, HTTPException), closing(connection):
             connection.request("GET", self.spec["httpGet"]["path"])
             return connection.getresponse().status == 200

@@ -55,7 +55,7 @@ class Release:
         self.kubelet.network.cache_s = 0
         self.kubelet.network.is_ipv6 = False
         self.kubelet.held.clear()
-        self.kubectl("delete", "statefulsets,cronjobs,jobs,pods", "--all", "--force", "--wait=false")
+        self.kubectl("delete", "statefulsets,deployments,replicasets,cronjobs,jobs,pods", "--all", "--force", "--wait=false")
 
     def history(self) -> list[Pod]:
         """Returns all pods, including the deleted ones."""

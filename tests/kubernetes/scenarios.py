@@ -9,6 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from consumers import APP_PORT, Consumer, ZooKeeperSession, calling, fetch, look_up_in_consul, look_up_in_dns
+from kubelet import Pod
 from release import CHART, WAIT, Release
 from support import CHECKOUT, TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, wait_until
 
@@ -16,6 +18,7 @@ Scenario = Callable[[Release], None]
 
 MANIFEST = Path("packaging/kubernetes/roost-automatic.yaml")
 RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
+MIRROR_MANUAL = "docs/KUBERNETES_MIRROR.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
 # The commit of version 0.7.0, which was the first one with a chart.
@@ -103,6 +106,7 @@ def invalid_values_are_rejected_by_name(_: Release) -> None:
         ("existingSecret=roost", "existingSecret"),
         ("fullnameOverride=Roost", "fullnameOverride"),
         ("podLabels.app=shop", "'app'"),
+        ("mirror.addressFamily=both", "addressFamily"),
     ]:
         message = failure_of("helm", "template", "roost", CHART, "--set", value)
         assert expected in message, message
@@ -116,6 +120,7 @@ def the_chart_contains_the_alert_rules(_: Release) -> None:
     rendered = render("monitoring.alerts=true", "monitoring.podMonitor=true")
     assert re.findall(r"alert: (\w+)", rendered) == re.findall(r"alert: (\w+)", rules)
     assert "record: roost_cluster_info:expected" in rendered
+    assert re.search(r"replacement: mirror/\S+/roost", render("monitoring.podMonitor=true", "mirror.enabled=true"))
 
     incomplete = shutil.copytree(CHART, WORK / "incomplete", ignore=shutil.ignore_patterns("*.yml"))
     assert "prometheus-rules.yml" in failure_of("helm", "template", incomplete, "--set=monitoring.alerts=true")
@@ -603,6 +608,99 @@ def every_switch_works(release: Release) -> None:
     assert "disruption budget" in rejection_of(lambda: evict("roost-1"))
 
 
+def deploy_web(release: Release, version: str) -> None:
+    """Creates the Deployment `web`, or starts a rolling update of it."""
+    container = {
+        "name": "web",
+        "image": f"web:{version}",
+        "command": ["python3", "-c", Path(__file__).with_name("mirror_app.py").read_text()],
+        "ports": [{"name": "http", "containerPort": APP_PORT}],
+        "readinessProbe": {"httpGet": {"path": "/ready", "port": "http"}, "periodSeconds": 1, "timeoutSeconds": 30},
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+    }
+    pod = {
+        "containers": [container],
+        "automountServiceAccountToken": False,
+        "terminationGracePeriodSeconds": TIMEOUT_S,
+        "securityContext": {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}},
+    }
+    create(release, "apps/v1", "Deployment", "web", {
+        "replicas": 3,
+        "selector": {"matchLabels": {"app": "web"}},
+        "strategy": {"rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}},
+        "template": {"metadata": {"labels": {"app": "web"}}, "spec": pod},
+    })
+
+
+def pods_of(release: Release, app: str) -> list[Pod]:
+    return [pod for pod in release.history() if pod.manifest["metadata"]["labels"].get("app") == app]
+
+
+def mirrored_pods_fail_no_call_during_rolling_updates(release: Release) -> None:
+    install(release, "protocols.consul.enabled=true", "protocols.dns.enabled=true", "config.consul.tls=optional",
+            "config.zk.tls=optional", "mirror.enabled=true")
+    release.roost("access", "grant", "follow", "/services/**", "--to", "anyone")
+
+    def copies() -> set[str]:
+        providers = json.loads(release.request("GET", "/v1/services/web"))["providers"]
+        return {provider["id"] for provider in providers}
+
+    # With publishNotReadyAddresses, `ready` is true even for pods that would fail their calls.
+    deploy_web(release, "1")
+    ports = [{"port": 80, "targetPort": "http"}]
+    service = {"selector": {"app": "web"}, "ports": ports, "publishNotReadyAddresses": True}
+    create(release, "v1", "Service", "web", service)
+    run_script(release, *commands_in_manual("Select a Service", MIRROR_MANUAL))
+
+    nodes = [release.pod(ordinal).address for ordinal in range(3)]
+    consumers = [
+        Consumer("Consul", partial(look_up_in_consul, nodes[0])),
+        Consumer("DNS", partial(look_up_in_dns, nodes[1])),
+        Consumer("ZooKeeper", ZooKeeperSession(nodes[2]).look_up),
+    ]
+    wait_until("all consumers find the pods", lambda: {len(consumer.look_up()) for consumer in consumers} == {3})
+
+    def kill_mirrors() -> None:
+        for pod in pods_of(release, "roost-mirror"):
+            assert pod.container
+            pod.container.send(signal.SIGKILL)
+
+    def update(version: str, disturb: Callable[[], None]) -> None:
+        old = [pod for pod in pods_of(release, "web") if not pod.is_deleted()]
+        deploy_web(release, version)
+        wait_until("the first pod terminates", lambda: any(pod.is_deleted() for pod in old))
+        disturb()
+
+        def has_switched() -> bool:
+            new = {pod.name for pod in pods_of(release, "web") if pod.spec["image"] == f"web:{version}"}
+            return len(new) >= 3 and all(len(each.reached) == 3 and each.reached <= new for each in consumers)
+
+        wait_until(f"all consumers call only version {version}", has_switched)
+
+    with calling(consumers):
+        update("2", lambda: None)
+        update("3", kill_mirrors)
+        update("4", release.api.restart_api_server)
+
+        ids = {f"{pod.uid}-{APP_PORT}" for pod in pods_of(release, "web") if not pod.is_deleted()}
+        wait_until("the copies of all old pods are gone", lambda: copies() == ids)
+
+    # A pod only exits on its own if its traffic has stopped.
+    assert all(pod.exit_codes in ([], [0]) for pod in pods_of(release, "web"))
+    mirrors = pods_of(release, "roost-mirror")
+    assert [len(pod.exit_codes) for pod in mirrors] == [1, 1], "a mirror has crashed"
+    for pod in mirrors:
+        assert "failing: cannot read Kubernetes" in pod.log()
+        expected = b'roost_mirror_copies{kubernetes_cluster="default"} 3'
+        wait_until("the metrics count the copies", lambda pod=pod: expected in fetch(pod.address, 9181, "/metrics"))
+
+    stop, wait, finish = commands_in_manual("Remove the copies", MIRROR_MANUAL)[0].splitlines()
+    run_script(release, f"{stop}\n{wait}")
+    assert copies() == ids
+    run_script(release, finish)
+    assert not copies()
+
+
 def the_plain_manifest_forms_a_cluster(release: Release) -> None:
     release.kubectl("apply", "-f", str(MANIFEST))
     release.wait_for_voters(3)
@@ -644,8 +742,8 @@ def the_released_manifest_upgrades_in_place(release: Release) -> None:
         release.wait_for_voters(3)
 
 
-def commands_in_manual(heading: str) -> list[str]:
-    section = Path("docs/KUBERNETES.md").read_text().split(f"# {heading}\n")[1].split("\n#")[0]
+def commands_in_manual(heading: str, page: str = "docs/KUBERNETES.md") -> list[str]:
+    section = Path(page).read_text().split(f"# {heading}\n")[1].split("\n#")[0]
     return re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
 
 
@@ -660,6 +758,7 @@ QUICK: list[Scenario] = [
     a_subchart_runs_on_ipv6_with_any_user,
     an_existing_secret_sets_the_password,
     a_reset_secret_is_not_generated_again,
+    mirrored_pods_fail_no_call_during_rolling_updates,
 ]
 LONG: list[Scenario] = [
     the_plain_manifest_forms_a_cluster,

@@ -82,6 +82,19 @@ shutdown:
   # The maximum time for which it then waits until the others have a quorum without it.
   waitSeconds: 3600
 
+# Copies the pods of the Services with the label roost/mirror=true into roost, as described in
+# docs/KUBERNETES_MIRROR.md. Needs roost 0.8.0 or later.
+mirror:
+  enabled: false
+  replicas: 2
+  # Marks the copies. Kubernetes clusters that share a roost cluster need different names.
+  clusterName: default
+  # ipv4 or ipv6. Empty selects the Kubernetes cluster's primary family.
+  addressFamily: ""
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+    limits: {memory: 512Mi}
+
 # These objects need the Prometheus Operator.
 monitoring:
   podMonitor: false
@@ -110,7 +123,7 @@ restore:
 affinity: {}
 extraEnv: []
 
-# These apply to the nodes and to the Jobs.
+# These apply to the nodes, the Jobs and the mirror.
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

@@ -93,7 +93,7 @@ macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
             "": "index" = "README.md" "CONCEPTS" "COMPARED";
-            "Operate": "INSTALL" "KUBERNETES" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
+            "Operate": "INSTALL" "KUBERNETES" "KUBERNETES_MIRROR" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
             "Develop": "INTEGRATION" "TEXTBOOK" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
             "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";

@@ -17,9 +17,18 @@ app.kubernetes.io/name: roost
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* Only the nodes have this label. A StatefulSet's selector can never change. */}}
+{{/* Only the nodes have this label with this value. A StatefulSet's selector can never change. */}}
 {{- define "roost.selector" -}}
 app: {{ include "roost.name" . | quote }}
+{{- end }}
+
+{{- define "roost.mirrorSelector" -}}
+app: {{ include "roost.name" . }}-mirror
+{{- end }}
+
+{{/* A Job is immutable, so its name ends with a hash of everything that can affect it. */}}
+{{- define "roost.jobSuffix" -}}
+{{ list .Chart.Version .Release.Revision .Values | toJson | sha256sum | trunc 8 }}
 {{- end }}
 
 {{- define "roost.tlsSecret" -}}

@@ -29,6 +29,23 @@ spec:
           sourceLabels: [__meta_kubernetes_pod_name]
           targetLabel: instance
           replacement: ${1}.{{ $name }}-nodes.{{ .Release.Namespace }}.svc:8081
+{{- if (.Values.mirror).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}-mirror
+  labels: {{- toYaml $labels | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "roost.mirrorSelector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: metrics
+      interval: 15s
+      relabelings:
+        # The alerts would take the targets of a job that begins with "roost" for nodes.
+        - {action: replace, targetLabel: job, replacement: mirror/{{ .Release.Namespace }}/{{ $name }}}
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.alerts }}
 ---

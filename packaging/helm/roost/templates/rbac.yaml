@@ -1,5 +1,5 @@
 {{- $name := include "roost.name" . -}}
-# Only the setup Jobs use the Kubernetes API. The nodes have no access to it.
+# The setup Jobs use the Kubernetes API. The nodes have no access to it.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -1,9 +1,9 @@
 {{- /*
 These are ordinary Jobs, because `helm install --wait` would run a post-install hook only after the
-pods are ready. A Job is immutable, so its name changes with everything that can affect it.
+pods are ready.
 */ -}}
 {{- $name := include "roost.name" . -}}
-{{- $suffix := list .Chart.Version .Release.Revision .Values | toJson | sha256sum | trunc 8 -}}
+{{- $suffix := include "roost.jobSuffix" . -}}
 # Generates the secrets and the certificate, unless they exist. The other pods wait for them.
 apiVersion: batch/v1
 kind: Job
@@ -30,6 +30,9 @@ spec:
             - {{ $name }}
             {{- if .Values.existingSecret }}
             - --login-file=/etc/roost/existing-login
+            {{- end }}
+            {{- if (.Values.mirror).enabled }}
+            - --mirror-user=kubernetes-mirror
             {{- end }}
             {{- if not .Values.tls.certManager.enabled }}
             {{- range include "roost.certificateNames" (dict "root" . "namespace" "$(ROOST_KUBERNETES_NAMESPACE)") | fromJsonArray }}
