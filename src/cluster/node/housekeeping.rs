@@ -23,6 +23,7 @@ use super::Node;
 use super::access::founder;
 use super::instances::overrides::drain;
 use super::sessions::{expiry, protection};
+use super::time::{ClusterTime, MonotonicTime};
 use super::writing::propose::{Concern, Proposer, leading_term};
 use crate::raft::Consensus;
 use crate::watchdog::Stage;
@@ -38,20 +39,20 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
     let mut gate = ExpiryGate::new(2 * tick_ms, node.cluster().lease_ms());
 
     let check_interval_ms = check_interval.as_millis() as u64;
-    let mut next_check_ms = 0;
-    let mut next_suspects_ms = 0;
+    let mut next_check = MonotonicTime::ZERO;
+    let mut next_suspects = MonotonicTime::ZERO;
     let mut over_quota = BTreeSet::new();
     let mut suspects = String::new();
 
     // Deadlines are multiples of the tick. Aligning the sleep to the tick checks the queue right
     // when they pass.
-    let next_tick = || Duration::from_millis(tick_ms - node.now_ms() % tick_ms);
+    let next_tick = || Duration::from_millis(node.monotonic_time().ms_until_next_multiple(tick_ms));
     loop {
         let _work = node.inner.watchdog.work(Stage::Expiring).begin();
         tokio::time::sleep(next_tick()).await;
-        let now_ms = node.now_ms();
+        let now = node.monotonic_time();
         let observation = Observation {
-            now_ms,
+            now_ms: now.as_monotonic_ms(),
             leading_term: leading_term(&node),
             quorum_ack_age_ms: consensus.quorum_ack_age_ms(),
         };
@@ -62,7 +63,7 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                 // The gate returns `Restart` only on a leader.
                 let Some(term) = observation.leading_term else { continue };
                 tracing::info!(term, "this node became the leader: resetting all session timeouts");
-                node.inner.applier.expiry.lock().restart_all(now_ms, term);
+                node.inner.applier.expiry.lock().restart_all(now, term);
                 node.inner.applier.counters.restarts.fetch_add(1, Ordering::Relaxed);
             }
             Decision::Resume(paused_ms) => {
@@ -70,23 +71,23 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                     paused_ms,
                     "this node was paused: the pause does not count toward session timeouts"
                 );
-                node.inner.applier.expiry.lock().resume(now_ms, paused_ms);
+                node.inner.applier.expiry.lock().resume(now, paused_ms);
             }
             Decision::Expire => {
                 founder::propose_bootstrap(&node);
-                expiry::expire_sessions(&node, now_ms, observation.leading_term);
-                expiry::request_liveness_checks(&node, now_ms);
+                expiry::expire_sessions(&node, now, observation.leading_term);
+                expiry::request_liveness_checks(&node, now);
 
-                if now_ms >= next_check_ms {
-                    next_check_ms = now_ms + check_interval_ms;
+                if now >= next_check {
+                    next_check = now + check_interval_ms;
                     delete_due(&node, empty_ms);
                     sync_zk_config(&node, consensus);
                 }
 
                 report_quotas(&node, &mut over_quota);
-                if now_ms >= next_suspects_ms {
-                    next_suspects_ms = now_ms + SUSPECTS_INTERVAL_MS;
-                    suspects = protection::check_suspects(&node, &suspects, now_ms);
+                if now >= next_suspects {
+                    next_suspects = now + SUSPECTS_INTERVAL_MS;
+                    suspects = protection::check_suspects(&node, &suspects, now);
                 }
             }
         }
@@ -101,14 +102,14 @@ fn delete_due(node: &Node, container_empty_ms: u64) {
     let Some(proposer) = Proposer::new(node, Concern::Deadlines) else { return };
 
     let root = node.local();
-    let cluster_ms = node.cluster_ms();
-    let due = root.reapable(cluster_ms, container_empty_ms, REAPS_PER_TICK_MAX);
+    let now = node.cluster_time();
+    let due = root.reapable(now.as_cluster_ms(), container_empty_ms, REAPS_PER_TICK_MAX);
     let (drained, paths) = drain::split_due_drains(&root, due);
     for op in drained {
         proposer.propose_as_super(op);
     }
 
-    let unwritten_ms = cluster_ms.saturating_sub(root.cluster_ms());
+    let unwritten_ms = now.ms_since(ClusterTime::last_applied(&root));
     let needs_clock = root.next_due_ms(container_empty_ms).is_some() || root.suspect_count() > 0;
     let is_behind = needs_clock && unwritten_ms >= CLOCK_UNWRITTEN_MS_MAX;
     if !paths.is_empty() || is_behind {

@@ -43,6 +43,7 @@ use super::monitoring::checkup::ProcessInfo;
 use super::peers::Peers;
 use super::serve::PeerDispatcher;
 use super::sessions::SessionsState;
+use super::time::MonotonicTime;
 use super::watching::staleness::Staleness;
 use super::writing::batcher;
 use super::writing::forward;
@@ -242,7 +243,7 @@ impl Node {
 
         let (batcher, chunks) = mpsc::channel(LANE_CHUNKS_MAX);
         let (barrier, readers) = Barrier::new();
-        let participation = ParticipationState::new(acknowledged, clock.now_ms());
+        let participation = ParticipationState::new(acknowledged, MonotonicTime::now(&clock));
         let start_ms = clock.now_ms().saturating_sub(started_ms);
         let directory = options.storage.directory();
         let tick_ms = tick.as_millis() as u64;

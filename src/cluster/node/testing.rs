@@ -276,3 +276,9 @@ pub fn with_session() -> (Tree, SessionId) {
     let session = open(&mut tree);
     (tree, session)
 }
+
+/// Returns the time `ms` after the origin of the monotonic clock.
+#[cfg(test)]
+pub(crate) fn monotonic(ms: u64) -> super::time::MonotonicTime {
+    super::time::MonotonicTime::from_monotonic_ms(ms)
+}

@@ -24,6 +24,7 @@ use roost_core::watch::{Bounds, Change, ClockOffset, Hub, Pacer, Rate, Timing};
 use roost_net::clock::Clock;
 
 use super::channels::{ChannelTable, CloseReason};
+use super::deadlines::SessionDeadlines;
 use super::drains::Drains;
 use super::outbox::Outbox;
 use super::replay::Replay;
@@ -34,6 +35,7 @@ use crate::node::TxnResult;
 use crate::node::capacity::admission::StateLimit;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
+use crate::node::time::{ClusterTime, MonotonicTime};
 use crate::ordered_watch;
 use crate::raft::ApplySink;
 use crate::watchdog::WorkTracker;
@@ -122,7 +124,7 @@ pub(crate) struct Applier {
     /// Notified when the outbox has been rewound, after a gap in this node's transactions or a
     /// snapshot install.
     pub(crate) outbox_rewound: Notify,
-    pub(crate) expiry: Mutex<ExpiryQueue>,
+    pub(crate) expiry: Mutex<SessionDeadlines>,
     progress: ordered_watch::Sender<Progress>,
     pub(crate) counters: Counters,
     pub(crate) state_limit: Mutex<StateLimit>,
@@ -171,7 +173,7 @@ impl Applier {
             apply_ns_per_cost: AtomicU64::new(0),
             outbox_grew: Notify::new(),
             outbox_rewound: Notify::new(),
-            expiry: Mutex::new(expiry),
+            expiry: Mutex::new(SessionDeadlines::new(expiry)),
             progress: ordered_watch::channel(Progress::default()).0,
             counters: Counters::default(),
             state_limit: Mutex::new(StateLimit::NONE),
@@ -323,7 +325,7 @@ impl Applier {
         origin: NodeId,
         op: &Op,
         reply: &Reply,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         let mut expiry = self.expiry.lock();
         match (op, reply) {
@@ -339,7 +341,7 @@ impl Applier {
                 Reply::Session { session, timeout_ms },
             ) => {
                 let source = HeartbeatSource { node: origin, term: 0, zxid: tree.zxid() };
-                expiry.insert_from(source, *session, *timeout_ms, now_ms);
+                expiry.insert_from(source, *session, *timeout_ms, now);
             }
             (Op::CloseSession { session, .. }, Reply::Removed { .. }) => {
                 expiry.remove(*session);
@@ -349,7 +351,7 @@ impl Applier {
                 self.counters.expired[*why as usize].fetch_add(1, Ordering::Relaxed);
             }
             (Op::Expire { session, .. }, Reply::Held { for_ms }) => {
-                expiry.postpone(*session, now_ms.saturating_add(*for_ms));
+                expiry.postpone(*session, now + *for_ms);
             }
             _ => {}
         }
@@ -357,14 +359,14 @@ impl Applier {
 
     /// Updates the expiry queue when a system znode shows that a session is no longer suspect, that
     /// its provider is dead, or that a failed check has ended it.
-    fn update_expiry_for_records(&self, tree: &Tree, events: &[Event], now_ms: u64) {
+    fn update_expiry_for_records(&self, tree: &Tree, events: &[Event], now: MonotonicTime) {
         for event in events {
             let path = event.path.as_str();
             if event.kind == EventKind::Deleted {
                 if event.path.parent_str() == Some(SUSPECTS)
                     && let Some(session) = Suspect::session_from_path(&event.path)
                 {
-                    self.expiry.lock().end_hold(session, now_ms);
+                    self.expiry.lock().end_hold(session, now);
                 } else if event.path.parent_str() == Some(CONSUL_SESSIONS)
                     && tree.session(event.stat.ephemeral_owner).is_none()
                 {
@@ -377,7 +379,7 @@ impl Applier {
                 let owner = health_record_target(path)
                     .and_then(|instance| tree.get(instance.as_str())?.ephemeral_owner());
                 if let Some(session) = owner {
-                    self.expiry.lock().set_gone(session, now_ms);
+                    self.expiry.lock().set_gone(session, now);
                 }
             }
         }
@@ -385,28 +387,29 @@ impl Applier {
 
     /// Rebuilds the expiry queue from a snapshot. Every session gets at least its full timeout.
     fn rebuild_expiry(&self, tree: &Tree) {
-        let now_ms = self.clock.now_ms();
+        let now = MonotonicTime::now(&self.clock);
         let mut expiry = self.expiry.lock();
         expiry.clear();
 
         let source = HeartbeatSource { zxid: tree.zxid(), ..HeartbeatSource::default() };
         for (session, record) in tree.sessions() {
-            expiry.insert_from(source, session, record.timeout_ms(), now_ms);
+            expiry.insert_from(source, session, record.timeout_ms(), now);
         }
 
         // A session that removal protection holds stays until the hold ends.
         for (_, session) in tree.suspects_after("") {
             let until_ms = tree.suspect(session).map(|suspect| suspect.hold_until_cluster_ms);
-            let hold_ms = until_ms.unwrap_or(0).saturating_sub(tree.cluster_ms());
+            let until = ClusterTime::from_cluster_ms(until_ms.unwrap_or(0));
+            let hold_ms = until.ms_since(ClusterTime::last_applied(tree));
             let timeout_ms =
                 tree.session(session).map_or(0, |record| u64::from(record.timeout_ms()));
-            expiry.postpone(session, now_ms.saturating_add(hold_ms.max(timeout_ms)));
+            expiry.postpone(session, now + hold_ms.max(timeout_ms));
         }
 
         for (path, _) in tree.gone() {
             if let Some(session) = tree.get(path.as_str()).and_then(|znode| znode.ephemeral_owner())
             {
-                expiry.set_gone(session, now_ms);
+                expiry.set_gone(session, now);
             }
         }
     }
@@ -449,7 +452,7 @@ impl ApplySink for Applier {
         self.counters.log_bytes.fetch_add(bytes, Ordering::Relaxed);
         self.state_limit.lock().record_applied(&self.root.load(), tree, &txns);
 
-        let now_ms = self.clock.now_ms();
+        let now = MonotonicTime::now(&self.clock);
         // An entry without transactions carries no timestamp.
         let has_time = !txns.is_empty();
 
@@ -483,19 +486,13 @@ impl ApplySink for Applier {
                             if is_own && is_expiry {
                                 self.counters.expired_as_leader.fetch_add(1, Ordering::Relaxed);
                             }
-                            self.update_expiry_for_session(
-                                tree,
-                                txn.origin.node,
-                                op,
-                                reply,
-                                now_ms,
-                            );
+                            self.update_expiry_for_session(tree, txn.origin.node, op, reply, now);
                             session_changes.push((op.clone(), reply.clone()));
                         }
                     }
 
                     if !applied.events.is_empty() {
-                        self.update_expiry_for_records(tree, &applied.events, now_ms);
+                        self.update_expiry_for_records(tree, &applied.events, now);
                         changes.push((applied.zxid, applied.events, urgency));
                     }
 
@@ -521,6 +518,7 @@ impl ApplySink for Applier {
         // Publish, notify and respond under one lock and in this order, so that a client with a
         // response can read its write and has received all earlier notifications.
         self.with_subscribers(|subscribers| {
+            let now_ms = now.as_monotonic_ms();
             if has_time {
                 subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }

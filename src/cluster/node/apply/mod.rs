@@ -4,6 +4,7 @@
 //! | file | task |
 //! |---|---|
 //! | `applier` | publishes the new state, and drives all other effects of an entry |
+//! | `deadlines` | when each session times out |
 //! | `outbox` | holds each transaction until this node has applied it |
 //! | `flows`, `write_window` | make the clients that write the most wait for the others |
 //! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
@@ -15,6 +16,7 @@
 
 pub(super) mod applier;
 pub(super) mod channels;
+mod deadlines;
 pub(super) mod drains;
 pub(super) mod flows;
 pub(super) mod outbox;

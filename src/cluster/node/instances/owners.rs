@@ -110,8 +110,9 @@ impl NodeInstances<'_> {
 
     /// Returns those of `paths` that a live connection of this node has registered.
     pub(crate) fn locally_owned(self, paths: Vec<ZnodePath>) -> Vec<ZnodePath> {
-        let now_ms = self.node.now_micros() / 1_000;
-        let steady_ms = self.node.inner.sessions.reports.steady_ms(now_ms);
+        let now = self.node.monotonic_time();
+        let steady_ms = self.node.inner.sessions.reports.steady_ms(now);
+        let now_ms = now.as_monotonic_ms();
         let owners = &self.node.inner.instances.owners;
         paths
             .into_iter()

@@ -50,7 +50,8 @@ impl NodeCluster<'_> {
         // the age of the last heartbeat.
         let mut age_ms = self.node.consensus().leader_age_ms().unwrap_or(u64::MAX);
         if leader != self.node.id() {
-            age_ms = age_ms.max(self.node.inner.cluster.round_trips.age_ms(self.node.now_ms()));
+            age_ms =
+                age_ms.max(self.node.inner.cluster.round_trips.age_ms(self.node.monotonic_time()));
         }
 
         // Right after a leader change, the last heartbeat and the last round trip may be old.

@@ -29,6 +29,7 @@ use roost_core::types::{
 use super::members::PEER_REQUEST_TIMEOUT;
 use super::own::new_member_error;
 use crate::node::apply::outbox::Waiter;
+use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::leading_term;
 use crate::node::{Node, NodeCluster};
 use crate::peer::{CallKind, Peer, PeerError};
@@ -64,17 +65,17 @@ pub(crate) struct MemberVersions {
 /// after that.
 pub(crate) async fn run(node: Node, interval: Duration) {
     let mut last_term = None;
-    let mut next_poll_ms = 0;
+    let mut next_poll = MonotonicTime::ZERO;
     loop {
         tokio::time::sleep(interval).await;
 
-        let now_ms = node.now_ms();
+        let now = node.monotonic_time();
         let term = leading_term(&node);
-        if term == last_term && now_ms < next_poll_ms {
+        if term == last_term && now < next_poll {
             continue;
         }
 
-        (last_term, next_poll_ms) = (term, now_ms + POLL_INTERVAL_MS);
+        (last_term, next_poll) = (term, now + POLL_INTERVAL_MS);
         match term {
             Some(term) => poll_members(&node, term).await,
             None => node.inner.cluster.programs.known.lock().clear(),

@@ -4,7 +4,6 @@
 //! heartbeats travel on connections that this node opens, so it checks those itself.
 
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use roost_core::types::{BrokenLink, NodeId};
 
 use super::members::PEER_REQUEST_TIMEOUT;
+use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
 
@@ -24,29 +24,29 @@ const PING_INTERVAL_MAX: Duration = Duration::from_millis(200);
 /// Tracks whether this node's requests get through to the leader.
 #[derive(Default)]
 pub(crate) struct RoundTrips {
-    /// When a leader last responded to a ping, in milliseconds.
-    completed_ms: AtomicU64,
+    /// When a leader last responded to a ping.
+    completed_at: AtomicMonotonicTime,
     /// Since when this node has been trying to open the stream for its writes, if it is.
-    connecting_since_ms: Mutex<Option<u64>>,
+    connecting_since: Mutex<Option<MonotonicTime>>,
 }
 
 impl RoundTrips {
     /// Returns how long it has been since this node's requests were known to reach a leader.
-    pub(super) fn age_ms(&self, now_ms: u64) -> u64 {
-        let completed_ms = self.completed_ms.load(Relaxed);
-        let since_ms =
-            self.connecting_since_ms.lock().map_or(completed_ms, |ms| ms.min(completed_ms));
-        now_ms.saturating_sub(since_ms)
+    pub(super) fn age_ms(&self, now: MonotonicTime) -> u64 {
+        let completed_at = self.completed_at.load();
+        let since =
+            self.connecting_since.lock().map_or(completed_at, |since| since.min(completed_at));
+        now.ms_since(since)
     }
 
     /// Records an attempt to open the stream for writes.
-    pub(crate) fn record_connecting(&self, now_ms: u64) {
-        self.connecting_since_ms.lock().get_or_insert(now_ms);
+    pub(crate) fn record_connecting(&self, now: MonotonicTime) {
+        self.connecting_since.lock().get_or_insert(now);
     }
 
     /// Records that the stream for writes is open.
     pub(crate) fn record_connected(&self) {
-        *self.connecting_since_ms.lock() = None;
+        *self.connecting_since.lock() = None;
     }
 }
 
@@ -109,7 +109,7 @@ async fn ping(node: &Node, leader: NodeId) {
 
         // An older version does not know the call, but its rejection completes the round trip too.
         if response.err().is_none_or(|err| err.is_unknown_kind()) {
-            node.inner.cluster.round_trips.completed_ms.store(node.now_ms(), Relaxed);
+            node.inner.cluster.round_trips.completed_at.advance_to(node.monotonic_time());
         } else {
             peers.router.check_links();
         }

@@ -16,6 +16,7 @@ use super::identity::{Identity, Relation, Start, Starts};
 use super::members::{CLUSTER_ID_SUFFIX, PEER_REQUEST_TIMEOUT};
 use crate::node::Node;
 use crate::node::peers::Peers;
+use crate::node::time::MonotonicTime;
 use crate::peer::{self, CallKind, Hello, PeerError, Secret};
 use crate::raft;
 use crate::storage::{LogRecord, WalHandle, Write};
@@ -30,17 +31,17 @@ const SURVIVOR_TIMEOUT_MS: u64 = 3_000;
 /// Such calls mean that this node has lost its disk while they still have the data. Creating a
 /// cluster here would start a second, empty registry next to theirs.
 #[derive(Default)]
-struct Survivors(Mutex<BTreeMap<NodeId, (ClusterId, u64)>>);
+struct Survivors(Mutex<BTreeMap<NodeId, (ClusterId, MonotonicTime)>>);
 
 impl Survivors {
-    fn record(&self, from: NodeId, cluster: ClusterId, now_ms: u64) {
-        self.0.lock().insert(from, (cluster, now_ms));
+    fn record(&self, from: NodeId, cluster: ClusterId, now: MonotonicTime) {
+        self.0.lock().insert(from, (cluster, now));
     }
 
     /// Returns a warning for the operator of the empty `node`, if any member has called recently.
-    fn warning(&self, node: NodeId, now_ms: u64) -> Option<String> {
+    fn warning(&self, node: NodeId, now: MonotonicTime) -> Option<String> {
         let mut known = self.0.lock();
-        known.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) <= SURVIVOR_TIMEOUT_MS);
+        known.retain(|_, (_, called_at)| now.ms_since(*called_at) <= SURVIVOR_TIMEOUT_MS);
         let cluster = known.values().next()?.0;
 
         let nodes: Vec<String> = known.keys().map(ToString::to_string).collect();
@@ -69,8 +70,8 @@ pub(crate) struct Membership {
     peer_identity: peer::NodeIdentity,
     wal: WalHandle,
     clock: Clock,
-    /// When the known leader last changed, in milliseconds on `clock`.
-    changed_at_ms: Mutex<u64>,
+    /// When the known leader last changed.
+    changed_at: Mutex<MonotonicTime>,
     survivors: Survivors,
 }
 
@@ -86,7 +87,7 @@ impl Membership {
             store_lock: Default::default(),
             peer_identity,
             wal,
-            changed_at_ms: Mutex::new(clock.now_ms()),
+            changed_at: Mutex::new(MonotonicTime::now(&clock)),
             clock,
             survivors: Default::default(),
         })
@@ -104,8 +105,8 @@ impl Membership {
     /// it has lost its disk.
     pub(crate) fn record_member_call(&self, caller: &Hello) {
         if caller.cluster != 0 && self.cluster_id().is_none() {
-            let now_ms = self.clock.now_ms();
-            self.survivors.record(caller.from, caller.cluster, now_ms);
+            let now = MonotonicTime::now(&self.clock);
+            self.survivors.record(caller.from, caller.cluster, now);
         }
     }
 
@@ -113,7 +114,7 @@ impl Membership {
     /// old one are still running.
     pub(super) fn survivors_warning(&self) -> Option<String> {
         let node = self.identity.lock().node;
-        self.survivors.warning(node, self.clock.now_ms())
+        self.survivors.warning(node, MonotonicTime::now(&self.clock))
     }
 
     /// Returns whether Curator consumers see the providers in roost's native layout when no policy
@@ -150,7 +151,7 @@ impl Membership {
 
             // A failed election does not count as a leader change.
             if leader.is_some() || previous_leader.is_some() {
-                *self.changed_at_ms.lock() = clock.now_ms();
+                *self.changed_at.lock() = MonotonicTime::now(clock);
             }
             previous_leader = leader;
         }
@@ -159,7 +160,7 @@ impl Membership {
     /// Returns how long the known leader, or the absence of one, has been unchanged, in
     /// milliseconds.
     pub(crate) fn unchanged_ms(&self) -> u64 {
-        self.clock.now_ms().saturating_sub(*self.changed_at_ms.lock())
+        MonotonicTime::now(&self.clock).ms_since(*self.changed_at.lock())
     }
 
     /// Durably records that this node belongs to `cluster_id`. Fails if it already belongs to
@@ -324,6 +325,7 @@ pub(super) fn new_member_error(member: &Member, err: &PeerError) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::testing::monotonic;
 
     #[tokio::test]
     async fn a_node_that_is_stopping_does_not_complain_about_its_disk() {
@@ -336,11 +338,15 @@ mod tests {
     #[test]
     fn survivor_is_reported_while_it_keeps_calling() {
         let survivors = Survivors::default();
-        assert_eq!(survivors.warning(1, 0), None);
+        assert_eq!(survivors.warning(1, monotonic(0)), None);
 
-        survivors.record(3, 7, 1_000);
-        let warning = survivors.warning(1, 2_000).unwrap();
+        survivors.record(3, 7, monotonic(1_000));
+        let warning = survivors.warning(1, monotonic(2_000)).unwrap();
         assert!(warning.contains("node 3 still has the data of its former cluster"), "{warning}");
-        assert_eq!(survivors.warning(1, 1_001 + SURVIVOR_TIMEOUT_MS), None, "it was stopped");
+        assert_eq!(
+            survivors.warning(1, monotonic(1_001) + SURVIVOR_TIMEOUT_MS),
+            None,
+            "it was stopped"
+        );
     }
 }

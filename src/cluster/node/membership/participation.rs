@@ -39,6 +39,7 @@ use super::claim::{
 };
 use super::newer_members::{self, MemberList};
 use crate::blocking;
+use crate::node::time::MonotonicTime;
 use crate::node::{Node, NodeCluster};
 use crate::ordered_watch;
 use crate::peer::{CallKind, Peer, PeerError};
@@ -68,27 +69,27 @@ pub(crate) struct ParticipationState {
     pub(in crate::node) acknowledged: Acknowledged,
     /// Whether this node participates but failed to reach a quorum in the last round.
     is_cut_off: AtomicBool,
-    /// When the process started, in milliseconds.
-    started_ms: u64,
+    /// When the process started.
+    started_at: MonotonicTime,
     /// Whether the reason why this process is waiting has been logged.
     has_logged_wait: AtomicBool,
 }
 
 impl ParticipationState {
-    pub(crate) fn new(acknowledged: Acknowledged, started_ms: u64) -> ParticipationState {
+    pub(crate) fn new(acknowledged: Acknowledged, started_at: MonotonicTime) -> ParticipationState {
         ParticipationState {
             current: ordered_watch::channel(Participation::Unknown).0,
             acknowledged,
             is_cut_off: AtomicBool::new(false),
-            started_ms,
+            started_at,
             has_logged_wait: AtomicBool::new(false),
         }
     }
 
     /// Returns whether this process has run for long enough that the original process, if it still
     /// existed, would have responded.
-    fn may_have_moved(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.started_ms) >= MOVE_DELAY_MS
+    fn may_have_moved(&self, now: MonotonicTime) -> bool {
+        now.ms_since(self.started_at) >= MOVE_DELAY_MS
     }
 
     fn log_waiting_once(&self, node: NodeId) {
@@ -277,7 +278,7 @@ async fn send_claims(node: &Node, step: ClaimStep) -> (Participation, u64) {
         ClaimStep::Acts => agreed.all >= voters / 2,
         _ => {
             agreed.at_address >= voters / 2
-                || participation.may_have_moved(node.now_ms()) && agreed.allows_move(others)
+                || participation.may_have_moved(node.monotonic_time()) && agreed.allows_move(others)
         }
     };
     let mut legacy_objection = None;

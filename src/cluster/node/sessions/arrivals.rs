@@ -1,7 +1,6 @@
 //! Admission control for new sessions and connections, which keeps a reconnect storm from
 //! overloading the node.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::net::TcpListener;
@@ -58,7 +57,7 @@ impl NodeSessions<'_> {
         // Connections are accepted a few at a time, which spaces out their requests. Each session
         // would get a log entry of its own, at several times the cost of the session itself.
         if self.is_in_storm() {
-            let wait_ms = STORM_BATCH_MS - self.node.now_ms() % STORM_BATCH_MS;
+            let wait_ms = self.node.monotonic_time().ms_until_next_multiple(STORM_BATCH_MS);
             sleep(Duration::from_millis(wait_ms)).await;
         }
 
@@ -98,14 +97,14 @@ impl NodeSessions<'_> {
         let state = &self.node.inner.sessions;
         state.stalls.record_overload(behind_ms);
         if behind_ms >= STORM_MS {
-            state.storm_until_ms.fetch_max(self.node.now_ms() + STORM_MS, Relaxed);
+            state.storm_until.advance_to(self.node.monotonic_time() + STORM_MS);
         }
     }
 
     /// Returns whether clients are connecting faster than this node can serve them. Saving CPU time
     /// then matters more than the latency of a single request.
     pub(super) fn is_in_storm(self) -> bool {
-        self.node.now_ms() < self.node.inner.sessions.storm_until_ms.load(Relaxed)
+        self.node.monotonic_time() < self.node.inner.sessions.storm_until.load()
     }
 
     pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {

@@ -8,6 +8,7 @@
 use roost_core::types::SessionId;
 
 use super::MANY_SESSIONS;
+use crate::node::time::MonotonicTime;
 use crate::node::{Node, NodeSessions};
 
 /// A connection may send for this fraction of the timeout after its last confirmed heartbeat. The
@@ -28,7 +29,7 @@ pub(super) struct ConfirmedReport {
 struct Heartbeat {
     /// The number of the report that carries it.
     report: u64,
-    received_ms: u64,
+    received_at: MonotonicTime,
 }
 
 /// The heartbeats of a session that is tied to a connection.
@@ -37,7 +38,7 @@ pub struct ConnectionHeartbeats {
     session: SessionId,
     timeout_ms: u64,
     /// When the latest heartbeat that the leader has confirmed was received.
-    confirmed_ms: u64,
+    confirmed_at: MonotonicTime,
     /// The first and the last heartbeat since then, if there has been one.
     unconfirmed: Option<(Heartbeat, Heartbeat)>,
 }
@@ -55,7 +56,7 @@ impl NodeSessions<'_> {
             node: self.node.clone(),
             session,
             timeout_ms: timeout_ms.into(),
-            confirmed_ms: requested_us / 1_000,
+            confirmed_at: MonotonicTime::from_monotonic_ms(requested_us / 1_000),
             unconfirmed: None,
         }
     }
@@ -64,19 +65,19 @@ impl NodeSessions<'_> {
 impl ConnectionHeartbeats {
     /// Records a heartbeat. It is reported to the leader within half a tick.
     pub fn touch(&mut self) {
-        let received_ms = self.node.now_ms();
-        self.update(received_ms);
+        let received_at = self.node.monotonic_time();
+        self.update(received_at);
 
-        let report = self.node.inner.sessions.reports.touch(self.session, 0);
-        let last = Heartbeat { report, received_ms };
+        let report = self.node.inner.sessions.reports.touch(self.session, MonotonicTime::ZERO);
+        let last = Heartbeat { report, received_at };
         self.unconfirmed = Some((self.unconfirmed.map_or(last, |(first, _)| first), last));
     }
 
     /// Returns whether the connection may send anything to its client now.
     pub fn may_send(&mut self) -> bool {
-        let now_ms = self.node.now_ms();
-        self.update(now_ms);
-        self.unconfirmed.is_none() || now_ms <= self.confirmed_ms + self.trusted_ms()
+        let now = self.node.monotonic_time();
+        self.update(now);
+        self.unconfirmed.is_none() || now <= self.confirmed_at + self.trusted_ms()
     }
 
     /// Waits until [`may_send`](Self::may_send) is worth calling again. This method is cancel safe.
@@ -101,10 +102,10 @@ impl ConnectionHeartbeats {
     }
 
     /// Takes note of the reports that have been confirmed.
-    fn update(&mut self, now_ms: u64) {
+    fn update(&mut self, now: MonotonicTime) {
         // All connections share the lock below, so avoid it for as long as there is time.
         let Some((first, last)) = self.unconfirmed else { return };
-        if now_ms < self.confirmed_ms + self.trusted_ms() / 2 {
+        if now < self.confirmed_at + self.trusted_ms() / 2 {
             return;
         }
 
@@ -113,10 +114,10 @@ impl ConnectionHeartbeats {
             let repeat = |heartbeat| Heartbeat { report: confirmed.number + 1, ..heartbeat };
             self.unconfirmed = Some((repeat(first), repeat(last)));
         } else if last.report <= confirmed.number {
-            self.confirmed_ms = last.received_ms;
+            self.confirmed_at = last.received_at;
             self.unconfirmed = None;
         } else if first.report <= confirmed.number {
-            self.confirmed_ms = first.received_ms;
+            self.confirmed_at = first.received_at;
             self.unconfirmed = Some((last, last));
         }
     }

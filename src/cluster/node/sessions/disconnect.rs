@@ -15,8 +15,8 @@ impl NodeSessions<'_> {
     /// Records that a connection from `host` has closed, with the `session` that it carried, if
     /// any. The leader then probes the providers on that host.
     pub fn on_connection_closed(self, host: IpAddr, session: SessionId) {
-        let now_ms = self.node.now_ms();
-        self.node.inner.sessions.reports.record_closed_connection(host, session, now_ms);
+        let now = self.node.monotonic_time();
+        self.node.inner.sessions.reports.record_closed_connection(host, session, now);
     }
 
     /// Records that the client itself closed its connection. ZooKeeper has no equivalent of this.
@@ -42,8 +42,8 @@ impl NodeSessions<'_> {
             return;
         }
 
-        let now_ms = self.node.inner.applier.clock.now_ms();
-        let steady_ms = self.node.inner.sessions.reports.steady_ms(now_ms);
+        let now = self.node.monotonic_time();
+        let steady_ms = self.node.inner.sessions.reports.steady_ms(now);
         if steady_ms < u64::from(timeout_ms) {
             tracing::debug!(%session, steady_ms, "a client closed its connection, but this node was not healthy: the session keeps its full timeout");
             return;
@@ -60,7 +60,7 @@ impl NodeSessions<'_> {
         if grace_ms.is_some() || is_provider {
             let grace_ms = grace_ms.unwrap_or(timeout_ms);
             let lost = (session, owner.unwrap_or(NO_OWNER), grace_ms);
-            self.node.inner.sessions.reports.record_disconnect(lost, now_ms);
+            self.node.inner.sessions.reports.record_disconnect(lost, now);
         }
     }
 }

@@ -11,6 +11,7 @@ use roost_core::types::{Error, Feature, Op, SessionId, Silence};
 use super::protection;
 use crate::node::instances::health::has_probe_policy;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
+use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
@@ -28,15 +29,15 @@ const LATE_SCAN_TICKS: usize = 5;
 const LATE_SCAN_SESSIONS_MIN: usize = 1_000;
 
 /// Proposes to expire the sessions that have timed out, as the leader of `leading_term`.
-pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64>) {
+pub(crate) fn expire_sessions(node: &Node, now: MonotonicTime, leading_term: Option<u64>) {
     let Some(term) = leading_term else { return };
-    let expired = node.inner.applier.expiry.lock().expired(now_ms, CLOSES_PER_TICK_MAX);
+    let expired = node.inner.applier.expiry.lock().expired(now, CLOSES_PER_TICK_MAX);
     if expired.is_empty() {
         return;
     }
 
     let root = node.local();
-    let cluster_ms = node.cluster_ms();
+    let cluster_time = node.cluster_time();
     let mut expiring = Vec::new();
     let mut proposers = Vec::new();
     for session in expired {
@@ -48,26 +49,26 @@ pub(crate) fn expire_sessions(node: &Node, now_ms: u64, leading_term: Option<u64
         };
 
         if may_hold_etcd_lock(&root, session)
-            && node.inner.applier.expiry.lock().extend_once(session, ETCD_LOCK_GRACE_MS, now_ms)
+            && node.inner.applier.expiry.lock().extend_once(session, ETCD_LOCK_GRACE_MS, now)
         {
             continue;
         }
 
         if needs_probe(node, &root, session) {
             node.inner.instances.liveness_checks.request([LivenessCheck::Session(session)]);
-            node.inner.applier.expiry.lock().postpone(session, now_ms + PROBE_WAIT_MS);
+            node.inner.applier.expiry.lock().postpone(session, now + PROBE_WAIT_MS);
             continue;
         }
 
         let silence = classify_silence(node, &root, session);
-        let fate = root.fate(session, silence, cluster_ms);
+        let fate = root.fate(session, silence, cluster_time.as_cluster_ms());
         let mut expiry = node.inner.applier.expiry.lock();
         match fate {
             ExpiryDecision::Lives => {
-                expiry.touch(session, record.timeout_ms(), now_ms);
+                expiry.touch(session, record.timeout_ms(), now);
             }
             ExpiryDecision::Stays(for_ms) => {
-                expiry.postpone(session, now_ms + for_ms);
+                expiry.postpone(session, now + for_ms);
             }
             fate => {
                 expiring.push((session, record.owner(), silence, fate));
@@ -124,13 +125,13 @@ pub(super) fn classify_silence(node: &Node, tree: &Tree, session: SessionId) -> 
 
 /// Requests probes of the providers whose heartbeats are late, and the revival of dead providers
 /// that have sent one.
-pub(crate) fn request_liveness_checks(node: &Node, now_ms: u64) {
+pub(crate) fn request_liveness_checks(node: &Node, now: MonotonicTime) {
     let checks = &node.inner.instances.liveness_checks;
     let (late, returned) = {
         let mut expiry = node.inner.applier.expiry.lock();
         let scan_count = (expiry.count() / LATE_SCAN_TICKS).max(LATE_SCAN_SESSIONS_MIN);
         let has_providers = checks.has_providers.load(Relaxed);
-        let late = if has_providers { expiry.scan_late(now_ms, scan_count) } else { Vec::new() };
+        let late = if has_providers { expiry.scan_late(now, scan_count) } else { Vec::new() };
         (late, expiry.take_returned())
     };
 
@@ -163,11 +164,7 @@ impl NodeSessions<'_> {
 /// Returns the remaining lifetime of `session`, or `None` if this node is not the leader.
 pub(crate) fn local_remaining_ms(node: &Node, session: SessionId) -> Option<u64> {
     let applier = &node.inner.applier;
-    applier
-        .expiry
-        .lock()
-        .remaining_ms(session, applier.clock.now_ms())
-        .filter(|_| node.is_leading())
+    applier.expiry.lock().remaining_ms(session, node.monotonic_time()).filter(|_| node.is_leading())
 }
 
 #[cfg(test)]

@@ -35,8 +35,9 @@ use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxi
 
 use super::confirmation::ConfirmedReport;
 use super::{overdue, stalls};
+use crate::node::Node;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
-use crate::node::{Inner, Node};
+use crate::node::time::MonotonicTime;
 use crate::ordered_watch;
 use crate::peer::CallKind;
 use crate::watchdog::Stage;
@@ -61,7 +62,7 @@ struct PendingHeartbeats {
     previous_report: u64,
     touched: BTreeSet<SessionId>,
     /// When the touches must be reported at the latest, or `None` if there are none.
-    due_ms: Option<u64>,
+    due: Option<MonotonicTime>,
     renewals: Vec<(SessionId, oneshot::Sender<bool>)>,
 }
 
@@ -116,12 +117,12 @@ impl Default for Reports {
 }
 
 impl Reports {
-    /// Records a heartbeat for `session` that must be reported by `due_ms`. Returns the number of
+    /// Records a heartbeat for `session` that must be reported by `due`. Returns the number of
     /// the report that will carry it.
-    pub(crate) fn touch(&self, session: SessionId, due_ms: u64) -> u64 {
+    pub(crate) fn touch(&self, session: SessionId, due: MonotonicTime) -> u64 {
         let mut pending = self.pending.lock();
         pending.touched.insert(session);
-        pending.due_ms = Some(pending.due_ms.map_or(due_ms, |earlier_ms| earlier_ms.min(due_ms)));
+        pending.due = Some(pending.due.map_or(due, |earlier| earlier.min(due)));
         pending.previous_report + 1
     }
 
@@ -140,10 +141,9 @@ impl Reports {
 
     /// Takes all pending heartbeats if any of them is due or `is_urgent` is set, and otherwise
     /// none.
-    fn take(&self, now_ms: u64, is_urgent: bool) -> PendingHeartbeats {
+    fn take(&self, now: MonotonicTime, is_urgent: bool) -> PendingHeartbeats {
         let mut pending = self.pending.lock();
-        let is_due =
-            !pending.renewals.is_empty() || pending.due_ms.is_some_and(|due_ms| due_ms <= now_ms);
+        let is_due = !pending.renewals.is_empty() || pending.due.is_some_and(|due| due <= now);
         if (is_due || is_urgent) && !pending.is_empty() {
             let previous_report = pending.previous_report + 1;
             std::mem::replace(
@@ -164,26 +164,31 @@ impl Reports {
 
     /// Records that a client closed its connection. Beyond the limit this is dropped, and the
     /// session keeps its full timeout.
-    pub(crate) fn record_disconnect(&self, disconnect: Disconnect, now_ms: u64) {
+    pub(crate) fn record_disconnect(&self, disconnect: Disconnect, now: MonotonicTime) {
         let mut disconnects = self.disconnects.lock();
         if disconnects.len() < LOST_CONNECTIONS_MAX {
             disconnects.push(disconnect);
-            self.schedule_disconnect_report(now_ms);
+            self.schedule_disconnect_report(now);
         }
     }
 
     /// Records that a connection from `host` has closed. Beyond the limit this is dropped.
-    pub(crate) fn record_closed_connection(&self, host: IpAddr, session: SessionId, now_ms: u64) {
+    pub(crate) fn record_closed_connection(
+        &self,
+        host: IpAddr,
+        session: SessionId,
+        now: MonotonicTime,
+    ) {
         let mut closed = self.closed_connections.lock();
         if closed.len() < LOST_CONNECTIONS_MAX && closed.insert((host.to_canonical(), session)) {
-            self.schedule_disconnect_report(now_ms);
+            self.schedule_disconnect_report(now);
         }
     }
 
     /// Starts a report right away, unless many connections are closing. They then share the regular
     /// reports, which leaves the CPU to the clients that are reconnecting.
-    fn schedule_disconnect_report(&self, now_ms: u64) {
-        let second = now_ms / 1_000;
+    fn schedule_disconnect_report(&self, now: MonotonicTime) {
+        let second = now.as_monotonic_ms() / 1_000;
         if self.disconnect_second.swap(second, Relaxed) != second {
             self.disconnects_this_second.store(0, Relaxed);
         }
@@ -195,8 +200,8 @@ impl Reports {
     }
 
     /// Returns how long this node has been continuously healthy, in milliseconds.
-    pub(in crate::node) fn steady_ms(&self, now_ms: u64) -> u64 {
-        self.steadiness.lock().steady_ms(now_ms)
+    pub(in crate::node) fn steady_ms(&self, now: MonotonicTime) -> u64 {
+        self.steadiness.lock().steady_ms(now.as_monotonic_ms())
     }
 
     pub(crate) fn renewals_waiting(&self) -> usize {
@@ -214,7 +219,7 @@ impl Reports {
         pending.touched.extend(touched);
         // A renewal is still a heartbeat if its client has stopped waiting for the response.
         pending.touched.extend(renewals.iter().map(|(session, _)| *session));
-        pending.due_ms = Some(0);
+        pending.due = Some(MonotonicTime::ZERO);
 
         pending.renewals.extend(renewals.into_iter().filter(|(_, waiter)| !waiter.is_closed()));
         !pending.renewals.is_empty()
@@ -246,7 +251,7 @@ impl Reports {
 /// already closing, since an `Expire` in the log would break the promise that a renewal makes.
 fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<SessionId> {
     let applier = &node.inner.applier;
-    let now_ms = applier.clock.now_ms();
+    let now = node.monotonic_time();
     let root = applier.root();
     let source = HeartbeatSource { node: from, term: node.leadership().term, zxid: root.zxid() };
     let mut expiry = applier.expiry.lock();
@@ -255,7 +260,7 @@ fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<Se
     for session in sessions {
         let timeout_ms = root.session(*session).map(|record| record.timeout_ms());
         let is_alive = !expiry.is_closing(*session)
-            && timeout_ms.is_some_and(|ms| expiry.touch_from(source, *session, ms, now_ms));
+            && timeout_ms.is_some_and(|ms| expiry.touch_from(source, *session, ms, now));
         if !is_alive {
             unknown.push(*session);
         }
@@ -266,7 +271,7 @@ fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<Se
 /// Sends reports every `interval`, and immediately when an urgent one is queued. Only one report is
 /// in flight at a time, so renewals that arrive in the meantime share the next one.
 pub(crate) async fn run(node: Node, interval: Duration) {
-    let Inner { applier, consensus, .. } = &*node.inner;
+    let consensus = node.consensus();
     let reports = &node.inner.sessions.reports;
     reports.is_frequent.store(interval <= RENEWAL_DELAY_MAX, Relaxed);
 
@@ -278,7 +283,8 @@ pub(crate) async fn run(node: Node, interval: Duration) {
         let silence_ms_max = STALL_MS.max(node.cluster().lease_ms());
         let hears_leader = consensus.age_ms().is_some_and(|age_ms| age_ms <= silence_ms_max)
             && node.cluster().leaderless_ms() <= silence_ms_max;
-        reports.steadiness.lock().observe(applier.clock.now_ms(), leader.is_some() && hears_leader);
+        let is_steady = leader.is_some() && hears_leader;
+        reports.steadiness.lock().observe(node.monotonic_time().as_monotonic_ms(), is_steady);
 
         if let Some(leader) = leader {
             stalls::report(&node, leader).await;
@@ -301,7 +307,7 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
     let disconnects = std::mem::take(&mut *reports.disconnects.lock());
     let is_urgent = is_last || !disconnects.is_empty();
     let PendingHeartbeats { previous_report, touched, renewals, .. } =
-        reports.take(node.now_ms(), is_urgent);
+        reports.take(node.monotonic_time(), is_urgent);
 
     let mut sessions = touched.clone();
     sessions.extend(renewals.iter().map(|(session, _)| *session));
@@ -332,7 +338,7 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
         let root = node.local();
         let repeated = unknown.iter().filter(|session| touched.contains(session));
         for session in repeated.filter(|session| root.session(**session).is_some()) {
-            reports.touch(*session, 0);
+            reports.touch(*session, MonotonicTime::ZERO);
         }
 
         reports.confirmed.set(ConfirmedReport { number: previous_report + 1, rejected: unknown });
@@ -438,16 +444,16 @@ async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<Sess
 /// same services disconnected at the same time.
 pub(crate) fn handle_disconnects(node: &Node, disconnects: Vec<Disconnect>) {
     let applier = &node.inner.applier;
-    let now_ms = applier.clock.now_ms();
+    let now = node.monotonic_time();
     let root = applier.root();
 
     for (session, owner, grace_ms) in disconnects {
         let owner = Some(owner).filter(|owner| *owner != NO_OWNER);
         let is_same_owner = root.session(session).is_some_and(|record| record.owner() == owner);
-        if is_same_owner && applier.expiry.lock().start_grace_period(session, grace_ms, now_ms) {
-            let recent = applier.expiry.lock().recently_disconnected(now_ms);
+        if is_same_owner && applier.expiry.lock().start_grace_period(session, grace_ms, now) {
+            let recent = applier.expiry.lock().recently_disconnected(now);
             let neighbours = neighbours(&root, session, &recent);
-            applier.expiry.lock().disconnect(session, neighbours, now_ms, root.zxid());
+            applier.expiry.lock().disconnect(session, neighbours, now, root.zxid());
             tracing::debug!(%session, grace_ms, "the client closed its connection: its session will expire unless it reconnects");
         }
     }
@@ -518,6 +524,7 @@ mod tests {
     use futures::FutureExt;
 
     use super::*;
+    use crate::node::testing::monotonic;
 
     #[test]
     fn an_undelivered_renewal_counts_although_its_client_has_timed_out() {
@@ -525,7 +532,7 @@ mod tests {
         let (waiter, _) = oneshot::channel();
         reports.requeue(BTreeSet::new(), vec![(SessionId(1), waiter)]);
 
-        assert_eq!(reports.take(0, false).touched, BTreeSet::from([SessionId(1)]));
+        assert_eq!(reports.take(monotonic(0), false).touched, BTreeSet::from([SessionId(1)]));
     }
 
     #[test]
@@ -537,7 +544,7 @@ mod tests {
             assert!(reports.renew(SessionId(1), is_urgent).now_or_never().is_none());
 
             assert_eq!(reports.urgent.notified().now_or_never().is_some(), starts_report);
-            assert_eq!(reports.take(0, false).renewals.len(), 1);
+            assert_eq!(reports.take(monotonic(0), false).renewals.len(), 1);
         }
     }
 
@@ -545,7 +552,11 @@ mod tests {
     fn a_mass_disconnect_shares_the_regular_reports() {
         let reports = Reports { is_frequent: true.into(), ..Reports::default() };
         let starts_report = |session, now_ms| {
-            reports.record_closed_connection([10, 0, 0, 1].into(), SessionId(session), now_ms);
+            reports.record_closed_connection(
+                [10, 0, 0, 1].into(),
+                SessionId(session),
+                monotonic(now_ms),
+            );
             reports.urgent.notified().now_or_never().is_some()
         };
 
@@ -558,17 +569,17 @@ mod tests {
     #[test]
     fn heartbeats_are_reported_together_when_the_first_is_due() {
         let reports = Reports::default();
-        let taken = |now_ms, is_urgent| reports.take(now_ms, is_urgent).touched.len();
+        let taken = |now_ms, is_urgent| reports.take(monotonic(now_ms), is_urgent).touched.len();
 
-        reports.touch(SessionId(1), 1_000);
-        reports.touch(SessionId(2), 2_000);
+        reports.touch(SessionId(1), monotonic(1_000));
+        reports.touch(SessionId(2), monotonic(2_000));
         assert_eq!((taken(999, false), taken(1_000, false), taken(2_000, false)), (0, 2, 0));
 
-        reports.touch(SessionId(1), 5_000);
-        reports.touch(SessionId(2), 0);
+        reports.touch(SessionId(1), monotonic(5_000));
+        reports.touch(SessionId(2), monotonic(0));
         assert_eq!(taken(3_000, false), 2);
 
-        reports.touch(SessionId(1), 5_000);
+        reports.touch(SessionId(1), monotonic(5_000));
         assert_eq!(taken(3_000, true), 1);
 
         // Heartbeats that could not be delivered are due again immediately.

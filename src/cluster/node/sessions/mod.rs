@@ -24,7 +24,6 @@ pub(crate) mod shares;
 pub(crate) mod stalls;
 pub(crate) mod work_queue;
 
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use roost_core::identity::superuser;
@@ -33,6 +32,7 @@ use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
 use roost_net::overload::{Gate, ReadQueue};
 
+use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
 use crate::node::{Consistency, NodeCluster, NodeSessions, REQUEST_TIMEOUT};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
@@ -51,8 +51,8 @@ pub(super) struct SessionsState {
     request_gate: Gate,
     read_queue: ReadQueue,
     work_queue: work_queue::WorkQueue,
-    /// Until when the node counts as being in a reconnect storm, in ms.
-    storm_until_ms: AtomicU64,
+    /// Until when the node counts as being in a reconnect storm.
+    storm_until: AtomicMonotonicTime,
     shares: shares::ClientShares,
 }
 
@@ -64,7 +64,7 @@ impl SessionsState {
             request_gate: new_gate(),
             read_queue: ReadQueue::default(),
             work_queue: work_queue::WorkQueue::new(clock.clone()),
-            storm_until_ms: AtomicU64::new(0),
+            storm_until: AtomicMonotonicTime::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
             overdue: overdue::OverdueState::default(),
@@ -94,7 +94,7 @@ impl NodeSessions<'_> {
 
     /// Records a heartbeat for `session`. It is reported to the leader within half a tick.
     pub fn touch(self, session: SessionId) {
-        self.node.inner.sessions.reports.touch(session, 0);
+        self.node.inner.sessions.reports.touch(session, MonotonicTime::ZERO);
     }
 
     /// Like [`Self::touch`], for clients that send several heartbeats per timeout. The heartbeat is
@@ -103,8 +103,8 @@ impl NodeSessions<'_> {
     pub fn touch_soon(self, session: SessionId, authority: &[AclId]) {
         self.node.access().record_client(session, authority);
         let timeout_ms = self.node.local().session(session).map_or(0, |record| record.timeout_ms());
-        let due_ms = self.node.inner.applier.clock.now_ms() + u64::from(timeout_ms / 16).min(1_000);
-        self.node.inner.sessions.reports.touch(session, due_ms);
+        let due = self.node.monotonic_time() + u64::from(timeout_ms / 16).min(1_000);
+        self.node.inner.sessions.reports.touch(session, due);
     }
 
     /// Reports all pending heartbeats immediately. Call this before the node stops, because its

@@ -167,9 +167,9 @@ pub(crate) fn serve(node: &Node, call: OverdueCall) -> Option<OverdueResponse> {
 fn hand_over(node: &Node, term: u64) -> Option<SessionList> {
     let zxid = node.local().zxid();
     let expiry = node.inner.applier.expiry.lock();
-    let (valid_in, valid_until_ms) = expiry.last_valid()?;
+    let (valid_in, valid_until) = expiry.last_valid()?;
 
-    let is_recent = node.now_ms().saturating_sub(valid_until_ms) <= node.cluster().lease_ms();
+    let is_recent = node.monotonic_time().ms_since(valid_until) <= node.cluster().lease_ms();
     (valid_in == term && is_recent).then(|| {
         let remaining_ms = expiry.remaining_times(HANDED_OVER_SESSIONS_MAX).into_iter().collect();
         SessionList { zxid, membership: None, remaining_ms }
@@ -181,15 +181,15 @@ impl NodeSessions<'_> {
     /// handed over the leadership. Call this before the node stops.
     pub async fn hand_over_deadlines(self) {
         let node = self.node;
-        let Some((term, valid_until_ms)) = node.inner.applier.expiry.lock().last_valid() else {
+        let Some((term, valid_until)) = node.inner.applier.expiry.lock().last_valid() else {
             return;
         };
 
         // The successor's first message collects the deadlines, and its second one publishes a
         // list.
         let is_done = || node.inner.sessions.overdue.stored.lock().published_in > term;
-        let deadline_ms = valid_until_ms + node.cluster().lease_ms();
-        while !node.is_leading() && !is_done() && node.now_ms() < deadline_ms {
+        let deadline = valid_until + node.cluster().lease_ms();
+        while !node.is_leading() && !is_done() && node.monotonic_time() < deadline {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }

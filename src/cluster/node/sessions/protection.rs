@@ -10,6 +10,7 @@ use roost_core::tree::{ExpiryDecision, Tree};
 use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
 
 use super::expiry::classify_silence;
+use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::{Concern, Proposer, leading_term};
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
@@ -51,7 +52,7 @@ pub(crate) fn local_still_silent(node: &Node, sessions: &[SessionId]) -> Option<
 ///
 /// Removes the record of a session whose heartbeats have resumed, and makes a session due for
 /// expiry once the removal limit allows it. Returns the value of `after` for the next call.
-pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
+pub(crate) fn check_suspects(node: &Node, after: &str, now: MonotonicTime) -> String {
     let root = node.local();
     if root.suspect_count() == 0 {
         return String::new();
@@ -73,7 +74,7 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
         _ => String::new(),
     };
 
-    let cluster_ms = node.cluster_ms();
+    let cluster_time = node.cluster_time();
     for (path, session) in batch {
         if root.session(session).is_none() {
             remove_suspect_record(node, &root, path);
@@ -91,8 +92,9 @@ pub(crate) fn check_suspects(node: &Node, after: &str, now_ms: u64) -> String {
         }
 
         let silence = classify_silence(node, &root, session);
-        if !matches!(root.fate(session, silence, cluster_ms), ExpiryDecision::Held { .. }) {
-            node.inner.applier.expiry.lock().make_due(session, now_ms);
+        let fate = root.fate(session, silence, cluster_time.as_cluster_ms());
+        if !matches!(fate, ExpiryDecision::Held { .. }) {
+            node.inner.applier.expiry.lock().make_due(session, now);
         }
     }
     cursor

@@ -57,10 +57,10 @@ pub(super) async fn report(node: &Node, leader: NodeId) {
 
 /// Handles a report, on the leader, that a node kept its clients waiting for `ms`.
 pub(crate) fn handle_overload(node: &Node, ms: u64) {
-    node.inner.applier.expiry.lock().discount(node.now_ms(), ms);
+    node.inner.applier.expiry.lock().discount(node.monotonic_time(), ms);
 }
 
 /// Handles a report, on the leader, that the process of `paused` did not run for `ms`.
 pub(crate) fn handle_pause(node: &Node, paused: NodeId, ms: u64) {
-    node.inner.applier.expiry.lock().discount_pause(paused, node.now_ms(), ms);
+    node.inner.applier.expiry.lock().discount_pause(paused, node.monotonic_time(), ms);
 }

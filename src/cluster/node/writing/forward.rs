@@ -45,7 +45,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
                 }
                 Some(leader) => {
                     let round_trips = &node.inner.cluster.round_trips;
-                    round_trips.record_connecting(node.now_ms());
+                    round_trips.record_connecting(node.monotonic_time());
                     let opening = async { peers.peer(leader)?.open_stream(CallKind::Submit).await };
                     match opening.await {
                         Ok((sender, receiver)) => {

@@ -172,8 +172,8 @@ pub(super) fn record_result(
         if let Some(session) = znode.ephemeral_owner().filter(|_| is_back) {
             // Renew the session, because reports did not while a check was critical.
             let timeout_ms = tree.session(session).map_or(0, |record| record.timeout_ms());
-            let now_ms = node.now_ms();
-            node.inner.applier.expiry.lock().touch(session, timeout_ms, now_ms);
+            let now = node.monotonic_time();
+            node.inner.applier.expiry.lock().touch(session, timeout_ms, now);
         }
         return None;
     }

@@ -50,6 +50,7 @@ use roost_net::probe::{ProbeOutcome, Probed, Prober};
 
 use super::InstancesState;
 use crate::blocking;
+use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::{Concern, Proposer, confirmed_term, is_pending};
 use crate::node::{Node, NodeInstances};
 
@@ -233,7 +234,11 @@ impl HealthChecker {
                         let Some(czxid) = czxid.filter(is_gone) else { continue };
 
                         // If the proposal is lost, the next heartbeat triggers another one.
-                        node.inner.applier.expiry.lock().set_gone(session, now_ms);
+                        node.inner
+                            .applier
+                            .expiry
+                            .lock()
+                            .set_gone(session, MonotonicTime::from_monotonic_ms(now_ms));
                         self.programs.distrust_port(path);
                         proofs.push(LivenessChange {
                             path: path.clone(),
@@ -263,7 +268,11 @@ impl HealthChecker {
 
             // Whether the client has sent a heartbeat since the probe started.
             let is_back = |session, since_ms| {
-                node.inner.applier.expiry.lock().has_heartbeat_since(session, since_ms)
+                node.inner
+                    .applier
+                    .expiry
+                    .lock()
+                    .has_heartbeat_since(session, MonotonicTime::from_monotonic_ms(since_ms))
             };
             proofs.extend(self.programs.on_result(result, now_ms, is_dead, is_back));
 

@@ -1,6 +1,7 @@
 //! Turns the leader's polls of one member into how long it has been working or failing.
 
 use super::plan::MemberCondition;
+use crate::node::time::MonotonicTime;
 
 /// A member that has failed this many times in close succession is not promoted. A new node fails
 /// once or twice by design, when it restarts under its new id.
@@ -8,8 +9,8 @@ const UNSTABLE_FAILURES: u32 = 3;
 
 #[derive(Default)]
 pub(super) struct MemberHistory {
-    /// The last condition, and when the leader first saw it, in milliseconds.
-    last: Option<(MemberCondition, u64)>,
+    /// The last condition, and when the leader first saw it.
+    last: Option<(MemberCondition, MonotonicTime)>,
     /// The mark of the process that responded last.
     start: Option<u64>,
     failures: Option<Failures>,
@@ -18,8 +19,8 @@ pub(super) struct MemberHistory {
 /// Failures that follow each other closely.
 #[derive(Clone, Copy)]
 struct Failures {
-    first_ms: u64,
-    last_ms: u64,
+    first_at: MonotonicTime,
+    last_at: MonotonicTime,
     count: u32,
 }
 
@@ -38,22 +39,24 @@ impl MemberHistory {
         &mut self,
         polled: MemberCondition,
         start: Option<u64>,
-        now_ms: u64,
+        now: MonotonicTime,
         recovery_ms: u64,
     ) -> (MemberCondition, u64) {
         let was_failing = self.last.is_some_and(|(condition, _)| is_failure(condition));
-        self.failures.take_if(|failures| !was_failing && now_ms - failures.last_ms >= recovery_ms);
+        self.failures
+            .take_if(|failures| !was_failing && now.ms_since(failures.last_at) >= recovery_ms);
 
         // A quick restart can fall between two polls.
-        let has_restarted = start.zip(self.start).is_some_and(|(now, before)| now != before);
+        let has_restarted =
+            start.zip(self.start).is_some_and(|(current, before)| current != before);
         let has_missed_failure = has_restarted && !was_failing && !is_failure(polled);
         self.start = start.or(self.start);
 
         let mut condition = if has_missed_failure { MemberCondition::Unstable } else { polled };
         if is_failure(condition) {
-            let none = Failures { first_ms: now_ms, last_ms: now_ms, count: 0 };
+            let none = Failures { first_at: now, last_at: now, count: 0 };
             let failures = self.failures.get_or_insert(none);
-            failures.last_ms = now_ms;
+            failures.last_at = now;
             failures.count += u32::from(!was_failing);
         }
 
@@ -65,11 +68,11 @@ impl MemberHistory {
         }
 
         let unchanged = self.last.filter(|(last, _)| *last == condition);
-        let since_ms = unchanged.map_or(now_ms, |(_, since_ms)| since_ms);
-        self.last = Some((condition, since_ms));
+        let since = unchanged.map_or(now, |(_, since)| since);
+        self.last = Some((condition, since));
 
         let failures = self.failures.filter(|_| is_failure(condition));
-        (condition, now_ms - failures.map_or(since_ms, |failures| failures.first_ms))
+        (condition, now.ms_since(failures.map_or(since, |failures| failures.first_at)))
     }
 }
 
@@ -77,6 +80,7 @@ impl MemberHistory {
 mod tests {
     use super::MemberCondition::{Ready, Responding, Silent, Stuck, Unstable};
     use super::*;
+    use crate::node::testing::monotonic;
 
     /// Plays one poll per millisecond: a digit is the process that responds, `.` is silence, and
     /// `s` is a stuck process. Returns the verdict after the last one.
@@ -88,7 +92,7 @@ mod tests {
                 's' => (Stuck, None),
                 digit => (Ready, digit.to_digit(10).map(u64::from)),
             };
-            history.record(condition, start, now_ms, 5)
+            history.record(condition, start, monotonic(now_ms), 5)
         });
         verdicts.fold((Ready, 0), |_, verdict| verdict)
     }

@@ -60,15 +60,14 @@ async fn observe(
     let responding: Vec<&MemberStatus> =
         polled().filter(|(_, response)| response.is_some()).map(|(status, _)| status).collect();
 
-    let now_ms = node.now_ms();
+    let now = node.monotonic_time();
     let mut previous = std::mem::take(history);
     let observed = polled().map(|(status, response)| {
         let id = status.member.node;
         let condition = condition_of(node, status, response.as_ref(), &responding);
         let start = response.as_ref().map(|response| response.start);
         let mut known = previous.remove(&id).unwrap_or_default();
-        let (condition, unchanged_ms) =
-            known.record(condition, start, now_ms, policy.demote_after_ms);
+        let (condition, unchanged_ms) = known.record(condition, start, now, policy.demote_after_ms);
         history.insert(id, known);
 
         ObservedMember {
