@@ -3,8 +3,9 @@
 //!
 //! The clients behave like their protocol's libraries. If a server rejects a client or does not
 //! respond in time, the client tries the next server after up to a second, or after as long as the
-//! server asked. ZooKeeper and etcd clients resume their sessions, except Curator clients, which
-//! are treated as restarted. All clients resume their TLS sessions.
+//! server asked. Like the Java client, ZooKeeper clients wait another second whenever they have
+//! tried all servers. ZooKeeper and etcd clients resume their sessions, except Curator clients,
+//! which are treated as restarted. All clients resume their TLS sessions.
 
 use std::future::pending;
 use std::io;
@@ -44,6 +45,8 @@ use crate::cli::output::{CliError, local};
 const STEADY_TIME: Duration = Duration::from_secs(2);
 /// The longest that a client waits before trying the next server, unless the server asked for more.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// How long ZooKeeper's Java client waits when it comes back to the server that it last used.
+const ZOOKEEPER_SPIN_DELAY: Duration = Duration::from_secs(1);
 const SERVICES: u32 = 100;
 /// The number of source addresses to spread the clients over when the servers are local, because
 /// servers limit each address.
@@ -177,12 +180,15 @@ impl BenchClient {
     /// Connects, and reconnects after every failure or new phase, forever.
     async fn run(mut self, mut phases: watch::Receiver<Arc<ReconnectPhase>>) {
         let servers = self.hosts.len();
+        let is_zookeeper = matches!(self.args.protocol, Protocol::Zookeeper | Protocol::Curator);
+        let mut last_used_index = self.host_index;
 
         loop {
             let phase = phases.borrow_and_update().clone();
             phase.wait_for_cpu().await;
             let code = match self.connect().await {
                 Ok(connection_loss) => {
+                    last_used_index = self.host_index;
                     let elapsed = phase.start.elapsed();
                     phase.tally.lock().record_success(elapsed, elapsed);
                     phase.connected.send_modify(|count| *count += 1);
@@ -200,6 +206,9 @@ impl BenchClient {
             // Try the next server after a jittered delay.
             phase.tally.lock().record_failure(&code);
             self.host_index = (self.host_index + 1) % servers;
+            if is_zookeeper && self.host_index == last_used_index {
+                sleep(ZOOKEEPER_SPIN_DELAY).await;
+            }
             let jitter: f64 = rand::rng().random();
             let retry_after = std::mem::take(&mut self.retry_after).mul_f64(1.0 + jitter / 2.0);
             sleep(BACKOFF_MAX.mul_f64(jitter).max(retry_after)).await;
