@@ -13,6 +13,7 @@ use roost_client::client::model::{
 };
 use roost_net::text;
 
+use super::block::{self, BlockArgs};
 use super::confirm::{self, Reminder};
 use super::output::{CliError, format_time, path_error, table_with_heading};
 use super::path_style::table_with_keys;
@@ -126,6 +127,22 @@ pub enum AccessCommand {
         #[command(flatten)]
         why: ReasonArgs,
     },
+    /// Stop a client in every protocol for a limited time.
+    ///
+    /// The client's connections are closed, and its requests and heartbeats are rejected. If it has
+    /// instances or locks, the command asks for confirmation on a terminal. You cannot block your
+    /// own address or user.
+    Block(BlockArgs),
+    /// Lift a block before it expires.
+    Unblock {
+        /// IP address, network or user, as listed by `roost access blocks`.
+        #[arg(value_name = "ADDRESS|USER")]
+        client: String,
+        #[command(flatten)]
+        why: ReasonArgs,
+    },
+    /// List the blocked clients.
+    Blocks,
     /// Check whether an identity has a permission, and show the grant that allows it.
     Test {
         /// Identity to check: user:NAME, group:NAME, x509:SUBJECT or anyone.
@@ -275,6 +292,12 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             Ok(())
         }
         AccessCommand::Open { why } => set_logins(context, false, why).await,
+        AccessCommand::Block(args) => block::block(context, args).await,
+        AccessCommand::Unblock { client: blocked, why } => {
+            let done = client.unblock_client(&blocked, why.reason.as_deref()).await?;
+            output.result(&done, String::new)
+        }
+        AccessCommand::Blocks => block::list(context).await,
         AccessCommand::Test { who, permission, path } => {
             let request =
                 TestAccess { who: who.clone(), may: permission.clone(), path: path.clone() };

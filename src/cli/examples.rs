@@ -311,6 +311,18 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "Check whether a user can register instances of web",
         "roost access test user:ann register /services/web/providers/web-1",
     ),
+    (
+        "access block",
+        "Stop a client that floods the cluster",
+        "roost access block 10.0.0.7 --ttl 10m --reason 'retry loop in checkout'",
+    ),
+    (
+        "access block",
+        "See what blocking a user would affect",
+        "roost access block user:ann --dry-run",
+    ),
+    ("access blocks", "List the blocked clients", "roost access blocks"),
+    ("access unblock", "Let a client back in", "roost access unblock 10.0.0.7 --reason fixed"),
     ("access show", "List users, tokens and grants", "roost access show"),
     ("access clients", "Find the clients that still need credentials", "roost access clients"),
     (

@@ -22,6 +22,7 @@ mod agent;
 mod args;
 mod backup;
 mod bench;
+mod block;
 mod cert;
 mod cluster;
 mod confirm;

@@ -1,4 +1,4 @@
-//! Calls for the named records that operators manage: users, tokens, grants and policies.
+//! Calls for the named records that operators manage: users, tokens, grants, blocks and policies.
 
 use hyper::Method;
 use serde::Serialize;
@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::call::{Call, RetryPolicy, encode_element};
 use super::error::Error;
 use super::model::{
-    Access, AccessClients, AccessTested, CreateToken, Done, PolicySet, SetGrant, SetLogins,
-    SetUser, TestAccess, TokenCreated, UserSet,
+    Access, AccessClients, AccessTested, BlockClient, ClientBlocked, CreateToken, Done, PolicySet,
+    SetGrant, SetLogins, SetUser, TestAccess, TokenCreated, UserSet,
 };
 use super::request::Client;
 
@@ -61,6 +61,18 @@ impl Client {
     /// Revokes a grant. Fails with `no_node` if the grant does not exist.
     pub async fn remove_grant(&self, name: &str, reason: Option<&str>) -> Result<Done, Error> {
         self.remove(format!("/v1/access/grants/{}", encode_element(name)), reason).await
+    }
+
+    /// Blocks an address or a user for a limited time. Fails with `refused` if the caller would
+    /// lock itself out.
+    pub async fn block_client(&self, block: &BlockClient) -> Result<ClientBlocked, Error> {
+        self.send(&Call::write(Method::POST, "/v1/access/blocks").json(block)).await
+    }
+
+    /// Lifts the block of an address or a user. Fails with `no_node` if there is none.
+    pub async fn unblock_client(&self, client: &str, reason: Option<&str>) -> Result<Done, Error> {
+        let call = Call::write(Method::DELETE, "/v1/access/blocks").param("client", Some(client));
+        self.send(&call.param("reason", reason)).await
     }
 
     /// Turns mandatory authentication on or off. Fails with `refused` if the caller would lock

@@ -82,6 +82,7 @@ pub use access::admit::reach_of;
 pub use access::anonymous_clients::{
     AccessChange, AllAnonymousClients, AnonymousClient, ClientStream,
 };
+pub use access::blocks::{BLOCKED_DELAY, ClientSessions, ConnectionUsers};
 pub use access::founder::Founder;
 pub use access::login::{NewToken, Purpose, SASL_REALM, md5, new_secret, sasl_hash};
 pub use access::permit::may_subscribe;

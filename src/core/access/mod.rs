@@ -9,6 +9,7 @@
 //!   Cluster-wide operations require the right on the path `/`.
 //! - Unless authentication is required, every client may do everything, and [`Access::may`] always
 //!   returns `true`.
+//! - A [`Block`] stops an address or a user, whether or not authentication is required.
 //! - A client's identities make up its authority, as described in [`identity`](crate::identity). As
 //!   in ZooKeeper, a user has the scheme `sasl`, regardless of how it authenticated.
 //!
@@ -16,6 +17,7 @@
 //!
 //! This module does not verify passwords. Verification is slow, so `node` does it.
 
+mod block;
 mod grant;
 mod user;
 
@@ -28,6 +30,7 @@ use crate::identity::is_super;
 use crate::policy::{Fields, Pattern};
 use crate::types::{AclId, Zxid, key_label, key_pattern};
 
+pub use block::{BLOCKS, Block, BlockTarget, Blocks, InvalidBlockTarget, is_block_path};
 pub use grant::{Grant, GrantError, Grantee, Right};
 pub use user::{InvalidName, StoredPassword, Token, User, check_name, is_valid_token_id};
 
@@ -95,6 +98,7 @@ pub struct Access {
     /// An index of `grants` by grantee.
     by_who: OrdMap<Grantee, OrdMap<Arc<str>, Arc<Grant>>>,
     are_logins_required: bool,
+    blocks: Blocks,
 }
 
 impl Access {
@@ -138,6 +142,16 @@ impl Access {
                     znode.is_some_and(|record| !matches!(required(record), Ok(Some(false))));
             }
         }
+    }
+
+    /// Applies the new data of the block at `path`, which is `None` if it was deleted.
+    pub(crate) fn apply_block(&mut self, path: &str, data: Option<&[u8]>) {
+        self.blocks.apply(path, data);
+    }
+
+    /// Returns the blocks that are in force.
+    pub fn blocks(&self) -> &Blocks {
+        &self.blocks
     }
 
     /// Returns the state that would result from writing `data` to the znode at `path`, or from

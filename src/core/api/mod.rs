@@ -12,6 +12,7 @@
 //! `#[serde(flatten)]`.
 
 mod access;
+mod blocks;
 mod checks;
 mod clients;
 mod cluster;
@@ -38,6 +39,7 @@ pub use access::{
     CreateToken, PermittedPattern, SetGrant, SetLogins, SetUser, TestAccess, TokenCreated, UserSet,
     WhoAmI,
 };
+pub use blocks::{AccessBlock, AccessBlocks, BlockClient, ClientBlocked};
 pub use checks::InstanceCheck;
 pub use clients::{ClientLoad, HeaviestClients};
 pub use cluster::{

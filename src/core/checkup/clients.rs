@@ -4,7 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{BusyClient, Cluster, Finding, RejectedClient, Urgency, about, format_time_ago};
+use super::{
+    BusyClient, Cluster, Finding, RejectedClient, Urgency, about, format_time_ago, redact_request,
+};
 use crate::api::{ClientLoad, HeaviestClients};
 
 /// A client that takes this percentage of a thread's time is reported.
@@ -35,8 +37,8 @@ pub fn check_heavy_clients(heaviest: &HeaviestClients) -> Option<Finding> {
     let descriptions: Vec<String> = heaviest.clients.iter().filter_map(describe).collect();
 
     let what = "clients are causing a heavy load";
-    let remedy = "check the applications at these addresses. `roost top` shows what they do. Their \
-         load can also make disks and nodes look slow";
+    let remedy = "check the applications at these addresses. `roost top` shows what they do, and \
+         `roost access block` stops one. Their load can also make disks and nodes look slow";
     about(Urgency::Warning, "heavy_clients", what, &descriptions, remedy)
 }
 
@@ -48,6 +50,7 @@ fn check_busy_clients(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let describe = |client: &&BusyClient| {
         let BusyClient { address, request, per_s } = client;
+        let request = redact_request(cluster.tree, cluster.authority, request);
         format!("{address} ({request}, {per_s} times per second)")
     };
     let descriptions: Vec<String> = busy.iter().map(describe).collect();

@@ -11,6 +11,7 @@ mod kubernetes;
 mod links;
 mod members;
 mod network;
+mod requests;
 mod resources;
 mod sites;
 mod state;
@@ -30,6 +31,7 @@ pub use clients::check_heavy_clients;
 pub use kubernetes::adapt_to_kubernetes;
 pub use links::{LinkReports, between_running_nodes, correct_for_running_nodes, describe_link};
 pub use network::round_trip_ms_max;
+pub use requests::redact_request;
 pub use state::{about_services, service_at};
 
 /// A node's report about itself. It is sent as JSON, so later versions can add fields.

@@ -241,6 +241,8 @@ limits! { LOGINS
     pub const NAME_CHARS_MAX: usize = 64;
     /// Maximum number of groups per user. Users with more are rejected with `bad_arguments`.
     pub const GROUPS_PER_USER_MAX: usize = 64;
+    /// Maximum number of blocked addresses, networks and users. Further blocks are refused.
+    pub const CLIENT_BLOCKS_MAX: usize = 100;
     /// Maximum number of users, groups and certificates in one grant. Grants with more are rejected
     /// with `bad_arguments`.
     pub const GRANT_WHO_MAX: usize = 1_000;

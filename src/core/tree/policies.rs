@@ -142,6 +142,11 @@ impl Tree {
 
     /// Updates the permissions after the znode at `path` was created, changed or deleted.
     pub(super) fn on_access_change(&mut self, path: &ZnodePath) {
+        if access::is_block_path(path.as_str()) {
+            let data = self.nodes.get(path.as_str()).and_then(|znode| znode.data());
+            return self.access.apply_block(path.as_str(), data.map(|data| &data[..]));
+        }
+
         let Some(place) = access::classify_path(path.as_str()) else { return };
         let znode = self.nodes.get(path.as_str()).cloned();
         let record = znode.as_ref().map(|znode| Record {

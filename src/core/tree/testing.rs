@@ -9,7 +9,7 @@ pub(super) const PASSWORD: Password = [7; 16];
 
 /// Applies `op` as the next transaction from the first incarnation of node 1, and returns its
 /// result.
-pub(super) fn apply_op(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply, Failure> {
+pub(crate) fn apply_op(tree: &mut Tree, session: SessionId, op: Op) -> Result<Reply, Failure> {
     let seq = tree.origin_last(1).map_or(1, |(_, last)| last + 1);
     let origin = Origin { node: 1, incarnation: 1, seq };
     let txn = Txn { origin, ..Txn::new(session, Vec::new(), op) };

@@ -193,6 +193,8 @@ table! {
         /// A write to the copy of a Kubernetes endpoint sets the instance's own values, even if
         /// they equal those of an override.
         EndpointCopies = 7,
+        /// Every node enforces the [blocks](crate::access::Block) of clients.
+        ClientBlocks = 7,
     }
 
     /// Returns the feature level that activates the feature.

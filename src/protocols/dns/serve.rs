@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::ClientUsage;
 use roost_core::identity::{address_identity, guest};
 use roost_core::sites::SiteScope;
 use roost_core::tree::Tree;
@@ -148,8 +149,17 @@ impl DnsServer {
         client: IpAddr,
         transport: Transport,
     ) -> Option<Vec<u8>> {
+        let started_us = self.node.now_micros();
         let future = for_one_client(self.handle_query_inner(query, client, transport));
-        AssertUnwindSafe(future).catch_unwind().await.ok().flatten()
+        let response = AssertUnwindSafe(future).catch_unwind().await.ok().flatten();
+
+        let mut usage = ClientUsage::default();
+        usage.requests = 1;
+        usage.work_us = self.node.now_micros().saturating_sub(started_us);
+        usage.bytes = (query.len() + response.as_ref().map_or(0, Vec::len)) as u64;
+        let describe = || Some("DNS query".to_owned());
+        self.node.monitoring().record_anonymous_usage(client, usage, describe);
+        response
     }
 
     async fn handle_query_inner(
@@ -169,6 +179,8 @@ impl DnsServer {
 
         let response = if !self.networks.iter().any(|network| network.contains(client)) {
             self.report_refused(client);
+            empty_response(&request, ResponseCode::Refused)
+        } else if self.node.access().is_address_blocked(client) {
             empty_response(&request, ResponseCode::Refused)
         } else if let Some(tree) = self.servable_state() {
             // The client may look up any service that the subscription rules allow for its address.

@@ -9,7 +9,7 @@ use roost_core::api::{
 };
 use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
-use roost_core::types::{ClusterId, ClusterMode, Error, NodeId, ZnodePath, Zxid};
+use roost_core::types::{ClusterId, ClusterMode, Error, NodeId, Zxid};
 
 use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
 use crate::services::admin::restart::{Voter, check_relaying, check_restart};
@@ -284,35 +284,8 @@ pub(crate) async fn get_checkup(server: HttpServer, caller: Caller) -> HttpResul
 #[utoipa::path(get, path = "/v1/cluster/clients", tag = "cluster",
     responses((status = 200, description = "The clients, heaviest first", body = HeaviestClients)))]
 pub(crate) async fn get_heaviest_clients(server: HttpServer, caller: Caller) -> HttpResult {
-    let mut body = server.node().monitoring().heaviest_clients().await;
-
-    // In an open cluster, anyone may ask, but access control lists can still hide paths.
-    let tree = server.node().local();
-    let is_visible = |path: ZnodePath| tree.is_discoverable(&path, &caller.authority);
-    for client in &mut body.clients {
-        client.paths.retain(|request| requested_znode(request).is_some_and(is_visible));
-    }
+    let body = server.node().monitoring().heaviest_clients(&caller.authority).await;
     answer::ok(Zxid(body.zxid), &body)
-}
-
-/// Returns the znode that a sampled request names, such as `/a` for `GET /v1/znodes/a` or `set /a`.
-/// Returns the root if it names none, and `None` if its path is invalid.
-fn requested_znode(request: &str) -> Option<ZnodePath> {
-    if let Some(key) = request.strip_prefix("put ") {
-        return ZnodePath::from_key(key.as_bytes()).ok();
-    }
-
-    let target = request.find('/').map_or("", |start| &request[start..]);
-    if let Some(key) = target.strip_prefix("/v1/kv/").filter(|key| !key.is_empty()) {
-        return ZnodePath::from_consul_key(key).ok();
-    }
-
-    let routes = ["/v1/znodes", "/v1/children", "/v1/acl", "/v1/watchers", "/v1"];
-    let path = routes.into_iter().find_map(|route| target.strip_prefix(route)).unwrap_or(target);
-    match path.trim_end_matches('/') {
-        "" => Some(ZnodePath::root()),
-        path => ZnodePath::parse(path).ok(),
-    }
 }
 
 #[derive(Debug, Serialize, ToSchema)]

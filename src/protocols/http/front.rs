@@ -22,7 +22,7 @@ use super::fields::from_query;
 use super::metrics::RouteMeter;
 use super::read::NoParams;
 use super::{HttpServer, ServiceError, console, events, login_expiry, origin};
-use crate::http_server::{BodyBudget, authorization};
+use crate::http_server::{BodyBudget, authorization, check_unblocked};
 use crate::services::auth::{
     Identified, authentication_required_error, check_authenticated, identify,
 };
@@ -184,6 +184,10 @@ async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceE
         (None, Ok(credentials)) => identify(node, peer, credentials).await,
         (None, Err(malformed)) => Identified(Err(malformed)),
     };
+
+    if let Ok(authority) = &identified.0 {
+        check_unblocked(node, authority, parts.uri.path())?;
+    }
 
     let tree = node.local();
     let is_shut_out = |authority: &[AclId]| {

@@ -28,6 +28,7 @@ mod access;
 mod answer;
 mod audit;
 mod backup;
+mod blocks;
 mod cluster;
 mod console;
 mod deletions;

@@ -12,9 +12,9 @@ use super::services::{
 };
 use super::sites::{self, evacuations, export, links};
 use super::{
-    HttpServer, access, audit, backup, cluster, deletions, edits, history, incidents, keys, mode,
-    multi, openapi, operation, overrides, overview, policies, policy_trial, preview, protection,
-    prune, remark, search, sessions, undo, watch, znodes,
+    HttpServer, access, audit, backup, blocks, cluster, deletions, edits, history, incidents, keys,
+    mode, multi, openapi, operation, overrides, overview, policies, policy_trial, preview,
+    protection, prune, remark, search, sessions, undo, watch, znodes,
 };
 use crate::http_server::erased;
 
@@ -124,6 +124,11 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
         .for_operators(routes!(access::create_token), true, ADMINISTRATORS)
         .for_operators(routes!(access::revoke_token), true, ADMINISTRATORS)
         .for_operators(routes!(access::set_grant, access::remove_grant), true, ADMINISTRATORS)
+        .for_operators(
+            routes!(blocks::list_blocks, blocks::block_client, blocks::unblock_client),
+            true,
+            ADMINISTRATORS,
+        )
         .for_operators(routes!(access::test_access), false, ADMINISTRATORS)
         .namespaced(routes!(live::register_live), false)
         .namespaced(routes!(watch::subscribe_service), false)

@@ -4,7 +4,7 @@
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
 //! (`unread`). While the CPU is saturated, it lets probes and writes overtake reads (`priority`).
-//! It adds these extensions to each request:
+//! It turns away clients that an operator has blocked (`blocked`). It adds these extensions to each request:
 //!
 //! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
@@ -26,6 +26,7 @@
 //! `greeting` joins the first writes of a connection.
 
 mod authorization;
+mod blocked;
 mod body;
 mod browser;
 mod compression;
@@ -54,6 +55,7 @@ mod unread;
 mod wake;
 
 pub(crate) use authorization::{authorization, check_client};
+pub(crate) use blocked::check_unblocked;
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
 pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};

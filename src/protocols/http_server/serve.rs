@@ -25,7 +25,7 @@ use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{Node, RequestMeter};
+use roost_cluster::node::{BLOCKED_DELAY, ConnectionUsers, Node, RequestMeter};
 use roost_core::identity::Peer;
 use roost_core::limits::{
     BODY_BYTES_MAX, CONNECTION_BYTES, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX,
@@ -37,6 +37,7 @@ use roost_net::panics::for_one_client;
 use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
+use super::blocked::{blocked_response, is_blockable};
 use super::browser;
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
@@ -179,19 +180,28 @@ pub(crate) async fn serve(
             continue;
         };
 
+        let users = Arc::<ConnectionUsers>::default();
+        let blocked = node.access().wait_for_block(peer.ip(), users.clone());
+
         // Box the future, so that its memory is freed as soon as the connection is open.
-        let opening = Box::pin(open_connection(stream, peer, holder, id, shared.clone()));
+        let opening = Box::pin(open_connection(stream, peer, holder, id, users, shared.clone()));
         let node = node.clone();
         let force_close = force_close.clone();
         let connection = async move {
             let serving = async move { opening.await?.await };
 
             // All connections share the token, and each poll would take its lock.
-            let closing = pin!(force_close.cancelled());
+            let closing = pin!(async {
+                tokio::select! {
+                    biased;
+                    () = force_close.cancelled() => {}
+                    () = blocked => {}
+                }
+            });
             let presence = tokio::select! {
                 biased;
-                presence = serving => presence,
                 () = PollOnWake::new(closing) => None,
+                presence = serving => presence,
             };
             if let Some(presence) = presence {
                 presence.report_disconnect(&node, peer.ip());
@@ -245,6 +255,7 @@ async fn open_connection(
     peer: SocketAddr,
     holder: ConnectionClass,
     id: u64,
+    users: Arc<ConnectionUsers>,
     shared: Arc<PortState>,
 ) -> Option<BoxFuture<'static, Option<Presence>>> {
     let PortState { port, spec: served, shutdown, .. } = &*shared;
@@ -359,9 +370,15 @@ async fn open_connection(
         } else {
             Ok(None)
         };
+        let is_blocked = node.access().is_address_blocked(peer.ip()) && is_blockable(uri.path());
+        let mut delayed = None;
         let handling = match (rejection, slot) {
             (Some(rejection), _) => Err(rejection),
             (None, Err(NoCapacity)) => Err(state.busy_response(is_grpc)),
+            (None, Ok(slot)) if is_blocked => {
+                delayed = Some(slot);
+                Err(blocked_response(served.reject, is_grpc))
+            }
             // Box the future, because it is moved several times before it runs.
             (None, Ok(slot)) => Ok((Box::pin(router.call(request)), slot)),
         };
@@ -369,7 +386,11 @@ async fn open_connection(
         let state = state.clone();
         let wire = wire.clone();
         let reader = service_reader.clone();
+        let users = users.clone();
         async move {
+            if let Some(_slot) = delayed {
+                Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
+            }
             if is_queued {
                 // Box the future, so that requests that do not wait stay small.
                 Box::pin(state.node.sessions().read_queue().wait_for_turn()).await;
@@ -379,9 +400,15 @@ async fn open_connection(
                 Ok((handling, slot)) => {
                     let network = ClientNetwork::from_ip(peer.ip());
                     let describe = || format!("{method} {}", public_path(uri.path()));
-                    let mut meter = RequestMeter::new(&state.node, network, describe);
+                    let mut meter = RequestMeter::new(&state.node, network, users, describe);
                     let response = meter.run(handling).await?;
                     meter.add_bytes(request_bytes + response.body().size_hint().lower());
+
+                    // Only the handler knows the user, so it has rejected a blocked one itself.
+                    let is_user_blocked = |name| state.node.access().is_user_blocked(name);
+                    if meter.user().is_some_and(is_user_blocked) && is_blockable(uri.path()) {
+                        Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
+                    }
 
                     let busy_status = response.extensions().get::<BusyStatus>().copied();
                     reader.track(response, slot).unwrap_or_else(|NoCapacity| {
@@ -589,7 +616,14 @@ mod tests {
             shutdown: CancellationToken::new(),
         };
 
-        let future = open_connection(stream, peer, ConnectionClass::Client, 0, Arc::new(shared));
+        let future = open_connection(
+            stream,
+            peer,
+            ConnectionClass::Client,
+            0,
+            Arc::default(),
+            Arc::new(shared),
+        );
         assert!(size_of_val(&future) < 4_096, "{} bytes", size_of_val(&future));
 
         let serving = future.await.unwrap();

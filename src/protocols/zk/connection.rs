@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 
-use roost_cluster::node::{ConnectionHeartbeats, Node, NodeCluster};
+use roost_cluster::node::{BLOCKED_DELAY, ConnectionHeartbeats, Node, NodeCluster};
 use roost_core::identity::{address_identity, guest};
 use roost_core::jute::{ConnectRequest, Reader, split_frame};
 use roost_core::types::{AclId, SessionId};
@@ -307,6 +307,11 @@ impl ClientSocket {
         loop {
             if state.has_deleted_user() {
                 return Err("the client's user was removed");
+            }
+            if node.access().is_blocked(state.channel().authority()) {
+                // A client names its user only after it has connected, and would do so in a loop.
+                Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
+                return Err("an operator has blocked the client");
             }
 
             // Parse the buffered requests, and process them and any notifications.

@@ -53,6 +53,11 @@ pub async fn serve(
             continue;
         }
 
+        if server.node.access().is_address_blocked(peer.ip()) {
+            server.metrics.rejected.fetch_add(1, Relaxed);
+            continue;
+        }
+
         // A connection that exceeds a limit is dropped, and its client tries another node.
         let per_address_max = server.section.connections_per_address_max;
         let descriptor = match per_address_max {

@@ -12,6 +12,7 @@ use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use roost_core::access::Blocks;
 use roost_core::policy::Kind;
 use roost_core::registry::{Health, HealthRecord, health_record_target, is_health_path};
 use roost_core::session::{ExpiryQueue, HeartbeatSource};
@@ -116,6 +117,8 @@ pub(crate) struct Applier {
     pub(crate) due_sooner: Notify,
     /// Notified when the published state has new permissions.
     pub(crate) permissions_changed: Notify,
+    /// The blocks in the published state, for the connections that have to close on a new one.
+    pub(crate) blocks: ordered_watch::Sender<Blocks>,
     /// Numbers the channels that this node opens.
     pub(crate) connections: AtomicU64,
 
@@ -167,6 +170,7 @@ impl Applier {
             }),
             due_sooner: Notify::new(),
             permissions_changed: Notify::new(),
+            blocks: ordered_watch::channel(Blocks::default()).0,
             connections: AtomicU64::new(1),
             outbox: Mutex::new(Outbox::new()),
             write_window: Mutex::default(),
@@ -188,6 +192,12 @@ impl Applier {
         self.root.load_full()
     }
 
+    /// Calls `read` on the root. That is cheaper than [`Applier::root`], whose reference count all
+    /// threads share, but `read` must be brief.
+    pub(crate) fn with_root<T>(&self, read: impl FnOnce(&Tree) -> T) -> T {
+        read(&self.root.load())
+    }
+
     pub(crate) fn progress(&self) -> ordered_watch::Receiver<Progress> {
         self.progress.subscribe()
     }
@@ -203,12 +213,20 @@ impl Applier {
         self.has_joined.load(Ordering::Acquire)
     }
 
-    /// Records that the state after `index` has been published, and wakes the waiting reads.
+    /// Records that the state after `index` has been published, and wakes the waiting reads and the
+    /// connections of newly blocked clients.
     fn set_progress(&self, index: Option<u64>, zxid: Zxid) {
         if self.is_member.load(Ordering::Relaxed) {
             self.has_joined.store(true, Ordering::Release);
         }
         self.progress.set(Progress { index, zxid });
+
+        self.with_root(|root| {
+            let blocks = root.access().blocks();
+            if *self.blocks.borrow() != *blocks {
+                self.blocks.set(blocks.clone());
+            }
+        });
     }
 
     /// Waits until this node has applied the log up to `index`.

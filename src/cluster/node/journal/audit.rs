@@ -455,15 +455,15 @@ fn is_token_extension(event: &Event, authority: &[AclId]) -> bool {
         && authority == [on_behalf()]
 }
 
-/// The fields of users, tokens, grants and authentication settings that may be logged. All others
-/// are secret.
-const LOGGED_ACCESS_FIELDS: [&str; 7] =
-    ["may", "pattern", "to", "groups", "user", "expires_at_ms", "required"];
+/// The fields of users, tokens, grants, blocks and authentication settings that may be logged. All
+/// others are secret.
+const LOGGED_ACCESS_FIELDS: [&str; 8] =
+    ["may", "pattern", "to", "groups", "user", "expires_at_ms", "required", "client"];
 
 /// Returns the loggable fields of a policy or an access record, without its author, time and
 /// reason. Returns `None` for other znodes.
 fn loggable_fields(path: &str, data: &[u8]) -> Option<serde_json::Map<String, serde_json::Value>> {
-    let is_access = access::classify_path(path).is_some();
+    let is_access = access::classify_path(path).is_some() || access::is_block_path(path);
     if !is_access && policy::parse_path(path).is_none() || data.len() > POLICY_BYTES_MAX {
         return None;
     }

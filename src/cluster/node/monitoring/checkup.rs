@@ -51,7 +51,7 @@ impl NodeMonitoring<'_> {
     pub async fn checkup(self, authority: Vec<AclId>) -> Result<Checkup, Error> {
         let status = self.node.cluster().status().await?;
         let (members, heaviest) =
-            futures::join!(self.collect_facts(&status.members), self.heaviest_clients());
+            futures::join!(self.collect_facts(&status.members), self.heaviest_clients(&authority));
         let has_responded =
             |member: &&CheckedMember| !matches!(member.answer, FactsResponse::Nothing(_));
         let answered = members.iter().filter(has_responded).map(|member| member.node).collect();

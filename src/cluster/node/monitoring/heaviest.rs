@@ -8,9 +8,10 @@ use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use roost_core::api::{ClientLoad, HeaviestClients};
+use roost_core::checkup::redact_request;
 use roost_core::identity::ClientNetwork;
 use roost_core::limits::HEAVIEST_CLIENTS_MAX;
-use roost_core::types::NodeId;
+use roost_core::types::{AclId, NodeId};
 
 use super::checkup::QUERY_TIMEOUT;
 use super::usage::{ClientUsage, PERIOD_S, UsageTotals};
@@ -31,9 +32,9 @@ struct LocalClient {
 }
 
 impl NodeMonitoring<'_> {
-    /// Returns the clients that have caused the most work in the last ten seconds. Costs one call
-    /// per member.
-    pub async fn heaviest_clients(self) -> HeaviestClients {
+    /// Returns the clients that have caused the most work in the last ten seconds. Their paths omit
+    /// the names that are hidden from `authority`. Costs one call per member.
+    pub async fn heaviest_clients(self, authority: &[AclId]) -> HeaviestClients {
         let members = self.node.cluster().local_status().members;
         let nodes: Vec<NodeId> = members.iter().map(|status| status.member.node).collect();
         let reports = join_all(nodes.iter().map(|node| self.query_clients(*node))).await;
@@ -56,8 +57,16 @@ impl NodeMonitoring<'_> {
             let ClientUsage { requests, work_us, bytes, stored_bytes, waits } = totals.usage;
             let sessions = tree.sessions_from(ClientNetwork::parse_lossy(&address)) as u64;
 
+            let mut paths = Vec::new();
+            for request in totals.into_paths() {
+                let request = redact_request(&tree, authority, &request);
+                if !paths.contains(&request) {
+                    paths.push(request);
+                }
+            }
+
             let mut load = ClientLoad::default();
-            (load.address, load.user, load.paths) = (address, user, totals.into_paths());
+            (load.address, load.user, load.paths) = (address, user, paths);
             (load.requests, load.work_us, load.waits) = (requests, work_us, waits);
             (load.bytes, load.stored_bytes) = (bytes, stored_bytes);
             (load.sessions, load.watches) = (sessions, watches);

@@ -12,7 +12,7 @@ use roost_core::identity::{ClientId, ClientNetwork, client_user};
 use roost_core::types::AclId;
 
 use super::usage::{ClientUsage, UsageKey};
-use crate::node::Node;
+use crate::node::{ConnectionUsers, Node};
 
 thread_local! {
     /// The request whose handler this thread is polling.
@@ -22,6 +22,7 @@ thread_local! {
 #[derive(Default)]
 struct MeteredRequest {
     user: Option<Arc<str>>,
+    connection_users: Option<Arc<ConnectionUsers>>,
     usage: ClientUsage,
 }
 
@@ -34,10 +35,22 @@ pub struct RequestMeter<'a, D: Fn() -> String> {
 }
 
 impl<'a, D: Fn() -> String> RequestMeter<'a, D> {
-    /// Creates the meter for a request from `network`. `describe` returns its method and path.
-    pub fn new(node: &'a Node, network: ClientNetwork, describe: D) -> Self {
+    /// Creates the meter for a request from `network`. Its user, if any, is added to `users`.
+    /// `describe` returns its method and path.
+    pub fn new(
+        node: &'a Node,
+        network: ClientNetwork,
+        users: Arc<ConnectionUsers>,
+        describe: D,
+    ) -> Self {
         let usage = ClientUsage { requests: 1, ..ClientUsage::default() };
-        RequestMeter { node, network, describe, request: MeteredRequest { user: None, usage } }
+        let request = MeteredRequest { user: None, connection_users: Some(users), usage };
+        RequestMeter { node, network, describe, request }
+    }
+
+    /// Returns the user that the handler has authenticated, if any.
+    pub fn user(&self) -> Option<&str> {
+        self.request.user.as_deref()
     }
 
     /// Runs the request's `handler`. Only the time in which it is polled counts as work.
@@ -62,7 +75,7 @@ impl<'a, D: Fn() -> String> RequestMeter<'a, D> {
 
 impl<D: Fn() -> String> Drop for RequestMeter<'_, D> {
     fn drop(&mut self) {
-        let MeteredRequest { user, usage } = std::mem::take(&mut self.request);
+        let MeteredRequest { user, usage, .. } = std::mem::take(&mut self.request);
         let key = UsageKey { network: self.network, user };
         self.node.monitoring().record_usage_of(key, usage, || Some((self.describe)()));
     }
@@ -72,7 +85,8 @@ impl<D: Fn() -> String> Drop for RequestMeter<'_, D> {
 pub fn attribute_request(authority: &[AclId]) {
     CURRENT.with_borrow_mut(|current| {
         if let Some(request) = current {
-            request.user = client_user(authority).map(Arc::from);
+            let user = client_user(authority).zip(request.connection_users.as_ref());
+            request.user = user.map(|(name, users)| users.insert(name));
         }
     });
 }

@@ -1,6 +1,7 @@
 //! Counts what each client has cost this node in the last ten seconds.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -181,6 +182,17 @@ impl NodeMonitoring<'_> {
             let key = UsageKey { network, user: client_user(authority).map(Arc::from) };
             self.record_usage_of(key, usage, path);
         }
+    }
+
+    /// Like [`Self::record_usage`], for a client at `address` that cannot authenticate.
+    pub fn record_anonymous_usage(
+        self,
+        address: IpAddr,
+        usage: ClientUsage,
+        path: impl FnOnce() -> Option<String>,
+    ) {
+        let key = UsageKey { network: ClientNetwork::from_ip(address), user: None };
+        self.record_usage_of(key, usage, path);
     }
 
     pub(super) fn record_usage_of(

@@ -23,8 +23,11 @@ const SERVICE: &str = "/ns/b/services/hidden-service";
 const INSTANCE: &str = "/ns/b/services/hidden-service/providers/hidden-instance";
 
 /// Operations that concern the cluster and its nodes, rather than paths in the tree.
-const CLUSTER_OPERATIONS: [&str; 25] = [
+const CLUSTER_OPERATIONS: [&str; 28] = [
     "post /commands/{name}",
+    "delete /v1/access/blocks",
+    "get /v1/access/blocks",
+    "post /v1/access/blocks",
     "delete /v1/access/grants/{name}",
     "delete /v1/access/tokens/{id}",
     "delete /v1/access/users/{name}",

@@ -11,7 +11,7 @@ use roost_core::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
 use roost_core::types::{AclId, Code, Op, Password, SessionId, Txn, Zxid};
 use roost_core::watch::turn_of;
 
-use super::{Login, check_authenticated, identify};
+use super::{Login, blocked_error, check_authenticated, identify};
 use crate::services::ServiceError;
 use crate::services::discovery::{Selection, view};
 
@@ -61,7 +61,7 @@ impl Caller {
     ///
     /// While authentication is optional, unknown tokens are ignored, because clients that migrate
     /// from another registry still send its tokens. Fails if the client must authenticate and has
-    /// not, or if this node cannot verify the credentials.
+    /// not, if it is blocked, or if this node cannot verify the credentials.
     pub(crate) async fn authenticate(
         node: &Node,
         peer: Option<&Peer>,
@@ -86,6 +86,9 @@ impl Caller {
         let identified = identify(node, peer, credentials.clone()).await;
         check_authenticated(node, peer, &identified, None)?;
         let authority = identified.0?;
+        if node.access().is_blocked(&authority) {
+            return Err(blocked_error());
+        }
 
         node.access().record_poll(&authority);
         let login = Login::new(node, &authority, credentials.as_ref());

@@ -130,6 +130,17 @@ fn wrong_password_error(password: &str) -> ServiceError {
     ServiceError::with_message(Code::AuthFailed, message)
 }
 
+/// What a blocked client is told. The operator's reason may be confidential.
+pub(crate) const BLOCKED_MESSAGE: &str =
+    "an operator has blocked this client's address or user: see `roost access blocks`";
+/// How long a blocked client is asked to wait before it tries again, in ms.
+const BLOCKED_RETRY_MS: u64 = 5_000;
+
+/// Returns the error for a client that an operator has blocked.
+pub(crate) fn blocked_error() -> ServiceError {
+    ServiceError::busy(BLOCKED_MESSAGE, BLOCKED_RETRY_MS)
+}
+
 /// Returns the error for a client that must authenticate and has not.
 pub(crate) fn authentication_required_error() -> ServiceError {
     ServiceError::with_message(

@@ -12,5 +12,6 @@ pub(crate) use caller::{
     Caller, Token, authenticate_session, validate_idempotency_key, verify_session_token,
 };
 pub(crate) use credentials::{
-    Identified, Login, authentication_required_error, check_authenticated, identify,
+    BLOCKED_MESSAGE, Identified, Login, authentication_required_error, blocked_error,
+    check_authenticated, identify,
 };
