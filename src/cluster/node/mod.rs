@@ -54,7 +54,7 @@ use access::AccessState;
 use apply::applier::{Applier, Progress};
 use apply::flows::{Charge, Flow};
 use apply::outbox::{self, Waiter};
-use apply::write_window::write_cost;
+use apply::write_window::{scan_cost, write_cost};
 use barrier::Barrier;
 use capacity::CapacityState;
 use capacity::admission::SpaceClaim;
@@ -387,7 +387,8 @@ impl Node {
         let (bytes, is_channel) = (encoded.len(), matches!(waiter, Waiter::Channel(_)));
         let cost = write_cost(&request.op, bytes);
         let flow = ClientId::of(&request.authority).map(|client| Flow { client, is_channel });
-        let charge = flow.map(|flow| Charge { flow, cost, bytes });
+        let window_cost = cost + scan_cost(&self.local(), &request.op);
+        let charge = flow.map(|flow| Charge { flow, cost: window_cost, bytes });
 
         let seq = self.inner.applier.outbox.lock().push(encoded, waiter, claim, charge)?;
         self.inner.applier.outbox_grew.notify_one();

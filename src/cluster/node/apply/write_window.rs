@@ -7,6 +7,7 @@
 
 use roost_core::identity::{client_address, client_user};
 use roost_core::limits::{WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
+use roost_core::tree::Tree;
 use roost_core::types::{Op, Txn};
 
 /// Under contention, applying a full window takes this long, in microseconds.
@@ -17,6 +18,10 @@ const CONTENTION_MS: u64 = 10_000;
 const AVERAGED_COST: u64 = 4_096;
 /// This many bytes cost as much as one operation.
 const BYTES_PER_COST: usize = 1 << 10;
+/// Visiting this many keys of a range costs as much as one operation.
+const KEYS_PER_COST: usize = 4;
+/// Counting stops at this many keys, to keep the estimate cheap.
+const COUNTED_KEYS_MAX: usize = 1_024 * KEYS_PER_COST;
 
 /// Estimates the work of `op`, which is encoded in `bytes`. A small write costs 1.
 pub(crate) fn write_cost(op: &Op, bytes: usize) -> usize {
@@ -26,6 +31,23 @@ pub(crate) fn write_cost(op: &Op, bytes: usize) -> usize {
         op => op.parts().len(),
     };
     operations.max(1) + bytes / BYTES_PER_COST
+}
+
+/// Estimates the work of the key ranges in `op`, in addition to its [`write_cost`]. A short request
+/// can make every node scan many keys, so only a few such requests may be in flight, or one log
+/// entry would take seconds to apply.
+pub(crate) fn scan_cost(tree: &Tree, op: &Op) -> usize {
+    let keys = match op {
+        Op::Keys(txn) => tree.count_scanned_keys(txn, COUNTED_KEYS_MAX),
+        Op::ConsulKeys(operations) => {
+            let scans = operations.iter().filter(|operation| operation.verb.takes_prefix());
+            scans.fold(0, |keys, scan| {
+                keys + tree.count_consul_znodes(&scan.key, COUNTED_KEYS_MAX - keys)
+            })
+        }
+        _ => 0,
+    };
+    keys / KEYS_PER_COST
 }
 
 #[derive(Default)]
@@ -98,9 +120,41 @@ impl WriteWindow {
 
 #[cfg(test)]
 mod tests {
-    use roost_core::types::{AclId, SessionId};
+    use roost_core::types::{
+        AclId, ConsulOperation, ConsulVerb, KeyQuery, KeyRange, KeyRequest, KeyTxn, SessionId,
+        ZnodePath,
+    };
 
     use super::*;
+    use crate::node::testing::put;
+
+    #[test]
+    fn a_range_costs_by_the_keys_in_it() {
+        let mut tree = Tree::new().with_all_features();
+        for number in 0..400 {
+            let key = format!("jobs/{number}");
+            for path in [ZnodePath::from_key(key.as_bytes()), ZnodePath::from_consul_key(&key)] {
+                put(&mut tree, SessionId::NONE, path.unwrap().as_str(), "");
+            }
+        }
+
+        for (prefix, expected) in [("jobs/", 100), ("other/", 0)] {
+            let range = KeyRange::prefix(prefix.as_bytes());
+            let read = KeyRequest::Range(KeyQuery::new(range.clone()));
+            let etcd = |request| Op::Keys(KeyTxn::from_request(request));
+            let consul = |verb| Op::ConsulKeys(vec![ConsulOperation { key: prefix.into(), verb }]);
+
+            for op in [
+                etcd(read.clone()),
+                etcd(KeyRequest::Txn(KeyTxn::from_request(read))),
+                etcd(KeyRequest::Delete { range, wants_former: false }),
+                consul(ConsulVerb::GetTree),
+                consul(ConsulVerb::DeleteTree),
+            ] {
+                assert_eq!(scan_cost(&tree, &op), expected, "{op:?}");
+            }
+        }
+    }
 
     #[test]
     fn the_window_follows_the_speed_of_applying_only_while_several_clients_write() {

@@ -93,7 +93,12 @@ impl Tree {
 
     /// Returns whether there are at least `count` znodes for the Consul keys with `prefix`.
     pub fn has_consul_znodes(&self, prefix: &str, count: usize) -> bool {
-        self.consul_znodes(prefix).take(count).count() == count
+        self.count_consul_znodes(prefix, count) == count
+    }
+
+    /// Counts the znodes for the Consul keys with `prefix`, stopping at `max`.
+    pub fn count_consul_znodes(&self, prefix: &str, max: usize) -> usize {
+        self.consul_znodes(prefix).take(max).count()
     }
 
     /// Returns when the deepest existing znode on the way to `path` last gained or lost a child.

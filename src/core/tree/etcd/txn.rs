@@ -146,6 +146,35 @@ impl Tree {
         Ok(!is_empty || satisfies(condition, None))
     }
 
+    /// Counts the keys that `txn` can visit in its ranges, stopping at `max`. Both branches count,
+    /// because either one may run.
+    pub fn count_scanned_keys(&self, txn: &KeyTxn, max: usize) -> usize {
+        let count_range = |range: &KeyRange, max| {
+            if range.end.is_empty() { 0 } else { self.count_keys(range, max) }
+        };
+
+        let mut count = 0;
+        for condition in &txn.conditions {
+            count += count_range(&condition.range, max - count);
+        }
+        for request in txn.then.iter().chain(&txn.otherwise) {
+            count += match request {
+                // An attempt on a mutex finds its holder in an index.
+                KeyRequest::Range(query)
+                    if query.limit == 1 && self.shortlist_candidates(query, 1).is_some() =>
+                {
+                    0
+                }
+                KeyRequest::Range(KeyQuery { range, .. }) | KeyRequest::Delete { range, .. } => {
+                    count_range(range, max - count)
+                }
+                KeyRequest::Txn(inner) => self.count_scanned_keys(inner, max - count),
+                KeyRequest::Put { .. } => 0,
+            };
+        }
+        count
+    }
+
     /// Runs a range query: counts, filters, sorts and limits the keys.
     fn query_keys(
         &self,
