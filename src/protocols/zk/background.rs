@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use roost_cluster::node::{Consistency, Node};
+use roost_core::identity::ClientId;
 use roost_core::jute::Reconfig;
 use roost_core::types::{AclId, Error, Zxid};
 
@@ -58,6 +59,14 @@ pub(super) fn sync(node: Node, count: usize) -> BackgroundTask {
         }
         Ok(Box::new(move |state: &mut ConnectionState| state.complete_syncs(count))
             as TaskCompletion)
+    })
+}
+
+/// Waits until it is the turn of `client` to do a long read.
+pub(super) fn wait_for_turn(node: Node, client: ClientId) -> BackgroundTask {
+    Box::pin(async move {
+        let turn = node.sessions().work_turn(client).await;
+        Ok(Box::new(move |state: &mut ConnectionState| state.begin_turn(turn)) as TaskCompletion)
     })
 }
 

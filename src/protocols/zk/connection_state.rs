@@ -5,9 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use roost_cluster::blocking::in_place;
 use roost_cluster::fair_limit::{ClientNetwork, Permit};
-use roost_cluster::node::{Channel, ClientUsage, CloseReason, Inbox, TxnResult as WriteAnswer};
+use roost_cluster::node::{
+    Channel, ClientUsage, CloseReason, Inbox, TxnResult as WriteAnswer, WorkTurn,
+};
 use roost_core::access::USER_SCHEME;
+use roost_core::identity::ClientId;
 use roost_core::jute::{
     EventType, Jute, KEEPER_STATE_CONNECTED, Reader, ReplyHeader, Request, RequestHeader, Response,
     append_message, errors, xids,
@@ -22,7 +26,7 @@ use super::intake::{self, classify, client_address, ready_reply};
 use super::limits::{ZK_BYTES_FREE, ZK_OUTPUT_BYTES_MAX, ZK_PENDING_BYTES_MAX, ZK_PENDING_MAX};
 use super::meters::{ConnectionStats, Latency};
 use super::pending::{PendingRequest, PendingWork, estimate_memory};
-use super::plan::{Plan, is_plain_read, plan, plan_plain_reads};
+use super::plan::{Plan, ReadBudget, is_plain_read, plan, plan_plain_reads};
 use super::reads::{self, ReadResult, Requester};
 use super::reconfig;
 use super::sasl::SaslExchange;
@@ -50,6 +54,10 @@ pub(super) struct ConnectionState {
     memory: Permit,
     /// Whether the output buffer was full during the last step.
     was_full: bool,
+    /// Whether the first pending request is a long read that waits for the client's turn.
+    needs_turn: bool,
+    /// The turn for that read, which the next step uses up.
+    turn: Option<Box<WorkTurn>>,
     /// Whether the connection is about to close, and accepts no more requests.
     is_closing: bool,
     sasl: SaslExchange,
@@ -81,6 +89,8 @@ impl ConnectionState {
             last_zxid,
             output: Vec::new(),
             was_full: false,
+            needs_turn: false,
+            turn: None,
             is_closing: false,
             sasl: SaslExchange::default(),
             users: Vec::new(),
@@ -165,6 +175,11 @@ impl ConnectionState {
                 let peer = client_address(&self.channel).to_owned();
                 return Some(background::authenticate(node(), peer, (**identity).clone()));
             }
+            Some(PendingWork::Read(_)) if self.needs_turn => {
+                let address = ClientId::Address(ClientNetwork::from_ip(self.stats.peer.ip()));
+                let client = ClientId::of(self.channel.authority()).unwrap_or(address);
+                return Some(background::wait_for_turn(node(), client));
+            }
             _ => {}
         }
 
@@ -173,6 +188,11 @@ impl ConnectionState {
         };
         let count = self.pending.iter().filter(is_waiting_sync).count();
         (count > 0).then(|| background::sync(node(), count))
+    }
+
+    /// Lets the long read at the head of the queue proceed.
+    pub(super) fn begin_turn(&mut self, turn: WorkTurn) {
+        self.turn = Some(Box::new(turn));
     }
 
     /// Stores the result of the `reconfig` request at the head of the queue.
@@ -336,7 +356,11 @@ impl ConnectionState {
     pub(super) fn advance(&mut self, now_us: u64) -> Result<(), &'static str> {
         loop {
             self.submit_writes()?;
-            if !self.step(now_us)? || self.pending.is_empty() {
+            let made_progress = match self.turn.take() {
+                Some(_turn) => in_place(|| self.step(now_us, true))?,
+                None => self.step(now_us, false)?,
+            };
+            if !made_progress || self.pending.is_empty() {
                 return self.submit_writes();
             }
         }
@@ -344,11 +368,12 @@ impl ConnectionState {
 
     /// Replies to the requests that the current state allows. Returns whether any progress was
     /// made. An error is the reason to close the connection.
-    fn step(&mut self, now_us: u64) -> Result<bool, &'static str> {
+    fn step(&mut self, now_us: u64, has_turn: bool) -> Result<bool, &'static str> {
         let wants_notifications = self.has_output_capacity();
         let low_memory = self.is_memory_short();
         self.was_full = !wants_notifications;
         let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
+        let budget = ReadBudget { capacity, is_memory_short: low_memory, has_turn };
 
         // Plan under the lock that apply holds while it publishes. Plain reads only need a root
         // and the notifications up to it, so they are planned after the lock is released.
@@ -366,14 +391,14 @@ impl ConnectionState {
                     None
                 } else {
                     let requester = Requester::from_channel(channel);
-                    let budget = (capacity, low_memory);
                     Some(plan(pending, inbox, root, requester, &mut watches, budget))
                 };
                 let reveals_state = plan.as_ref().is_none_or(|plan| plan.made_progress);
                 ((root.clone(), plan), reveals_state)
             });
         let plan =
-            plan.unwrap_or_else(|| plan_plain_reads(pending, &root, channel.session(), capacity));
+            plan.unwrap_or_else(|| plan_plain_reads(pending, &root, channel.session(), budget));
+        self.needs_turn = plan.needs_turn;
 
         // Write the replies, and record the latencies of reads and of updates.
         let mut latencies = [Latency::default(); 2];

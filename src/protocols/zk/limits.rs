@@ -35,6 +35,9 @@ roost_core::limits! { LIMITS
     pub const ZK_MULTI_READ_BYTES_MAX: usize = 16 << 20;
 }
 
+/// The memory that a connection counts as, in bytes. A node closes the connections that would take
+/// more than half of its memory.
+pub(super) const ZK_CONNECTION_BYTES: usize = 16 << 10;
 /// Maximum size of a connect request, in bytes. A larger one closes the connection.
 pub(super) const ZK_HANDSHAKE_BYTES_MAX: usize = 1024;
 /// How long a client has to send its connect request before the connection is closed, in

@@ -13,7 +13,6 @@ use roost_core::limits::WATCHES_MAX;
 use roost_core::types::AclId;
 use roost_net::process;
 
-use super::limits::ZK_CONNECTIONS_MAX;
 use super::meters::{Latency, LatencySummary, MessageSizes, PacketCounts};
 use super::report::{VERSION, format_mean, mode};
 use super::{ConnectionsByOrigin, ZkServer};
@@ -90,10 +89,10 @@ pub(super) fn for_prometheus(server: &ZkServer) -> Vec<Gauge> {
         metrics.extend(summary.gauges_for_prometheus());
     }
 
-    let per_address_max = server.section.connections_per_address_max;
+    let per_address_max = server.connections_per_address_max();
     // ZooKeeper has no metrics for these limits.
     metrics.extend([
-        ("roost_zk_connections_max", ZK_CONNECTIONS_MAX as f64),
+        ("roost_zk_connections_max", server.connections_max as f64),
         ("roost_zk_connections_per_address", server.metrics.max_per_address() as f64),
         ("roost_zk_connections_per_address_max", per_address_max as f64),
         ("roost_zk_watches_max", WATCHES_MAX as f64),

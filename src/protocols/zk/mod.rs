@@ -70,11 +70,12 @@ use std::sync::Arc;
 
 use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, Node};
+use roost_core::limits::ADDRESS_SHARE;
 use roost_core::types::AclId;
-use roost_net::process::memory_budget;
+use roost_net::process::{count_budget, memory_budget};
 
 use crate::interface::{Commands, CommonSettings};
-use limits::ZK_MEMORY_BYTES_MAX;
+use limits::{ZK_CONNECTION_BYTES, ZK_CONNECTIONS_MAX, ZK_MEMORY_BYTES_MAX};
 use meters::ZkMetrics;
 use warnings::ClientWarnings;
 
@@ -97,6 +98,8 @@ pub struct ZkServer {
     warnings: ClientWarnings,
     /// Limits the memory used by requests and replies, in bytes.
     memory: FairLimit,
+    /// The number of connections that the node has memory for.
+    connections_max: usize,
     address: SocketAddr,
     opened_us: u64,
     dir_sizes: report::DirSizeCache,
@@ -120,6 +123,7 @@ impl ZkServer {
             metrics: meters,
             warnings: complaints,
             memory,
+            connections_max: count_budget(ZK_CONNECTIONS_MAX, ZK_CONNECTION_BYTES),
             address,
             opened_us,
             dir_sizes: Default::default(),
@@ -150,6 +154,13 @@ impl ZkServer {
         let is_local = |ip: std::net::IpAddr| ip.to_canonical().is_loopback() || ip == own_ip;
         let local = connections.iter().filter(|stats| is_local(stats.peer.ip())).count();
         ConnectionsByOrigin { local, remote: connections.len() - local }
+    }
+
+    /// Returns how many connections one address may have, or 0 if there is no limit. On a small
+    /// node, the configured limit would leave none for other addresses.
+    fn connections_per_address_max(&self) -> usize {
+        let share = self.connections_max / (ADDRESS_SHARE + 1) * ADDRESS_SHARE;
+        self.section.connections_per_address_max.min(share)
     }
 
     fn uptime_ms(&self) -> u64 {

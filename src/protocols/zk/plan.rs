@@ -22,6 +22,26 @@ pub(super) struct Plan {
     /// Whether another step may find more to do. This is true after every reply or event that
     /// reveals the state.
     pub(super) made_progress: bool,
+    /// Whether the next request is a long read, which waits for the client's turn.
+    pub(super) needs_turn: bool,
+}
+
+/// What limits the reads of one step.
+#[derive(Clone, Copy)]
+pub(super) struct ReadBudget {
+    /// The replies are limited to about this many bytes. They come from one root, so they cannot
+    /// wait for the client to drain earlier output.
+    pub(super) capacity: usize,
+    /// Whether large replies must wait.
+    pub(super) is_memory_short: bool,
+    /// Whether the first request may be a long read.
+    pub(super) has_turn: bool,
+}
+
+impl Plan {
+    fn new(ready: usize, needs_turn: bool) -> Plan {
+        Plan { ready, missed: Vec::new(), made_progress: ready > 0, needs_turn }
+    }
 }
 
 /// Returns whether `entry` is a read that neither sets nor inspects a watch.
@@ -35,16 +55,18 @@ pub(super) fn plan_plain_reads(
     pending: &VecDeque<PendingRequest>,
     root: &Tree,
     session: SessionId,
-    mut capacity: usize,
+    ReadBudget { mut capacity, has_turn, .. }: ReadBudget,
 ) -> Plan {
     let mut ready = 0;
     for entry in pending.iter().take(ZK_READS_AT_ONCE).take_while(|entry| is_plain_read(entry)) {
+        let PendingWork::Read(request) = &entry.work else { break };
+        if (ready > 0 || !has_turn) && reads::is_long(root, session, request) {
+            return Plan::new(ready, true);
+        }
         ready += 1;
 
         // The size of the last reply does not matter, which saves a lookup for a single read.
-        if let PendingWork::Read(request) = &entry.work
-            && ready < pending.len()
-        {
+        if ready < pending.len() {
             capacity = capacity.saturating_sub(reads::estimate_reply_size(root, session, request));
         }
         if capacity == 0 {
@@ -52,20 +74,17 @@ pub(super) fn plan_plain_reads(
         }
     }
 
-    Plan { ready, missed: Vec::new(), made_progress: ready > 0 }
+    Plan::new(ready, false)
 }
 
 /// Finds the requests that can be answered now, and sets their watches.
-///
-/// The replies to reads are limited to about `capacity` bytes: they come from `root`, so they
-/// cannot wait for the client to drain earlier output. If `is_memory_short`, large reads wait.
 pub(super) fn plan(
     pending: &mut VecDeque<PendingRequest>,
     inbox: &Inbox,
     root: &Tree,
     requester: Requester<'_>,
     watches: &mut ChannelWatches<'_>,
-    (mut capacity, is_memory_short): (usize, bool),
+    ReadBudget { mut capacity, is_memory_short, has_turn }: ReadBudget,
 ) -> Plan {
     let count = pending.len();
     let mut results = inbox.answers.len();
@@ -89,6 +108,11 @@ pub(super) fn plan(
                         > ZK_BYTES_FREE =>
             {
                 break;
+            }
+            PendingWork::Read(request)
+                if (ready > 0 || !has_turn) && reads::is_long(root, requester.session, request) =>
+            {
+                return Plan::new(ready, true);
             }
             PendingWork::Read(request) => {
                 reads += 1;
@@ -116,7 +140,7 @@ pub(super) fn plan(
                     (Vec::new(), true)
                 });
                 let ready = usize::from(is_done && missed.is_empty());
-                return Plan { ready, missed, made_progress: true };
+                return Plan { ready, missed, made_progress: true, needs_turn: false };
             }
             PendingWork::Rearm(_) | PendingWork::Authenticate(_) => break,
             PendingWork::Sync { .. }
@@ -127,5 +151,5 @@ pub(super) fn plan(
         ready += 1;
     }
 
-    Plan { ready, missed: Vec::new(), made_progress: ready > 0 }
+    Plan::new(ready, false)
 }

@@ -1,5 +1,6 @@
 //! Serves reads, as pure functions of the tree and the client's identities.
 
+use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::{Channel, ChannelWatches};
 use roost_core::access::Right;
 use roost_core::jute::{
@@ -17,6 +18,8 @@ use super::limits::ZK_MULTI_READ_BYTES_MAX;
 const NAME_BYTES: usize = 64;
 /// The estimated size of a reply, apart from its data.
 const REPLY_BYTES: usize = 96;
+/// A read that visits more names than this takes about a millisecond or longer.
+const QUICK_READ_NAMES_MAX: usize = 10_000;
 
 /// The session and identities on whose behalf a read runs.
 #[derive(Clone, Copy)]
@@ -162,6 +165,32 @@ pub(super) fn estimate_reply_size(tree: &Tree, session: SessionId, request: &Req
         _ => 0,
     };
     REPLY_BYTES + payload
+}
+
+/// Returns whether a read can take so long that it must wait for its client's turn.
+pub(super) fn is_long(tree: &Tree, session: SessionId, request: &Request) -> bool {
+    let names = match request {
+        Request::Read(ReadOp::GetChildren(body)) | Request::GetChildren2(body) => {
+            tree.names_max(&body.path)
+        }
+        Request::GetEphemerals(_) => {
+            tree.session(session).map_or(0, |record| record.num_ephemerals())
+        }
+        // The size of the subtree is unknown until it has been counted.
+        Request::GetAllChildrenNumber(_) => tree.znode_count(),
+        Request::MultiRead(Ops(ops)) if ops.len() > SMALL_MAX => return true,
+        Request::MultiRead(Ops(ops)) => {
+            let names = ops.iter().map(|op| match op {
+                ReadOp::GetChildren(body) => tree.names_max(&body.path),
+                ReadOp::GetData(body) => {
+                    tree.get(&body.path).map_or(0, |znode| znode.data_len() / NAME_BYTES)
+                }
+            });
+            names.sum()
+        }
+        _ => 0,
+    };
+    names > QUICK_READ_NAMES_MAX
 }
 
 pub(super) fn get_data_request(path: &str) -> Request {

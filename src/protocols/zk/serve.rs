@@ -17,7 +17,6 @@ use roost_net::tls::Listener;
 use super::ZkServer;
 use super::connection::serve_connection;
 use super::hangup::has_disconnected;
-use super::limits::ZK_CONNECTIONS_MAX;
 
 /// The maximum interval between two reports of the accept backlog.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(500);
@@ -59,7 +58,7 @@ pub async fn serve(
         }
 
         // A connection that exceeds a limit is dropped, and its client tries another node.
-        let per_address_max = server.section.connections_per_address_max;
+        let per_address_max = server.connections_per_address_max();
         let descriptor = match per_address_max {
             // The operator allows a single address to use all descriptors.
             0 => ConnectionClass::Client.may_keep(&stream).then_some(None),
@@ -74,7 +73,7 @@ pub async fn serve(
             continue;
         };
 
-        let Some(slot) = server.metrics.try_register(peer, ZK_CONNECTIONS_MAX, per_address_max)
+        let Some(slot) = server.metrics.try_register(peer, server.connections_max, per_address_max)
         else {
             server.warnings.too_many_connections(&server, peer);
             continue;

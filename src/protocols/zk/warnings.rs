@@ -6,7 +6,6 @@ use roost_net::log_throttle::LogThrottle;
 use roost_net::process::descriptors_max;
 
 use super::ZkServer;
-use super::limits::ZK_CONNECTIONS_MAX;
 
 /// One log throttle per kind of warning.
 #[derive(Default)]
@@ -35,12 +34,13 @@ impl ClientWarnings {
     /// Reports a client that was rejected because there are too many connections.
     pub(super) fn too_many_connections(&self, server: &ZkServer, peer: SocketAddr) {
         if let Some(clients) = self.connections.record(now_ms(server)) {
-            let per_address = server.section.connections_per_address_max;
+            let total = server.connections_max;
+            let per_address = server.connections_per_address_max();
             tracing::warn!(
                 clients,
                 %peer,
                 "rejecting ZooKeeper clients because there are too many connections: the \
-                     limit is {ZK_CONNECTIONS_MAX} in total and {per_address} per address \
+                     limit is {total} in total and {per_address} per address \
                      (zk.connections_per_address_max, 0 for no limit)"
             );
         }

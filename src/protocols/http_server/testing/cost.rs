@@ -64,22 +64,34 @@ fn unrelated_state(size: usize) -> Tree {
     tree
 }
 
-async fn measure(router: &Router, request: String, session_token: Option<&str>) -> RequestCost {
-    // Let the node finish the work that the previous request has caused. The clock is paused.
-    tokio::time::sleep(Duration::from_millis(1)).await;
+/// Records the cost of one client's requests.
+#[derive(Default)]
+pub(crate) struct CostMeter(Vec<RequestCost>);
 
+impl CostMeter {
+    /// Measures `send`, which makes `request` and returns the length of the response.
+    pub(crate) async fn measure(&mut self, request: String, send: impl Future<Output = usize>) {
+        // Let the node finish the work that the previous request has caused. The clock is paused.
+        tokio::time::sleep(Duration::from_millis(1)).await;
+
+        let before = looked_up::total();
+        let response_bytes = send.await as u64;
+        self.0.push(RequestCost { request, lookups: looked_up::total() - before, response_bytes });
+    }
+}
+
+/// Sends an HTTP `request`, and returns the length of the response, or 0 for a stream.
+async fn send_request(router: &Router, request: &str, session_token: Option<&str>) -> usize {
     let (method, rest) = request.split_once(' ').unwrap();
     let (uri, body) = rest.split_once(' ').unwrap_or((rest, ""));
     let headers = Vec::from_iter(session_token.map(|token| ("roost-session", token)));
 
-    let before = looked_up::total();
     let request_line = format!("{method} {uri}");
     let response = send(router, "10.0.0.7", &request_line, &headers, body.to_owned()).await;
-    let response_bytes = match response.body().size_hint().exact() {
-        Some(_) => TestResponse::read(response).await.body.len() as u64,
+    match response.body().size_hint().exact() {
+        Some(_) => TestResponse::read(response).await.body.len(),
         None => 0,
-    };
-    RequestCost { request, lookups: looked_up::total() - before, response_bytes }
+    }
 }
 
 /// Checks the requests that `list` returns for a client with the given name. `scanning` has the
@@ -89,18 +101,35 @@ pub(crate) fn check_cost(
     list: impl AsyncFn(&Router, &str) -> RequestList,
     scanning: &[&str],
 ) {
+    let run = async |router: &Router, name: &str, meter: &mut CostMeter| {
+        let RequestList { requests, session_token } = list(router, name).await;
+        for request in requests {
+            let send = send_request(router, &request, session_token.as_deref());
+            meter.measure(request.clone(), send).await;
+        }
+    };
+    check_cost_with(router, run, scanning);
+}
+
+/// Like [`check_cost`], for any protocol. `start` creates its server, and `run` measures the
+/// requests of the client with the given name.
+pub(crate) fn check_cost_with<Server>(
+    start: impl Fn(&Node) -> Server,
+    run: impl AsyncFn(&Server, &str, &mut CostMeter),
+    scanning: &[&str],
+) {
     let measure_all = async |size: usize| {
         let commit_time = Arc::new(Duration::default);
         let node = Node::with_commit_time(unrelated_state(size), None, commit_time).await;
-        let router = router(&node);
+        let server = start(&node);
 
         // The first client makes the node build its indexes, and a periodic task can coincide with
         // any request. The lowest cost is therefore that of the request itself.
         let mut lowest: Vec<RequestCost> = Vec::new();
         for name in ["first", "second", "third", "fourth"] {
-            let RequestList { requests, session_token } = list(&router, name).await;
-            for (index, request) in requests.into_iter().enumerate() {
-                let cost = measure(&router, request, session_token.as_deref()).await;
+            let mut meter = CostMeter::default();
+            run(&server, name, &mut meter).await;
+            for (index, cost) in meter.0.into_iter().enumerate() {
                 match lowest.get_mut(index) {
                     Some(known) if known.lookups <= cost.lookups => {}
                     Some(known) => *known = cost,

@@ -1,13 +1,14 @@
 use std::time::Duration;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{Node, testing};
 use roost_core::access::Right;
 use roost_core::jute::{
-    AddWatch, Auth, Create, Jute, Ops, PathWatch, ReadOp, SetAcl, SetData, WriteOp,
+    AddWatch, Auth, Create, Jute, Ops, PathVersion, PathWatch, ReadOp, SetAcl, SetData, WriteOp,
 };
-use roost_core::types::{Acl, Data, Perms};
+use roost_core::types::{Acl, Data, Perms, SessionId};
 
 use super::*;
+use crate::http_server::testing::cost::{CostMeter, check_cost_with};
 use crate::http_server::testing::permissions::{STRANGER, User, start_node_with_users};
 use crate::zk::limits::ZK_CONNECTIONS_MAX;
 
@@ -185,4 +186,75 @@ async fn superuser_password_is_queued_even_if_authentication_is_not_required() {
         assert_eq!(connection.advance(0), Ok(()));
         assert_eq!(connection.background_task().is_some(), waits);
     }
+}
+
+#[tokio::test]
+async fn each_long_read_waits_for_a_turn_while_pings_are_answered() {
+    let mut tree = Tree::new().with_all_features();
+    for number in 0..=10_000 {
+        testing::put(&mut tree, SessionId::NONE, &format!("/queue/{number}"), "");
+    }
+    let node = Node::with_commit_time(tree, None, Arc::new(Duration::default)).await;
+    let mut connection = connect_to(&node, Vec::new());
+    let queue = |watch| PathWatch { path: "/queue".to_owned(), watch };
+
+    for request in [
+        Request::Read(ReadOp::GetChildren(queue(false))),
+        Request::GetChildren2(queue(true)),
+        Request::MultiRead(Ops(vec![ReadOp::GetChildren(queue(false))])),
+        Request::GetAllChildrenNumber("/queue".to_owned()),
+    ] {
+        receive(&mut connection, &request);
+        receive(&mut connection, &request);
+        for waiting in [2, 1] {
+            assert_eq!(error_code_for(&mut connection, &Request::Ping).await, 0);
+            assert_eq!(connection.pending_len(), waiting, "{request:?}");
+
+            let begin_turn = connection.background_task().unwrap().await.unwrap();
+            begin_turn(&mut connection);
+            assert_eq!(connection.advance(0), Ok(()));
+            assert_eq!(connection.pending_len(), waiting - 1, "{request:?}");
+            connection.output().clear();
+        }
+    }
+    node.stop().await;
+}
+
+#[test]
+fn no_request_costs_more_in_a_larger_state() {
+    let run = async |node: &Node, name: &str, meter: &mut CostMeter| {
+        let mut connection = connect_to(node, Vec::new());
+        let path = format!("/other/{name}");
+        let watch = |path: &str| PathWatch { path: path.to_owned(), watch: true };
+        let add_watch = |mode| Request::AddWatch(AddWatch { path: "/other".to_owned(), mode });
+        let acl = vec![Acl::everyone(Perms::ALL)];
+        let check = WriteOp::Check(PathVersion { path: path.clone(), version: -1 });
+
+        for request in [
+            Request::Write(WriteOp::Create(Create::open(&path, b"", 0))),
+            Request::Write(WriteOp::set(&path, b"1", -1)),
+            Request::Multi(Ops(vec![check, WriteOp::set(&path, b"2", -1)])),
+            Request::SetAcl(SetAcl { path: path.clone(), acl, version: -1 }),
+            Request::Exists(watch("/other")),
+            Request::Read(ReadOp::GetData(watch("/services"))),
+            Request::Read(ReadOp::GetChildren(watch(&path))),
+            Request::GetChildren2(watch("/services/other-1")),
+            Request::GetChildren2(watch("/services/other-1/providers")),
+            Request::MultiRead(Ops(vec![ReadOp::GetChildren(root_path())])),
+            Request::GetAcl(path.clone()),
+            Request::GetEphemerals("/".to_owned()),
+            Request::GetAllChildrenNumber(path.clone()),
+            Request::WhoAmI,
+            Request::Write(WriteOp::Delete(PathVersion { path: path.clone(), version: -1 })),
+            add_watch(0),
+            add_watch(1),
+        ] {
+            let send = async {
+                error_code_for(&mut connection, &request).await;
+                0
+            };
+            meter.measure(format!("{request:?}"), send).await;
+        }
+    };
+    check_cost_with(Node::clone, run, &[]);
 }
