@@ -121,6 +121,7 @@ pub use roost_core::tree::FINGERPRINT_SEPARATOR;
 pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
+pub use sessions::read_memory::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
 pub use sessions::shares::ResponseMemory;
 pub use sessions::work_queue::WorkTurn;
 pub use start::{NodeOptions, StartError, Storage};

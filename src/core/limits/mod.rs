@@ -538,6 +538,9 @@ pub const GRPC_MESSAGES_BYTES_MAX: usize = 64 << 20;
 /// Maximum memory for the cached responses that the clients of one protocol share, in bytes.
 /// Responses that do not fit are rebuilt for each request.
 pub const ANSWERS_BYTES_MAX: usize = 64 << 20;
+/// A read that needs at most this much memory for parsed instances or for its response is never
+/// rejected for lack of it, in bytes.
+pub const SMALL_READ_BYTES_MAX: usize = 1 << 20;
 /// Maximum memory for the parsed labels that one pass over a service holds, in bytes. The labels of
 /// further registrations are dropped, and parsed again one at a time when they are needed.
 pub const PARSED_LABELS_BYTES_MAX: usize = 4 << 20;

@@ -7,13 +7,16 @@ use axum::http::{HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use serde_json::{Map, Value, json};
 
+use roost_cluster::node::MemoryCharge;
 use roost_core::registry::CheckStatus;
 use roost_core::types::hash;
 
 use super::model::{CatalogEntry, node_id};
+use super::read::values_cost;
 use super::request::ConsulRequest;
 use super::response::{self, ConsulError};
 use super::wait;
+use crate::http_server::reserve_read_memory;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 
@@ -100,16 +103,28 @@ pub(super) async fn members(request: ConsulRequest) -> Response {
 
 /// Returns the instances that Consul clients on the caller's host have registered, as they appear
 /// in discovery and subject to the caller's permissions.
-async fn local_entries(request: &ConsulRequest) -> Vec<Arc<CatalogEntry>> {
-    let view = request.server.catalogue.all(&request.caller.authority, "").await;
+async fn local_entries(request: &ConsulRequest) -> Result<Vec<Arc<CatalogEntry>>, ConsulError> {
+    let view = request.server.catalogue.all(&request.caller.authority, "").await?;
     let mut entries = view.projection.on_host(&request.node_name);
     entries.retain(|entry| entry.is_native);
-    entries
+    Ok(entries)
+}
+
+/// Reserves the memory to render `entries`. Fails if the node does not have it.
+fn reserve_for(
+    request: &ConsulRequest,
+    entries: &[Arc<CatalogEntry>],
+) -> Result<MemoryCharge, ConsulError> {
+    let cost = values_cost(entries, CatalogEntry::response_bytes);
+    Ok(reserve_read_memory(&request.server.node, cost.bytes)?)
 }
 
 /// Finds the instance on the caller's host whose service ID is in the URL.
-async fn find_local_entry(request: &ConsulRequest) -> Option<Arc<CatalogEntry>> {
-    local_entries(request).await.into_iter().find(|entry| entry.instance.id == request.path_param)
+async fn find_local_entry(
+    request: &ConsulRequest,
+) -> Result<Option<Arc<CatalogEntry>>, ConsulError> {
+    let entries = local_entries(request).await?;
+    Ok(entries.into_iter().find(|entry| entry.instance.id == request.path_param))
 }
 
 /// Renders an instance as the agent endpoints show it, including the datacenter.
@@ -122,17 +137,23 @@ fn agent_service_json(request: &ConsulRequest, entry: &CatalogEntry) -> Value {
 /// Handles `GET /v1/agent/services`: the instances on the caller's host, keyed by service ID.
 pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulError> {
     wait::catch_up_for_agent(&request).await?;
-    let entries = local_entries(&request).await.into_iter();
+    let entries = local_entries(&request).await?;
+    let _memory = reserve_for(&request, &entries)?;
     respond_by_id(
         &request,
-        entries.map(|entry| (entry.instance.id.clone(), agent_service_json(&request, &entry))),
+        entries
+            .iter()
+            .map(|entry| (entry.instance.id.clone(), agent_service_json(&request, entry))),
     )
 }
 
 /// Handles `GET /v1/agent/checks`: the checks on the caller's host, keyed by check ID.
 pub(super) async fn checks(request: ConsulRequest) -> Result<Response, ConsulError> {
     wait::catch_up_for_agent(&request).await?;
-    let checks = local_entries(&request).await.into_iter().flat_map(|entry| entry.checks_json());
+    let entries = local_entries(&request).await?;
+    let _memory = reserve_for(&request, &entries)?;
+
+    let checks = entries.iter().flat_map(|entry| entry.checks_json());
     let id = |check: &Value| check["CheckID"].as_str().unwrap_or_default().to_owned();
     respond_by_id(&request, checks.map(|check| (id(&check), check)))
 }
@@ -159,7 +180,7 @@ pub(super) async fn service(request: ConsulRequest) -> Result<Response, ConsulEr
     let query = wait::Query::watch_all(&request)?;
 
     loop {
-        let Some(entry) = find_local_entry(&request).await else {
+        let Some(entry) = find_local_entry(&request).await? else {
             let message = format!("unknown service ID: {}", request.path_param);
             return Err(ConsulError::new(StatusCode::NOT_FOUND, message));
         };
@@ -181,16 +202,17 @@ pub(super) async fn health_by_id(request: ConsulRequest) -> Result<Response, Con
     wait::catch_up_for_agent(&request).await?;
     let missing = json!({ "AggregatedStatus": "critical", "Checks": null, "Service": null });
     let first_or_missing = |entries: Vec<Value>| entries.into_iter().next().unwrap_or(missing);
-    Ok(health_response(&request, find_local_entry(&request).await.as_slice(), first_or_missing))
+    Ok(health_response(&request, find_local_entry(&request).await?.as_slice(), first_or_missing))
 }
 
 /// Handles `GET /v1/agent/health/service/name/{name}`: the health of a service's instances on the
 /// caller's host.
 pub(super) async fn health_by_name(request: ConsulRequest) -> Result<Response, ConsulError> {
     wait::catch_up_for_agent(&request).await?;
-    let mut entries = local_entries(&request).await;
+    let mut entries = local_entries(&request).await?;
     entries
         .retain(|entry| entry.instance.service.to_lowercase() == request.path_param.to_lowercase());
+    let _memory = reserve_for(&request, &entries)?;
     Ok(health_response(&request, &entries, Value::Array))
 }
 

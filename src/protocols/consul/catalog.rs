@@ -196,7 +196,7 @@ async fn remove_instance(
     }
 
     // Do not report success for an instance that stays in the catalog.
-    let catalog = request.server.catalogue.all(&request.caller.authority, "").await;
+    let catalog = request.server.catalogue.all(&request.caller.authority, "").await?;
     if catalog.projection.on_host(&target.name).iter().any(|entry| entry.instance.id == id) {
         return Err(invalid(format!(
             "{id:?} was registered through another protocol or in another site: remove it there, \

@@ -126,6 +126,7 @@ impl ConsulServer {
         Arc::new(ConsulServer {
             catalogue: Catalogue::new(node.clone()),
             registrations: Catalogue::new(node.clone()),
+            response_cache: ResponseCache::new(node.sessions().read_memory()),
             node,
             datacenters,
             stop,
@@ -134,7 +135,6 @@ impl ConsulServer {
             check_updates: FairLimit::new(CONSUL_REPORTS_MAX),
             bodies: FairLimit::new(memory_budget(CONSUL_BODIES_BYTES_MAX)),
             response_hashes: wait::ResponseHashes::default(),
-            response_cache: ResponseCache::default(),
             requests: AtomicUsize::new(0),
             failed_requests: AtomicUsize::new(0),
             blocking_queries: Arc::new(()),

@@ -16,6 +16,11 @@ use super::definition::WEIGHT_SCALE;
 use super::node_copy::NodeCopy;
 use crate::services::{PackedLabels, Registered};
 
+/// The memory that a string takes in addition to its text, in bytes.
+const STRING_OVERHEAD_BYTES: usize = 40;
+/// The length of a check in JSON without its values, in bytes.
+const CHECK_FIELD_NAMES_BYTES: usize = 200;
+
 /// A health check as Consul clients see it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Check {
@@ -166,6 +171,36 @@ impl CatalogEntry {
     /// Returns the datacenter in which the instance runs, given the name of the `local` one.
     fn datacenter<'a>(&'a self, local: &'a str) -> &'a str {
         self.instance.site.as_deref().unwrap_or(local)
+    }
+
+    /// Estimates the memory that the entry refers to, in bytes.
+    pub(super) fn heap_bytes(&self) -> usize {
+        let ConsulInstance { service, id, node, address, meta, tagged_addresses, .. } =
+            &self.instance;
+        let node_fields = self.instance.named_node.iter().flat_map(|node| {
+            node.meta.iter().chain(&node.tagged_addresses).flat_map(|(key, value)| [key, value])
+        });
+        let check_fields = self
+            .checks
+            .iter()
+            .flat_map(|check| [&check.id, &check.name, &check.notes, &check.output, &check.kind]);
+
+        let texts = [service, id, node, address].into_iter().chain(&self.instance.tags);
+        let texts = texts.chain(tagged_addresses.keys()).chain(node_fields).chain(check_fields);
+        texts.map(|text| STRING_OVERHEAD_BYTES + text.len()).sum::<usize>() + meta.heap_bytes()
+    }
+
+    /// Estimates the size of the entry in the largest kind of response, in bytes.
+    pub(super) fn response_bytes(&self) -> usize {
+        let checks_bytes = self.checks.len() * self.check_overhead_bytes();
+        self.heap_bytes() + checks_bytes
+    }
+
+    /// Estimates what each check adds to a response apart from its own texts, in bytes. It repeats
+    /// the tags of its instance.
+    pub(super) fn check_overhead_bytes(&self) -> usize {
+        let tags = self.instance.tags.iter().map(|tag| tag.len() + r#""","#.len());
+        CHECK_FIELD_NAMES_BYTES + tags.sum::<usize>()
     }
 
     /// Returns the worst status among the checks.

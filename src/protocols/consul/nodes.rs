@@ -68,6 +68,11 @@ impl KnownNodes {
         KnownNodes { tree, records, own_host, index }
     }
 
+    /// Returns the exact spelling of the first node's name.
+    pub(super) fn first_name(&self) -> Option<String> {
+        self.entries().first().map(|entry| entry.instance.node.clone())
+    }
+
     /// Returns a hash that changes whenever the entries do.
     pub(super) fn digest(&self) -> u64 {
         hash(&(&self.records, &self.own_host))

@@ -19,7 +19,22 @@ use super::request::ConsulRequest;
 use super::response::{ConsulError, json as answer_json};
 use super::visible_instances::{self, Digests, VisibleInstances};
 use super::wait;
+use crate::http_server::BuildCost;
 use crate::services::ServiceIndex;
+
+/// The memory that a JSON value takes, as a multiple of the length of its text.
+const VALUE_MEMORY_FACTOR: usize = 8;
+/// The typical length of a node or of a service's name and tags in JSON, in bytes.
+const ELEMENT_BYTES: usize = 200;
+
+/// Returns the cost of rendering `entries` as JSON values, given the `text_bytes` of each.
+pub(super) fn values_cost(
+    entries: &[Arc<CatalogEntry>],
+    text_bytes: impl Fn(&CatalogEntry) -> usize,
+) -> BuildCost {
+    let bytes: usize = entries.iter().map(|entry| text_bytes(entry)).sum();
+    BuildCost { items: entries.len(), bytes: bytes * VALUE_MEMORY_FACTOR }
+}
 
 /// Handles `GET /v1/status/leader`: the leader's address, or an empty string if there is no leader.
 pub(super) async fn leader(request: ConsulRequest) -> Response {
@@ -151,14 +166,16 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
         let snapshot = |index: &ServiceIndex<VisibleInstances>, _: &KnownNodes| {
             let digest = index.projection.digests.registrations;
             let tags = index.projection.tags();
-            move || (Some(digest), json!(tags))
+            let cost = BuildCost { items: tags.len(), bytes: tags.len() * ELEMENT_BYTES };
+            (cost, move || (Some(digest), json!(tags)))
         };
         return wait::query_all(request, NodeScope::None, registrations_digest, snapshot).await;
     }
 
     let snapshot = |index: &ServiceIndex<VisibleInstances>, _: &KnownNodes| {
         let mut entries = visible_instances::all(index);
-        move || {
+        let cost = BuildCost { items: entries.len(), bytes: entries.len() * ELEMENT_BYTES };
+        let build = move || {
             entries.retain(|entry| request.covers(entry));
             entries.retain(|entry| request.options.matches_node(entry.instance.node_meta()));
             entries
@@ -174,7 +191,8 @@ pub(super) async fn services(request: ConsulRequest) -> Result<Response, ConsulE
             let content: Vec<_> =
                 entries.iter().map(|entry| (&entry.instance, entry.create_index)).collect();
             (Some(hash(&content)), json!(body))
-        }
+        };
+        (cost, build)
     };
     wait::query_all(request, NodeScope::None, registrations_digest, snapshot).await
 }
@@ -188,7 +206,8 @@ pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulErro
     let snapshot = |index: &ServiceIndex<VisibleInstances>, nodes: &KnownNodes| {
         let mut hosts = nodes.entries();
         hosts.extend(index.projection.one_per_host(|entry| request.covers(entry)));
-        move || {
+        let cost = values_cost(&hosts, |_| ELEMENT_BYTES);
+        let build = move || {
             // The sort is stable, so a node's record takes precedence over its instances.
             hosts.sort_by(|a, b| a.instance.node.cmp(&b.instance.node));
             hosts.dedup_by(|a, b| a.instance.node == b.instance.node);
@@ -204,7 +223,8 @@ pub(super) async fn nodes(request: ConsulRequest) -> Result<Response, ConsulErro
                 }
             }
             (Some(hash(&content)), Value::Array(body))
-        }
+        };
+        (cost, build)
     };
     wait::query_all(request, NodeScope::All, registrations_digest, snapshot).await
 }
@@ -216,14 +236,16 @@ pub(super) async fn node(request: ConsulRequest) -> Result<Response, ConsulError
         let nodes = nodes.entries();
         let mut entries = on_requested_node(request, index, &nodes);
         entries.retain(|entry| request.covers(entry));
-        move || {
+        let cost = values_cost(&entries, CatalogEntry::heap_bytes);
+        let build = move || {
             let first = nodes.first().or(entries.first());
             let node = first.map(|first| first.node_json(&request.datacenter));
             let services =
                 entries.iter().map(|entry| (entry.instance.id.clone(), entry.service_json()));
             let services: BTreeMap<String, Value> = map_of(services);
             (None, json!(node.map(|node| json!({ "Node": node, "Services": services }))))
-        }
+        };
+        (cost, build)
     };
     wait::query_all(request, NodeScope::Requested, registrations_digest, snapshot).await
 }
@@ -279,7 +301,8 @@ async fn query_checks(
         };
         entries.extend(instances.into_iter().filter(|entry| request.covers(entry)));
 
-        move || {
+        let cost = values_cost(&entries, |entry| entry.checks.len() * entry.check_overhead_bytes());
+        let build = move || {
             entries.retain(|entry| request.options.matches_node(entry.instance.node_meta()));
 
             // Each instance repeats the checks of its node.
@@ -294,7 +317,8 @@ async fn query_checks(
                 .map(|(entry, check)| entry.check_json(check));
             let matching = checks.filter(|check| request.options.matches(check));
             (None, matching.collect())
-        }
+        };
+        (cost, build)
     };
     wait::query_all(request, node_scope, |digests| digests.checks, snapshot).await
 }

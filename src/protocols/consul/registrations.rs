@@ -101,6 +101,9 @@ pub(super) enum RegistrationKey {
     IdAtAddress(String, String, u16),
 }
 
+/// The typical memory for one key and its copy in the index, in bytes.
+const KEY_BYTES: usize = 400;
+
 /// An index of all Consul registrations, by each of their keys.
 #[derive(Default)]
 pub(super) struct Registrations(BTreeSet<(RegistrationKey, ZnodePath)>);
@@ -151,6 +154,10 @@ impl Projection for Registrations {
         keys
     }
 
+    fn heap_bytes(keys: &Vec<RegistrationKey>) -> usize {
+        keys.len() * KEY_BYTES
+    }
+
     /// Keeps all instances, because a client may also modify one that is hidden from discovery.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
         registered
@@ -181,7 +188,7 @@ async fn lookup(
     limit: usize,
     is_wanted: impl Fn(&ConsulRegistration) -> bool,
 ) -> Vec<ConsulRegistration> {
-    let index = request.server.registrations.all(&[superuser()], "").await;
+    let index = request.server.registrations.all_for_writes(&[superuser()], "").await;
     let tree = request.server.node.local();
 
     let entries = index.projection.0.range((key.clone(), ZnodePath::root())..);
@@ -236,7 +243,7 @@ async fn with_fingerprints(
     name: &str,
     ranges: impl IntoIterator<Item = RangeInclusive<Option<u64>>>,
 ) -> BTreeSet<ZnodePath> {
-    let index = request.server.registrations.all(&[superuser()], "").await;
+    let index = request.server.registrations.all_for_writes(&[superuser()], "").await;
     let tree = request.server.node.local();
 
     let mut paths = BTreeSet::new();

@@ -106,7 +106,7 @@ pub(super) async fn resolve_ties(
 
 /// Checks that the host `name` has registered instances.
 async fn require_host(request: &ConsulRequest, name: &str) -> Result<(), ConsulError> {
-    let catalog = request.server.catalogue.all(&request.caller.authority, "").await;
+    let catalog = request.server.catalogue.all(&request.caller.authority, "").await?;
     if catalog.projection.on_host(name).is_empty() {
         return Err(ConsulError::internal(format!(
             "Missing node registration: {name:?} is unknown, and your own node is {:?}",

@@ -15,6 +15,11 @@ use crate::services::{Projection, Registered, ServiceIndex};
 /// An instance's service name and path.
 type Key = (Arc<str>, ZnodePath);
 
+/// The memory that an instance takes in the indexes if it is alone on its host, in bytes.
+const INDEXED_BYTES: usize = 600;
+/// The memory that each of its tags takes there if no other instance has it, in bytes.
+const INDEXED_TAG_BYTES: usize = 100;
+
 /// The indexes for one group of clients that can see the same instances.
 #[derive(Default)]
 pub(super) struct VisibleInstances {
@@ -23,15 +28,22 @@ pub(super) struct VisibleInstances {
     tags: BTreeMap<(Arc<str>, Option<String>), u64>,
 
     /// The instances by Consul node name.
-    hosts: BTreeMap<String, BTreeMap<Key, Arc<CatalogEntry>>>,
+    hosts: BTreeMap<String, Host>,
     /// Instances with at least one check that is not passing.
     not_passing: BTreeMap<Key, Arc<CatalogEntry>>,
     pub(super) digests: Digests,
 }
 
-/// Order-independent hashes over all instances. A blocking query compares them to tell whether its
-/// response may have changed.
+/// The instances on one Consul node.
 #[derive(Default)]
+struct Host {
+    entries: BTreeMap<Key, Arc<CatalogEntry>>,
+    digests: Digests,
+}
+
+/// Order-independent hashes over a set of instances. A blocking query compares them to tell whether
+/// its response may have changed.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Digests {
     /// Covers the registration data, but not the checks.
     pub(super) registrations: u64,
@@ -49,14 +61,23 @@ impl Projection for VisibleInstances {
         CatalogEntry::new(service, registered)
     }
 
+    fn heap_bytes(entry: &CatalogEntry) -> usize {
+        entry.heap_bytes() + INDEXED_BYTES + entry.instance.tags.len() * INDEXED_TAG_BYTES
+    }
+
     fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_present: bool) {
         // Adds or subtracts the entry's contribution. A wrapping sum does not depend on the order
         // of the changes.
         let adjust = |sum: &mut u64, number: u64| {
             *sum = if is_present { sum.wrapping_add(number) } else { sum.wrapping_sub(number) };
         };
-        adjust(&mut self.digests.registrations, hash(&(&entry.instance, entry.create_index)));
-        adjust(&mut self.digests.checks, hash(&*entry));
+        let registration_hash = hash(&(&entry.instance, entry.create_index));
+        let entry_hash = hash(&*entry);
+        let host = self.hosts.entry(entry.instance.node.clone()).or_default();
+        for digests in [&mut self.digests, &mut host.digests] {
+            adjust(&mut digests.registrations, registration_hash);
+            adjust(&mut digests.checks, entry_hash);
+        }
 
         // The extra `None` tag counts all instances of the service, including those without tags.
         for tag in entry.instance.tags.iter().cloned().map(Some).chain([None]) {
@@ -68,12 +89,11 @@ impl Projection for VisibleInstances {
             }
         }
 
-        let host = self.hosts.entry(entry.instance.node.clone()).or_default();
-        host.remove(key);
+        host.entries.remove(key);
         if is_present {
-            host.insert(key.clone(), entry.clone());
+            host.entries.insert(key.clone(), entry.clone());
         }
-        if host.is_empty() {
+        if host.entries.is_empty() {
             self.hosts.remove(&entry.instance.node);
         }
 
@@ -85,8 +105,9 @@ impl Projection for VisibleInstances {
 }
 
 impl VisibleInstances {
-    pub(super) fn len(&self) -> usize {
-        self.hosts.values().map(BTreeMap::len).sum()
+    /// Returns the digests of the instances on `host`.
+    pub(super) fn host_digests(&self, host: &str) -> Digests {
+        self.hosts.get(host).map(|host| host.digests).unwrap_or_default()
     }
 
     /// Returns every service that has instances, with the union of their tags.
@@ -109,12 +130,12 @@ impl VisibleInstances {
     ) -> Vec<Arc<CatalogEntry>> {
         self.hosts
             .values()
-            .filter_map(|host| host.values().find(|it| is_wanted(it)).cloned())
+            .filter_map(|host| host.entries.values().find(|it| is_wanted(it)).cloned())
             .collect()
     }
 
     pub(super) fn on_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {
-        self.hosts.get(host).into_iter().flat_map(|entries| entries.values().cloned()).collect()
+        self.hosts.get(host).into_iter().flat_map(|host| host.entries.values().cloned()).collect()
     }
 }
 

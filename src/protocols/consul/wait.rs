@@ -35,8 +35,9 @@ use super::read::{Renderer, render_instances};
 use super::request::ConsulRequest;
 use super::response::{ConsulError, IndexedBody, QueryMeta};
 use super::visible_instances::{Digests, VisibleInstances};
-use crate::http_server;
+use crate::http_server::{self, BuildCost};
 use crate::services::discovery::freshness::{local_view, read_local};
+use crate::services::discovery::retain_index;
 use crate::services::{ChangeSubscriber, ServiceError, ServiceIndex};
 
 /// How long a read of an agent endpoint waits for the leader before it falls back to local state.
@@ -93,6 +94,8 @@ pub(super) struct Query<'a> {
     subscriber: ChangeSubscriber<Option<Arc<str>>>,
     /// When to respond even if nothing has changed.
     deadline: Instant,
+    /// Whether the query has finished waiting, and responds with its next result.
+    has_timed_out: bool,
 
     /// Guards that count this query as blocking, and as an open stream of the caller.
     _waiting: Option<(Arc<()>, ClientStream)>,
@@ -114,6 +117,7 @@ impl<'a> Query<'a> {
             node_scope: NodeScope::None,
             subscriber: ChangeSubscriber::new(node, request.caller.for_next_request(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
+            has_timed_out: false,
             _waiting: None,
         }
     }
@@ -206,8 +210,8 @@ impl<'a> Query<'a> {
     }
 
     /// Responds with `body`, unless the query is blocking and the client already has this result.
-    /// In that case it waits, and returns `None` after a change so that the caller reads again, or
-    /// the unchanged result on timeout.
+    /// In that case it waits for a change or the timeout, and returns `None` so that the caller
+    /// reads again.
     ///
     /// Fails if the caller's credentials have expired or were revoked in the meantime.
     async fn respond(&mut self, mut body: IndexedBody) -> Result<Option<Response>, ConsulError> {
@@ -216,7 +220,10 @@ impl<'a> Query<'a> {
             Some(immediate) => immediate,
             None => {
                 if !self.known.differs_from(&body) {
-                    if self.next_change().await? {
+                    if !self.has_timed_out {
+                        // Only the cache may keep a body, because that is where it is counted.
+                        drop(body);
+                        self.has_timed_out = !self.next_change().await?;
                         return Ok(None);
                     }
 
@@ -302,47 +309,68 @@ async fn read_services(
             render_instances(&request.options, &instances, render, &request.datacenter);
         IndexedBody::new(index, Some(content), body, request.accepts_gzip)
     };
-    Ok(request.server.response_cache.build(key, instances.len(), build).await)
+
+    // The text is copied as it grows.
+    let bytes = 2 * instances.iter().map(|entry| entry.response_bytes()).sum::<usize>();
+    let cost = BuildCost { items: instances.len(), bytes };
+    build_cached(request, key, cost, build).await
+}
+
+/// Builds a body and caches it. A large one waits for the client's turn.
+async fn build_cached(
+    request: &ConsulRequest,
+    key: (u64, u64),
+    cost: BuildCost,
+    build: impl FnOnce() -> IndexedBody,
+) -> Result<IndexedBody, ConsulError> {
+    let turn = http_server::work_turn(&request.server.node, request.caller.client_network());
+    Ok(request.server.response_cache.try_build(key, cost, turn, build).await?)
 }
 
 /// Runs a query across all services, and the nodes in `node_scope`.
 ///
 /// `digest` selects a hash that changes whenever the result does. `snapshot` copies what the result
 /// needs out of the catalog, and returns a closure that builds the body after the catalog is
-/// released. That closure also returns a content hash, or `None` to use the hash of the body.
+/// released, with its cost. That closure also returns a content hash, or `None` to use the hash of
+/// the body.
 pub(super) async fn query_all<Make: FnOnce() -> (Option<u64>, Value)>(
     request: &ConsulRequest,
     node_scope: NodeScope,
     digest: fn(&Digests) -> u64,
-    snapshot: impl Fn(&ServiceIndex<VisibleInstances>, &KnownNodes) -> Make,
+    snapshot: impl Fn(&ServiceIndex<VisibleInstances>, &KnownNodes) -> (BuildCost, Make),
 ) -> Result<Response, ConsulError> {
     let mut query = Query::new(request, WAKEUP_INTERVAL, node_scope).await?;
     loop {
         query.subscribe(None)?;
 
         let view =
-            request.server.catalogue.all(&request.caller.authority, &request.namespace).await;
+            request.server.catalogue.all(&request.caller.authority, &request.namespace).await?;
         let nodes = KnownNodes::read(request, node_scope, &view.projection);
         let index = view.last_change().max(nodes.index).0;
-        let key = (
-            request.cache_key_for(&(&view.visibility, nodes.digest())),
-            digest(&view.projection.digests),
-        );
+
+        // The response about one node stays cached while the instances of other nodes change.
+        let digests = if node_scope == NodeScope::Requested {
+            let host = nodes.first_name();
+            view.projection.host_digests(host.as_deref().unwrap_or(&request.path_param))
+        } else {
+            view.projection.digests
+        };
+        let key = (request.cache_key_for(&(&view.visibility, nodes.digest())), digest(&digests));
         let cached = request.server.response_cache.get(key);
 
         // On a cache miss, copy out what is needed to build the body.
-        let cached = cached.ok_or_else(|| (snapshot(&view, &nodes), view.projection.len()));
+        let cached = cached.ok_or_else(|| (snapshot(&view, &nodes), retain_index(&view)));
         // Release the catalog before building the body, so that other clients can use it.
         drop((view, nodes));
 
         let result = match cached {
             Ok(result) => result,
-            Err((build_json, count)) => {
+            Err(((cost, build_json), _index)) => {
                 let build = || {
                     let (content, body) = build_json();
                     IndexedBody::new(index, content, body.to_string(), request.accepts_gzip)
                 };
-                request.server.response_cache.build(key, count, build).await
+                build_cached(request, key, cost, build).await?
             }
         };
 

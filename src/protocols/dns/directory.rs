@@ -11,7 +11,10 @@ use roost_core::types::{AclId, bare_host};
 
 use super::answer::{DnsTarget, Host, Lookup};
 use super::name::ServiceQuery;
-use crate::services::{Catalogue, Projection, Registered, Selection, ServiceView};
+use crate::services::{Catalogue, Projection, Registered, Selection, ServiceError, ServiceView};
+
+/// The memory that a tag takes in addition to its text, in bytes.
+const TAG_OVERHEAD_BYTES: usize = 64;
 
 /// The projection of service instances to DNS targets.
 #[derive(Default)]
@@ -53,21 +56,28 @@ impl Projection for Targets {
             is_local: instance.site.is_none(),
         }
     }
+
+    fn heap_bytes(instance: &DnsInstance) -> usize {
+        let tags = instance.target.tags.iter().map(|tag| TAG_OVERHEAD_BYTES + tag.len());
+        // The shared response has a second copy of the target.
+        size_of::<DnsTarget>() + 2 * tags.sum::<usize>()
+    }
 }
 
-/// Looks up the first of `candidates` that exists and that the client may subscribe to.
+/// Looks up the first of `candidates` that exists and that the client may subscribe to. Fails if
+/// the node has no memory to load it.
 pub(super) async fn find(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
     scope: &SiteScope,
     candidates: Vec<ServiceQuery>,
-) -> Lookup {
+) -> Result<Lookup, ServiceError> {
     let namespace = scope.namespace.as_str();
     for candidate in &candidates {
         let service = (scope, candidate.service.as_str());
-        if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
-            return lookup;
+        if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await? {
+            return Ok(lookup);
         }
     }
 
@@ -77,8 +87,9 @@ pub(super) async fn find(
         let names = catalogue.find_ignoring_case_in(authority, namespace, &candidate.service);
         for name in names.into_iter().rev() {
             let service = (scope, &*name);
-            if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await {
-                return lookup;
+            if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await?
+            {
+                return Ok(lookup);
             }
         }
     }
@@ -92,7 +103,7 @@ pub(super) async fn find(
         let mut names = tree.services().named(namespace, "", "");
         names.any(|(name, _)| name.to_lowercase().ends_with(&suffix))
     };
-    if candidates.first().is_some_and(is_suffix) { Lookup::Parent } else { Lookup::NotFound }
+    Ok(if candidates.first().is_some_and(is_suffix) { Lookup::Parent } else { Lookup::NotFound })
 }
 
 /// Looks up the service called exactly `name`, and applies the tag of `query`. Returns `None` if
@@ -103,10 +114,16 @@ async fn find_exact(
     authority: &[AclId],
     (scope, name): (&SiteScope, &str),
     query: &ServiceQuery,
-) -> Option<Lookup> {
+) -> Result<Option<Lookup>, ServiceError> {
     let namespace = scope.namespace.as_str();
-    ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).ok()?;
-    let service = catalogue.service(authority, namespace, name).await.ok()??;
+    if ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).is_err() {
+        return Ok(None);
+    }
+    let service = match catalogue.service(authority, namespace, name).await {
+        Ok(Some(service)) => service,
+        Err(err) if err.is_temporary() => return Err(err),
+        _ => return Ok(None),
+    };
     catalogue.node().watching().record_poll(PollingApi::Dns, Some((namespace, name)));
 
     let omits_failover = scope.omits_failover && !query.is_prepared;
@@ -116,13 +133,13 @@ async fn find_exact(
     } else {
         service.response(routable_targets).await
     };
-    let Some(tag) = &query.tag else { return Some(Lookup::Service(targets)) };
+    let Some(tag) = &query.tag else { return Ok(Some(Lookup::Service(targets))) };
 
     let has_tag =
         |target: &&DnsTarget| target.tags.iter().any(|other| other.eq_ignore_ascii_case(tag));
     let tagged: Arc<[DnsTarget]> = targets.iter().filter(has_tag).cloned().collect();
     // A tag without instances is treated like an unknown service.
-    Some(if tagged.is_empty() { Lookup::NotFound } else { Lookup::Service(tagged) })
+    Ok(Some(if tagged.is_empty() { Lookup::NotFound } else { Lookup::Service(tagged) }))
 }
 
 /// Returns the targets of the instances that should receive traffic.

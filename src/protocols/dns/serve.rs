@@ -199,23 +199,31 @@ impl DnsServer {
             let candidates = zone.service_candidates(&request);
             let is_for_members =
                 scope.namespace.is_empty() && candidates.iter().any(MemberDirectory::serves);
-            let mut lookup =
-                directory::find(&self.catalogue, &tree, &authority, scope, candidates).await;
-
-            // A registered service with the same name takes precedence.
-            if is_for_members && !matches!(&lookup, Lookup::Service(targets) if !targets.is_empty())
-            {
-                lookup = self.members.lookup(&self.node);
+            match directory::find(&self.catalogue, &tree, &authority, scope, candidates).await {
+                Ok(mut lookup) => {
+                    // A registered service with the same name takes precedence.
+                    let is_found =
+                        matches!(&lookup, Lookup::Service(targets) if !targets.is_empty());
+                    if is_for_members && !is_found {
+                        lookup = self.members.lookup(&self.node);
+                    }
+                    zone.respond(&request, tree.zxid(), lookup)
+                }
+                Err(_) => self.server_failure(&request),
             }
-            zone.respond(&request, tree.zxid(), lookup)
         } else {
-            self.metrics.failed.fetch_add(1, Relaxed);
-            empty_response(&request, ResponseCode::ServFail)
+            self.server_failure(&request)
         };
 
         let (bytes, is_truncated) = encode(&request, &response, transport)?;
         self.metrics.truncated.fetch_add(u64::from(is_truncated), Relaxed);
         Some(bytes)
+    }
+
+    /// Returns the response that makes a resolver ask another server.
+    fn server_failure(&self, request: &Message) -> Message {
+        self.metrics.failed.fetch_add(1, Relaxed);
+        empty_response(request, ResponseCode::ServFail)
     }
 
     /// Returns the local state, or `None` if the client should ask another server.
@@ -243,5 +251,55 @@ impl DnsServer {
                      that setting to allow them"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::op::Query;
+    use hickory_proto::rr::{Name, RecordType};
+
+    use roost_cluster::node::Node;
+
+    use super::*;
+    use crate::dns::Section;
+    use crate::http_server::testing::cost::{CostMeter, check_cost_with};
+
+    #[test]
+    fn no_query_costs_more_in_a_larger_state() {
+        let start =
+            |node: &Node| DnsServer::new(node.clone(), Section::default(), "dc1".to_owned());
+        let run = async |server: &Arc<DnsServer>, client: &str, meter: &mut CostMeter| {
+            // Each client asks for another service, so that no cache hides the cost.
+            let service = format!("other-{}", client.bytes().map(usize::from).sum::<usize>() % 30);
+            for (name, kind, code) in [
+                (format!("{service}.service"), RecordType::A, ResponseCode::NoError),
+                (
+                    format!("{}.service", service.to_uppercase()),
+                    RecordType::SRV,
+                    ResponseCode::NoError,
+                ),
+                (format!("_{service}._tcp.service.dc1"), RecordType::SRV, ResponseCode::NoError),
+                (format!("no-such-tag.{service}.service"), RecordType::A, ResponseCode::NXDomain),
+                (format!("{client}.service"), RecordType::AAAA, ResponseCode::NXDomain),
+                ("0a010001.addr.dc1".to_owned(), RecordType::A, ResponseCode::NoError),
+            ] {
+                let mut request = Message::query();
+                let full_name = Name::from_ascii(format!("{name}.consul.")).unwrap();
+                request.add_query(Query::query(full_name, kind));
+
+                let send = async {
+                    let query = request.to_vec().unwrap();
+                    let response =
+                        server.handle_query(&query, [10, 0, 0, 7].into(), Transport::Udp);
+                    let response = response.await.unwrap();
+                    let decoded = Message::from_vec(&response).unwrap();
+                    assert_eq!(decoded.metadata.response_code, code, "{name}");
+                    response.len()
+                };
+                meter.measure(name.clone(), send).await;
+            }
+        };
+        check_cost_with(start, run, &[]);
     }
 }

@@ -190,6 +190,11 @@ impl Projection for ServiceKeys {
         let wants_traffic = registered.instance.wants_traffic();
         InstanceKey { kv, wants_traffic, health: registered.health.0 }
     }
+
+    fn heap_bytes(instance: &InstanceKey) -> usize {
+        // The shared map has another entry for the key, and is about half full.
+        instance.kv.key.len() + instance.kv.value.len() + 2 * size_of::<(Bytes, KeyValue)>()
+    }
 }
 
 fn routable_keys(instances: &[Arc<InstanceKey>]) -> KeyMap {

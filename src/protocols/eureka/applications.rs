@@ -22,6 +22,9 @@ use super::recent_changes::{DeltaChange, DeltaChanges, DeltaKey};
 use super::request::Query;
 use crate::services::{Projection, Registered};
 
+/// The memory for one entry in an index of registrations, in bytes.
+const INDEX_ENTRY_BYTES: usize = 600;
+
 /// A registration through any protocol, prepared for Eureka clients.
 #[derive(PartialEq)]
 pub(super) struct EurekaRegistration {
@@ -261,6 +264,16 @@ impl Projection for Applications {
             instance: shown,
             unhealthy_instance: failing,
         }
+    }
+
+    fn heap_bytes(registration: &EurekaRegistration) -> usize {
+        let EurekaRegistration { addresses, id, instance, unhealthy_instance, .. } = registration;
+        let instances = [instance].into_iter().chain(unhealthy_instance);
+        let distinct_addresses: BTreeSet<_> = addresses.iter().collect();
+
+        // It is indexed by each address, by its ID, and in the delta.
+        let indexed_bytes = (distinct_addresses.len() + 2) * INDEX_ENTRY_BYTES + 3 * id.len();
+        indexed_bytes + instances.map(|instance| instance.heap_bytes()).sum::<usize>()
     }
 
     fn chosen(mut registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {

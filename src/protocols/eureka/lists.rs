@@ -13,8 +13,11 @@ use super::instance::service_name;
 use super::page::{self, ListedApplications};
 use super::request::Query;
 use super::{EurekaServer, accepted_format, increment};
-use crate::http_server::{CachedResponse, EncodedBody, accepts_gzip, check_readiness};
+use crate::http_server::{
+    BuildCost, CachedResponse, EncodedBody, accepts_gzip, check_readiness, work_turn,
+};
 use crate::services::discovery::freshness::confirm_if_strict;
+use crate::services::discovery::retain_index;
 use crate::services::{Caller, ServiceError};
 
 /// A response that takes longer than this to render, in microseconds, is reused for `REUSE_FACTOR`
@@ -75,8 +78,8 @@ pub(super) async fn read(
     let format = accepted_format(headers);
     let takes_gzip = accepts_gzip(headers);
 
-    let (key, version, listed) = {
-        let mut view = server.catalogue.all(&caller.authority, "").await;
+    let (key, version, listed, _index) = {
+        let mut view = server.catalogue.all(&caller.authority, "").await?;
         view.projection.prune_delta();
         let version = view.projection.version();
         let generation = view.projection.generation;
@@ -85,7 +88,7 @@ pub(super) async fn read(
         if let Some(page) = server.response_cache.get(key) {
             return Ok(page.text.to_response(format.content_type()));
         }
-        (key, version, view.projection.find(query))
+        (key, version, view.projection.find(query), retain_index(&view))
     };
 
     // Do not cache misses, because there is no limit to the number of unknown names.
@@ -98,9 +101,13 @@ pub(super) async fn read(
         _ => ServiceError::with_message(Code::NoNode, "application or instance not found"),
     })?;
 
-    let instances = listed.iter().map(|(_, instances)| instances.len()).sum();
+    let cost = BuildCost {
+        items: listed.iter().map(|(_, instances)| instances.len()).sum(),
+        bytes: listed.iter().map(|(_, instances)| page::estimate_bytes(instances, format)).sum(),
+    };
     let build = || EurekaPage::new(render_body(query, format, version, &listed), takes_gzip);
-    let page = server.response_cache.build(key, instances, build).await;
+    let turn = work_turn(&server.node, caller.client_network());
+    let page = server.response_cache.try_build(key, cost, turn, build).await?;
     Ok(page.text.to_response(format.content_type()))
 }
 

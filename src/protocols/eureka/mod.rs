@@ -107,8 +107,8 @@ impl EurekaServer {
     pub fn new(node: Node) -> Arc<EurekaServer> {
         Arc::new(EurekaServer {
             catalogue: Catalogue::new(node.clone()),
+            response_cache: ResponseCache::new(node.sessions().read_memory()),
             node,
-            response_cache: ResponseCache::default(),
             connections: http_server::connection_limit(EUREKA_CONNECTIONS_MAX),
             requests: FairLimit::new(EUREKA_REQUESTS_MAX),
             bodies: FairLimit::new(memory_budget(EUREKA_BODIES_BYTES_MAX)),

@@ -61,6 +61,10 @@ impl EurekaInstance {
         EurekaInstance { status, vips, endpoint, changed_ms: facts.changed_ms, json }
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        size_of::<EurekaInstance>() + self.json.len()
+    }
+
     fn write(&self, out: &mut String, action: Action, format: Format) {
         let json = &self.json;
         let action = action.name();
@@ -75,6 +79,16 @@ impl EurekaInstance {
     }
 }
 
+/// Estimates the length of `instances` in a response, in bytes.
+pub(super) fn estimate_bytes(instances: &[(Arc<EurekaInstance>, Action)], format: Format) -> usize {
+    let json_bytes: usize = instances.iter().map(|(instance, _)| instance.heap_bytes()).sum();
+    match format {
+        Format::Json => json_bytes,
+        // XML repeats each name in its closing tag.
+        Format::Xml => json_bytes + json_bytes / 2,
+    }
+}
+
 fn append(out: &mut String, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("it is written to memory");
 }
@@ -86,7 +100,8 @@ pub(super) fn render_applications(
     listed: &ListedApplications,
     format: Format,
 ) -> String {
-    let mut out = String::new();
+    let bytes = listed.iter().map(|(_, instances)| estimate_bytes(instances, format)).sum();
+    let mut out = String::with_capacity(bytes);
     let version = version.0;
     let frame = match format {
         Format::Json => {
@@ -128,7 +143,7 @@ pub(super) fn render_application(
     instances: &[(Arc<EurekaInstance>, Action)],
     format: Format,
 ) -> String {
-    let mut out = String::new();
+    let mut out = String::with_capacity(estimate_bytes(instances, format));
     write_wrapped(&mut out, "application", format, |out| {
         write_application(out, name, instances, format)
     });

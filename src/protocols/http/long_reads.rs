@@ -87,8 +87,8 @@ impl<T: Send + 'static> PendingResponse<T> {
         PendingResponse { rest, _timer: AbortOnDropHandle::new(tokio::spawn(timer.boxed())) }
     }
 
-    /// Calls `write` to encode the next chunk, and returns its result: whether more chunks follow.
-    pub(crate) fn write(&mut self, write: impl FnOnce(&mut T) -> bool) -> Result<bool, TooSlow> {
+    /// Calls `write` with the remainder, usually to encode the next chunk, and returns its result.
+    pub(crate) fn write<R>(&mut self, write: impl FnOnce(&mut T) -> R) -> Result<R, TooSlow> {
         self.rest.lock().as_mut().map(write).ok_or(TooSlow)
     }
 }
@@ -103,7 +103,8 @@ mod tests {
     async fn memory_stays_reserved_after_the_client_disconnects() {
         let node = Node::in_memory().await;
         let site = ClientNetwork::parse_lossy("10.0.0.1");
-        let reserve_all = || reserve_response_memory(&node, site, usize::MAX).now_or_never();
+        let reserve_all =
+            || node.sessions().reserve_response_memory(site, usize::MAX).now_or_never();
 
         // Dropping the future simulates a disconnect, while the thread is still blocked.
         let (finish, finished) = std::sync::mpsc::channel::<()>();

@@ -181,6 +181,7 @@ impl HttpServer {
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
         let overviews = OverviewCache::new(node.clone());
         HttpServer(Arc::new(Inner {
+            lists: ResponseCache::new(node.sessions().read_memory()),
             node,
             meters: Meters::default(),
             stop,
@@ -191,7 +192,6 @@ impl HttpServer {
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),
             overviews,
             restart_verdict: Default::default(),
-            lists: ResponseCache::default(),
         }))
     }
 

@@ -20,9 +20,15 @@ pub(crate) struct EncodedBody {
 
 impl EncodedBody {
     /// Creates a body from `text`, compressing it if the client accepts gzip and it is long enough.
-    pub(crate) fn new(text: String, accepts_gzip: bool) -> EncodedBody {
+    pub(crate) fn new(mut text: String, accepts_gzip: bool) -> EncodedBody {
         let is_packed = accepts_gzip && text.len() >= COMPRESSED_BYTES_MIN;
-        let body = if is_packed { gzip(text.as_bytes()) } else { text.into() };
+        let body = if is_packed {
+            gzip(text.as_bytes())
+        } else {
+            // Only the length is counted, so do not keep the spare capacity.
+            text.shrink_to_fit();
+            text.into()
+        };
         EncodedBody { body, is_compressed: is_packed }
     }
 

@@ -62,13 +62,13 @@ pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use joined_body::joined_body;
 pub(crate) use node::{
-    build_response, check_readiness, client_network, reserve_response_memory, run_in_turn,
-    wait_for_failover, with_limits, work_turn,
+    BUILD_MEMORY_FACTOR, build_response, check_readiness, client_network, reserve_read_memory,
+    reserve_response_memory, run_in_turn, wait_for_failover, with_limits, work_turn,
 };
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use priority::SESSION;
-pub(crate) use response_cache::{CachedResponse, ResponseCache};
+pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
 pub(crate) use serve::{BusyStatus, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
 pub(crate) use wake::PollOnWake;

@@ -9,8 +9,9 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::blocking::{SMALL_MAX, in_place};
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{Node, ResponseMemory, WorkTurn, requesting_client};
+use roost_cluster::node::{MemoryCharge, Node, ResponseMemory, WorkTurn, requesting_client};
 use roost_core::identity::Peer;
+use roost_core::limits::PAGE_BYTES_MAX;
 use roost_core::types::Error;
 
 use crate::services::ServiceError;
@@ -20,6 +21,8 @@ use crate::services::discovery::freshness::is_isolated_in_strict_mode;
 const RETRY_AFTER_MS: u64 = 1_000;
 /// The number of response bytes that take about as long to encode as one service instance.
 const INSTANCE_BYTES: usize = 512;
+/// The memory for building a response, as a multiple of its size.
+pub(crate) const BUILD_MEMORY_FACTOR: usize = 3;
 
 /// Completes when clients should move to another node: `stop` is cancelled, or another node would
 /// serve them better.
@@ -53,16 +56,27 @@ pub(crate) fn client_network(extensions: &Extensions) -> ClientNetwork {
 
 /// Reserves memory to build a response of `bytes`, waiting if necessary. The reservation lasts
 /// until the result is dropped. Fails if the response would be rejected anyway, because too many
-/// earlier ones are unread.
+/// earlier ones are unread, or if the node has no memory for it.
 pub(crate) async fn reserve_response_memory(
     node: &Node,
     site: ClientNetwork,
     bytes: usize,
-) -> Result<ResponseMemory, ServiceError> {
+) -> Result<(ResponseMemory, Option<MemoryCharge>), ServiceError> {
     let reason = "this node is holding too many unread responses, in total or for your address: \
                   retry, or use another node";
     let memory = node.sessions().reserve_response_memory(site, bytes).await;
-    memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))
+    let memory = memory.ok_or_else(|| ServiceError::busy(reason, RETRY_AFTER_MS))?;
+
+    // Operators need pages to clean up, and the reservation above already bounds their total.
+    if bytes <= PAGE_BYTES_MAX {
+        return Ok((memory, None));
+    }
+    Ok((memory, Some(reserve_read_memory(node, bytes.saturating_mul(BUILD_MEMORY_FACTOR))?)))
+}
+
+/// Reserves `bytes` of the node's memory for reads, without waiting. Fails if they do not fit.
+pub(crate) fn reserve_read_memory(node: &Node, bytes: usize) -> Result<MemoryCharge, ServiceError> {
+    node.sessions().read_memory().reserve(bytes).ok_or_else(ServiceError::out_of_memory)
 }
 
 /// Waits until the client of the current request, at `site`, may do long work.

@@ -1,7 +1,8 @@
 //! A cache for responses that many clients request at once, such as after a change that they were
 //! all waiting for. Each response is built once per version of the state.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -9,8 +10,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_cluster::node::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
 use roost_core::limits::ANSWERS_BYTES_MAX;
 use roost_net::process::memory_budget;
+
+use crate::services::ServiceError;
 
 /// An entry that has not been requested for this long is evicted.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -19,7 +23,7 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A response that can be cached and shared among clients.
-pub(crate) trait CachedResponse: Clone {
+pub(crate) trait CachedResponse: Clone + Send + 'static {
     /// Returns the size of the response in bytes.
     fn bytes(&self) -> usize;
 
@@ -40,6 +44,15 @@ impl CachedResponse for Bytes {
 /// except the state, and the version of the state.
 pub(crate) type ResponseKey = (u64, u64);
 
+/// What it takes to build a response.
+#[derive(Clone, Copy)]
+pub(crate) struct BuildCost {
+    /// The number of instances or similar items to process.
+    pub(crate) items: usize,
+    /// The estimated peak memory, in bytes.
+    pub(crate) bytes: usize,
+}
+
 struct CacheEntry<A> {
     state: u64,
 
@@ -51,35 +64,53 @@ struct CacheEntry<A> {
 
 /// Caches the latest response to each distinct request, within a memory limit.
 pub(crate) struct ResponseCache<A> {
-    entries: Mutex<CacheEntries<A>>,
-    /// Held while a large response is built, so that concurrent clients do not all build the same
-    /// one.
-    build_lock: tokio::sync::Mutex<()>,
+    entries: Arc<SharedEntries<A>>,
+    memory: ReadMemory,
+    /// A lock for each request whose large response is being built, so that concurrent clients do
+    /// not all build the same one. The limits on requests bound their number.
+    build_locks: Mutex<BTreeMap<u64, Weak<BuildLock>>>,
 }
+
+type BuildLock = tokio::sync::Mutex<()>;
+
+struct SharedEntries<A>(Mutex<CacheEntries<A>>);
 
 struct CacheEntries<A> {
     by_request: HashMap<u64, CacheEntry<A>>,
     bytes: usize,
     bytes_max: usize,
+    /// Counts `bytes` against the node's memory for reads.
+    charge: MemoryCharge,
     swept_at: Instant,
 }
 
-impl<A: CachedResponse> Default for ResponseCache<A> {
-    fn default() -> ResponseCache<A> {
-        let entries = CacheEntries {
-            by_request: HashMap::new(),
-            bytes: 0,
-            bytes_max: memory_budget(ANSWERS_BYTES_MAX),
-            swept_at: Instant::now(),
-        };
-        ResponseCache { entries: Mutex::new(entries), build_lock: tokio::sync::Mutex::default() }
+impl<A: CachedResponse> EvictableCache for SharedEntries<A> {
+    fn eviction_candidates(&self) -> Vec<EvictionCandidate> {
+        vec![EvictionCandidate { key: 0, bytes: self.0.lock().bytes, shared_bytes: 0 }]
+    }
+
+    fn evict(&self, _: usize) {
+        self.0.lock().clear();
     }
 }
 
 impl<A: CachedResponse> ResponseCache<A> {
+    pub(crate) fn new(memory: ReadMemory) -> ResponseCache<A> {
+        let entries = CacheEntries {
+            by_request: HashMap::new(),
+            bytes: 0,
+            bytes_max: memory_budget(ANSWERS_BYTES_MAX),
+            charge: memory.charge(0),
+            swept_at: Instant::now(),
+        };
+        let entries = Arc::new(SharedEntries(Mutex::new(entries)));
+        memory.register(Arc::<SharedEntries<A>>::downgrade(&entries));
+        ResponseCache { entries, memory, build_locks: Mutex::default() }
+    }
+
     /// Returns the cached response for a key, if it is still valid.
     pub(crate) fn get(&self, (request, state): ResponseKey) -> Option<A> {
-        let mut entries = self.entries.lock();
+        let mut entries = self.entries.0.lock();
         let now = Instant::now();
         let entry = entries.by_request.get_mut(&request)?;
         if entry.state != state && entry.fresh_until <= now {
@@ -90,26 +121,56 @@ impl<A: CachedResponse> ResponseCache<A> {
         Some(entry.response.clone())
     }
 
-    /// Builds a response with `build`, and caches it. `instances` estimates the work. Large
-    /// responses are built one at a time, and the cache is checked again first.
-    pub(crate) async fn build(
+    /// Builds a response with `build`, and caches it. A large one waits for the client's `turn`,
+    /// unless another client builds it first. Fails if the node has no memory to build it.
+    pub(crate) async fn try_build(
         &self,
         (request, state): ResponseKey,
-        instances: usize,
+        cost: BuildCost,
+        turn: impl Future<Output: Send> + Send,
         build: impl FnOnce() -> A,
-    ) -> A {
-        let mut guard = None;
-        if instances > SMALL_MAX {
-            guard = Some(self.build_lock.lock().await);
+    ) -> Result<A, ServiceError> {
+        let mut guards = None;
+        if cost.items > SMALL_MAX {
+            let lock = self.build_lock(request).lock_owned().await;
             if let Some(response) = self.get((request, state)) {
-                return response;
+                return Ok(response);
             }
+            // Box the future, so that requests that do not wait stay small.
+            guards = Some((lock, Box::pin(turn).await));
         }
 
-        let response = work_on(instances, build);
-        drop(guard);
-        self.entries.lock().insert(request, state, response.clone());
-        response
+        let reserved = self.memory.reserve(cost.bytes).ok_or_else(ServiceError::out_of_memory)?;
+        let response = work_on(cost.items, build);
+        drop(reserved);
+
+        self.entries.0.lock().insert(request, state, response.clone());
+        drop(guards);
+        Ok(response)
+    }
+
+    /// Like [`ResponseCache::try_build`], for a response whose size is already limited. It takes no
+    /// turn, and reserves no memory.
+    pub(crate) async fn build(
+        &self,
+        key: ResponseKey,
+        items: usize,
+        build: impl FnOnce() -> A,
+    ) -> A {
+        let result = self.try_build(key, BuildCost { items, bytes: 0 }, async {}, build).await;
+        result.expect("an empty reservation always succeeds")
+    }
+
+    fn build_lock(&self, request: u64) -> Arc<BuildLock> {
+        let mut locks = self.build_locks.lock();
+        if let Some(lock) = locks.get(&request).and_then(Weak::upgrade) {
+            return lock;
+        }
+
+        let lock = Arc::default();
+        locks.retain(|_, lock| lock.strong_count() > 0);
+        locks.insert(request, Arc::downgrade(&lock));
+        lock
     }
 }
 
@@ -133,9 +194,15 @@ impl<A: CachedResponse> CacheEntries<A> {
 
         // If that was not enough, start over.
         if self.is_full() {
-            self.by_request = HashMap::new();
-            self.bytes = 0;
+            self.clear();
         }
+        self.charge.set(self.bytes);
+    }
+
+    fn clear(&mut self) {
+        self.by_request = HashMap::new();
+        self.bytes = 0;
+        self.charge.set(0);
     }
 
     fn is_full(&self) -> bool {
@@ -168,10 +235,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn responses_are_cached_per_state_until_idle_or_full() {
-        let cache = ResponseCache::default();
+        let cache = ResponseCache::new(ReadMemory::default());
         let make = async |key, text: Text| {
-            let instances = text.0;
-            cache.build(key, instances, || text).await;
+            let cost = BuildCost { items: text.0, bytes: text.0 };
+            cache.try_build(key, cost, async {}, || text).await.unwrap();
         };
 
         assert_eq!(cache.get((1, 1)), None);
@@ -191,5 +258,40 @@ mod tests {
         tokio::time::advance(SWEEP_INTERVAL).await;
         make((4, 1), Text(ANSWERS_BYTES_MAX / 2, 0)).await;
         assert_eq!(cached(), [false, false, false, true], "not all entries fit");
+    }
+
+    #[tokio::test]
+    async fn a_request_that_waits_for_its_turn_only_delays_identical_requests() {
+        let cache = ResponseCache::new(ReadMemory::default());
+        let cost = BuildCost { items: SMALL_MAX + 1, bytes: 0 };
+        let (give_turn, turn) = tokio::sync::oneshot::channel();
+
+        let mut waiting = Box::pin(cache.try_build((1, 1), cost, turn, || Text(1, 0)));
+        let mut identical = Box::pin(cache.try_build((1, 1), cost, async {}, || Text(2, 0)));
+        assert!(futures::poll!(&mut waiting).is_pending());
+        assert!(futures::poll!(&mut identical).is_pending());
+        let other = cache.try_build((2, 1), cost, async {}, || Text(3, 0));
+        assert_eq!(other.await.unwrap(), Text(3, 0));
+
+        give_turn.send(()).unwrap();
+        assert_eq!((waiting.await.unwrap(), identical.await.unwrap()), (Text(1, 0), Text(1, 0)));
+    }
+
+    #[tokio::test]
+    async fn cached_responses_make_room_for_new_ones_unless_those_cannot_fit() {
+        const MIB: usize = 1 << 20;
+        let memory = ReadMemory::new(10 * MIB);
+        let [first, second] = [(); 2].map(|()| ResponseCache::new(memory.clone()));
+        let build = async |cache: &ResponseCache<Text>, bytes| {
+            cache
+                .try_build((1, 1), BuildCost { items: 1, bytes }, async {}, || Text(bytes, 0))
+                .await
+                .is_ok()
+        };
+
+        assert!(build(&first, 6 * MIB).await);
+        assert!(!build(&second, 11 * MIB).await && first.get((1, 1)).is_some());
+        assert!(build(&second, 7 * MIB).await && first.get((1, 1)).is_none());
+        assert_eq!(memory.used_bytes() / MIB, 7);
     }
 }

@@ -143,7 +143,10 @@ pub(crate) async fn serve(
         hosts,
         messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
         requests: FairLimit::new(count_budget(HTTP2_REQUESTS_TOTAL_MAX, HTTP2_REQUEST_BYTES)),
-        unread: UnreadResponses::new(node.sessions().unread_responses()),
+        unread: UnreadResponses::with_read_memory(
+            node.sessions().unread_responses(),
+            node.sessions().read_memory(),
+        ),
         node: node.clone(),
         shutdown: shutdown.clone(),
     });

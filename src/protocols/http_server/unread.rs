@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
+use roost_cluster::node::{MemoryCharge, ReadMemory};
 use roost_core::limits::HTTP_UNREAD_MS_MAX;
 
 use super::grpc::{self, Status};
@@ -33,6 +34,8 @@ const COUNTED_BYTES_MIN: usize = 4 << 10;
 pub(super) struct UnreadResponses {
     /// The memory budget in bytes, shared by all ports.
     memory: FairLimit,
+    /// Also counts the buffers, so that caches make room for them.
+    read_memory: ReadMemory,
     /// The buffers being sent, keyed by the hash of their content.
     in_flight: Mutex<HashMap<u64, Weak<SharedBuffer>>>,
 }
@@ -43,6 +46,7 @@ struct SharedBuffer {
     hash: u64,
     responses: Arc<UnreadResponses>,
     _memory: Permit,
+    _charge: MemoryCharge,
 }
 
 impl Drop for SharedBuffer {
@@ -57,8 +61,17 @@ impl Drop for SharedBuffer {
 }
 
 impl UnreadResponses {
+    /// Creates a tracker whose buffers only count against `memory`.
+    #[cfg(test)]
     pub(super) fn new(memory: FairLimit) -> Arc<UnreadResponses> {
-        Arc::new(UnreadResponses { memory, in_flight: Mutex::default() })
+        UnreadResponses::with_read_memory(memory, ReadMemory::default())
+    }
+
+    pub(super) fn with_read_memory(
+        memory: FairLimit,
+        read_memory: ReadMemory,
+    ) -> Arc<UnreadResponses> {
+        Arc::new(UnreadResponses { memory, read_memory, in_flight: Mutex::default() })
     }
 
     /// Charges `bytes` to the client network `site`, or returns `None` if there is no capacity. If
@@ -77,8 +90,12 @@ impl UnreadResponses {
         // A response that is larger than a network's whole share must still be sent, so charge it
         // as exactly that share.
         let memory = self.memory.take(site, bytes.len().min(self.memory.share_max()))?;
+
+        // Bytes that have another owner are in a cache, which has already counted them.
+        let charge = self.read_memory.charge(if bytes.is_unique() { bytes.len() } else { 0 });
+        let responses = self.clone();
         let buffer =
-            Arc::new(SharedBuffer { bytes, hash, responses: self.clone(), _memory: memory });
+            Arc::new(SharedBuffer { bytes, hash, responses, _memory: memory, _charge: charge });
         self.in_flight.lock().insert(hash, Arc::downgrade(&buffer));
         Some(buffer)
     }

@@ -15,7 +15,7 @@ use super::instance::NacosInstance;
 use super::name::ServiceName;
 use super::push::SharedPushes;
 use crate::services::admin::is_dubbo_provider;
-use crate::services::{Projection, Registered};
+use crate::services::{IndexedService, Projection, Registered};
 
 /// The `cacheMillis` for clients that receive pushes: how long they use a list before polling for
 /// it anyway.
@@ -46,6 +46,11 @@ impl Projection for GroupedServices {
         }
 
         NacosInstance::new(service, &instance, registered.checked.as_ref(), registered.health.0)
+    }
+
+    fn heap_bytes(instance: &NacosInstance) -> usize {
+        // The shared list has a second copy of the JSON.
+        instance.group.len() + instance.cluster.len() + 2 * instance.json.len()
     }
 
     fn note_instance(
@@ -107,6 +112,8 @@ pub(super) struct ServiceList {
     /// The time of the state, in milliseconds since the Unix epoch.
     pub(super) time_ms: u64,
     pub(super) list: Arc<InstanceList>,
+    /// Keeps the list's memory counted for as long as a client refers to it.
+    pub(super) _service: Option<Arc<IndexedService<GroupedServices>>>,
 }
 
 /// Splits a service's `instances` into one list per group.

@@ -133,9 +133,9 @@ impl NacosServer {
     pub fn new(node: Node, stop: CancellationToken) -> NacosServer {
         NacosServer(Arc::new(Inner {
             catalogue: Catalogue::new(node.clone()),
+            config_cache: ResponseCache::new(node.sessions().read_memory()),
             node,
             stop,
-            config_cache: ResponseCache::default(),
             clients: Clients::default(),
             connections: http_server::connection_limit(NACOS_CONNECTIONS_MAX),
             requests: FairLimit::new(NACOS_REQUESTS_MAX),
@@ -202,7 +202,7 @@ impl NacosServer {
         let tree = self.node().local();
         let service = self.0.catalogue.service(authority, &name.namespace, &name.service).await?;
 
-        let (zxid, list) = match service {
+        let (zxid, list) = match &service {
             Some(service) => {
                 let lists = service.response(group_lists).await;
                 (service.zxid, lists.get(&name.group).cloned().unwrap_or_default())
@@ -219,7 +219,7 @@ impl NacosServer {
         };
 
         self.0.has_sent_timestamp.store(true, Ordering::Relaxed);
-        Ok(ServiceList { zxid, time_ms: time::timestamp_ms(&tree), list })
+        Ok(ServiceList { zxid, time_ms: time::timestamp_ms(&tree), list, _service: service })
     }
 
     /// Returns the total number of services and the requested page of them. If the request names no
@@ -235,7 +235,7 @@ impl NacosServer {
         let offset = page.saturating_sub(1).saturating_mul(size);
 
         let namespace = string_param_or(fields, "namespaceId", "namespace");
-        let view = self.0.catalogue.all(authority, registry_namespace(&namespace)).await;
+        let view = self.0.catalogue.all(authority, registry_namespace(&namespace)).await?;
         let group = string_param(fields, "groupName");
         let group = Some(&*group).filter(|group| !group.is_empty()).or(default_group);
 

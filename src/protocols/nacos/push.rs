@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn subscribers_share_a_push_with_the_same_clusters_and_time() {
         let name = ServiceName::new("", "", "shop").unwrap();
-        let mut list = ServiceList { zxid: Zxid(1), time_ms: 0, list: Arc::default() };
+        let mut list =
+            ServiceList { zxid: Zxid(1), time_ms: 0, list: Arc::default(), _service: None };
 
         for time_ms in [7, 8] {
             list.time_ms = time_ms;

@@ -131,6 +131,14 @@ impl ServiceError {
         err
     }
 
+    /// Creates the error for a read that does not fit into the node's memory.
+    pub(crate) fn out_of_memory() -> ServiceError {
+        const RETRY_AFTER_MS: u64 = 1_000;
+        let message = "this node does not have enough free memory for such a large read: retry, \
+                       delete instances or data, or give the nodes more memory (docs/CAPACITY.md)";
+        ServiceError::busy(message, RETRY_AFTER_MS)
+    }
+
     /// Creates the error for a node that is not ready to serve requests.
     pub(crate) fn not_ready(reason: String) -> ServiceError {
         let mut err = ServiceError::new(ErrorCause::Failed(Error::NotInitialized), reason);

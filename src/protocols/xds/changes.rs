@@ -82,6 +82,9 @@ impl Default for XdsProjection {
     }
 }
 
+/// The memory for an endpoint in both encoded assignments, without its labels, in bytes.
+const ENDPOINT_BYTES: usize = 128;
+
 impl Projection for XdsProjection {
     type Instance = EndpointInstance;
     type Answer = Arc<AssignmentCache>;
@@ -97,6 +100,11 @@ impl Projection for XdsProjection {
             metadata: PackedLabels::new(&instance.metadata),
             site: instance.site.clone().unwrap_or_default(),
         }
+    }
+
+    fn heap_bytes(instance: &EndpointInstance) -> usize {
+        // The encoded assignment for Envoy has a second copy of the labels.
+        ENDPOINT_BYTES + instance.host.len() + 2 * instance.metadata.heap_bytes()
     }
 
     fn note_service(&mut self, zxid: Zxid, service: &Arc<str>, is_listed: bool) {

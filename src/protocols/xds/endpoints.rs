@@ -54,6 +54,7 @@ pub(super) struct EncodedAssignment {
     pub(super) version: u64,
     /// Whether this is only a placeholder that says why calls fail, such as a missing permission.
     pub(super) is_denied: bool,
+    pub(super) endpoint_count: usize,
 }
 
 impl EncodedAssignment {
@@ -62,7 +63,14 @@ impl EncodedAssignment {
         let resource = any(type_url, assignment.encode_to_vec()).encode_to_vec();
         let version = xxh3_64(&resource).max(1);
         let is_refusal = assignment.policy.is_some();
-        EncodedAssignment { resource: resource.into(), version, is_denied: is_refusal }
+        let localities = assignment.endpoints.iter();
+        let endpoint_count = localities.map(|locality| locality.lb_endpoints.len()).sum();
+        EncodedAssignment {
+            resource: resource.into(),
+            version,
+            is_denied: is_refusal,
+            endpoint_count,
+        }
     }
 }
 

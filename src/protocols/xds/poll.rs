@@ -7,8 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use prost::Message;
-use serde::Deserialize;
-use serde_json::json;
+use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use roost_core::identity::Peer;
@@ -20,8 +19,17 @@ use super::resources::ResourceKind;
 use crate::http_server::{build_response, check_client, plain_text_error, read_body};
 use crate::services::ServiceError;
 
-/// Roughly how much larger an assignment is in JSON than in protobuf.
-const JSON_SIZE_FACTOR: usize = 4;
+/// Roughly how much longer an endpoint is in JSON than in protobuf, in bytes.
+const ENDPOINT_JSON_BYTES: usize = 128;
+
+/// A `google.protobuf.Any` in JSON.
+#[derive(Serialize)]
+struct TypedAssignment<'a> {
+    #[serde(rename = "@type")]
+    type_url: &'a str,
+    #[serde(flatten)]
+    assignment: ClusterLoadAssignment,
+}
 
 /// A `DiscoveryRequest` in JSON. Field names may be in snake case or camel case.
 #[derive(Default, Deserialize)]
@@ -47,7 +55,7 @@ pub(super) async fn handle_poll(State(server): State<XdsServer>, request: Reques
 async fn fetch_endpoints(
     server: &XdsServer,
     request: Request,
-) -> Result<Option<String>, ServiceError> {
+) -> Result<Option<Vec<u8>>, ServiceError> {
     let (parts, body) = request.into_parts();
     let site = Peer::client_network(parts.extensions.get());
     check_client(&parts)?;
@@ -78,9 +86,11 @@ async fn fetch_endpoints(
     // The version is a hash of the assignments, so it changes only when they do.
     let mut version = Xxh3::new();
     let mut assignments = Vec::new();
+    let mut bytes = 0;
     for name in names {
         let (assignment, _) = server.load_assignment(&authority, &name, true).await?;
         version.update(&assignment.resource);
+        bytes += assignment.resource.len() + assignment.endpoint_count * ENDPOINT_JSON_BYTES;
         assignments.push(assignment.resource);
     }
 
@@ -89,28 +99,30 @@ async fn fetch_endpoints(
         return Ok(None);
     }
 
-    let bytes = assignments.iter().map(Bytes::len).sum::<usize>() * JSON_SIZE_FACTOR;
     build_response(server.node(), site, bytes, || Some(render_response(&version_info, assignments)))
         .await
 }
 
 /// Renders a `DiscoveryResponse` with `assignments` as JSON.
-fn render_response(version_info: &str, assignments: Vec<Bytes>) -> String {
+fn render_response(version_info: &str, assignments: Vec<Bytes>) -> Vec<u8> {
     let type_url = ResourceKind::Endpoints.type_url();
     let mut json =
-        format!(r#"{{"version_info":"{version_info}","type_url":"{type_url}","resources":["#);
+        format!(r#"{{"version_info":"{version_info}","type_url":"{type_url}","resources":["#)
+            .into_bytes();
 
     // Decode one at a time, because decoded messages take far more memory than their JSON.
     for (index, encoded) in assignments.into_iter().enumerate() {
         let any = Any::decode(encoded).expect("it was encoded here");
         let assignment = ClusterLoadAssignment::decode(&*any.value).expect("it was encoded here");
-        let mut resource = json!(assignment);
-        resource["@type"] = type_url.into();
+        drop(any);
 
         if index > 0 {
-            json.push(',');
+            json.push(b',');
         }
-        json += &resource.to_string();
+        let resource = TypedAssignment { type_url, assignment };
+        serde_json::to_writer(&mut json, &resource).expect("it is written to memory");
     }
-    json + "]}"
+
+    json.extend_from_slice(b"]}");
+    json
 }

@@ -206,10 +206,10 @@ impl ResourceStream {
                 || self.next_all_clusters_at <= Instant::now();
 
             if std::mem::take(&mut self.listeners.is_due) {
-                return Ok(self.resource_response(ResourceKind::Listener).await);
+                return self.resource_response(ResourceKind::Listener).await;
             }
             if may_send_clusters && std::mem::take(&mut self.clusters.is_due) {
-                return Ok(self.resource_response(ResourceKind::Cluster).await);
+                return self.resource_response(ResourceKind::Cluster).await;
             }
             if let Some(response) = self.endpoints_response().await? {
                 return Ok(response);
@@ -409,7 +409,7 @@ impl ResourceStream {
     /// due.
     async fn read_change_logs(&mut self) -> Result<(), Status> {
         let ResourceStream { clusters, endpoints, .. } = self;
-        let view = self.server.0.catalogue.all(&self.authority, "").await;
+        let view = self.server.0.catalogue.all(&self.authority, "").await.map_err(to_status)?;
 
         // Keep the view from being evicted from the catalog while this stream uses it.
         self._view = Arc::downgrade(OwnedMutexGuard::mutex(&view));
@@ -460,13 +460,13 @@ impl ResourceStream {
     }
 
     /// Builds a response with the listeners or clusters that are due.
-    async fn resource_response(&mut self, kind: ResourceKind) -> Parts {
+    async fn resource_response(&mut self, kind: ResourceKind) -> Result<Parts, Status> {
         let due = std::mem::take(&mut self.subscription_mut(kind).due);
         let is_wildcard = kind == ResourceKind::Cluster && self.clusters.is_wildcard;
 
         let mut view = None;
         if is_wildcard {
-            view = Some(self.server.0.catalogue.all(&self.authority, "").await);
+            view = Some(self.server.0.catalogue.all(&self.authority, "").await.map_err(to_status)?);
         }
         let mut all_clusters = view.as_mut().map(|view| &mut view.projection.clusters);
 
@@ -522,7 +522,7 @@ impl ResourceStream {
                 self.endpoints.resend(name);
             }
         }
-        self.finish_response(kind, VERSION.to_owned(), parts, removed)
+        Ok(self.finish_response(kind, VERSION.to_owned(), parts, removed))
     }
 
     /// Builds a response with the due assignments that the client does not have yet, if there are

@@ -26,6 +26,7 @@ use super::messages::{
 use super::resources::{ResourceKind, encode_resource};
 use super::testing as properties;
 use super::{XdsServer, restrict_to_networks, router};
+use crate::http_server::testing::cost::{CostMeter, check_cost_with};
 use crate::http_server::testing::{Call, TestResponse, send};
 
 const STREAM: &str =
@@ -139,6 +140,46 @@ impl Client {
         });
         address.chain(drops.map(|overload| overload.category)).collect()
     }
+}
+
+#[test]
+fn no_request_costs_more_in_a_larger_state() {
+    let run = async |router: &Router, name: &str, meter: &mut CostMeter| {
+        // Each client asks for another service, so that no cache hides the cost.
+        let service = format!("other-{}", name.bytes().map(usize::from).sum::<usize>() % 30);
+
+        for (kind, resource) in [
+            (ResourceKind::Listener, &*service),
+            (ResourceKind::Cluster, &service),
+            (ResourceKind::Cluster, "*"),
+            (ResourceKind::Endpoints, &service),
+            (ResourceKind::Endpoints, "unknown:80"),
+        ] {
+            let complete = async {
+                let mut client = Client::new(router, "10.0.0.7").await;
+                client.send_request(kind, &[resource]);
+                client.next().await.unwrap().encoded_len()
+            };
+            meter.measure(format!("{kind:?} {resource}"), complete).await;
+
+            let incremental = async {
+                let mut client = Client::with_method(router, "10.0.0.7", INCREMENTAL).await;
+                client.send_delta(kind, &[resource], &[], &[]);
+                client.next_delta().await.0.len()
+            };
+            meter.measure(format!("incremental {kind:?} {resource}"), incremental).await;
+        }
+
+        let poll = async {
+            let body = json!({ "resource_names": [service] }).to_string();
+            let response =
+                send(router, "10.0.0.7", "POST /v3/discovery:endpoints", &[], body).await;
+            assert_eq!(response.status(), StatusCode::OK);
+            TestResponse::read(response).await.body.len()
+        };
+        meter.measure("poll".to_owned(), poll).await;
+    };
+    check_cost_with(test_router, run, &[]);
 }
 
 #[tokio::test]
@@ -389,7 +430,7 @@ async fn clients_can_subscribe_to_many_services_and_share_their_clusters() {
     let server = XdsServer::new(node.clone(), private_networks(), CancellationToken::new());
     let router = router(server.clone());
     let parts = async || {
-        let mut seen = server.0.catalogue.all(&[guest()], "").await;
+        let mut seen = server.0.catalogue.all(&[guest()], "").await.unwrap();
         seen.projection.clusters.chunks()
     };
 

@@ -149,10 +149,15 @@ pub(crate) fn serve(node: &Node, (): ()) -> Option<CapacityReport> {
 /// Measures this node's resources again, because a container or a volume can be resized.
 fn refresh_own_report(node: &Node) -> CapacityReport {
     let capacity = &node.inner.capacity;
+    let memory_bytes = process::memory_bytes_max();
+    if let Some(memory_bytes) = memory_bytes {
+        node.sessions().read_memory().resize(memory_bytes, node.local().state_bytes());
+    }
+
     let disk = capacity.disk.condition();
     let report = CapacityReport::new(
         capacity.configured_bytes_max,
-        process::memory_bytes_max(),
+        memory_bytes,
         disk.map(|disk| disk.usage),
         disk.is_some_and(|disk| disk.is_full()),
     );

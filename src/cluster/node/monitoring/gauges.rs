@@ -168,7 +168,7 @@ impl NodeMonitoring<'_> {
         gauges.extend(self.vital_gauges());
         gauges.extend(self.node.capacity_gauges());
         gauges.extend(self.node.sessions().arrival_gauges());
-        gauges.extend(self.node.sessions().unread_gauges());
+        gauges.extend(self.node.sessions().memory_gauges());
         gauges.extend(storage_gauges(&wal.stats()));
         gauges
     }

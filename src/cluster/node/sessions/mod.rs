@@ -11,6 +11,7 @@
 //! | `overdue` | carries the remaining time of sessions over to the next leader |
 //! | `protection` | keeps providers listed when a service would lose too many at once |
 //! | `shares` | fairly divides the resources that the clients of all protocols share |
+//! | `read_memory` | limits the memory for parsed instances and responses |
 //! | `work_queue` | lets clients take turns at long work |
 
 pub(crate) mod arrivals;
@@ -20,6 +21,7 @@ pub(crate) mod expiry;
 pub(crate) mod liveness;
 pub(crate) mod overdue;
 pub(crate) mod protection;
+pub(crate) mod read_memory;
 pub(crate) mod shares;
 pub(crate) mod stalls;
 pub(crate) mod work_queue;

@@ -12,6 +12,7 @@ use roost_core::limits::{ADDRESS_SHARE, LARGE_ANSWERS_MAX, UNREAD_BYTES_MAX};
 use roost_core::watch::turn_of;
 use roost_net::process::{ConnectionClass, descriptors_for, memory_budget};
 
+use super::read_memory::ReadMemory;
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::{Gauge, NodeSessions};
 
@@ -74,6 +75,7 @@ pub(crate) struct ClientShares {
     /// The file descriptors that are reserved for operators' connections.
     operators: FairLimit,
     responses: ResponseBudget,
+    read_memory: ReadMemory,
 }
 
 impl Default for ClientShares {
@@ -85,6 +87,7 @@ impl Default for ClientShares {
             connections: FairLimit::new(usize::MAX),
             operators: FairLimit::new(usize::MAX),
             responses: ResponseBudget::new(build_bytes, unread),
+            read_memory: ReadMemory::default(),
         }
     }
 }
@@ -133,9 +136,17 @@ impl NodeSessions<'_> {
         self.node.inner.sessions.shares.responses.unread.clone()
     }
 
-    pub(crate) fn unread_gauges(self) -> [Gauge; 2] {
-        let unread = &self.node.inner.sessions.shares.responses.unread;
+    /// Returns the memory for parsed instances and responses.
+    pub fn read_memory(self) -> ReadMemory {
+        self.node.inner.sessions.shares.read_memory.clone()
+    }
+
+    pub(crate) fn memory_gauges(self) -> [Gauge; 4] {
+        let ClientShares { responses, read_memory, .. } = &self.node.inner.sessions.shares;
+        let unread = &responses.unread;
         [
+            ("roost_read_memory_bytes", read_memory.used_bytes() as f64),
+            ("roost_read_memory_max_bytes", read_memory.bytes_max() as f64),
             ("roost_unread_bytes", unread.taken() as f64),
             ("roost_unread_max_bytes", unread.max() as f64),
         ]

@@ -12,7 +12,7 @@ use roost_core::types::{Zxid, hash};
 use super::json::service_body;
 use crate::http::events::append_json;
 use crate::http::{Caller, HttpResult, HttpServer, answer};
-use crate::http_server::{joined_body, reserve_response_memory};
+use crate::http_server::{BuildCost, joined_body, reserve_response_memory, work_turn};
 use crate::services::discovery::{Selection, ServiceView, view};
 
 /// A service with fewer registrations is cheap to encode, so it is not worth any memory.
@@ -52,7 +52,11 @@ pub(super) async fn full_list(
                 let service = service.expect("the same view was created above");
                 encode_head(&service, healthy_only, bytes)
             };
-            lists.build(key, entries, encode).await
+
+            // The memory was reserved above.
+            let cost = BuildCost { items: entries, bytes: 0 };
+            let turn = work_turn(server.node(), caller.client_network());
+            lists.try_build(key, cost, turn, encode).await?
         }
     };
 

@@ -2,10 +2,12 @@
 //! again after every change. This is for clients that do not merge deltas. The `stream` module
 //! sends only the changes.
 
+use std::slice;
 use std::time::Duration;
 
 use serde_json::json;
 
+use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::hash;
@@ -16,6 +18,7 @@ use crate::http::events::{
 };
 use crate::http::staleness::Staleness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ServiceError};
+use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost, work_turn};
 use crate::services::discovery::{Selection, ServiceSubscriber, view};
 
 /// Returns whether the `Accept` header asks for an event stream.
@@ -92,7 +95,11 @@ impl ListStream {
             return Ok(());
         }
 
-        let instances = view::counts(tree, follower.authority(), selection).instances;
+        let cost = BuildCost {
+            items: view::counts(tree, follower.authority(), selection).instances,
+            bytes: view::estimate_large_response_bytes(tree, slice::from_ref(selection))
+                * BUILD_MEMORY_FACTOR,
+        };
         let encode = || {
             let service = follower.view(tree, selection).ok().flatten();
             let mut list = Vec::new();
@@ -106,7 +113,9 @@ impl ListStream {
             list.extend_from_slice(b"\n\n");
             list.into()
         };
-        out.extend_from_slice(&lists.build(key, instances, encode).await);
+        let site = ClientNetwork::parse_lossy(client_address(follower.authority()));
+        let turn = work_turn(server.node(), site);
+        out.extend_from_slice(&lists.try_build(key, cost, turn, encode).await?);
         Ok(())
     }
 }

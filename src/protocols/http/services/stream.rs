@@ -1,6 +1,7 @@
 //! A single stream for many services: first each service's list, then the changes to it.
 
 use std::collections::VecDeque;
+use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,8 +9,10 @@ use serde::Deserialize;
 use serde_json::json;
 use utoipa::ToSchema;
 
+use roost_cluster::blocking::in_place;
 use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription};
 use roost_core::access::Right;
+use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::registry::{Layouts, List, health_record_target};
 use roost_core::tree::{Tree, permits};
@@ -25,6 +28,7 @@ use crate::http::stream_headers::StreamHeaders;
 use crate::http::{
     HttpResult, HttpServer, Json, LastEventId, ReadParams, ReadRequest, ServiceError, in_range,
 };
+use crate::http_server::{BUILD_MEMORY_FACTOR, reserve_read_memory, work_turn};
 use crate::services::discovery::access::{ServiceAccess, has_readability_changed, needs_full_list};
 use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
 use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
@@ -168,10 +172,9 @@ struct PendingServices {
 impl EventSource for ServicesStream {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
         if let Some(mut pending) = self.unsent.take() {
-            // A client that reads too slowly is disconnected. It reconnects and resumes.
-            let Ok(has_more) = pending.write(|unsent| self.write_next_service(unsent, out)) else {
-                return false;
-            };
+            // The client is disconnected if it reads too slowly, or if the node has no memory for
+            // the next list. It reconnects and resumes.
+            let Some(has_more) = self.write_pending(&mut pending, out).await else { return false };
             self.unsent = has_more.then_some(pending);
             return true;
         }
@@ -313,6 +316,37 @@ impl ServicesStream {
         self.layouts = tree.layouts().clone();
         self.uses_custom_layout
             || self.services.iter().any(|(selection, _)| selection.has_custom_layout(tree))
+    }
+
+    /// Calls [`Self::write_next_service`]. A large list waits for the client's turn, and reserves
+    /// memory. Returns `None` if the event cannot be written.
+    async fn write_pending(
+        &mut self,
+        pending: &mut PendingResponse<PendingServices>,
+        out: &mut Vec<u8>,
+    ) -> Option<bool> {
+        let bytes = pending.write(|unsent| self.estimate_next_bytes(unsent)).ok()?;
+        if bytes == 0 {
+            return pending.write(|unsent| self.write_next_service(unsent, out)).ok();
+        }
+
+        // Box the future, because every stream would have to carry it.
+        let node = self.server.node().clone();
+        let site = ClientNetwork::parse_lossy(client_address(&self.authority));
+        let _turn = Box::pin(work_turn(&node, site)).await;
+        let _memory = reserve_read_memory(&node, bytes * BUILD_MEMORY_FACTOR).ok()?;
+        in_place(|| pending.write(|unsent| self.write_next_service(unsent, out)).ok())
+    }
+
+    /// Estimates the size of the next pending event, in bytes. Returns 0 unless it is a complete
+    /// list of many instances.
+    fn estimate_next_bytes(&self, unsent: &PendingServices) -> usize {
+        match unsent.services.front().and_then(|index| self.services.get(*index)) {
+            Some((selection, since)) if since.is_none() || unsent.past.is_none() => {
+                view::estimate_large_response_bytes(&unsent.tree, slice::from_ref(selection))
+            }
+            _ => 0,
+        }
     }
 
     /// Writes the event for the next pending service. Returns whether more services remain.

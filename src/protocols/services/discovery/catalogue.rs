@@ -1,10 +1,11 @@
 //! A protocol's cached view of the services, shared by all of its clients.
 //!
 //! The catalogue keeps itself in sync with the tree. Clients that wait for changes use a
-//! `ChangeSubscriber`.
+//! `ChangeSubscriber`. Its indexes are charged to the node's [`ReadMemory`], which evicts them when
+//! another protocol needs the room.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -13,7 +14,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{EvictableCache, EvictionCandidate, Node, ReadMemory};
 use roost_core::limits::{CLIENT_GROUPS_ENTRIES_MAX, CLIENT_GROUPS_MIN, CLIENT_GROUPS_TOTAL_MAX};
 use roost_core::tree::{Tree, Visibility};
 use roost_core::types::AclId;
@@ -36,6 +37,7 @@ pub(crate) struct Catalogue<B: Projection>(Arc<Inner<B>>);
 
 struct Inner<B: Projection> {
     node: Node,
+    memory: ReadMemory,
     groups: Mutex<Vec<ClientGroup<B>>>,
     recent: RecentLookups<IndexedService<B>>,
     /// The case-insensitive name index. It is built on the first case-insensitive lookup.
@@ -60,15 +62,52 @@ struct ClientGroup<B: Projection> {
 
 type IndexGuard<B> = OwnedMutexGuard<ServiceIndex<B>>;
 
+impl<B: Projection> ClientGroup<B> {
+    fn eviction_key(&self) -> usize {
+        Arc::as_ptr(&self.index).addr()
+    }
+
+    /// Describes the group for eviction. Returns `None` while a request is using its index.
+    fn eviction_candidate(&self) -> Option<EvictionCandidate> {
+        let index = self.index.try_lock().ok().filter(|_| Arc::strong_count(&self.index) == 1)?;
+        let (bytes, shared_bytes) = index.charged_bytes();
+        Some(EvictionCandidate { key: self.eviction_key(), bytes, shared_bytes })
+    }
+}
+
+impl<B: Projection> EvictableCache for Inner<B> {
+    fn eviction_candidates(&self) -> Vec<EvictionCandidate> {
+        self.groups.lock().iter().filter_map(ClientGroup::eviction_candidate).collect()
+    }
+
+    fn evict(&self, key: usize) {
+        let mut groups = self.groups.lock();
+        let position = groups.iter().position(|group| group.eviction_key() == key);
+        let evicted = position.map(|position| groups.remove(position));
+
+        // Freeing a large index must not block the requests of other groups.
+        drop(groups);
+        drop(evicted);
+    }
+}
+
 impl<B: Projection> Catalogue<B> {
     pub(crate) fn new(node: Node) -> Catalogue<B> {
-        Catalogue(Arc::new(Inner {
+        let memory = node.sessions().read_memory();
+        Catalogue::with_memory(node, memory)
+    }
+
+    fn with_memory(node: Node, memory: ReadMemory) -> Catalogue<B> {
+        let inner = Arc::new(Inner {
             node,
+            memory,
             groups: Mutex::default(),
             recent: RecentLookups::new(),
             names: Mutex::default(),
             refresh_task: OnceLock::new(),
-        }))
+        });
+        inner.memory.register(Arc::<Inner<B>>::downgrade(&inner));
+        Catalogue(inner)
     }
 
     pub(crate) fn node(&self) -> &Node {
@@ -76,7 +115,8 @@ impl<B: Projection> Catalogue<B> {
     }
 
     /// Looks up a service in this node's latest state. Returns `None` if it does not exist. Fails
-    /// if the client may not read it or subscribe to it.
+    /// if the client may not read it or subscribe to it. Fails with a temporary error if the node
+    /// has no memory to load it.
     pub(crate) async fn service(
         &self,
         authority: &[AclId],
@@ -110,9 +150,31 @@ impl<B: Projection> Catalogue<B> {
     }
 
     /// Returns all services of `namespace` in this node's latest state. The first call parses every
-    /// instance.
-    pub(crate) async fn all(&self, authority: &[AclId], namespace: &str) -> IndexGuard<B> {
+    /// instance, and fails if the node has no memory for them.
+    ///
+    /// A caller that keeps instances after it has dropped the guard must [retain](retain_index)
+    /// the index.
+    pub(crate) async fn all(
+        &self,
+        authority: &[AclId],
+        namespace: &str,
+    ) -> Result<IndexGuard<B>, ServiceError> {
         let mut index = self.lock_index(authority, namespace).await;
+        let memory = self.0.memory.reserve(index.bytes_to_load_all());
+        let _memory = memory.ok_or_else(ServiceError::out_of_memory)?;
+        index.load_all();
+        Ok(index)
+    }
+
+    /// Like [`Catalogue::all`], for a small projection that writes depend on. It is loaded even if
+    /// that exceeds the memory for reads.
+    pub(crate) async fn all_for_writes(
+        &self,
+        authority: &[AclId],
+        namespace: &str,
+    ) -> IndexGuard<B> {
+        let mut index = self.lock_index(authority, namespace).await;
+        let _memory = self.0.memory.reserve(index.bytes_to_load_all());
         index.load_all();
         index
     }
@@ -209,11 +271,13 @@ impl<B: Projection> Catalogue<B> {
                     || group.last_used.elapsed() < IDLE_MAX
                     || Some(group.last_used) == latest
             });
-            groups.iter().map(|group| group.index.clone()).collect()
+            groups.iter().map(|group| Arc::downgrade(&group.index)).collect()
         };
 
-        for index in groups {
-            index.lock().await.advance(&tree);
+        // Hold only one index at a time, so that the others can be evicted.
+        for index in groups.iter().filter_map(Weak::upgrade) {
+            index.lock_owned().await.advance(&tree);
+            self.0.memory.trim();
         }
     }
 
@@ -221,6 +285,8 @@ impl<B: Projection> Catalogue<B> {
     /// state.
     async fn lock_index(&self, authority: &[AclId], namespace: &str) -> IndexGuard<B> {
         self.start_refresh_task();
+        self.0.memory.trim();
+
         loop {
             let tree = self.0.node.local();
             let visibility = tree.visibility(authority, namespace);
@@ -273,7 +339,8 @@ impl<B: Projection> Catalogue<B> {
             groups.pop();
         }
 
-        let index = ServiceIndex::new(tree, namespace, authority);
+        let mut index = ServiceIndex::new(tree, namespace, authority);
+        index.memory = self.0.memory.clone();
         let size = index.size.clone();
         let shared = Arc::new(tokio::sync::Mutex::new(index));
         let namespace = Arc::from(namespace);
@@ -287,6 +354,12 @@ impl<B: Projection> Catalogue<B> {
         });
         shared
     }
+}
+
+/// Keeps the index behind `guard` from being evicted, and so keeps its instances counted, until the
+/// result is dropped. It does not keep the index locked.
+pub(crate) fn retain_index<B: Projection>(guard: &IndexGuard<B>) -> impl Send + Sync + use<B> {
+    OwnedMutexGuard::mutex(guard).clone()
 }
 
 #[cfg(test)]
@@ -308,6 +381,46 @@ mod tests {
         fn instance(_: &str, registered: &Registered<'_>) -> u16 {
             registered.instance.port
         }
+
+        fn heap_bytes(_: &u16) -> usize {
+            INSTANCE_BYTES
+        }
+    }
+
+    const INSTANCE_BYTES: usize = 100_000;
+
+    #[tokio::test]
+    async fn protocols_evict_each_others_copies_and_only_large_lookups_fail() {
+        let mut tree = Tree::new().with_all_features();
+        for (service, count) in [("large", 600), ("huge", 1_100), ("small", 3)] {
+            for port in 1..=count {
+                let path = format!("/services/{service}/providers/{port}");
+                let data = format!(r#"{{"host":"10.0.0.7","port":{port}}}"#);
+                testing::put(&mut tree, SessionId::NONE, &path, &data);
+            }
+        }
+        let node = Node::with_commit_time(tree, None, Arc::new(Duration::default)).await;
+        let memory = ReadMemory::new(1_000 * INSTANCE_BYTES);
+        let [first, second] =
+            [(); 2].map(|()| Catalogue::<Ports>::with_memory(node.clone(), memory.clone()));
+        let is_rejected = |err: Option<ServiceError>| err.is_some_and(|err| err.is_temporary());
+
+        // A copy that a client holds stays counted, and leaves no room for another one.
+        let held = first.service(&[], "", "large").await.unwrap();
+        assert!(is_rejected(second.service(&[], "", "large").await.err()));
+        assert!(second.service(&[], "", "small").await.unwrap().is_some());
+
+        drop(held);
+        assert!(second.service(&[], "", "large").await.unwrap().is_some());
+        assert!(!first.is_used());
+
+        // What cannot fit evicts nothing.
+        assert!(is_rejected(first.service(&[], "", "huge").await.err()));
+        assert!(is_rejected(first.all(&[], "").await.err()));
+        assert!((600 * INSTANCE_BYTES..memory.bytes_max()).contains(&memory.used_bytes()));
+
+        assert_eq!(first.all_for_writes(&[], "").await.instances("huge").count(), 1_100);
+        node.stop().await;
     }
 
     #[tokio::test]

@@ -13,7 +13,8 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use tokio::sync::OnceCell;
 
-use roost_cluster::blocking::work_on;
+use roost_cluster::blocking::{SMALL_MAX, work_on};
+use roost_cluster::node::{MemoryCharge, ReadMemory};
 use roost_core::policy::{self, Kind};
 use roost_core::registry::{Category, ROOTS};
 use roost_core::tree::{Tree, Visibility};
@@ -26,6 +27,15 @@ use super::selection::Selection;
 use super::view::{self, ServiceView};
 use crate::services::ServiceError;
 
+/// The memory that the index takes for a service without instances, in bytes.
+const SERVICE_OVERHEAD_BYTES: usize = 3 << 10;
+/// The memory that the index takes for a registration, apart from its instance, in bytes.
+const REGISTRATION_OVERHEAD_BYTES: usize = 480;
+/// The memory that a registration takes only while its service is being loaded, in bytes.
+const LOADING_OVERHEAD_BYTES: usize = 800;
+/// How many registrations are parsed to estimate the memory for all of them.
+const SAMPLES: usize = 64;
+
 /// An immutable snapshot of a service, shared by all clients that have the same view.
 pub(crate) struct IndexedService<B: Projection> {
     /// The zxid of the snapshot. On a given node, it increases with each change and never
@@ -37,6 +47,8 @@ pub(crate) struct IndexedService<B: Projection> {
     pub(crate) visibility: u64,
     instances: InstanceMap<B>,
     response: OnceCell<B::Answer>,
+    /// Keeps the service counted if the snapshot outlives its index.
+    _charge: Arc<MemoryCharge>,
 }
 
 /// The instances of a service. A snapshot shares the map, so taking one is O(1).
@@ -92,6 +104,8 @@ pub(crate) struct ServiceIndex<B: Projection> {
     services: HashMap<Arc<str>, ServiceEntry<B>>,
     /// The total number of registrations in `services`.
     pub(super) size: Arc<AtomicUsize>,
+    /// The memory that the services are charged to.
+    pub(super) memory: ReadMemory,
     /// The service names, ordered by revision.
     by_revision: BTreeSet<(Zxid, Arc<str>)>,
     offers: InterfacesByApplication,
@@ -113,6 +127,10 @@ struct ServiceEntry<B: Projection> {
     applications: Vec<String>,
     registered: RegisteredAddresses,
     instances: InstanceMap<B>,
+    /// The estimated memory of `instances`, in bytes.
+    instance_bytes: usize,
+    /// The estimated memory of the whole entry.
+    charge: Arc<MemoryCharge>,
     /// The cached snapshot. It is built on request, and cleared when the service changes.
     snapshot: Option<Arc<IndexedService<B>>>,
 }
@@ -179,6 +197,64 @@ impl<B: Projection> ServiceIndex<B> {
         !self.is_complete && !self.services.contains_key(name)
     }
 
+    /// Estimates how much more memory it takes to [load all services](Self::load_all), in bytes.
+    pub(super) fn bytes_to_load_all(&self) -> usize {
+        if self.is_complete {
+            return 0;
+        }
+
+        let names = self.tree.services().named(&self.namespace, "", "").map(|(name, _)| name);
+        let names: Vec<&str> = names.collect();
+        let bytes = work_on(names.len(), || self.estimate_bytes(&names));
+        let (loaded_bytes, shared_bytes) = self.charged_bytes();
+        bytes.saturating_sub(loaded_bytes - shared_bytes)
+    }
+
+    /// Estimates the memory for loading the services `names` from evenly spaced samples, in bytes.
+    /// Returns 0 if they have only a few instances.
+    fn estimate_bytes(&self, names: &[&str]) -> usize {
+        let ServiceIndex { tree, authority, namespace, .. } = self;
+        let count =
+            |name: &&str| view::counts(tree, authority, &Selection::new(namespace, name)).instances;
+        let counts: Vec<usize> = names.iter().map(count).collect();
+        let total: usize = counts.iter().sum();
+        if total <= SMALL_MAX {
+            return 0;
+        }
+
+        // Each sample stands for the registrations up to the next one.
+        let step = total / SAMPLES;
+        let mut sampled_bytes = 0;
+        let mut position: usize = 0;
+        for (name, count) in names.iter().zip(&counts) {
+            let first = position.next_multiple_of(step) - position;
+            position += count;
+            if first < *count
+                && let Ok(view) = authorized_view(tree, authority, namespace, name)
+            {
+                let entries = view.all_entries(Category::is_instances).skip(first).step_by(step);
+                let parsed = entries.filter_map(|entry| view.registered_at(entry.path.as_str()));
+                let sizes = parsed.map(|parsed| instance_bytes::<B>(&B::instance(name, &parsed)));
+                sampled_bytes += work_on(*count, || sizes.sum::<usize>());
+            }
+        }
+
+        let largest = counts.iter().max().copied().unwrap_or_default();
+        sampled_bytes * step
+            + total * REGISTRATION_OVERHEAD_BYTES
+            + names.len() * SERVICE_OVERHEAD_BYTES
+            + largest * LOADING_OVERHEAD_BYTES
+    }
+
+    /// Returns the memory of all loaded services, and of those that clients still refer to.
+    pub(super) fn charged_bytes(&self) -> (usize, usize) {
+        let services = self.by_revision.iter().filter_map(|(_, name)| self.services.get(name));
+        services.fold((0, 0), |(total, shared), service| {
+            let bytes = service.charge.bytes();
+            (total + bytes, if service.is_shared() { shared + bytes } else { shared })
+        })
+    }
+
     /// Loads all services, unless the index is already complete.
     pub(crate) fn load_all(&mut self) {
         if self.is_complete {
@@ -198,12 +274,15 @@ impl<B: Projection> ServiceIndex<B> {
     }
 
     /// Returns a snapshot of the service `name`, loading it if necessary. Returns `None` if it does
-    /// not exist. Fails if the clients may not read it or subscribe to it.
+    /// not exist. Fails if the clients may not read it or subscribe to it, or if the node has no
+    /// memory to load it.
     pub(super) fn service(
         &mut self,
         name: &str,
     ) -> Result<Option<Arc<IndexedService<B>>>, ServiceError> {
         if self.is_untracked(name) {
+            let bytes = self.estimate_bytes(&[name]);
+            let _memory = self.memory.reserve(bytes).ok_or_else(ServiceError::out_of_memory)?;
             let tree = self.tree.clone();
             self.reload(&tree, vec![(name.to_owned(), None)]);
         }
@@ -299,7 +378,7 @@ impl<B: Projection> ServiceIndex<B> {
         let Some(view) = view else { return };
 
         let is_new = existing.is_none();
-        let new = || (Arc::from(name), ServiceEntry::new(is_listed));
+        let new = || (Arc::from(name), ServiceEntry::new(is_listed, &self.memory));
         let (name, mut service) = existing.unwrap_or_else(new);
         self.notify_listing(tree, &name, is_new && is_listed, true);
 
@@ -325,6 +404,9 @@ impl<B: Projection> ServiceIndex<B> {
                 None => service.instances.remove(&key),
             };
 
+            service.instance_bytes += after.as_deref().map_or(0, instance_bytes::<B>);
+            service.instance_bytes -= before.as_deref().map_or(0, instance_bytes::<B>);
+
             let key = (name.clone(), path);
             let changes = [before.map(|item| (item, false)), after.map(|item| (item, true))];
             for (item, is_present) in changes.into_iter().flatten().filter(|_| notifies_projection)
@@ -348,7 +430,10 @@ impl<B: Projection> ServiceIndex<B> {
             service.applications.clone_from(applications);
         }
 
-        self.size.fetch_add(service.registered.by_path.len(), Relaxed);
+        let registrations = service.registered.by_path.len();
+        let overhead = SERVICE_OVERHEAD_BYTES + registrations * REGISTRATION_OVERHEAD_BYTES;
+        service.charge.set(service.instance_bytes + overhead);
+        self.size.fetch_add(registrations, Relaxed);
         self.services.insert(name, service);
     }
 
@@ -388,7 +473,7 @@ impl<B: Projection> ServiceIndex<B> {
 }
 
 impl<B: Projection> ServiceEntry<B> {
-    fn new(is_listed: bool) -> ServiceEntry<B> {
+    fn new(is_listed: bool, memory: &ReadMemory) -> ServiceEntry<B> {
         ServiceEntry {
             is_listed,
             zxid: Zxid(0),
@@ -396,23 +481,40 @@ impl<B: Projection> ServiceEntry<B> {
             applications: Vec::new(),
             registered: RegisteredAddresses::default(),
             instances: OrdMap::new(),
+            instance_bytes: 0,
+            charge: Arc::new(memory.charge(0)),
             snapshot: None,
+        }
+    }
+
+    /// Returns whether a client holds a snapshot of the service, current or not.
+    fn is_shared(&self) -> bool {
+        match &self.snapshot {
+            Some(snapshot) => {
+                Arc::strong_count(snapshot) > 1 || Arc::strong_count(&self.charge) > 2
+            }
+            None => Arc::strong_count(&self.charge) > 1,
         }
     }
 
     /// Returns the cached snapshot, building it if necessary.
     fn snapshot(&mut self, visibility: &Visibility) -> Arc<IndexedService<B>> {
-        let zxid = self.zxid;
-        let revision = self.revision;
-        let instances = &self.instances;
         let build = || {
-            let instances = instances.clone();
-            let visibility = hash(&visibility);
-            let answer = OnceCell::new();
-            Arc::new(IndexedService { zxid, revision, visibility, instances, response: answer })
+            Arc::new(IndexedService {
+                zxid: self.zxid,
+                revision: self.revision,
+                visibility: hash(&visibility),
+                instances: self.instances.clone(),
+                response: OnceCell::new(),
+                _charge: self.charge.clone(),
+            })
         };
         self.snapshot.get_or_insert_with(build).clone()
     }
+}
+
+fn instance_bytes<B: Projection>(instance: &B::Instance) -> usize {
+    size_of::<B::Instance>() + B::heap_bytes(instance)
 }
 
 /// Returns the services of `namespace` that changed between `before` and `tree`. Returns `None` if
@@ -542,6 +644,10 @@ pub(super) mod tests {
             format!("{:?} {:?} {:?} {reason:?}", entry.instance, entry.stat.czxid, entry.health)
         }
 
+        fn heap_bytes(text: &String) -> usize {
+            text.len()
+        }
+
         fn note_instance(
             &mut self,
             _: Zxid,
@@ -624,6 +730,7 @@ pub(super) mod tests {
             assert_eq!(content(&index), content(&expected), "step {step}");
             assert_eq!(index.projection.0, expected.projection.0, "step {step}");
             assert_eq!(index.size.load(Relaxed), expected.size.load(Relaxed), "step {step}");
+            assert_eq!(index.memory.used_bytes(), expected.memory.used_bytes(), "step {step}");
 
             // The same holds for an index that only tracks a single requested service.
             partial.advance(&tree);
@@ -659,6 +766,10 @@ pub(super) mod tests {
 
         fn instance(_: &str, entry: &Registered<'_>) -> ComparedPort {
             ComparedPort(entry.instance.port)
+        }
+
+        fn heap_bytes(_: &ComparedPort) -> usize {
+            0
         }
     }
 

@@ -41,6 +41,10 @@ impl PackedLabels {
         })
     }
 
+    pub(crate) fn heap_bytes(&self) -> usize {
+        self.text.len() + size_of_val(&*self.lengths)
+    }
+
     /// Returns the value of the label `key`. Takes O(labels).
     pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.iter().find(|(other, _)| *other == key).map(|(_, value)| value)

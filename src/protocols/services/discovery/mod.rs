@@ -31,7 +31,7 @@ mod subscriber;
 pub(crate) mod view;
 
 pub(crate) use addresses::RegisteredAddresses;
-pub(crate) use catalogue::Catalogue;
+pub(crate) use catalogue::{Catalogue, retain_index};
 pub(crate) use index::{IndexedService, ServiceIndex};
 pub(crate) use instances::Registered;
 pub(crate) use labels::{LabelBudget, PackedLabels};

@@ -26,6 +26,10 @@ pub(crate) trait Projection: Default + Send + 'static {
     /// Converts a registration of `service` to the protocol's representation.
     fn instance(service: &str, registered: &Registered<'_>) -> Self::Instance;
 
+    /// Estimates the heap memory of `instance` in bytes, including its share of the projection's
+    /// own indexes and of the shared response.
+    fn heap_bytes(instance: &Self::Instance) -> usize;
+
     /// Chooses which of the registrations at one address clients see. Of their labels, only
     /// the keys that tell the protocol are certain to be present.
     fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
