@@ -30,7 +30,7 @@ fn random_value(bytes: usize) -> Vec<u8> {
 }
 
 /// Creates znodes of `bytes` under `/junk` until the cluster is full, and returns the error.
-async fn fill(client: &Client, bytes: usize) -> String {
+pub(crate) async fn fill(client: &Client, bytes: usize) -> String {
     fill_folder(client, "/junk", bytes).await
 }
 

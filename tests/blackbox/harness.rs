@@ -290,6 +290,8 @@ pub(crate) struct Node {
     pub(crate) open_files: Option<u64>,
     /// The limit on the process's data segment, in bytes, if any.
     pub(crate) memory: Option<u64>,
+    /// The directory of the cgroup in which the process runs, if any.
+    pub(crate) cgroup: Option<PathBuf>,
     pub(crate) process: Option<Process>,
 }
 
@@ -308,6 +310,7 @@ impl Node {
             more: String::new(),
             open_files: None,
             memory: None,
+            cgroup: None,
             process: None,
         }
     }
@@ -343,17 +346,20 @@ impl Node {
 
         let mut limits = Vec::new();
         if let Some(limit) = self.open_files {
-            limits.extend([format!("-Sn {}", limit / 2), format!("-Hn {limit}")]);
+            limits.extend([format!("ulimit -Sn {}", limit / 2), format!("ulimit -Hn {limit}")]);
         }
         if let Some(limit) = self.memory {
-            limits.push(format!("-d {}", limit >> 10));
+            limits.push(format!("ulimit -d {}", limit >> 10));
+        }
+        if let Some(dir) = &self.cgroup {
+            limits.push(format!("echo $$ > '{}/cgroup.procs'", dir.display()));
         }
 
         self.process = Some(if limits.is_empty() {
             Process::roost(&args, "", &log)
         } else {
             let mut shell = Command::new("sh");
-            let limits = limits.iter().map(|limit| format!("ulimit {limit} && "));
+            let limits = limits.iter().map(|limit| format!("{limit} && "));
             let limited = limits.collect::<String>() + "exec \"$0\" \"$@\"";
             // Thread stacks count toward the memory limit, so do not let the machine decide how
             // many there are.

@@ -48,6 +48,10 @@ impl TestNode {
         self.cluster.ports.get(ZK_PORT_INDEX)
     }
 
+    pub(crate) fn consul_port(&self) -> u16 {
+        self.cluster.ports.get(CONSUL_PORT_INDEX)
+    }
+
     /// Opens a new ZooKeeper session.
     pub(crate) async fn connect(&self) -> ZooKeeper {
         ZooKeeper::connect(vec![self.zookeeper_port()], SESSION_TIMEOUT_MS).await

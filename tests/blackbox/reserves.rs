@@ -1,0 +1,168 @@
+//! One client uses up the reserve for sessions. The others and the administrator must not notice.
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use futures::future::join_all;
+use reqwest::Client;
+use roost::jute::ConnectRequest;
+use roost::zk_client::Connection;
+use serde_json::{Value, json};
+use tokio::net::TcpSocket;
+
+use crate::capacity::fill;
+use crate::protocols::TestNode;
+
+/// The address of the well-behaved client. The administrator is on the same host as the other one.
+pub(crate) const BYSTANDER_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 2));
+/// The number of requests that the leaking client has in flight.
+const CONCURRENCY: usize = 32;
+/// More rounds of that many requests than any limit in these tests allows.
+const ROUNDS_MAX: usize = 10_000;
+const SESSION_TIMEOUT_MS: i32 = 600_000;
+
+/// Calls `acquire` concurrently until it fails, and returns everything that it has acquired.
+pub(crate) async fn exhaust<T>(acquire: impl AsyncFn() -> Option<T>) -> Vec<T> {
+    let mut acquired = Vec::new();
+    for _ in 0..ROUNDS_MAX {
+        let before = acquired.len();
+        acquired.extend(join_all((0..CONCURRENCY).map(|_| acquire())).await.into_iter().flatten());
+        if acquired.len() == before {
+            return acquired;
+        }
+    }
+    panic!("the node granted {} requests without reaching a limit", acquired.len());
+}
+
+pub(crate) fn http_client(address: IpAddr) -> Client {
+    Client::builder().no_proxy().local_address(address).build().unwrap()
+}
+
+/// Opens a ZooKeeper session from `address`. Returns `None` if the node closes the connection.
+pub(crate) async fn open_session(address: IpAddr, port: u16) -> Option<Connection> {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind(SocketAddr::new(address, 0)).unwrap();
+    let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.unwrap();
+    Connection::open(Box::new(stream), &ConnectRequest::new(SESSION_TIMEOUT_MS)).await.ok()
+}
+
+struct Credentials {
+    name: String,
+    password: String,
+}
+
+/// A full node that requires authentication.
+struct SecuredNode {
+    node: TestNode,
+    admin_file: String,
+    /// A user who may only read.
+    reader: Credentials,
+    /// A user who may register.
+    provider: Credentials,
+}
+
+impl SecuredNode {
+    async fn start() -> SecuredNode {
+        let node = TestNode::start_with("[znodes]\nstate_bytes_max = \"1MiB\"\n").await;
+        let shell = &node.shell;
+        let add_user = async |name: &str, grant: &str| {
+            let line = shell.ok(&format!("access user {name}")).await;
+            shell.ok(&format!("access grant {grant} --to user:{name}")).await;
+            let (name, password) = line.trim().split_once(':').unwrap();
+            Credentials { name: name.to_owned(), password: password.to_owned() }
+        };
+        let admin = add_user("admin", "administer '/**'").await;
+        let reader = add_user("reader", "read '/**'").await;
+        let provider = add_user("provider", "register '/**'").await;
+
+        shell.ok("create /junk x").await;
+        for bytes in [100_000, 5_000] {
+            fill(&node.cluster.client_from(0), bytes).await;
+        }
+
+        let admin_file = node.cluster.dir.path().join("admin").display().to_string();
+        fs::write(&admin_file, format!("{}:{}", admin.name, admin.password)).unwrap();
+        let required = shell.run(&format!("--auth-file {admin_file} access require --force")).await;
+        assert_eq!(required.code, 0, "{required:?}");
+        SecuredNode { node, admin_file, reader, provider }
+    }
+
+    /// Calls etcd's `method`. Returns `None` if the cluster is out of space.
+    async fn etcd(&self, http: &Client, method: &str, token: &str, body: Value) -> Option<Value> {
+        let url = format!("http://127.0.0.1:{}/v3/{method}", self.node.etcd.port);
+        let mut request = http.post(url).body(body.to_string());
+        if !token.is_empty() {
+            request = request.header("authorization", token);
+        }
+
+        let response = request.send().await.unwrap();
+        let is_success = response.status().is_success();
+        let body: Value = response.json().await.unwrap();
+        assert!(is_success || body.to_string().contains("database space exceeded"), "{body}");
+        is_success.then_some(body)
+    }
+
+    async fn authenticate(&self, http: &Client, user: &Credentials) -> Option<String> {
+        let body = json!({ "name": user.name, "password": user.password });
+        let response = self.etcd(http, "auth/authenticate", "", body).await?;
+        Some(response["token"].as_str().unwrap().to_owned())
+    }
+
+    async fn grant_lease(&self, http: &Client, token: &str) -> Option<Value> {
+        self.etcd(http, "lease/grant", token, json!({ "TTL": 600 })).await
+    }
+
+    /// Checks that the `leaked` sessions have filled the reserve, and that everybody else can work.
+    async fn assert_others_have_room(&self, leaked: usize) {
+        assert!(leaked > 2_000, "the client was stopped after {leaked} sessions");
+
+        let http = http_client(BYSTANDER_IP);
+        assert!(open_session(BYSTANDER_IP, self.node.zookeeper_port()).await.is_some());
+        let token = self.authenticate(&http, &self.provider).await.expect("a token");
+        assert!(self.grant_lease(&http, &token).await.is_some());
+
+        let url = format!("http://127.0.0.1:{}/v1/agent/service/register", self.node.consul_port());
+        let port = self.node.cluster.nodes[0].http;
+        let service = json!({ "Name": "web", "Address": "127.0.0.1", "Port": port });
+        let request = http.put(url).basic_auth(&self.provider.name, Some(&self.provider.password));
+        let response = request.body(service.to_string()).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{:?}", response.text().await);
+
+        let as_admin = format!("--auth-file {}", self.admin_file);
+        let policy = r#"removal web '{"pattern":"/services/web/providers","min_keep":2}'"#;
+        let set =
+            self.node.shell.run(&format!("{as_admin} policy set {policy} --reason test")).await;
+        assert_eq!(set.code, 0, "{set:?}");
+        assert!(self.node.shell.ok(&format!("{as_admin} status")).await.contains("\nFULL: "));
+    }
+}
+
+#[tokio::test]
+async fn a_reader_that_authenticates_in_a_loop_leaves_room_for_others() {
+    let secured = SecuredNode::start().await;
+    let http = http_client(Ipv4Addr::LOCALHOST.into());
+
+    // Check the password once, so that the concurrent attempts are not throttled.
+    secured.authenticate(&http, &secured.reader).await.unwrap();
+    let tokens = exhaust(async || secured.authenticate(&http, &secured.reader).await).await;
+    secured.assert_others_have_room(tokens.len()).await;
+}
+
+#[tokio::test]
+async fn leaked_leases_leave_room_for_others() {
+    let secured = SecuredNode::start().await;
+    let http = http_client(Ipv4Addr::LOCALHOST.into());
+
+    let token = secured.authenticate(&http, &secured.reader).await.unwrap();
+    let leases = exhaust(async || secured.grant_lease(&http, &token).await).await;
+    secured.assert_others_have_room(leases.len()).await;
+}
+
+#[tokio::test]
+async fn anonymous_zookeeper_sessions_leave_room_for_others() {
+    let secured = SecuredNode::start().await;
+    let port = secured.node.zookeeper_port();
+
+    let leak = async || open_session(Ipv4Addr::LOCALHOST.into(), port).await.map(drop);
+    secured.assert_others_have_room(exhaust(leak).await.len()).await;
+}
