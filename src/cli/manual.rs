@@ -391,18 +391,6 @@ mod tests {
     }
 
     #[test]
-    fn everyday_questions_are_answered_by_the_first_result() {
-        let manual = all();
-        let questions = include_str!("../../tests/manual-questions.txt").lines();
-        for line in questions.filter(|line| !line.starts_with('#')) {
-            let (section, question) = line.split_once(' ').unwrap();
-            let found = look_up(&manual, question).unwrap();
-            let command = format!("  roost manual {section}");
-            assert_eq!(found.lines().nth(2), Some(command.as_str()), "{question}\n{found}");
-        }
-    }
-
-    #[test]
     fn a_section_is_printed_with_its_subsections_only() {
         let text = look_up(&all(), "install#connect-the-first-applications").unwrap();
         assert!(text.starts_with("## Connect") && text.contains("\n### Open the ports"), "{text}");

@@ -8,7 +8,7 @@ use roost::client::model::{Mode, MultiOp, Payload};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
-use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, create_log, eventually};
+use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, create_log, eventually, roost};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn znodes_sessions_watches_and_services_work_from_the_command_line() {
@@ -382,4 +382,15 @@ async fn a_node_without_a_cluster_says_so() {
         assert!(status == 503 && retry_after && text.contains("not_initialized"), "{url}: {text}");
     }
     node.stop().await;
+}
+
+#[tokio::test]
+async fn the_search_of_the_manual_answers_everyday_questions_with_its_first_result() {
+    let questions = include_str!("../manual-questions.txt").lines();
+    for line in questions.filter(|line| !line.starts_with('#')) {
+        let (section, question) = line.split_once(' ').unwrap();
+        let found = roost("", &["manual", question]).await.out;
+        let command = format!("  roost manual {section}");
+        assert_eq!(found.lines().nth(2), Some(command.as_str()), "{question}\n{found}");
+    }
 }

@@ -3,7 +3,9 @@
 use std::io;
 use std::path::Path;
 
-use crate::storage::{SnapshotPointer, SnapshotReader, SnapshotStore, StoredSnapshot, WalHandle};
+use crate::storage::{
+    SnapshotPointer, SnapshotReader, SnapshotStore, StoredSnapshot, WalHandle, WalWriter,
+};
 
 impl SnapshotStore {
     #[doc(hidden)]
@@ -44,5 +46,13 @@ impl WalHandle {
     #[deprecated(since = "0.6.0", note = "renamed to `missing_file`")]
     pub fn missing(&self) -> Option<String> {
         self.missing_file()
+    }
+}
+
+impl WalWriter {
+    #[doc(hidden)]
+    #[deprecated(since = "0.8.0", note = "renamed to `maintain`")]
+    pub fn tend(&mut self) {
+        self.maintain();
     }
 }

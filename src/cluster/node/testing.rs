@@ -217,7 +217,7 @@ fn simulate_writer(log: Log, clock: storage::Clock, commit_time: CommitTime) -> 
             }
 
             while writer.step() {}
-            writer.tend();
+            writer.maintain();
             if closed {
                 return;
             }

@@ -138,8 +138,8 @@ pub struct Log {
 
     /// The mark as it was last written.
     mark: Vec<u8>,
-    /// Whether the last [`Log::tend`] failed. Used to log the warning only once.
-    tend_failed: bool,
+    /// Whether the last [`Log::maintain`] failed. Used to log the warning only once.
+    maintenance_failed: bool,
 }
 
 /// The entries in one file of the log.
@@ -229,7 +229,7 @@ impl Log {
             tail,
             failed: None,
             mark: Vec::new(),
-            tend_failed: false,
+            maintenance_failed: false,
         };
         Ok((log, recovered))
     }
@@ -246,7 +246,7 @@ impl Log {
     pub fn write_now(&mut self, writes: Vec<Write>) -> io::Result<()> {
         self.shared.submit(&writes);
         self.persist(&writes)?;
-        self.tend(None);
+        self.maintain(None);
         Ok(())
     }
 
@@ -287,7 +287,7 @@ impl Log {
     /// Housekeeping: updates the mark with the commit count and the Raft commit index `committed`,
     /// and removes one obsolete file. Does not sync. Anything that fails is retried by the next
     /// call.
-    pub(super) fn tend(&mut self, committed: Option<Bytes>) {
+    pub(super) fn maintain(&mut self, committed: Option<Bytes>) {
         // Until the first commit, the recovered content may exist only in the page cache. That
         // includes the purge that would justify removing a file.
         if self.failed.is_some() || self.tail.as_ref().is_none_or(|tail| tail.inherited.is_some()) {
@@ -296,12 +296,12 @@ impl Log {
 
         let result = self.write_mark(committed).and_then(|()| self.trim());
         if let Err(err) = &result
-            && !self.tend_failed
+            && !self.maintenance_failed
         {
             let log = self.shared.disk.name();
             tracing::warn!(log, %err, "cannot remove old log files or write the log's commit mark: check the data directory");
         }
-        self.tend_failed = result.is_err();
+        self.maintenance_failed = result.is_err();
     }
 
     /// Rewrites the mark and syncs it, which takes the same way to the device as a commit, but does

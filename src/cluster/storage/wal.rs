@@ -21,7 +21,7 @@ use crate::watchdog::{PendingWork, WorkTracker};
 /// Each commit has a weight of one over this number in the moving average of commit durations.
 const MOVING_AVERAGE_WINDOW: u64 = 32;
 
-/// How often an idle writer calls [`WalWriter::tend`].
+/// How often an idle writer calls [`WalWriter::maintain`].
 pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a writer may be idle before it checks that the disk still responds, in microseconds.
@@ -162,7 +162,7 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
             }
 
             let file_count = writer.log.file_count();
-            writer.tend();
+            writer.maintain();
             if closed {
                 return;
             }
@@ -343,12 +343,12 @@ impl WalWriter {
                 Err(err) => Err(io::Error::new(err.kind(), err.to_string())),
             });
         }
-        self.tend();
+        self.maintain();
         true
     }
 
-    /// Performs housekeeping. See [`Log::tend`].
-    pub fn tend(&mut self) {
+    /// Performs housekeeping. See [`Log::maintain`].
+    pub fn maintain(&mut self) {
         let committed = {
             let queue = self.wal.queue.lock();
             // While jobs are queued, the commit index may refer to entries that are not on disk
@@ -356,7 +356,7 @@ impl WalWriter {
             queue.committed.clone().filter(|_| queue.jobs.is_empty())
         };
         let _work = self.wal.work.begin();
-        self.log.tend(committed);
+        self.log.maintain(committed);
     }
 
     /// Syncs the disk if nothing else has for a while, so that a quiet node notices when it hangs.

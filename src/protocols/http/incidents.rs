@@ -2,23 +2,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Serialize;
-use serde_json::Value;
 use utoipa::ToSchema;
 
 use roost_cluster::node::{AuditLine, Node};
 use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
 use roost_core::checkup::join_with_and;
-use roost_core::policy::{self, Kind, Pattern};
-use roost_core::system::{Drain, Remark};
-use roost_core::types::{NodeId, ZnodePath, display_path, parse_address};
+use roost_core::system::Remark;
+use roost_core::types::NodeId;
 
-use super::audit::{is_by_people, may_read};
 use super::long_reads::run_blocking;
 use super::overview::ServiceTotals;
 use super::{
     Caller, HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, answer, long_read,
 };
-use crate::services::incidents::{self, Fleet, Incident, Outages, ServiceCondition};
+use crate::services::incidents::{
+    self, Fleet, Incident, Outages, PriorChange, ServiceCondition, changes_before, prior_change,
+};
 
 /// The maximum number of services, hosts or networks listed in an incident.
 const LISTED_MAX: usize = 500;
@@ -49,15 +48,18 @@ pub(crate) struct IncidentBody<'a> {
     id: &'a str,
     /// A one-sentence summary.
     message: String,
+    /// The summary, followed by the change that preceded the incident, if any.
+    #[serde(skip)]
+    full_summary: String,
     /// What to investigate first.
     advice: String,
     /// Suggested actions, best first.
     actions: Vec<IncidentAction>,
     /// The last change that a person made in the 30 minutes before the incident, if it affects at
     /// least half of the instances.
-    change: Option<PriorChange>,
+    change: Option<PriorChangeBody>,
     /// Who has acknowledged the incident, or null if nobody has.
-    acknowledged: Option<Carer>,
+    acknowledged: Option<Acknowledgement>,
     /// The labels that all affected instances share, and that few other instances of the same
     /// services have: `zone`, `region`, `rack`, `team`, `version`.
     shared: &'a BTreeMap<&'static str, String>,
@@ -95,9 +97,31 @@ pub(crate) struct IncidentBody<'a> {
     networks: Vec<CountedPlace<'a>>,
 }
 
+/// A change that a person made shortly before an incident.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = PriorChange)]
+pub(crate) struct PriorChangeBody {
+    /// When the change was made, in ms since the Unix epoch.
+    at_ms: u64,
+    /// Who made the change.
+    by: String,
+    /// The change as a verb phrase, such as `set the override slow-5`.
+    what: String,
+    /// The reason given for the change.
+    reason: Option<String>,
+}
+
+impl From<PriorChange> for PriorChangeBody {
+    fn from(PriorChange { at_ms, by, what, reason }: PriorChange) -> PriorChangeBody {
+        PriorChangeBody { at_ms, by, what, reason }
+    }
+}
+
 /// The acknowledgement of an incident by the person who is handling it.
 #[derive(Clone, Debug, Serialize, ToSchema)]
-pub(crate) struct Carer {
+// Clients that are generated from the OpenAPI document use the released name.
+#[schema(as = Carer)]
+pub(crate) struct Acknowledgement {
     /// When the incident was acknowledged, in ms since the Unix epoch.
     at_ms: u64,
     /// Who acknowledged it.
@@ -133,7 +157,7 @@ pub(crate) struct CountedPlace<'a> {
 impl<'a> IncidentBody<'a> {
     /// Converts `incidents` to their JSON form. `unresponsive` lists the cluster members that do
     /// not respond.
-    pub(super) fn from_incidents(
+    fn from_incidents(
         node: &Node,
         fleet: &'a Fleet<'_>,
         incidents: &'a [Incident],
@@ -160,10 +184,8 @@ impl<'a> IncidentBody<'a> {
         actions.extend(fleet.retire_actions(incident));
 
         let acknowledged =
-            incident.acknowledged.as_ref().map(|(Remark { set_by, reason, .. }, at_ms)| Carer {
-                at_ms: *at_ms,
-                by: set_by.clone(),
-                note: reason.clone(),
+            incident.acknowledged.as_ref().map(|(Remark { set_by, reason, .. }, at_ms)| {
+                Acknowledgement { at_ms: *at_ms, by: set_by.clone(), note: reason.clone() }
             });
         let services = incident.services.iter().take(LISTED_MAX).map(|impact| {
             let instances = impact.instances;
@@ -178,12 +200,17 @@ impl<'a> IncidentBody<'a> {
             }
         });
 
+        let message = fleet.summary(incident);
+        let full_summary =
+            change.as_ref().map_or(message.clone(), |change| change.append_to(&message));
+
         IncidentBody {
             id: &incident.id,
-            message: fleet.summary(incident),
+            message,
+            full_summary,
             advice: fleet.advice(node, incident, lost),
             actions,
-            change,
+            change: change.map(PriorChangeBody::from),
             acknowledged,
             shared: &incident.shared,
             cause: incident.cause,
@@ -204,15 +231,6 @@ impl<'a> IncidentBody<'a> {
         }
     }
 
-    /// Returns the summary, followed by the change that preceded the incident, if any.
-    pub(super) fn summary(&self) -> String {
-        let Some(PriorChange { by, what, reason, .. }) = &self.change else {
-            return self.message.clone();
-        };
-        let reason_suffix = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
-        format!("{}. Before that, {by} {what}{reason_suffix}", self.message)
-    }
-
     /// Converts the incident into a finding for `roost doctor`. `services` are the names of the
     /// affected services.
     fn to_finding(&self, now_ms: u64, services: Vec<String>) -> Finding {
@@ -230,7 +248,7 @@ impl<'a> IncidentBody<'a> {
         };
 
         let minutes = now_ms.saturating_sub(self.from_ms) / 60_000;
-        let message = format!("{}. Started {minutes} min ago", self.summary());
+        let message = format!("{}. Started {minutes} min ago", self.full_summary);
         Finding::new(urgency, code, message, &self.remedy()).of_services(services)
     }
 
@@ -400,137 +418,4 @@ pub(crate) async fn get_incidents(
         answer::ok(tree.zxid(), &body)
     })
     .await
-}
-
-/// How far before an incident to look for a change that may have caused it, in ms.
-const LOOKBACK_MS: u64 = 1_800_000;
-
-/// The maximum number of an incident's instances that are compared with a change.
-const SAMPLE_SIZE_MAX: usize = 100;
-
-/// A change that a person made shortly before an incident.
-#[derive(Debug, Serialize, ToSchema)]
-pub(crate) struct PriorChange {
-    /// When the change was made, in ms since the Unix epoch.
-    at_ms: u64,
-    /// Who made the change.
-    by: String,
-    /// The change as a verb phrase, such as `set the override slow-5`.
-    what: String,
-    /// The reason given for the change.
-    reason: Option<String>,
-}
-
-/// Returns the changes by people that may have caused `incidents`, newest first, limited to those
-/// that the client may read. Takes time linear in the size of the audit log.
-fn changes_before(node: &Node, fleet: &Fleet<'_>, incidents: &[Incident]) -> Vec<Arc<AuditLine>> {
-    let unexplained = incidents.iter().filter(|incident| is_unexplained(incident));
-    let Some(first_ms) = unexplained.map(|incident| incident.from_ms).min() else {
-        return Vec::new();
-    };
-
-    let mut lines = node.access().audit_after(0, usize::MAX);
-    lines.retain(|line| {
-        line.at_ms.saturating_add(LOOKBACK_MS) >= first_ms
-            && line.result == "ok"
-            && is_by_people(line)
-            && may_read(fleet.tree, fleet.authority, line)
-    });
-
-    lines.reverse();
-    lines
-}
-
-/// Returns the last change before `incident` that affects its instances. If the change is to a
-/// policy, also returns the action that reverts it.
-fn prior_change(
-    changes: &[Arc<AuditLine>],
-    fleet: &Fleet<'_>,
-    incident: &Incident,
-) -> Option<(PriorChange, Option<IncidentAction>)> {
-    if !is_unexplained(incident) || fleet.is_in_other_sites(incident) {
-        return None;
-    }
-
-    let times_ms = incident.from_ms.saturating_sub(LOOKBACK_MS)..=incident.from_ms;
-
-    // `changes` is sorted newest first, so the first match is the most recent one.
-    let line = changes
-        .iter()
-        .find(|line| times_ms.contains(&line.at_ms) && affects_incident(line, incident))?;
-
-    // Prefer the author's name to an IP address.
-    let is_name = |who: &&String| !who.starts_with("ip:");
-    let by = line.set_by.as_ref().or_else(|| line.who.iter().find(is_name));
-    let change = PriorChange {
-        at_ms: line.at_ms,
-        by: by.or(line.who.first()).cloned().unwrap_or_else(|| "the registry".to_owned()),
-        what: describe_change(line),
-        reason: line.reason.clone(),
-    };
-
-    let action = policy::parse_path(&line.path)
-        .and_then(|(kind, name)| fleet.remove_policy_action(kind, name));
-    Some((change, action))
-}
-
-/// Returns whether an incident has no known deliberate cause.
-fn is_unexplained(incident: &Incident) -> bool {
-    matches!(incident.cause, Cause::Died | Cause::Silent | Cause::Unhealthy)
-}
-
-/// Returns whether a change affects at least half of an incident's instances.
-fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
-    // These policies only decide in which sites an instance is listed. They cannot make it fail.
-    if matches!(policy::parse_path(&line.path), Some((Kind::Export | Kind::Failover, _))) {
-        return false;
-    }
-
-    let instances = &incident.instances;
-    // There may be thousands of instances, so check an evenly spaced sample.
-    let sample = instances.iter().step_by(instances.len().div_ceil(SAMPLE_SIZE_MAX).max(1));
-    let holds_for_most = |is_affected: &dyn Fn(&str) -> bool| {
-        2 * sample.clone().filter(|path| is_affected(path.as_str())).count() >= sample.len()
-    };
-
-    let field = |name: &str| line.policy.as_ref()?.get(name);
-    let text = |name: &str| field(name)?.as_str();
-    if let Some(pattern) = text("pattern").and_then(|text| text.parse::<Pattern>().ok()) {
-        // An override can target a single host or zone across all services.
-        let address = text("ip").and_then(parse_address);
-        let is_host = |host: &str| {
-            incident.hosts.iter().any(|(affected_host, count)| {
-                affected_host == host && 2 * count >= instances.len() as u64
-            })
-        };
-        let is_label = |(label, value): (&String, &Value)| {
-            incident.shared.get(label.as_str()).is_some_and(|shared| value == shared)
-        };
-        let selector = field("selector").and_then(Value::as_object);
-        return address.is_none_or(|(host, _)| is_host(&host))
-            && selector.is_none_or(|labels| labels.iter().all(is_label))
-            && holds_for_most(&|path| pattern.matches(path));
-    }
-
-    let Ok(path) = ZnodePath::parse(&line.path) else { return false };
-    let target = Drain::target_path(&path).unwrap_or(path);
-    holds_for_most(&|path| target.contains(path))
-}
-
-/// Describes a change as a verb phrase, to follow its author's name.
-fn describe_change(line: &AuditLine) -> String {
-    let verb = match line.op {
-        "create" => "set",
-        "set" | "set_acl" => "changed",
-        "expire" => "had set the expiry of",
-        _ => "removed",
-    };
-
-    let drained = ZnodePath::parse(&line.path).ok().and_then(|path| Drain::target_path(&path));
-    match (policy::parse_path(&line.path), drained) {
-        (Some((Kind::Overrides, name)), _) => format!("{verb} the override {name}"),
-        (Some((kind, name)), _) => format!("{verb} the {} policy {name}", kind.name()),
-        (None, Some(target)) => format!("{verb} the drain of {}", display_path(target.as_str())),
-        (None, None) => format!("{verb} {}", display_path(&line.path)),
-    }
 }

@@ -61,7 +61,6 @@ mod protection;
 mod prune;
 mod read;
 mod remark;
-mod report;
 mod routes;
 mod search;
 mod service_override;
@@ -99,7 +98,7 @@ use roost_net::tls::Listener;
 use crate::http_server::{self, Http2, ResponseCache, ServerSpec};
 use crate::interface::{Commands, Gauges};
 use crate::manual::Manual;
-use crate::services::incidents::OverviewCache;
+use crate::services::incidents::{IncidentTask, OverviewCache};
 use error::ServiceError;
 use extract::{
     Accept, BodyRequest, Caller, IfMatch, IfNoneMatch, Json, LastEventId, PathParam, QueryRequest,
@@ -109,10 +108,10 @@ use long_reads::long_read;
 use metrics::Meters;
 use read::{PageParams, ReadParams, ReadRequest, in_range};
 
+pub use crate::services::incidents::{DeliveryError, WebhookSender};
 pub use dto::acl_out;
 pub use error::codes as error_codes;
 pub use origin::WebOrigin;
-pub use report::{DeliveryError, WebhookSender};
 pub use routes::{document, router};
 pub use sites::SiteTls;
 pub use sites::trial::{DialError, SiteDialer};
@@ -169,7 +168,7 @@ struct Inner {
     connections: FairLimit,
     /// One permit per concurrent backup, up to [`BACKUPS_AT_ONCE_MAX`].
     backups: Arc<Semaphore>,
-    overviews: OverviewCache,
+    overviews: Arc<OverviewCache>,
     restart_verdict: tokio::sync::Mutex<cluster::RestartVerdict>,
     /// Encoded instance lists, shared by the reads and the streams that send them.
     lists: ResponseCache<Bytes>,
@@ -179,7 +178,7 @@ impl HttpServer {
     /// Creates the HTTP API for `node`. Cancelling `stop` shuts it down, including open streams and
     /// long polls.
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
-        let overviews = OverviewCache::new(node.clone());
+        let overviews = Arc::new(OverviewCache::new(node.clone()));
         HttpServer(Arc::new(Inner {
             lists: ResponseCache::new(node.sessions().read_memory()),
             node,
@@ -227,6 +226,24 @@ impl HttpServer {
         ];
         gauges.extend(self.0.extras.gauges.iter().flat_map(|gauges| gauges()));
         gauges
+    }
+
+    /// Records and reports incidents whenever this node is the leader. Never returns.
+    pub async fn run_incident_reporter(self, send: WebhookSender) {
+        self.incident_task().run(Some(send)).await;
+    }
+
+    /// Like [`Self::run_incident_reporter`], for a node without a webhook.
+    pub async fn run_incident_recorder(self) {
+        self.incident_task().run(None).await;
+    }
+
+    fn incident_task(&self) -> IncidentTask {
+        IncidentTask {
+            node: self.node().clone(),
+            overviews: self.0.overviews.clone(),
+            origin: self.0.extras.origins.first().map(WebOrigin::to_string),
+        }
     }
 
     fn node(&self) -> &Node {

@@ -21,7 +21,8 @@
 //! | `registration` | registration of instances by their providers |
 //! | `discovery` | the services as clients see them, and subscriptions to their changes |
 //! | `keys` | etcd keys, Consul keys and Nacos entries as one collection, for the HTTP API |
-//! | `admin` | operator actions on instances, and the health of all services |
+//! | `admin` | operator actions on instances |
+//! | `incidents` | the health of all services, and the leader's task that reports incidents |
 //!
 //! The instance that clients see is computed in one place:
 //! [`effective`](roost_core::registry::effective()) applies operator overrides to the registered
@@ -31,6 +32,7 @@
 //! reflects a single zxid. This module does not depend on any protocol.
 
 pub(crate) mod admin;
+pub(crate) mod audit;
 pub(crate) mod auth;
 pub(crate) mod discovery;
 pub(crate) mod error;

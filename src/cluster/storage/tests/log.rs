@@ -222,7 +222,7 @@ fn a_purge_removes_whole_files_and_the_rest_is_self_contained() {
 
     log.write_now(vec![purge(90)]).unwrap();
     for _ in 0..files.len() {
-        log.tend(None);
+        log.maintain(None);
     }
     let remaining = disk.files().unwrap();
     assert!(remaining.len() < 4 && remaining[0] > files[3], "{remaining:?}");
@@ -277,7 +277,7 @@ fn no_file_is_removed_for_a_purge_that_may_not_be_durable() {
     // The next process on the same machine sees the purge in the page cache.
     let mut log = open_uncached(&disk);
     assert_eq!(indexes(&log), (41..50).collect::<Vec<_>>());
-    log.tend(None);
+    log.maintain(None);
     disk.crash(0);
     assert_eq!(indexes(&open_uncached(&disk)), (0..50).collect::<Vec<_>>());
 }
@@ -455,7 +455,7 @@ fn failed_housekeeping_does_not_stop_the_log() {
 
     disk.fail_housekeeping(false);
     for _ in 0..files {
-        log.tend(None);
+        log.maintain(None);
     }
     assert!(disk.files().unwrap().len() < 3);
     assert_eq!(indexes(&log), [49, 50]);

@@ -87,7 +87,7 @@ fn the_commit_index_needs_no_extra_commit_and_never_precedes_its_entries() {
 
     // When the writer is idle, the commit index goes into the mark.
     handle.note_committed(Bytes::from(vec![9]));
-    writer.tend();
+    writer.maintain();
     assert_eq!((committed(), handle.stats().commits), (Some(Bytes::from(vec![9])), 1));
 
     handle.note_committed(Bytes::from(vec![3]));

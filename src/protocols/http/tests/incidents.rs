@@ -11,10 +11,9 @@ use roost_core::identity::superuser;
 use roost_core::types::NodeId;
 
 use super::{TestApi, advance_until};
-use crate::http::report::Reporter;
 use crate::http::{DeliveryError, WebhookSender};
 use crate::services::Caller;
-use crate::services::incidents::{Fleet, recorded_incidents};
+use crate::services::incidents::{Fleet, Reporter, recorded_incidents};
 
 /// Registers `instances`, given as service and host, in a new session. A host's zone is the third
 /// number of its address.
@@ -343,7 +342,7 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
 
     // Use a new reporter for every scan, as if the leader changed each time.
     for _ in 0..5 {
-        Reporter::default().scan(&api.server, &send).await.unwrap();
+        Reporter::default().scan(&api.server.incident_task(), &send).await.unwrap();
         api.node.advance_time(10_000).await;
     }
 
@@ -361,7 +360,7 @@ async fn the_webhook_is_called_once_at_the_start_and_once_at_the_end() {
     register(&api, 600_000, &[("db", "10.0.3.1")]).await;
     let mut leader = Reporter::default();
     for _ in 0..6 {
-        leader.scan(&api.server, &send).await.unwrap();
+        leader.scan(&api.server.incident_task(), &send).await.unwrap();
         api.node.advance_time(10_000).await;
     }
 
@@ -389,7 +388,7 @@ impl Receiver {
         });
 
         for _ in 0..times {
-            leader.scan(&api.server, &send).await.unwrap();
+            leader.scan(&api.server.incident_task(), &send).await.unwrap();
             api.node.advance_time(10_000).await;
         }
 
@@ -455,7 +454,7 @@ async fn webhook_calls_run_concurrently() {
 
     let mut leader = Reporter::default();
     for _ in 0..3 {
-        leader.scan(&api.server, &send).await.unwrap();
+        leader.scan(&api.server.incident_task(), &send).await.unwrap();
         api.node.advance_time(10_000).await;
     }
     assert_eq!(

@@ -5,6 +5,8 @@
 //! | `condition` | the condition of each service, and the problems of individual instances |
 //! | `grouping` | groups those problems by cause |
 //! | `sentence`, `remedy` | describe what happened, and what operators can do about it |
+//! | `prior_change` | finds the change that may have caused an incident |
+//! | `reporter` | the leader's task, which records incidents and calls the webhook |
 //! | `outage` | services without any instance that receives traffic, for `roost doctor` and the alerts |
 //! | `overview` | summarizes a service's instances, with breakdowns by zone, version and other labels |
 //! | `tally` | keeps that summary up to date as instances change |
@@ -15,7 +17,9 @@ mod condition;
 mod grouping;
 mod outage;
 mod overview;
+mod prior_change;
 mod remedy;
+mod reporter;
 mod sentence;
 mod tally;
 
@@ -26,3 +30,8 @@ pub(crate) use grouping::{
 };
 pub(crate) use outage::{Outages, find_outages, outage_finding};
 pub(crate) use overview::OverviewCache;
+pub(crate) use prior_change::{PriorChange, changes_before, prior_change};
+pub(crate) use reporter::IncidentTask;
+#[cfg(test)]
+pub(crate) use reporter::Reporter;
+pub use reporter::{DeliveryError, WebhookSender};

@@ -9,6 +9,7 @@
 //! one, by configuring a webhook or by acknowledging the incident.
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat};
@@ -16,16 +17,18 @@ use futures::future::{BoxFuture, join_all};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use roost_cluster::blocking;
+use roost_cluster::node::{Consistency, Node};
 use roost_core::api::Cause;
 use roost_core::identity::superuser;
 use roost_core::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
 use roost_core::system::IncidentRecord;
 use roost_core::tree::Tree;
-use roost_core::types::{Data, Op, Zxid};
+use roost_core::types::{Data, Error, Op, Zxid};
 
-use super::HttpServer;
-use super::incidents::IncidentBody;
-use crate::services::incidents::{INCIDENT_GAP_MS_MAX, recorded_incidents};
+use super::{
+    Fleet, INCIDENT_GAP_MS_MAX, OverviewCache, changes_before, prior_change, recorded_incidents,
+};
 use crate::services::{Caller, ServiceError, write};
 
 /// Sends a message to the webhook. Fails if the message was not accepted.
@@ -73,7 +76,7 @@ struct Retry {
 
 /// The state that the leader keeps between scans.
 #[derive(Default)]
-pub(super) struct Reporter {
+pub(crate) struct Reporter {
     /// Whether messages are discarded, because no webhook is configured.
     lacks_webhook: bool,
     /// When each recorded incident was first seen to be resolved, in ms since the Unix epoch.
@@ -90,42 +93,46 @@ pub(super) struct Reporter {
     pause: Duration,
 }
 
-impl HttpServer {
-    /// Records and reports incidents whenever this node is the leader. Never returns.
-    pub async fn run_incident_reporter(self, send: WebhookSender) {
-        self.track_incidents(send, false).await;
-    }
+/// The leader's task, with what it needs from the node.
+pub(crate) struct IncidentTask {
+    pub(crate) node: Node,
+    /// Shared with the requests that list services, so that each service is only read once.
+    pub(crate) overviews: Arc<OverviewCache>,
+    /// The console's base URL, if an operator has configured one.
+    pub(crate) origin: Option<String>,
+}
 
-    /// Like [`Self::run_incident_reporter`], for a node without a webhook.
-    pub async fn run_incident_recorder(self) {
-        self.track_incidents(Box::new(|_| Box::pin(async { Ok(()) })), true).await;
-    }
+impl IncidentTask {
+    /// Records incidents whenever this node is the leader, and reports them if there is a
+    /// `webhook`. Never returns.
+    pub(crate) async fn run(self, webhook: Option<WebhookSender>) {
+        let lacks_webhook = webhook.is_none();
+        let send = webhook.unwrap_or_else(|| Box::new(|_| Box::pin(async { Ok(()) })));
 
-    async fn track_incidents(self, send: WebhookSender, lacks_webhook: bool) {
         let new_reporter = || Reporter { lacks_webhook, ..Reporter::default() };
         let mut reporter = new_reporter();
         loop {
             tokio::time::sleep(reporter.pause.max(PAUSE_MIN)).await;
-            if !self.node().is_leading() {
+            if !self.node.is_leading() {
                 reporter = new_reporter();
-                self.node().monitoring().set_webhook_failure(None);
+                self.node.monitoring().set_webhook_failure(None);
             } else if let Err(error) = reporter.scan(&self, &send).await {
                 tracing::debug!(?error, "cannot record incidents: retrying");
                 // A write that has timed out can still take effect. Scanning before it does would
                 // repeat both the write and its webhook call.
-                self.node().wait_for_pending_writes().await;
+                self.node.wait_for_pending_writes().await;
             }
         }
     }
 
-    /// Returns the console's base URL: the first configured origin, or else this node's address.
+    /// Returns the console's base URL: the configured origin, or else this node's address.
     fn console_url(&self) -> String {
-        if let Some(origin) = self.0.extras.origins.first() {
-            return origin.to_string();
+        if let Some(origin) = &self.origin {
+            return origin.clone();
         }
 
-        let members = self.node().cluster().local_status().members;
-        let id = self.node().id();
+        let members = self.node.cluster().local_status().members;
+        let id = self.node.id();
         let own = members.into_iter().map(|status| status.member).find(|member| member.node == id);
         format!("http://{}", own.map_or_else(String::new, |member| member.http_addr))
     }
@@ -137,43 +144,52 @@ impl HttpServer {
         &self,
         only_acknowledged: bool,
     ) -> Result<Vec<(String, IncidentRecord)>, ServiceError> {
-        let caller = Caller::new(vec![superuser()]);
-        let node = self.node().clone();
-        self.with_fleet(&caller, move |fleet| {
+        let view = self.node.read(Consistency::Linearizable, Zxid(0)).await?;
+        let node = self.node.clone();
+        let overviews = self.overviews.clone();
+
+        let scanning = blocking::run(move || {
+            let authority = [superuser()];
+            let fleet = Fleet::new(&node, &view.tree, &authority, &overviews);
             let mut incidents = fleet.incidents();
             incidents.retain(|incident| incident.cause != Cause::Left);
             incidents.retain(|incident| !only_acknowledged || incident.acknowledged.is_some());
-            let bodies = IncidentBody::from_incidents(&node, fleet, &incidents, &[]);
-            let records = incidents.iter().zip(&bodies).map(|(incident, body)| {
-                let told = Some(body.summary());
+
+            let changes = changes_before(&node, &fleet, &incidents);
+            let records = incidents.iter().map(|incident| {
+                let summary = fleet.summary(incident);
+                let told = match prior_change(&changes, &fleet, incident) {
+                    Some((change, _)) => Some(change.append_to(&summary)),
+                    None => Some(summary),
+                };
                 let is_critical = incident.down > 0;
                 (incident.id.clone(), IncidentRecord { to_ms: incident.to_ms, told, is_critical })
             });
             records.collect()
-        })
-        .await
+        });
+        Ok(scanning.await.map_err(|err| Error::Io(err.to_string()))?)
     }
 }
 
 impl Reporter {
     /// Scans once for incidents that are new, have grown or are resolved, updates their records,
     /// and calls the webhook.
-    pub(super) async fn scan(
+    pub(crate) async fn scan(
         &mut self,
-        server: &HttpServer,
+        task: &IncidentTask,
         send: &WebhookSender,
     ) -> Result<(), ServiceError> {
-        let tree = server.node().local();
+        let tree = task.node.local();
         if self.idle_at == Some(tree.zxid()) {
             return Ok(());
         }
 
         let started = Instant::now();
         let only_acknowledged = self.lacks_webhook && tree.mode().is_strict();
-        let ongoing = server.current_incidents(only_acknowledged).await?;
+        let ongoing = task.current_incidents(only_acknowledged).await?;
         self.pause = (PAUSE_FACTOR * started.elapsed()).clamp(PAUSE_MIN, PAUSE_MAX);
 
-        let now_ms = server.node().wall_ms();
+        let now_ms = task.node.wall_ms();
         let mut records = recorded_incidents(&tree);
         let is_idle = ongoing.is_empty() && records.is_empty();
         self.idle_at = if is_idle { Some(tree.zxid()) } else { None };
@@ -185,8 +201,7 @@ impl Reporter {
             let Some(stored) = records.remove(&id) else {
                 if free_slots > 0 {
                     free_slots -= 1;
-                    write_record(server, &id, Some(IncidentRecord { told: None, ..current }))
-                        .await?;
+                    write_record(task, &id, Some(IncidentRecord { told: None, ..current })).await?;
                 }
                 continue;
             };
@@ -196,10 +211,10 @@ impl Reporter {
             let is_unreported = stored.told.is_none() && is_settled;
             let has_escalated = stored.told.is_some() && current.is_critical && !stored.is_critical;
             if (is_unreported || has_escalated) && self.is_attempt_due(now_ms, &id) {
-                let message = webhook_message(server, &id, &current, None);
+                let message = webhook_message(task, &id, &current, None);
                 notifications.push(Notification { id, message, record: Some(current) });
             } else if current.to_ms > stored.to_ms {
-                write_record(server, &id, Some(IncidentRecord { to_ms: current.to_ms, ..stored }))
+                write_record(task, &id, Some(IncidentRecord { to_ms: current.to_ms, ..stored }))
                     .await?;
             }
         }
@@ -214,9 +229,9 @@ impl Reporter {
             }
 
             if record.told.is_none() {
-                write_record(server, &id, None).await?;
+                write_record(task, &id, None).await?;
             } else if self.is_attempt_due(now_ms, &id) {
-                let message = webhook_message(server, &id, &record, Some(resolved_at_ms));
+                let message = webhook_message(task, &id, &record, Some(resolved_at_ms));
                 notifications.push(Notification { id, message, record: None });
             }
         }
@@ -228,14 +243,14 @@ impl Reporter {
         let results = join_all(calls).await;
         if !results.is_empty() {
             let failure = results.iter().find_map(|result| result.as_ref().err());
-            server.node().monitoring().set_webhook_failure(failure.map(|err| err.reason.clone()));
+            task.node.monitoring().set_webhook_failure(failure.map(|err| err.reason.clone()));
         }
 
         // The calls can take seconds, and a pause counts from the response.
-        let now_ms = server.node().wall_ms();
+        let now_ms = task.node.wall_ms();
         for (result, Notification { id, record, .. }) in results.into_iter().zip(notifications) {
             if self.record_attempt(now_ms, &id, result) {
-                write_record(server, &id, record).await?;
+                write_record(task, &id, record).await?;
             }
         }
         Ok(())
@@ -277,7 +292,7 @@ impl Reporter {
 
 /// Stores the record of incident `id`, or deletes it if `record` is `None`.
 async fn write_record(
-    server: &HttpServer,
+    task: &IncidentTask,
     id: &str,
     record: Option<IncidentRecord>,
 ) -> Result<(), ServiceError> {
@@ -289,19 +304,19 @@ async fn write_record(
         })
     };
     let system = Caller::new(vec![superuser()]);
-    write::change(server.node(), &system, plan).await.map(drop)
+    write::change(&task.node, &system, plan).await.map(drop)
 }
 
 /// Builds a webhook message for both chat tools, which read `text`, and pagers, which read the
 /// fields of Alertmanager's webhook format. `ended_ms` is set if the incident is resolved.
 fn webhook_message(
-    server: &HttpServer,
+    task: &IncidentTask,
     id: &str,
     record: &IncidentRecord,
     ended_ms: Option<u64>,
 ) -> Value {
     let text = record.told.as_deref().unwrap_or_default();
-    let console = server.console_url();
+    let console = task.console_url();
     let url = format!("{console}/ui/overview?incident={id}");
     let severity = if record.is_critical { "critical" } else { "warning" };
     let (status, headline) = match ended_ms {
