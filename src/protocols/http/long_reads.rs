@@ -16,7 +16,8 @@ use roost_core::limits::{PAGE_BYTES_MAX, SNAPSHOT_SENT_MS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::Error;
 
-use super::{HttpResult, ServiceError, read};
+use super::request::read;
+use super::{HttpResult, ServiceError};
 use crate::http_server::{reserve_response_memory, work_turn};
 
 /// Builds a response from `view` with `build`, for a client in the network `site`. `bytes` is the

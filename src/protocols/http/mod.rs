@@ -4,10 +4,22 @@
 //! tree, and the result is encoded as JSON. This module only translates: the registry's rules live
 //! in the tree, and the [`Node`] does all the waiting.
 //!
-//! `http_server` accepts connections. `front` counts and limits the requests on each route, and
-//! authenticates the caller. `extract` parses the path, query, headers, session and body for the
-//! handlers, which are grouped into one file per topic. Every failure becomes an
-//! `error::ServiceError`, so clients always receive the documented JSON error body.
+//! `http_server` accepts connections. `routes` lists the handlers, which are grouped by topic.
+//! Every failure becomes an `error::ServiceError`, so clients always receive the documented JSON
+//! error body.
+//!
+//! | folder | topic |
+//! |---|---|
+//! | `request` | limits, authenticates and parses every request |
+//! | `znodes` | znodes, transactions, keys and sessions |
+//! | `watch` | streams of changes, and long polls |
+//! | `services` | registration and discovery |
+//! | `policies` | policies, overrides and the mode |
+//! | `incidents` | the health of all services |
+//! | `changes` | the audit log, past values and undo |
+//! | `cluster` | members, users, backups and monitoring |
+//! | `sites` | linked sites |
+//! | `console` | the web console |
 //!
 //! **Rules:**
 //!
@@ -24,56 +36,24 @@
 //! This module keeps no state other than counters and caches, and knows nothing about consensus,
 //! storage or peers.
 
-mod access;
 mod answer;
-mod audit;
-mod backup;
-mod blocks;
+mod changes;
 mod cluster;
 mod console;
-mod deletions;
 mod dto;
-mod edits;
 mod error;
-mod events;
-mod extract;
-mod fields;
-mod front;
-mod history;
 mod incidents;
-mod keys;
-mod login_expiry;
 mod long_reads;
 mod manual;
 mod metrics;
-mod mode;
-mod multi;
 mod openapi;
-mod operation;
-mod origin;
-mod override_trial;
-mod overrides;
-mod overview;
 mod policies;
-mod policy_trial;
-mod preview;
-mod protection;
-mod prune;
-mod read;
-mod remark;
+mod request;
 mod routes;
-mod search;
-mod service_override;
 mod services;
-mod sessions;
 mod sites;
-mod staleness;
-mod stream;
-mod stream_headers;
-mod syntax;
 #[cfg(test)]
 mod tests;
-mod undo;
 mod watch;
 mod znodes;
 
@@ -100,18 +80,18 @@ use crate::interface::{Commands, Gauges};
 use crate::manual::Manual;
 use crate::services::incidents::{IncidentTask, OverviewCache};
 use error::ServiceError;
-use extract::{
+use long_reads::long_read;
+use metrics::Meters;
+use request::extract::{
     Accept, BodyRequest, Caller, IfMatch, IfNoneMatch, Json, LastEventId, PathParam, QueryRequest,
     RawData, RemoveParams, ZnodeParam,
 };
-use long_reads::long_read;
-use metrics::Meters;
-use read::{PageParams, ReadParams, ReadRequest, in_range};
+use request::read::{PageParams, ReadParams, ReadRequest, in_range};
 
 pub use crate::services::incidents::{DeliveryError, WebhookSender};
 pub use dto::acl_out;
 pub use error::codes as error_codes;
-pub use origin::WebOrigin;
+pub use request::origin::WebOrigin;
 pub use routes::{document, router};
 pub use sites::SiteTls;
 pub use sites::trial::{DialError, SiteDialer};

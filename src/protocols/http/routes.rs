@@ -6,16 +6,18 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
 use roost_core::access::Right;
 
-use super::front::{Gate, RouteState, fallback, front};
+use super::changes::{audit, deletions, edits, preview, undo};
+use super::cluster::{access, backup, operation};
+use super::incidents::{history, overview};
+use super::policies::{blocks, mode, overrides, policy_trial, protection};
+use super::request::front::{Gate, RouteState, fallback, front};
+use super::services::prune;
 use super::services::{
     discovery, drain, list, live, metadata, receipts, registrations, stream, subscribers, versions,
 };
 use super::sites::{self, evacuations, export, links};
-use super::{
-    HttpServer, access, audit, backup, blocks, cluster, deletions, edits, history, incidents, keys,
-    mode, multi, openapi, operation, overrides, overview, policies, policy_trial, preview,
-    protection, prune, remark, search, sessions, undo, watch, znodes,
-};
+use super::znodes::{keys, multi, search, sessions};
+use super::{HttpServer, cluster, incidents, openapi, policies, watch, znodes};
 use crate::http_server::erased;
 
 /// Like `utoipa_axum::routes!`, but erases the type of each handler.

@@ -21,10 +21,11 @@ use roost_core::registry::{Health, Instance, addr, namespaced};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath, map_of};
 
-use crate::http::events::append_json;
-use crate::http::read::Freshness;
+use crate::http::request::read;
+use crate::http::request::read::Freshness;
+use crate::http::watch::events::append_json;
 use crate::http::{
-    Caller, HttpResult, HttpServer, QueryRequest, ReadParams, ServiceError, answer, long_read, read,
+    Caller, HttpResult, HttpServer, QueryRequest, ReadParams, ServiceError, answer, long_read,
 };
 use crate::services::discovery::{Selection, ServiceView, view};
 

@@ -11,9 +11,10 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath, Zxid};
 
 use super::{ServiceUrl, split_namespace};
+use crate::http::request::{extract, read};
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, Json, PathParam, QueryRequest, ServiceError,
-    answer, extract, read,
+    answer,
 };
 use crate::services::admin::{self, ConsumerStatus};
 

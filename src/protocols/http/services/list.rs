@@ -18,12 +18,13 @@ use super::json::{Conflict, ServiceBody, ServiceDelta, format_checksum, service_
 use super::list_cache::{self, CACHED_ENTRIES_MIN};
 use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
+use crate::http::request::read;
 use crate::http::sites::site_scope;
-use crate::http::staleness::Staleness;
-use crate::http::stream_headers::StreamHeaders;
+use crate::http::watch::staleness::Staleness;
+use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
     Accept, HttpResult, IfNoneMatch, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
-    answer, long_read, read,
+    answer, long_read,
 };
 use crate::services::Caller;
 use crate::services::discovery::access::needs_full_list;

@@ -10,7 +10,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Zxid, hash};
 
 use super::json::service_body;
-use crate::http::events::append_json;
+use crate::http::watch::events::append_json;
 use crate::http::{Caller, HttpResult, HttpServer, answer};
 use crate::http_server::{BuildCost, joined_body, reserve_response_memory, work_turn};
 use crate::services::discovery::{Selection, ServiceView, view};

@@ -13,10 +13,10 @@ use roost_core::tree::Tree;
 use roost_core::types::hash;
 
 use super::json::{ServiceBody, service_body};
-use crate::http::events::{
+use crate::http::watch::events::{
     EventSource, append_fmt, append_json, retry_field, write_event, write_progress,
 };
-use crate::http::staleness::Staleness;
+use crate::http::watch::staleness::Staleness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ServiceError};
 use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost, work_turn};
 use crate::services::discovery::{Selection, ServiceSubscriber, view};

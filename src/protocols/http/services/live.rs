@@ -25,10 +25,10 @@ use roost_core::watch::{Filter, WatchKind};
 
 use super::run_id::RunId;
 use super::{ServiceUrl, check_fields};
-use crate::http::events::{EventSource, stream_events, write_event};
-use crate::http::extract::parse_body;
-use crate::http::extract::parse_query;
-use crate::http::fields::{self, FieldError};
+use crate::http::request::extract::parse_body;
+use crate::http::request::extract::parse_query;
+use crate::http::request::fields::{self, FieldError};
+use crate::http::watch::events::{EventSource, stream_events, write_event};
 use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceError};
 use crate::http_server::{Presence, SocketHandle};
 use crate::services::auth::Token;

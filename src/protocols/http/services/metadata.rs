@@ -15,9 +15,10 @@ use roost_core::types::{Code, CreateMode, Op, Reply, ZnodePath};
 
 use super::NamespaceParams;
 use crate::http::dto::EncodedData;
+use crate::http::request::read;
 use crate::http::{
     HttpResult, IfNoneMatch, PathParam, QueryRequest, RawData, ReadParams, ReadRequest,
-    ServiceError, answer, error, read,
+    ServiceError, answer, error,
 };
 use crate::services::write;
 

@@ -10,6 +10,7 @@ mod list_cache;
 pub(crate) mod list_stream;
 pub(crate) mod live;
 pub(crate) mod metadata;
+pub(crate) mod prune;
 pub(crate) mod receipts;
 pub(crate) mod registrations;
 mod run_id;
@@ -27,7 +28,8 @@ use roost_core::registry::native_directory;
 use roost_core::types::{PathError, ZnodePath};
 
 use super::error::ServiceError;
-use super::{Caller, HttpServer, extract, fields};
+use super::request::{extract, fields};
+use super::{Caller, HttpServer};
 use crate::services::admin::find_instance;
 
 #[derive(Debug, Deserialize, IntoParams)]

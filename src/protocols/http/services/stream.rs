@@ -21,10 +21,12 @@ use roost_core::watch::Message;
 
 use super::json::ServiceDelta;
 use super::receipts::ReceiptId;
-use crate::http::events::{EventSource, append_fmt, write_event, write_progress, write_reset};
 use crate::http::long_reads::PendingResponse;
-use crate::http::staleness::Staleness;
-use crate::http::stream_headers::StreamHeaders;
+use crate::http::watch::events::{
+    EventSource, append_fmt, write_event, write_progress, write_reset,
+};
+use crate::http::watch::staleness::Staleness;
+use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
     HttpResult, HttpServer, Json, LastEventId, ReadParams, ReadRequest, ServiceError, in_range,
 };

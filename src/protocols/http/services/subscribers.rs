@@ -14,8 +14,9 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, ZnodePath};
 
 use super::NamespaceParams;
-use crate::http::history::may_see_history;
-use crate::http::{HttpResult, PathParam, ReadParams, ReadRequest, ServiceError, read};
+use crate::http::incidents::history::may_see_history;
+use crate::http::request::read;
+use crate::http::{HttpResult, PathParam, ReadParams, ReadRequest, ServiceError};
 use crate::services::discovery::{Selection, ServiceView, view};
 use crate::services::incidents::Callers;
 

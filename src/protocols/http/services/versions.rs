@@ -17,13 +17,13 @@ use roost_core::tree::Tree;
 use roost_core::types::{Code, Zxid};
 
 use super::json::format_checksum;
-use crate::http::events::{EventSource, append_fmt, write_event};
-use crate::http::extract::{LastEventId, parse_query};
-use crate::http::staleness::Staleness;
-use crate::http::stream_headers::StreamHeaders;
+use crate::http::request::extract::{LastEventId, parse_query};
+use crate::http::request::{fields, read};
+use crate::http::watch::events::{EventSource, append_fmt, write_event};
+use crate::http::watch::staleness::Staleness;
+use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
-    Caller, HttpResult, HttpServer, Json, ReadParams, ReadRequest, ServiceError, fields, in_range,
-    read,
+    Caller, HttpResult, HttpServer, Json, ReadParams, ReadRequest, ServiceError, in_range,
 };
 use crate::services::discovery::{Selection, ServiceView, view};
 

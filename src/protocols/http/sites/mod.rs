@@ -18,7 +18,8 @@ use roost_core::sites::{self, SiteScope};
 use roost_core::types::{Code, Error};
 
 use super::cluster::format_cluster_id;
-use super::{HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, read};
+use super::request::read;
+use super::{HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError};
 use crate::services::admin::may_know_all_services;
 use crate::services::{Selection, ServiceView};
 

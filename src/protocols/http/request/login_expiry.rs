@@ -1,0 +1,127 @@
+//! Terminates responses that a client should no longer receive from this node. This wraps every
+//! handler, so that no route can forget it.
+//!
+//! - An isolated node sends its clients elsewhere, by aborting pending requests and all event
+//!   streams. Operators' requests continue, because they may be about this very node. In strict
+//!   mode, so do subscriptions with `consistency=stale`. The other subscribers have already been
+//!   sent away there.
+//! - Credentials become invalid when their user is removed, or their token is revoked or expires. A
+//!   client that only reads must also remain admitted: authentication may have become mandatory, or
+//!   its grants may have been revoked. The streams themselves check the permissions on individual
+//!   paths.
+
+use std::future::ready;
+
+use axum::body::{Body, HttpBody};
+use axum::extract::Request;
+use axum::http::{Method, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use futures::StreamExt;
+
+use roost_cluster::node::{ClientStream, Node};
+use roost_core::types::{AclId, Code, Error};
+
+use super::front::{Gate, RouteState};
+use crate::http::ServiceError;
+use crate::http::watch::staleness::asks_for_stale;
+use crate::http_server::authorization;
+use crate::services::auth::{Identified, Login};
+
+/// Runs the handler, and cuts its response short if the node becomes isolated or the client's
+/// credentials become invalid.
+pub(crate) async fn run(front: &RouteState, request: Request, next: Next) -> Response {
+    if front.is_operator_route {
+        return run_while_authenticated(front, request, next).await;
+    }
+
+    let node = front.server.node().clone();
+    let is_read = [Method::GET, Method::HEAD].contains(request.method());
+    let accepts_stale = asks_for_stale(request.uri());
+    let response = tokio::select! {
+        biased;
+        response = run_while_authenticated(front, request, next) => response,
+
+        // A write that is aborted may still be applied.
+        () = wait_for_failover(&node, accepts_stale) => {
+            let error = if is_read { Error::NoLeader } else { Error::OutcomeUnknown };
+            return ServiceError::from(error).into_response();
+        }
+    };
+
+    let content_type = response.headers().get(header::CONTENT_TYPE);
+    if content_type.is_none_or(|content_type| content_type != "text/event-stream") {
+        return response;
+    }
+    let isolated = Box::pin(async move { wait_for_failover(&node, accepts_stale).await });
+    response.map(|body| Body::from_stream(body.into_data_stream().take_until(isolated)))
+}
+
+/// Resolves when the client should move to another node.
+async fn wait_for_failover(node: &Node, accepts_stale: bool) {
+    loop {
+        node.cluster().wait_for_failover().await;
+        if !(accepts_stale && node.local().mode().is_strict()) {
+            return;
+        }
+        node.watching().wait_for_staleness(false).await;
+    }
+}
+
+/// The client's identity at the time of its request, kept to detect when it becomes invalid.
+struct LoginExpiry {
+    node: Node,
+    authority: Vec<AclId>,
+    login: Login,
+    /// The gate that the client must keep passing, for reads only. As in ZooKeeper, a client that
+    /// keeps a registration alive may continue regardless.
+    gate: Option<Gate>,
+    /// Counts the client as an open stream, if the response is one.
+    _stream_guard: Option<ClientStream>,
+}
+
+impl LoginExpiry {
+    fn from_request(front: &RouteState, request: &Request) -> Option<LoginExpiry> {
+        let node = front.server.node().clone();
+        let identified: &Identified = request.extensions().get()?;
+        let authority = identified.0.clone().ok()?;
+        let credentials = authorization(request.headers()).ok().flatten();
+        let login = Login::new(&node, &authority, credentials.as_ref());
+        let gate = (request.method() == Method::GET).then_some(front.gate);
+        Some(LoginExpiry { node, authority, login, gate, _stream_guard: None })
+    }
+
+    fn has_expired(&self) -> bool {
+        let is_admitted = |gate: Gate| gate.admits(self.node.local().access(), &self.authority);
+        self.login.has_ended(&self.node) || !self.gate.is_none_or(is_admitted)
+    }
+}
+
+/// Runs the handler, and checks that the client's credentials stay valid. A stream ends before the
+/// first chunk after they expire, and the client learns the reason when it reconnects. A long poll
+/// returns the error directly.
+async fn run_while_authenticated(front: &RouteState, request: Request, next: Next) -> Response {
+    let expiry = LoginExpiry::from_request(front, &request);
+    let response = next.run(request).await;
+    let Some(mut expiry) = expiry else { return response };
+
+    if expiry.gate.is_some() && expiry.has_expired() {
+        let message = "the credentials expired or were revoked while the request was waiting";
+        return ServiceError::with_message(Code::AuthFailed, message).into_response();
+    }
+
+    // A body of known size is not a stream.
+    if response.body().size_hint().exact().is_some() {
+        // A client that has finished a long poll will send another one.
+        if !front.is_limited && !front.is_operator_route {
+            expiry.node.access().record_poll(&expiry.authority);
+        }
+        return response;
+    }
+
+    response.map(|body| {
+        expiry._stream_guard = Some(expiry.node.access().track_stream(&expiry.authority));
+        let chunks = body.into_data_stream();
+        Body::from_stream(chunks.take_while(move |_| ready(!expiry.has_expired())))
+    })
+}

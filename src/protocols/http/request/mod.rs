@@ -1,0 +1,10 @@
+//! What happens to every request before its handler runs: limits, authentication, the checks of
+//! its origin, and the parsing of its parameters and body.
+
+pub(crate) mod extract;
+pub(crate) mod fields;
+pub(crate) mod front;
+pub(crate) mod login_expiry;
+pub(crate) mod origin;
+pub(crate) mod read;
+pub(crate) mod syntax;

@@ -1,0 +1,480 @@
+//! Reads and writes znodes. The submodules add transactions, keys, searches, and the sessions that
+//! own ephemeral znodes.
+
+pub(crate) mod keys;
+pub(crate) mod multi;
+pub(crate) mod search;
+pub(crate) mod sessions;
+
+use std::borrow::Cow;
+
+use axum::body::Bytes;
+use axum::http::{StatusCode, Uri};
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use roost_cluster::node::{SubscriberInfo, SubscriberList};
+use roost_core::access::Right;
+use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
+use roost_core::policy::Reach;
+use roost_core::tree::Tree;
+use roost_core::types::{self, Code, CreateMode, Op, Reply, ZnodePath};
+
+use super::answer::{self, OCTETS, etag, exact_etag, with_etag};
+use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
+use super::request::extract::path_after_collection;
+use super::request::read;
+use super::{
+    Accept, BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, QueryRequest,
+    RawData, ReadParams, ReadRequest, ServiceError, ZnodeParam,
+};
+use crate::services::write;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct GetParams {
+    /// Return only the raw data, like `Accept: application/octet-stream`.
+    #[serde(default)]
+    raw: bool,
+}
+
+/// A [`Znode`] that borrows its data instead of copying it.
+#[derive(Debug, Serialize)]
+struct ZnodeBody<'a> {
+    path: &'a str,
+    #[serde(flatten)]
+    text: EncodedData<'a>,
+    stat: Stat,
+    zxid: u64,
+}
+
+/// Returns the ETag for a read of a znode, and whether the client's cached copy is still current.
+///
+/// A conditional request gets an exact ETag. A plain version matches only if no earlier znode
+/// existed at the same path.
+fn check_etag(
+    tree: &Tree,
+    path: &ZnodePath,
+    stat: &types::Stat,
+    if_none_match: &IfNoneMatch,
+) -> (String, bool) {
+    let version = etag(stat.version);
+    if !if_none_match.is_present() {
+        return (version, false);
+    }
+
+    let exact = exact_etag(stat);
+    let is_current =
+        if_none_match.matches(&exact) || if_none_match.matches(&version) && tree.is_first_at(path);
+    (exact, is_current)
+}
+
+/// Reads a znode.
+#[utoipa::path(get, path = "/v1/znodes/{*path}", tag = "znodes",
+    params(GetParams, ReadParams,
+        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier response")),
+    responses((status = 200, description = "The znode. The ETag header contains its version", content(
+        (Znode = "application/json"), (Vec<u8> = "application/octet-stream"))),
+        (status = 304, description = "The data has not changed since the earlier response")))]
+pub(crate) async fn get_znode(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<GetParams>,
+    if_none_match: IfNoneMatch,
+    Accept(accepted): Accept,
+) -> HttpResult {
+    let view = fresh.view(&server).await?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
+
+    let stat = znode.stat();
+    let zxid = view.tree.zxid();
+    let (tag, is_current) = check_etag(&view.tree, &path, &stat, &if_none_match);
+    let response = if is_current {
+        answer::empty_at(StatusCode::NOT_MODIFIED, zxid)
+    } else if params.raw || accepted.first() == Some(&OCTETS) {
+        let bytes = znode.data().map_or_else(Bytes::new, |data| Bytes::copy_from_slice(data));
+        answer::bytes_at(OCTETS, zxid, bytes)
+    } else {
+        let text = EncodedData::new(znode.data());
+        let stat = Stat::from(&stat);
+        let body = ZnodeBody { path: path.as_str(), text, stat, zxid: zxid.0 };
+        answer::json_at(StatusCode::OK, zxid, &body)
+    };
+    Ok(read::with_age(&view, with_etag(response, &tag)))
+}
+
+/// Checks whether a znode exists.
+#[utoipa::path(head, path = "/v1/znodes/{*path}", tag = "znodes",
+    params(ReadParams,
+        ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier response")),
+    responses((status = 200, description = "The znode exists. The ETag header contains its version"),
+        (status = 304, description = "The data has not changed since the earlier response")))]
+pub(crate) async fn head_znode(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
+    if_none_match: IfNoneMatch,
+) -> HttpResult {
+    let view = fresh.view(&server).await?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
+
+    let (tag, is_current) = check_etag(&view.tree, &path, &znode.stat(), &if_none_match);
+    let status = if is_current { StatusCode::NOT_MODIFIED } else { StatusCode::OK };
+    Ok(read::with_age(&view, with_etag(answer::empty_at(status, view.tree.zxid()), &tag)))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct CreateParams {
+    /// The znode's lifetime. Default: `persistent`.
+    #[serde(default)]
+    #[param(inline, required = false)]
+    mode: Mode,
+    /// Append a ten-digit sequence number to the name, higher than that of any earlier child. Not
+    /// allowed for containers.
+    #[serde(default)]
+    sequential: bool,
+    /// For `mode=ttl`: delete the znode if it has no children and has not been modified for this
+    /// many ms.
+    ttl_ms: Option<u64>,
+    /// Create missing parents in the same transaction. They are persistent and open to everyone,
+    /// unless their nearest existing ancestor is not readable by everyone. In that case they
+    /// inherit its ACL.
+    #[serde(default)]
+    parents: bool,
+    /// The ACL, as comma-separated `scheme:id:perms` rules. Default: everyone has all permissions.
+    acl: Option<String>,
+}
+
+/// Creates a znode.
+#[utoipa::path(post, path = "/v1/znodes/{*path}", tag = "znodes",
+    params(("path" = String, Path, description = "The path, or the prefix of a sequential znode"),
+        CreateParams),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream",
+        description = "The data"),
+    responses((status = 201, description = "The znode was created", body = Created)))]
+pub(crate) async fn create_znode(
+    url: Uri,
+    QueryRequest { server, caller, params }: QueryRequest<CreateParams>,
+    RawData(data): RawData,
+) -> HttpResult {
+    let CreateParams { mode, sequential, ttl_ms, parents, acl } = params;
+    let acl = acl.map(|text| acl_from_text(&text)).transpose()?.unwrap_or_default();
+    let options =
+        CreateOptions { mode, sequential, ttl_ms, has_session: !caller.session.is_none() };
+    // Pass the raw path: for a sequential znode, its last segment is only a prefix and may be
+    // empty.
+    let op = options.into_op(&path_after_collection(&url)?, Some(data), acl)?;
+
+    let (reply, zxid) = match &op {
+        Op::Create { parent, .. } if parents => {
+            let plan = |tree: &Tree| Ok(write::combine_ops(with_parents(tree, parent, &op)));
+            write::submit_planned(server.node(), &caller, plan, write::settle_create).await?
+        }
+        _ => {
+            let submitted = write::submit(server.node(), caller, op).await;
+            let hint = ", or add parents=true";
+            submitted.map_err(|err| {
+                if err.has_code(Code::NoNode) { err.append_message(hint) } else { err }
+            })?
+        }
+    };
+
+    let Reply::Created { path, stat } = write::last_reply(reply) else {
+        return Err(write::idempotency_key_mismatch(zxid));
+    };
+    let body = Created { path: path.to_string(), stat: Stat::from(&stat), zxid: zxid.0 };
+    Ok(answer::json_at(StatusCode::CREATED, zxid, &body))
+}
+
+/// Returns the ops that create the missing ancestors up to `parent`, followed by `create`.
+fn with_parents(tree: &Tree, parent: &ZnodePath, create: &Op) -> Vec<Op> {
+    // The copy of a Kubernetes endpoint is created like any other registration: it inherits the ACL
+    // of a private namespace, and its folders can be removed once the service is abandoned.
+    if let Op::Create { name, data, acl, mode: CreateMode::Persistent, .. } = create
+        && acl.is_empty()
+        && let Ok(path) = parent.child(name)
+        && tree.layouts().is_endpoint_copy(path.as_str(), data.as_deref())
+    {
+        let mut ops = tree.create_missing_list_ops([parent]);
+        ops.push(tree.create_op(&path, data.clone(), CreateMode::Persistent));
+        return ops;
+    }
+
+    let mut ops = tree.create_missing_ops([parent]);
+    ops.push(create.clone());
+    ops
+}
+
+/// Replaces the data of a znode.
+///
+/// With `If-None-Match: *`, creates the znode instead, and fails if it already exists.
+#[utoipa::path(put, path = "/v1/znodes/{*path}", tag = "znodes",
+    params(("If-Match" = Option<String>, Header, description = "Succeed only if the znode has this version"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the znode does not exist")),
+    request_body(content = Vec<u8>, content_type = "application/octet-stream",
+        description = "The data"),
+    responses((status = 200, description = "The data was replaced", body = Changed),
+        (status = 201, description = "The znode was created", body = Changed)))]
+pub(crate) async fn set_data(
+    server: HttpServer,
+    ZnodeParam(path): ZnodeParam,
+    IfMatch(version): IfMatch,
+    if_none_match: IfNoneMatch,
+    caller: Caller,
+    RawData(data): RawData,
+) -> HttpResult {
+    let create_only = if_none_match.is_create_only()?;
+    let submitted = if create_only {
+        if version.is_some() {
+            let message = "If-Match cannot be combined with If-None-Match: *, because one requires the \
+                     znode to exist and the other requires it not to";
+            return Err(ServiceError::bad_arguments(message));
+        }
+        let op = CreateOptions::default().into_op(path.as_str(), Some(data), Vec::new());
+        let op = op.map_err(|err| err.for_create_only(&path))?;
+        write::submit(server.node(), caller, op).await.map_err(|err| err.for_create_only(&path))?
+    } else {
+        write::submit(server.node(), caller, Op::SetData { path, data: Some(data), version })
+            .await?
+    };
+
+    let (status, stat, zxid) = match submitted {
+        (Reply::DataSet { stat }, zxid) if !create_only => (StatusCode::OK, stat, zxid),
+        (Reply::Created { stat, .. }, zxid) if create_only => (StatusCode::CREATED, stat, zxid),
+        // The reply belongs to an earlier request that used the same idempotency key.
+        (_, zxid) => return Err(write::idempotency_key_mismatch(zxid)),
+    };
+    let body = Changed { stat: Stat::from(&stat), zxid: zxid.0 };
+    Ok(with_etag(answer::json_at(status, zxid, &body), &etag(stat.version)))
+}
+
+/// Deletes a znode that has no children.
+#[utoipa::path(delete, path = "/v1/znodes/{*path}", tag = "znodes",
+    params(("If-Match" = Option<String>, Header, description = "Succeed only if the znode has this version")),
+    responses((status = 200, description = "The znode was deleted", body = Done)))]
+pub(crate) async fn delete_znode(
+    server: HttpServer,
+    ZnodeParam(path): ZnodeParam,
+    IfMatch(version): IfMatch,
+    caller: Caller,
+) -> HttpResult {
+    match write::submit(server.node(), caller, Op::Delete { path, version }).await? {
+        (Reply::Deleted, zxid) => answer::done(zxid),
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
+    }
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ChildrenParams {
+    /// The maximum number of children, from 1 to 10000. Default: 10000.
+    limit: Option<usize>,
+    /// Start after this name. To get the next page, pass `next` from the previous response.
+    after: Option<String>,
+    /// Include each child's data.
+    #[serde(default)]
+    values: bool,
+    /// Include each child's metadata. This also includes the providers in the textbook layout that
+    /// are hidden because they are out of service.
+    #[serde(default)]
+    stats: bool,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Child<'a> {
+    /// The last segment of the child's path.
+    name: &'a str,
+    /// If `values` was set: the data, encoded as for a znode. Omitted if the caller may not read
+    /// the child.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    data: Option<Option<Cow<'a, str>>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    encoding: Option<Encoding>,
+    /// If `stats` was set: the metadata. Omitted if the caller may not read the child.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stat: Option<Stat>,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Children)]
+pub(crate) struct ChildrenBody<'a> {
+    /// The path of the parent znode.
+    path: &'a str,
+    /// The parent's metadata.
+    stat: Stat,
+    /// The children, sorted by name.
+    children: Vec<Child<'a>>,
+    /// The value of `after` for the next page. Omitted on the last page.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<&'a str>,
+    zxid: u64,
+}
+
+/// Lists the children of a znode.
+#[utoipa::path(get, path = "/v1/children/{*path}", tag = "znodes", params(ChildrenParams, ReadParams),
+    responses((status = 200, description = "One page of children", body = ChildrenBody)))]
+pub(crate) async fn get_children(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ChildrenParams>,
+) -> HttpResult {
+    let limit = read::page_limit(params.limit)?;
+    let after = params.after.map(|after| path.child(&after)).transpose()?;
+
+    let view = fresh.view(&server).await?;
+    let znode = read::get_readable(&view, path.as_str(), &caller)?;
+    let reach = if params.values { Reach::Entries } else { Reach::Children };
+    read::admit_subscription(&server, &caller, path.as_str(), reach)?;
+
+    let after = after.as_ref().map_or("", ZnodePath::as_str);
+
+    // Tools that walk the tree ask for stats, and must find every znode.
+    let is_complete = params.stats || !view.tree.layouts().is_textbook_list(path.as_str());
+    let listed = znode
+        .children_after(after)
+        .filter(|child| !view.tree.hides_record(child.as_str(), &caller.authority))
+        .filter(|child| is_complete || !view.tree.is_unlisted_for(child, caller.session));
+
+    let (children, more) = read::collect_page(listed, limit, |child| {
+        // A child that the caller may not read is still listed, but without its data and stat.
+        let readable = view.tree.readable(child.as_str(), &caller.authority).ok();
+        let text = readable.filter(|_| params.values).map(|child| EncodedData::new(child.data()));
+        let (data, encoding) = text.map(|text| (text.data, text.encoding)).unzip();
+        let bytes = data.iter().flatten().map(|data| data.len()).sum();
+        let stat = readable.filter(|_| params.stats).map(|child| Stat::from(&child.stat()));
+        (Child { name: child.name(), data, encoding: encoding.flatten(), stat }, bytes)
+    });
+
+    let zxid = view.tree.zxid();
+    let next = children.last().filter(|_| more).map(|child| child.name);
+    let body = ChildrenBody {
+        path: path.as_str(),
+        stat: Stat::from(&znode.stat()),
+        next,
+        children,
+        zxid: zxid.0,
+    };
+    read::respond(&view, &body)
+}
+
+/// Returns the ACL of a znode. Clients that may not change the ACL see `x` instead of password
+/// hashes.
+#[utoipa::path(get, path = "/v1/acl/{*path}", tag = "znodes", params(ReadParams),
+    responses((status = 200, description = "The access control list", body = AclOf)))]
+pub(crate) async fn get_acl(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
+) -> HttpResult {
+    let view = fresh.view(&server).await?;
+    let zxid = view.tree.zxid();
+
+    let tree = &view.tree;
+    let path = path.as_str();
+    let authority = &caller.authority;
+    let found = tree.visible_acl(path, authority);
+    let (acl, znode) =
+        found.map_err(|code| ServiceError::unreadable(tree, authority, path, code))?;
+    let body = AclOf { acl: acl_out(&acl), stat: Stat::from(&znode.stat()), zxid: zxid.0 };
+    read::respond(&view, &body)
+}
+
+#[derive(Debug, Deserialize, ToSchema)]
+#[schema(as = SetAcl)]
+pub(crate) struct SetAclBody {
+    /// The new rules.
+    acl: Vec<AclRule>,
+    /// Fail unless the ACL has this version (the znode's `aversion`).
+    aversion: Option<i32>,
+}
+
+/// Replaces the ACL of a znode.
+#[utoipa::path(put, path = "/v1/acl/{*path}", tag = "znodes",
+    request_body = SetAclBody,
+    responses((status = 200, description = "The access control list was replaced", body = Changed)))]
+pub(crate) async fn set_acl(
+    ZnodeParam(path): ZnodeParam,
+    if_match: IfMatch,
+    if_none_match: IfNoneMatch,
+    BodyRequest { server, caller, body }: BodyRequest<SetAclBody>,
+) -> HttpResult {
+    if_match.ensure_absent("send the ACL version as aversion in the body")?;
+    if if_none_match.is_create_only()? {
+        let message = "If-None-Match: * can never succeed, because a znode always has an access \
+                 control list";
+        return Err(ServiceError::with_message(Code::BadVersion, message));
+    }
+
+    let op = Op::SetAcl { path, acl: acl_from_rules(body.acl)?, aversion: body.aversion };
+    match write::submit(server.node(), caller, op).await? {
+        (Reply::AclSet { stat }, zxid) => {
+            answer::ok(zxid, &Changed { stat: Stat::from(&stat), zxid: zxid.0 })
+        }
+        (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
+    }
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Watchers {
+    /// The clients that are notified when the znode is created or deleted, or when its data
+    /// changes.
+    data: Vec<Watcher>,
+    /// The clients that are notified when a child is created or deleted.
+    children: Vec<Watcher>,
+    /// Whether the lists were truncated.
+    more: bool,
+    /// The nodes that did not respond. Their clients are missing from the lists.
+    unknown: Vec<u64>,
+    zxid: u64,
+}
+
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct Watcher {
+    /// The node that the client is connected to.
+    node: u64,
+    /// The session of a ZooKeeper client, or null for a stream.
+    session: Option<String>,
+    /// For a stream, the client's IP address. Null if the caller may not read `/`.
+    address: Option<String>,
+}
+
+/// Lists the clients that watch a znode, across all nodes.
+#[utoipa::path(get, path = "/v1/watchers/{*path}", tag = "znodes", params(ReadParams),
+    responses((status = 200, description = "The clients", body = Watchers)))]
+pub(crate) async fn get_watchers(
+    ZnodeParam(path): ZnodeParam,
+    ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
+) -> HttpResult {
+    let view = fresh.view(&server).await?;
+    read::get_readable(&view, path.as_str(), &caller)?;
+    read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
+
+    let (data, children) = futures::join!(
+        server.node().watching().watchers(&path),
+        server.node().watching().child_subscribers(&path)
+    );
+
+    let zxid = view.tree.zxid();
+    let mut unknown = [data.unknown.clone(), children.unknown.clone()].concat();
+    unknown.sort_unstable();
+    unknown.dedup();
+
+    let sees_addresses = view.tree.may(&caller.authority, "/", Right::Read);
+    let body = Watchers {
+        more: data.more || children.more,
+        data: to_watchers(data, sees_addresses),
+        children: to_watchers(children, sees_addresses),
+        unknown,
+        zxid: zxid.0,
+    };
+    read::respond(&view, &body)
+}
+
+fn to_watchers(found: SubscriberList, sees_addresses: bool) -> Vec<Watcher> {
+    let to_watcher = |SubscriberInfo { node, session, address, .. }| Watcher {
+        node,
+        session: session.map(|session| session.to_string()),
+        address: address.filter(|_| sees_addresses),
+    };
+    found.all.into_iter().map(to_watcher).collect()
+}
