@@ -7,8 +7,10 @@
 //! only the one that takes precedence gets a rule for it.
 //!
 //! A rule that stops traffic sets `disabled=true`, because several load balancers ignore a weight
-//! of 0. It also has `side=consumer`. A provider that applied it would register a changed URL, and
-//! would register once more when the rule is removed.
+//! of 0.
+//!
+//! Every rule has `side=consumer`. A provider that applied it would register a changed URL, and
+//! would register once more when the rule is removed. Each time, its consumers can lose it.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -20,7 +22,7 @@ use crate::registry::{
     parse_mapping,
 };
 use crate::tree::Tree;
-use crate::types::{ZnodePath, map_of};
+use crate::types::{Feature, ZnodePath, map_of};
 
 /// The characters that Java's `URLEncoder` escapes.
 const URL_ESCAPED: AsciiSet = NON_ALPHANUMERIC.remove(b'.').remove(b'-').remove(b'*').remove(b'_');
@@ -77,6 +79,9 @@ pub(super) struct Configurators {
     /// The overrides of each provider, in increasing order of precedence.
     settings: BTreeMap<RuleTarget, Vec<Setting>>,
     pub(super) offered: RuleListsByApplication,
+    /// Whether [`Feature::ConsumerRules`] is active. Before that, only the rules that stop traffic
+    /// are restricted to consumers.
+    has_consumer_rules: bool,
 }
 
 impl Configurators {
@@ -96,6 +101,7 @@ impl Configurators {
         is_drain: bool,
     ) {
         let (name, set_at) = by;
+        self.has_consumer_rules = tree.has(Feature::ConsumerRules);
 
         // A Dubbo provider has the rule list of its own interface. An instance of a Dubbo
         // application has one for each interface that it provides.
@@ -154,10 +160,15 @@ impl Configurators {
     pub(super) fn desired_znodes(&self) -> BTreeMap<ZnodePath, (String, u64)> {
         let mut desired = BTreeMap::new();
         for (target, settings) in &self.settings {
-            for (setting, values) in settings.iter().zip(effective_values(settings)) {
-                if !values.is_empty()
-                    && let Some(path) = rule_path(target, setting, &values)
-                {
+            for (setting, mut values) in settings.iter().zip(effective_values(settings)) {
+                if values.is_empty() {
+                    continue;
+                }
+
+                if self.has_consumer_rules {
+                    values.insert("side".to_owned(), "consumer".to_owned());
+                }
+                if let Some(path) = rule_path(target, setting, &values) {
                     desired.insert(path, (setting.by.clone(), setting.set_at));
                 }
             }

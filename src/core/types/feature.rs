@@ -187,6 +187,12 @@ table! {
         /// The textbook layout reads the data of its providers and lists its consumers. A provider
         /// that a drain or an override takes out of service is hidden from its list.
         TextbookDetails = 7,
+        /// The probe of a Consul check can have a host name, which the leader resolves. A leader
+        /// without this feature would never run such a check.
+        ResolvedChecks = 7,
+        /// All Dubbo rules for overrides apply only to consumers. Leaders of different versions
+        /// would keep replacing each other's rules.
+        ConsumerRules = 7,
         /// The list of a copy outlives its last instance, and an etcd put updates a failover
         /// instance in place instead of deleting it first.
         StableImports = 7,

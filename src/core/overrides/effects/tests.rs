@@ -313,6 +313,23 @@ fn rule_parameters(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
+fn dubbo_provider_is_not_asked_to_apply_any_override() {
+    for (terms, parameters) in [
+        (r#""weight":5"#, "side=consumer&weight=5"),
+        (r#""labels":{"zone":"b"}"#, "side=consumer&zone=b"),
+        (r#""status":"up""#, "disabled=false&roost.status=up&side=consumer"),
+    ] {
+        let (tree, session) = with_session();
+        let mut tree = tree.with_all_features();
+        put(&mut tree, session, &format!("{PROVIDERS}/{PROVIDER}"), "");
+
+        set_override(&mut tree, "o", "/dubbo/**", terms);
+        settle(&mut tree);
+        assert_eq!(rule_parameters(&tree), [format!("1000000&{parameters} by o")]);
+    }
+}
+
+#[test]
 fn only_the_override_with_precedence_sets_a_dubbo_parameter() {
     let (mut tree, session) = with_session();
     let provider = format!("{PROVIDERS}/{PROVIDER}");
