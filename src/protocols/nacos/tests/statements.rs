@@ -7,9 +7,13 @@ use std::sync::Arc;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
+use roost_cluster::node::on_behalf;
+use roost_core::access::{TOKENS, USERS};
 use roost_core::api::Registration;
+use roost_core::identity::{generate_digest, superuser};
 use roost_core::registry::CheckedService;
 use roost_core::tree::Tree;
+use roost_core::types::{Acl, AclId, CreateMode, Data, Op, Perms, SessionId, Txn, ZnodePath};
 use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::*;
@@ -166,4 +170,37 @@ async fn persistent_instance_is_healthy_when_its_probe_passes_unless_it_is_disab
     assert_eq!(hosts.len(), 1, "{listed}");
     assert_eq!((&hosts[0]["port"], &hosts[0]["healthy"]), (&json!(80), &json!(true)));
     fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn token_has_the_digest_identity_of_its_password() {
+    let fixture = NacosFixture::new().await;
+    let node = &fixture.node;
+    let password = node.access().hash_password("secret".to_owned()).await.unwrap();
+    let user = json!({ "password": password }).to_string();
+    let path = ZnodePath::parse(&format!("{USERS}/ann")).unwrap();
+    let ops =
+        node.local().create_ops(&path, Some(Data::new(user.as_bytes())), CreateMode::Persistent);
+    node.submit(Txn::new(SessionId::NONE, vec![on_behalf()], Op::Multi(ops))).await.unwrap();
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &SHOP).await.status, 200);
+
+    let login = [("username", "ann"), ("password", "secret")];
+    let login = fixture.request("POST /nacos/v1/auth/login", &login).await.json();
+    let fields = [SHOP[0], ("accessToken", login["accessToken"].as_str().unwrap())];
+
+    for (credentials, status) in [("ann:secret", 200), ("ann:other", 403)] {
+        let id = AclId::new("digest", &generate_digest(credentials));
+        let path = ZnodePath::parse("/services/shop/providers").unwrap();
+        let op = Op::SetAcl { path, acl: vec![Acl { perms: Perms::ALL, id }], aversion: None };
+        node.submit(Txn::new(SessionId::NONE, vec![superuser()], op)).await.unwrap();
+
+        let response = fixture.request("GET /nacos/v1/ns/instance/list", &fields).await;
+        assert_eq!(response.status, status, "{credentials}: {}", response.text());
+    }
+
+    let tree = node.local();
+    let record = tree.get(TOKENS).unwrap().children().next().unwrap();
+    let record = String::from_utf8_lossy(tree.get(record.as_str()).unwrap().bytes().unwrap());
+    assert!(!record.contains(&generate_digest("ann:secret")["ann:".len()..]), "{record}");
+    node.stop().await;
 }

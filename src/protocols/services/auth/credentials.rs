@@ -12,6 +12,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, CreateMode, Data, Error, SessionId, ZnodePath, Zxid};
 use roost_net::text::password_whitespace_hint;
 
+use super::sealed_digest::{SEALED_DIGEST, seal, unseal};
 use crate::services::{Caller, ServiceError, write};
 
 /// A client's identities, or the reason that it could not be authenticated.
@@ -32,7 +33,8 @@ impl Identified {
 ///
 /// - its IP address, and the subject of its certificate;
 /// - the `digest` identity of its name and password, which ZooKeeper clients get from
-///   `addauth digest name:password`, plus `super` if they are the superuser's;
+///   `addauth digest name:password`, plus `super` if they are the superuser's. A token that was
+///   issued for a password has the same `digest` identity;
 /// - the user whose password or token it presents.
 ///
 /// If authentication is required, only the name and password of a user or the superuser are
@@ -67,7 +69,10 @@ async fn verify_credentials(
         Credentials::Token(_) if node.cluster_id().is_none() => None,
         Credentials::Token(token) => {
             let user = node.access().log_in_by_token(address, &token).await?;
-            Some(user.ok_or_else(|| auth_failed("the token is invalid, expired or revoked"))?)
+            let user =
+                user.ok_or_else(|| auth_failed("the token is invalid, expired or revoked"))?;
+            authority.extend(unseal(node, &user, &token));
+            Some(user)
         }
         Credentials::Password(text) => {
             let identities = identity::password_identities(&text, node.access().super_digest());
@@ -242,6 +247,9 @@ impl Caller {
         record["user"] = json!(user);
         record["hash"] = json!(issued.hash);
         record["expires_at_ms"] = json!(expires_at_ms);
+        if let Some(sealed) = seal(&self.authority, &issued.token) {
+            record[SEALED_DIGEST] = json!(sealed);
+        }
         let data = Data::new(record.to_string().as_bytes());
 
         let plan =
