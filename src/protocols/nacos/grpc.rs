@@ -32,7 +32,7 @@ use super::instance::InstanceParams;
 use super::limits::{NACOS_BATCH_MAX, NACOS_BATCH_WRITES_MAX};
 use super::list::ListFilter;
 use super::name::{DEFAULT_GROUP, ServiceName};
-use super::writes::{Liveness, instance_path, register};
+use super::writes::{Liveness, paths_at_address, register};
 use super::{NacosServer, REQUEST_TIMEOUT, increment};
 use crate::http_server::grpc::{self, Code, Messages, Parts, Status};
 use crate::http_server::{Connection, PollOnWake, with_limits};
@@ -319,14 +319,15 @@ impl NacosServer {
         let (mut to_remove, registered): (BTreeSet<ZnodePath>, BTreeSet<ZnodePath>);
         if action == "deregisterInstance" {
             let tree = self.node().local();
-            to_remove = instances
-                .iter()
-                .map(|instance| instance_path(&tree, &name, instance))
-                .collect::<Result<_, _>>()?;
+            to_remove = BTreeSet::new();
+            for instance in &instances {
+                to_remove.extend(paths_at_address(&tree, &name, instance)?);
+            }
             registered = client.registered_in(&name).difference(&to_remove).cloned().collect();
         } else if action.ends_with("egisterInstance") {
             // The suffix matches both `registerInstance` and `batchRegisterInstance`.
             let life = Liveness::Connection(client.timeout_ms);
+            let instances = InstanceParams::number_batch(instances);
             let writes =
                 instances.into_iter().map(|instance| register(self, caller, &name, instance, life));
             let writes = stream::iter(writes).buffered(NACOS_BATCH_WRITES_MAX);

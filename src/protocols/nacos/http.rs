@@ -21,7 +21,9 @@ use super::instance::{InstanceParams, beat_interval_ms};
 use super::limits::NACOS_BODY_BYTES_MAX;
 use super::list::{HTTP_CACHE_MS, ListFilter, ServiceSummary};
 use super::name::{DEFAULT_GROUP, ServiceName};
-use super::writes::{Liveness, instance_path, register, renew_if_drained, update};
+use super::writes::{
+    Liveness, instance_path, paths_at_address, register, renew_if_drained, update,
+};
 use super::{NacosServer, REQUEST_TIMEOUT, increment, namespaces};
 use crate::http_server::{
     BodyBudget, authorization, build_response, check_client, read_body, with_limits,
@@ -295,7 +297,8 @@ impl NacosRequest<'_> {
         if method == "PUT" {
             update(server.node(), caller, &name, instance).await?;
         } else if method == "DELETE" {
-            services::remove(server.node(), caller, &[path]).await?;
+            let paths = paths_at_address(&server.node().local(), &name, &instance)?;
+            services::remove(server.node(), caller, &paths).await?;
         } else if !is_true(fields, "heartBeat") {
             if instance.has_port() {
                 register(server, caller, &name, instance, Liveness::Heartbeats).await?;

@@ -37,6 +37,15 @@ const DEFAULT_DELETE_TIMEOUT_MS: u64 = 30_000;
 /// The default heartbeat interval.
 const DEFAULT_BEAT_INTERVAL_MS: u64 = 5_000;
 
+/// Separates the [ordinal](InstanceParams::ordinal) from the rest of a znode name.
+const ORDINAL_MARK: char = '~';
+
+/// Removes the ordinal from a znode name. Returns `None` if it has none.
+pub(super) fn strip_ordinal(name: &str) -> Option<&str> {
+    let (base, ordinal) = name.rsplit_once(ORDINAL_MARK)?;
+    ordinal.parse::<usize>().is_ok().then_some(base)
+}
+
 /// An instance as a client describes it in a request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct InstanceParams {
@@ -49,6 +58,8 @@ pub(super) struct InstanceParams {
     pub(super) is_ephemeral: bool,
     pub(super) cluster: String,
     pub(super) metadata: BTreeMap<String, String>,
+    /// The number of earlier instances with the same address in the same batch.
+    ordinal: usize,
 }
 
 /// Parses the `metadata` parameter: a JSON object, a string that contains one, or comma-separated
@@ -102,7 +113,23 @@ impl InstanceParams {
             is_ephemeral: parse_param(fields, "ephemeral")?.unwrap_or(true),
             cluster: if cluster.is_empty() { DEFAULT_CLUSTER.to_owned() } else { cluster },
             metadata: parse_metadata(fields)?,
+            ordinal: 0,
         })
+    }
+
+    /// Tells apart the instances of a batch that share an address, as Dubbo's protocols `dubbo` and
+    /// `tri` can. Exact repetitions are dropped.
+    pub(super) fn number_batch(batch: Vec<InstanceParams>) -> Vec<InstanceParams> {
+        let mut by_address = BTreeMap::<(String, u16), Vec<InstanceParams>>::new();
+        for instance in batch {
+            let group = by_address.entry((instance.ip.clone(), instance.port)).or_default();
+            if !group.contains(&instance) {
+                group.push(instance);
+            }
+        }
+
+        let numbered = by_address.into_values().flat_map(|group| group.into_iter().enumerate());
+        numbered.map(|(ordinal, instance)| InstanceParams { ordinal, ..instance }).collect()
     }
 
     /// Returns whether the instance has a port to connect to. Dubbo consumers register themselves
@@ -155,7 +182,11 @@ impl InstanceParams {
     /// Returns the prefix and suffix of the instance's znode name, which together identify it. The
     /// cluster goes between them.
     pub(super) fn name_affixes(&self, name: &ServiceName) -> [String; 2] {
-        let marker = if self.is_ephemeral { "" } else { PERSISTENT };
+        let marker = match self.ordinal {
+            _ if !self.is_ephemeral => PERSISTENT.to_owned(),
+            0 => String::new(),
+            ordinal => format!("{ORDINAL_MARK}{ordinal}"),
+        };
         [format!("{}#{}#", self.ip, self.port), format!("#{}{marker}", name.group)]
     }
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 use roost_core::registry::{Health, Protocol};
 use roost_core::types::{ZnodePath, Zxid, map_of};
 
-use super::instance::NacosInstance;
+use super::instance::{NacosInstance, strip_ordinal};
 use super::name::ServiceName;
 use super::push::SharedPushes;
 use crate::services::admin::is_dubbo_provider;
@@ -51,6 +51,17 @@ impl Projection for GroupedServices {
     fn heap_bytes(instance: &NacosInstance) -> usize {
         // The shared list has a second copy of the JSON.
         instance.group.len() + instance.cluster.len() + 2 * instance.json.len()
+    }
+
+    /// Keeps all instances that one batch has registered at the address.
+    fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
+        let (further, first): (Vec<_>, Vec<_>) = registered.into_iter().partition(|entry| {
+            entry.protocol() == Protocol::Nacos && strip_ordinal(entry.path.name()).is_some()
+        });
+
+        let mut chosen = Registered::select_visible(first, Self::PROTOCOL);
+        chosen.extend(further);
+        chosen
     }
 
     fn note_instance(

@@ -6,7 +6,7 @@ use roost_core::registry::{CheckedService, OUT_OF_SERVICE};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, ZnodePath, Zxid};
 
-use super::instance::{BeatTimeouts, InstanceParams};
+use super::instance::{BeatTimeouts, InstanceParams, strip_ordinal};
 use super::name::ServiceName;
 use super::{NacosServer, increment};
 use crate::services::registration::{
@@ -43,6 +43,25 @@ pub(super) fn instance_path(
         candidates.find(|path| path.name().ends_with(&suffix))
     });
     Ok(existing.cloned().unwrap_or(exact))
+}
+
+/// Returns the paths of all registrations at the address of `instance`: the one from
+/// [`instance_path`], followed by the others from the same batch.
+pub(super) fn paths_at_address(
+    tree: &Tree,
+    name: &ServiceName,
+    instance: &InstanceParams,
+) -> Result<Vec<ZnodePath>, ServiceError> {
+    let [prefix, suffix] = instance.name_affixes(name);
+    let start = format!("{}/{prefix}", name.directory);
+    let directory = tree.get(name.directory.as_str()).into_iter();
+    let candidates = directory
+        .flat_map(|directory| directory.children_after(&start))
+        .take_while(|path| path.name().starts_with(&prefix));
+    let others = candidates
+        .filter(|path| strip_ordinal(path.name()).is_some_and(|base| base.ends_with(&suffix)));
+
+    Ok(std::iter::once(instance_path(tree, name, instance)?).chain(others.cloned()).collect())
 }
 
 /// Records a heartbeat for an instance that a drain has removed, and returns whether there is one.
@@ -126,15 +145,17 @@ pub(super) async fn update(
     instance: InstanceParams,
 ) -> Result<(), ServiceError> {
     let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    let path = instance_path(&tree, name, &instance)?;
+    let weight = instance.registry_weight();
 
-    // Set the status first, so that a client that may not change it changes nothing at all.
-    if let Some(is_enabled) = instance.is_enabled {
-        let disabled = (OUT_OF_SERVICE, "disabled by a client of Nacos");
-        services::set_status(node, caller, &path, (!is_enabled).then_some(disabled)).await?;
+    for path in paths_at_address(&tree, name, &instance)? {
+        // Set the status first, so that a client that may not change it changes nothing at all.
+        if let Some(is_enabled) = instance.is_enabled {
+            let disabled = (OUT_OF_SERVICE, "disabled by a client of Nacos");
+            services::set_status(node, caller, &path, (!is_enabled).then_some(disabled)).await?;
+        }
+        services::set_values(node, caller, &path, weight, instance.metadata.clone()).await?;
     }
-
-    services::set_values(node, caller, &path, instance.registry_weight(), instance.metadata).await
+    Ok(())
 }
 
 #[cfg(test)]

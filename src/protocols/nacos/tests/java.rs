@@ -132,6 +132,41 @@ async fn provider_registers_batches_and_repeats_everything_after_a_reconnect() {
 }
 
 #[tokio::test]
+async fn batch_can_have_several_protocols_on_one_port() {
+    let server = NacosTestServer::start(Node::in_memory().await);
+    let mut client = connect(&server, "Nacos-Java-Client:v2.4.3").await;
+    let with_protocol = |protocol: &&str| {
+        let mut instance = instance(20880, "DEFAULT");
+        instance["metadata"] = json!({ "protocol": protocol });
+        instance
+    };
+    let listed = async |client: &mut Client| {
+        let query = request("ServiceQueryRequest", "shop", &[]);
+        let response = client.must_succeed(query, "QueryServiceResponse").await;
+        let hosts = response["serviceInfo"]["hosts"].as_array().unwrap().iter();
+        let protocols = hosts.map(|host| host["metadata"]["protocol"].as_str().unwrap());
+        protocols.collect::<Vec<_>>().join(" ")
+    };
+
+    for (protocols, expected) in [
+        (&["dubbo", "tri"][..], "dubbo tri"),
+        (&["tri"], "tri"),
+        (&["dubbo", "tri", "dubbo", "rest"], "dubbo tri rest"),
+    ] {
+        let instances = protocols.iter().map(with_protocol).collect();
+        let fields = [("type", json!("batchRegisterInstance")), ("instances", instances)];
+        let batch = request("BatchInstanceRequest", "shop", &fields);
+        client.must_succeed(batch, "BatchInstanceResponse").await;
+        assert_eq!(listed(&mut client).await, expected);
+    }
+
+    let fields = [("type", json!("deregisterInstance")), ("instance", with_protocol(&"dubbo"))];
+    client.must_succeed(request("InstanceRequest", "shop", &fields), "InstanceResponse").await;
+    assert_eq!(listed(&mut client).await, "");
+    server.stop().await;
+}
+
+#[tokio::test]
 async fn dubbo_finds_services_by_names_that_it_parses() {
     let server = NacosTestServer::start(Node::in_memory().await);
     let mut client = connect(&server, "Nacos-Java-Client:v2.4.3").await;
