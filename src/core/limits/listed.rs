@@ -215,6 +215,9 @@ limits! { POLICIES
     /// Maximum number of addresses that are probed for one unresponsive session. A session with
     /// more addresses is not expired because of refused connections.
     pub const PROBED_ADDRESSES_MAX: usize = 16;
+    /// Maximum number of host names that the leader resolves concurrently for Consul checks. Other
+    /// checks wait, and fail if their timeout passes.
+    pub const CHECK_LOOKUPS_MAX: usize = 32;
     /// Maximum number of providers that the leader tracks for liveness probes. Additional providers
     /// are only removed when their sessions time out.
     pub const PROGRAMS_KNOWN_MAX: usize = 100_000;

@@ -2,8 +2,9 @@
 //!
 //! A [`Probe`] describes one check. The CLI and the SDK run probes directly, while a node goes
 //! through a [`Prober`], which tests can replace. A node probes addresses that clients have
-//! registered, so [`NetProber`] only connects to the networks that the configuration allows, and
-//! never resolves names. Only a node's probes can use TLS. An [`HttpRequest`] is the request of a
+//! registered, so it only connects to the networks that the configuration allows. A probe by
+//! [`NetProber`] never resolves a name: the node does that first, and checks the addresses.
+//! Only a node's probes can use TLS. An [`HttpRequest`] is the request of a
 //! Consul HTTP check.
 //!
 //! [`NodeFinder`] identifies the node behind an address, before that address is published to
@@ -14,6 +15,8 @@
 mod exchange;
 #[cfg(feature = "server")]
 mod http;
+#[cfg(feature = "server")]
+mod names;
 #[cfg(feature = "server")]
 mod node_finder;
 #[cfg(feature = "server")]
@@ -146,7 +149,7 @@ impl Probe {
     }
 
     /// Returns the host and port as written. An HTTP URL may omit the port.
-    fn server(&self) -> &str {
+    pub fn server(&self) -> &str {
         match self {
             Probe::Tcp { addr } | Probe::Grpc { addr, .. } => addr,
             Probe::Http { url } => host_of(url),

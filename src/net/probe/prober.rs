@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use roost_core::identity::Network;
 
 use super::http::HttpRequest;
+use super::names::NameLookups;
 use super::secure::{ProbeTls, TrustStore};
 use super::{Probe, ProbeFailure};
 use crate::process::ConnectionClass;
@@ -64,6 +65,12 @@ pub trait Prober: Send + Sync + 'static {
         true
     }
 
+    /// Returns the addresses of the host name `host`, or why it has none. The caller must check
+    /// which of them are allowed.
+    fn resolve(&self, _host: &str) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
+        std::future::ready(Err("this node does not resolve host names".to_owned())).boxed()
+    }
+
     /// Probes `target`. The caller must have checked that its address is allowed.
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed>;
 }
@@ -76,6 +83,7 @@ pub struct NetProber {
     /// Whether clients may be probed at the addresses that they connect from.
     probes_clients: bool,
     trust: Arc<TrustStore>,
+    names: Arc<NameLookups>,
 }
 
 impl NetProber {
@@ -90,7 +98,8 @@ impl NetProber {
     ) -> Option<NetProber> {
         let trust = Arc::new(TrustStore::new(ca));
         let is_useful = asks_clients || !networks.is_empty();
-        is_useful.then_some(NetProber { networks, probes_clients: asks_clients, trust })
+        let names = Arc::default();
+        is_useful.then_some(NetProber { networks, probes_clients: asks_clients, trust, names })
     }
 }
 
@@ -105,6 +114,10 @@ impl Prober for NetProber {
 
     fn allows_some(&self, network: Network) -> bool {
         self.networks.iter().any(|allowed| allowed.overlaps(network))
+    }
+
+    fn resolve(&self, host: &str) -> BoxFuture<'static, Result<Vec<IpAddr>, String>> {
+        self.names.resolve(host).boxed()
     }
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {

@@ -8,19 +8,20 @@
 //!
 //! Heartbeats are not replicated, so a provider that reports in time causes no writes.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use roost_core::identity::superuser;
 use roost_core::limits::{CONSUL_CHECKS_MAX, PROBE_INTERVAL_MS_MAX, PROBE_INTERVAL_MS_MIN};
 use roost_core::policy::ContinuousProbe;
 use roost_core::registry::{
-    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind,
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, LayoutKind, PERSISTENT,
 };
 use roost_core::tree::Tree;
-use roost_core::types::{Error, Op, SessionId, Txn, ZnodePath, Zxid};
+use roost_core::types::{Error, Op, SessionId, Txn, ZnodePath, Zxid, parse_address};
 use roost_net::probe::{HttpRequest, Probe, ProbeTarget, ProbeTls};
 
+use super::check_host::CheckHost;
 use super::providers::ProbeScope;
 use super::rounds::{Outcome, ProbeConfig, Subject};
 use crate::node::writing::propose::{Concern, Proposer};
@@ -35,12 +36,11 @@ pub(super) fn checked_service(tree: &Tree, path: &ZnodePath) -> Option<CheckedSe
     CheckedService::parse_data(tree.get(path.as_str())?.data()?).map(|(_, service)| service)
 }
 
-/// Yields each check that the leader must run, with its probe configuration, or `None` if its
-/// address may not be probed. Cost: O(services + instances of the services that Consul clients
-/// have registered in).
+/// Yields each check that the leader must run, with its probe configuration, or `None` if it is
+/// skipped. Cost: O(services + instances of the services that Consul clients have registered in).
 pub(super) fn check_probes<'a>(
     tree: &'a Tree,
-    reach: &'a ProbeScope,
+    reach: Option<&'a ProbeScope>,
 ) -> impl Iterator<Item = Option<(Subject, ProbeConfig)>> + 'a {
     // Visit every service in the default namespace.
     let services = tree.services().occupied().take_while(|(namespace, ..)| namespace.is_empty());
@@ -65,21 +65,30 @@ pub(super) fn check_probes<'a>(
         let checks = checks.into_iter().filter(|check| check.probe.is_some());
         // Clients of other protocols can write arbitrary metadata, so enforce the limits here too.
         checks.take(CONSUL_CHECKS_MAX).map(move |check| {
-            let config = probe_config(&check, registration, reach)?;
+            let mut config = probe_config(&check, registration)?;
+
+            // A Nacos client has not asked for its check, so it keeps its status if its address may
+            // not be probed.
+            if path.name().ends_with(PERSISTENT) {
+                let CheckHost { host, client } = config.host.as_ref()?;
+                if !reach?.may_probe(host.parse().ok()?, *client) {
+                    return None;
+                }
+            }
             Some(((path.clone(), Some(check.id)), config))
         })
     })
 }
 
 /// Returns the probe configuration for a check of the registration with the given `czxid` and
-/// `client` address, or `None` if the check's address may not be probed.
+/// `client` address, or `None` if its probe is invalid.
 fn probe_config(
     check: &HealthCheck,
     (czxid, client): (Zxid, Option<IpAddr>),
-    reach: &ProbeScope,
 ) -> Option<ProbeConfig> {
     let probe: Probe = check.probe.as_deref()?.parse().ok()?;
-    let at = probe.address().filter(|addr| reach.may_probe(addr.ip(), client))?;
+    let (host, port) = parse_address(probe.server())?;
+    let at = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), port?);
 
     let http = if matches!(probe, Probe::Http { .. }) { http_request(check) } else { None };
     let server = check.tls_server.clone();
@@ -91,7 +100,8 @@ fn probe_config(
         rise: check.more.0.saturating_add(1),
         fall: check.more.1.saturating_add(1),
     };
-    Some(ProbeConfig { czxid, targets: vec![ProbeTarget { at, probe, http, tls, within }], rounds })
+    let targets = vec![ProbeTarget { at, probe, http, tls, within }];
+    Some(ProbeConfig { czxid, targets, rounds, host: Some(CheckHost { host, client }) })
 }
 
 /// Builds the request for an HTTP check. Returns `None` if an older version stored the check

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `providers`, `liveness_checks` | probe providers that may be dead |
 //! | `selection`, `rounds` | continuous health probes, where a policy requests them |
-//! | `checks` | the health checks that Consul clients register |
+//! | `checks`, `check_host` | the health checks that Consul clients register |
 //!
 //! Only changes of health are written to the log. With continuous probes, the leader proposes a
 //! change after enough consecutive failures or successes. Every node reports the new health from
@@ -15,6 +15,7 @@
 //! replicated, so a new leader starts from the recorded health. A leader without a quorum does not
 //! probe, because it may be the one that is partitioned.
 
+mod check_host;
 mod checks;
 pub(crate) mod liveness_checks;
 mod providers;
@@ -33,7 +34,7 @@ use tokio::task::JoinSet;
 use liveness_checks::LivenessCheck;
 pub(crate) use providers::has_probe_policy;
 use providers::{LivenessChange, ProbeScope, Provider, Providers, probe_all, provider_at};
-use rounds::{Outcome, ProbeResult, ProbeSchedule, Subject};
+use rounds::{Outcome, ProbeConfig, ProbeResult, ProbeSchedule, Subject};
 use selection::ProbeSelection;
 
 use roost_core::identity::Network;
@@ -343,6 +344,14 @@ impl HealthChecker {
     }
 }
 
+/// Runs one continuous probe or check. Returns `None` if the prober panicked.
+async fn run_probe(reach: Option<&ProbeScope>, config: ProbeConfig) -> Option<Vec<Probed>> {
+    match &config.host {
+        Some(host) => host.probe(reach, config.targets.first()?).await,
+        None => probe_all(reach?.prober.as_ref(), config.targets).await,
+    }
+}
+
 /// Combines the probe results for all addresses of one subject. Returns `None` if they are
 /// inconclusive.
 fn combine_results(probed: Vec<Probed>, is_check: bool) -> Option<Outcome> {
@@ -447,7 +456,8 @@ impl NodeInstances<'_> {
 /// Runs the health checker.
 ///
 /// Scans take a while in a large cluster, so they run on their own thread. A leader without a
-/// prober marks instances as healthy again if an earlier leader found them unhealthy.
+/// prober marks instances as healthy again if an earlier leader's probe policies found them
+/// unhealthy.
 pub(crate) async fn run(node: Node) {
     let InstancesState { prober, liveness_checks, .. } = &node.inner.instances;
     let clock = node.inner.applier.clock.clone();
@@ -517,11 +527,11 @@ pub(crate) async fn run(node: Node) {
             });
         }
         while probes.len() < INSTANCES_PROBED_AT_ONCE_MAX
-            && let Some(prober) = prober.clone()
             && let Some((subject, probe_number, request)) = checker.schedule.start_due(now_ms)
         {
+            let reach = checker.reach.clone();
             probes.spawn(async move {
-                let probed = probe_all(prober.as_ref(), request.targets).await;
+                let probed = run_probe(reach.as_deref(), request).await;
                 let is_check = subject.1.is_some();
                 (subject, probe_number, probed.and_then(|probed| combine_results(probed, is_check)))
             });

@@ -175,7 +175,8 @@ pub(crate) fn has_probe_policy(tree: &Tree, session: SessionId) -> bool {
 fn default_targets(claim: &Claim, host: Option<IpAddr>, reach: &ProbeScope) -> Vec<ProbeTarget> {
     let address = |(name, port): &(String, Option<u16>)| {
         let ip = name.parse::<IpAddr>().ok().map(|ip| ip.to_canonical()).or(host);
-        Some(SocketAddr::new(ip.filter(|ip| reach.may_probe(*ip, host))?, (*port)?))
+        let port = port.filter(|port| *port != 0)?;
+        Some(SocketAddr::new(ip.filter(|ip| reach.may_probe(*ip, host))?, port))
     };
     let addrs: BTreeSet<SocketAddr> = claim.addresses.iter().filter_map(address).collect();
 
@@ -198,8 +199,8 @@ pub(super) fn add_policy_targets(
     for (host, port) in &claimed.addresses {
         let ip = host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
         let ip = ip.filter(|ip| policy.allows(*ip) && prober.allows(*ip));
-        let Some((ip, port)) = ip.zip(*port).filter(|_| targets.len() < PROBED_ADDRESSES_MAX)
-        else {
+        let port = port.filter(|port| *port != 0);
+        let Some((ip, port)) = ip.zip(port).filter(|_| targets.len() < PROBED_ADDRESSES_MAX) else {
             continue;
         };
 

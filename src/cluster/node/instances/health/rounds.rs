@@ -8,6 +8,8 @@ use roost_core::registry::CheckResult;
 use roost_core::types::{ZnodePath, Zxid, hash};
 use roost_net::probe::ProbeTarget;
 
+use super::check_host::CheckHost;
+
 /// What is probed: an instance, or one of its checks, identified by id.
 pub(super) type Subject = (ZnodePath, Option<String>);
 
@@ -18,6 +20,9 @@ pub(super) type Outcome = CheckResult;
 /// keeps alternating messages from causing many writes.
 const MESSAGE_UPDATE_MS: u64 = 60_000;
 
+/// After this many inconclusive probes in a row, a Consul check counts as failed.
+const INCONCLUSIVE_MAX: u64 = 3;
+
 /// How to probe one subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ProbeConfig {
@@ -25,6 +30,8 @@ pub(super) struct ProbeConfig {
     /// The addresses to probe. One successful target is enough.
     pub(crate) targets: Vec<ProbeTarget>,
     pub(crate) rounds: ContinuousProbe,
+    /// Set for a Consul check. Its only target gets the addresses of this host.
+    pub(crate) host: Option<CheckHost>,
 }
 
 /// The subject, number and outcome of a probe. The outcome is `None` if the probe was inconclusive.
@@ -51,6 +58,8 @@ struct ProbeState {
     streak: u64,
     /// Whether those results were successes.
     streak_is_success: bool,
+    /// The number of consecutive inconclusive probes.
+    inconclusive: u64,
     /// When a result was last returned for recording.
     reported_ms: u64,
 }
@@ -78,6 +87,7 @@ impl ProbeSchedule {
                     in_flight: None,
                     streak: 0,
                     streak_is_success: false,
+                    inconclusive: 0,
                     reported_ms: 0,
                 };
                 self.subjects.insert(subject, state);
@@ -119,8 +129,12 @@ impl ProbeSchedule {
         state.at_ms = (state.at_ms + interval_ms).max(now_ms);
         self.queue.insert((state.at_ms, subject.clone()));
 
-        // An inconclusive probe neither extends nor ends the streak.
-        let outcome = outcome?;
+        // An inconclusive probe neither extends nor ends the streak. But a check that cannot be run
+        // must not pass forever.
+        state.inconclusive = if outcome.is_none() { state.inconclusive + 1 } else { 0 };
+        let cannot_run = state.config.host.is_some() && state.inconclusive >= INCONCLUSIVE_MAX;
+        let failure = || Err("the leader is unable to run this check".to_owned());
+        let outcome = outcome.or_else(|| cannot_run.then(failure))?;
 
         // An outcome that differs only in its message counts as recorded until `MESSAGE_UPDATE_MS`
         // after the last report.
@@ -163,7 +177,7 @@ mod tests {
 
     fn config(czxid: u64) -> ProbeConfig {
         let rounds = ContinuousProbe { interval_ms: 1_000, rise: 2, fall: 3 };
-        ProbeConfig { czxid: Zxid(czxid), targets: Vec::new(), rounds }
+        ProbeConfig { czxid: Zxid(czxid), targets: Vec::new(), rounds, host: None }
     }
 
     fn instance(name: &str) -> Subject {
@@ -217,6 +231,21 @@ mod tests {
         }
         probe(Some(true), false, &[(instance("/a"), Zxid(7), outcome(true))]);
         probe(Some(true), true, &[]);
+    }
+
+    #[test]
+    fn check_that_cannot_be_run_fails() {
+        let mut schedule = ProbeSchedule::default();
+        let host = Some(CheckHost { host: "::1".to_owned(), client: None });
+        let rounds = ContinuousProbe { interval_ms: 1_000, rise: 1, fall: 1 };
+        let config = ProbeConfig { host, rounds, ..config(7) };
+        schedule.replace_all(BTreeMap::from([(instance("/a"), config)]), 0);
+
+        let works = [None, None, Some(true), None, None, None];
+        let failures = (1..)
+            .zip(works)
+            .map(|(second, works)| round(&mut schedule, second * 1_000, works, true).len());
+        assert_eq!(failures.collect::<Vec<_>>(), [0, 0, 0, 0, 0, 1]);
     }
 
     #[test]

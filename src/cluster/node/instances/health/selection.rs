@@ -28,7 +28,8 @@ pub(super) struct ProbeSelection {
 
 impl ProbeSelection {
     /// Scans at most `sought_max` znodes and selects at most `probed_max` instances and checks.
-    /// Selects nothing if `reach` is `None`. Cost: O(znodes under the patterns of probe policies).
+    /// Without a `reach`, only Consul checks are selected, and they fail.
+    /// Cost: O(znodes under the patterns of probe policies).
     pub(super) fn scan(
         tree: &Tree,
         reach: Option<&ProbeScope>,
@@ -36,10 +37,9 @@ impl ProbeSelection {
     ) -> ProbeSelection {
         let mut wanted = BTreeMap::new();
         // Checks come first, because a new instance receives no traffic until they pass.
-        let candidates = reach.map(|reach| {
-            checks::check_probes(tree, reach).chain(policy_probes(tree, reach.prober.as_ref()))
-        });
-        let mut candidates = candidates.into_iter().flatten();
+        let by_policy =
+            reach.into_iter().flat_map(|reach| policy_probes(tree, reach.prober.as_ref()));
+        let mut candidates = checks::check_probes(tree, reach).chain(by_policy);
 
         let mut is_complete = true;
         for candidate in candidates.by_ref().take(sought_max) {
@@ -93,7 +93,7 @@ fn policy_probes<'a>(
             add_policy_targets(&mut targets, &claimed, probing, prober);
 
             let czxid = znode.stat().czxid;
-            let config = ProbeConfig { czxid, targets, rounds };
+            let config = ProbeConfig { czxid, targets, rounds, host: None };
             let is_probed = !config.targets.is_empty() && !checks::has_checks(tree, path);
             is_probed.then(|| ((path.clone(), None), config))
         },

@@ -170,8 +170,8 @@ fn instance_with_a_ttl_check_is_neither_probed_nor_dropped() {
     assert_eq!(probed_paths(&selection), [probed.as_str()]);
     assert!(selection.is_complete && selection.dropped.is_empty(), "{selection:?}");
 
-    let dropped = ProbeSelection::scan(&tree, None, BOUNDS).dropped;
-    assert_eq!(dropped.into_iter().map(|(path, _)| path).collect::<Vec<_>>(), [probed]);
+    let without_prober = ProbeSelection::scan(&tree, None, BOUNDS);
+    assert_eq!(without_prober, selection, "the check is selected, so that it fails");
 }
 
 #[test]
