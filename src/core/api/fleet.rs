@@ -14,8 +14,8 @@ pub enum Condition {
     /// No instance is known to be serving: all have expired or were removed by operators, all are
     /// unresponsive or failing their probes, or none receives traffic.
     Down,
-    /// Some instances are unresponsive, are failing their probes, or expired within the last hour
-    /// and have not come back.
+    /// Some instances are unresponsive, are failing their probes, have a check that reports a
+    /// warning, or expired within the last hour and have not come back.
     Degraded,
     /// The service has no known problems.
     Ok,

@@ -84,6 +84,8 @@ pub(crate) struct ServiceStanding<'a> {
     unhealthy: u64,
     /// The number of other instances that report themselves as out of service.
     failed: u64,
+    /// The number of instances that are in service, but have a check that reports a warning.
+    warning: u64,
     /// The number of instances that expired in the last hour and have not returned. If the service
     /// has no instances, the period is one day.
     lost: u64,
@@ -226,6 +228,7 @@ fn build_overview<'a>(
         suspect: service.suspect,
         unhealthy: service.unhealthy,
         failed: service.failed_count(),
+        warning: service.warning_count(),
         lost: service.lost,
         lost_at_ms: service.lost_at_ms,
         removed: service.removed,

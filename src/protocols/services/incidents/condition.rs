@@ -55,8 +55,14 @@ impl ServiceCondition<'_> {
         self.overview.as_ref().map_or(0, |overview| overview.failed)
     }
 
+    /// Returns the number of instances with a check that reports a warning. Consul clients that ask
+    /// only for passing instances do not get them.
+    pub(crate) fn warning_count(&self) -> u64 {
+        self.overview.as_ref().map_or(0, |overview| overview.warning)
+    }
+
     pub(crate) fn problem_count(&self) -> u64 {
-        self.lost + self.suspect + self.unhealthy + self.failed_count()
+        self.lost + self.suspect + self.unhealthy + self.failed_count() + self.warning_count()
     }
 
     /// Returns whether the service is in use. Services without instances or consumers would only

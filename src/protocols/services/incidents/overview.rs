@@ -28,6 +28,8 @@ pub(crate) struct ServiceOverview {
     pub(crate) instances: ServiceInstances,
     /// The number of out-of-service instances that reported that status themselves.
     pub(crate) failed: u64,
+    /// The number of instances that are in service, but have a check that reports a warning.
+    pub(crate) warning: u64,
     /// The instances that are failing a check without a health record that says so, and since when,
     /// in ms since the Unix epoch.
     pub(super) failed_checks: OrdMap<ZnodePath, u64>,

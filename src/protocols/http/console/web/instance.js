@@ -4,7 +4,7 @@ import { get, read, znodeUrl } from './api.js';
 import { pathLink } from './config-names.js';
 import { historyParts, historyView } from './instance-history.js';
 import { html, nothing } from './lib/lit-html.js';
-import { addressOf, badge, fullName, href, instead, isCalled, metadata, moment } from './parts.js';
+import { addressOf, badge, fullName, hasWarning, href, instead, isCalled, metadata, moment } from './parts.js';
 import { serviceHref, shortName, show } from './parts.js';
 import { ending, gone, instanceActions, reasonsFor, reasonsOf, stateOf, USUAL } from './service.js';
 import { displayName } from './stored-keys.js';
@@ -33,6 +33,7 @@ const registrationsOf = (instance) => [instance, ...(instance.origins ?? [])];
 /** Says whether the instance receives traffic, and why not. */
 function verdict(instance, service) {
   const { status, health, weight, checks = [] } = instance;
+  if (isCalled(instance) && hasWarning(instance)) return words.warned;
   if (isCalled(instance)) return health === 'suspect' ? words.suspect : words.called;
 
   if (health === 'unhealthy') {

@@ -123,10 +123,14 @@ export const condition = (name) => badge(CONDITIONS[name] ?? 'unknown', text.con
 /** Returns whether consumers call an instance. They also call silent ones. */
 export const isCalled = ({ health, status, weight }) => health !== 'unhealthy' && status === 'up' && weight > 0;
 
+/** Returns whether one of an instance's checks reports a warning. */
+export const hasWarning = ({ checks }) => checks?.some((check) => check.status === 'warning') ?? false;
+
 /** Returns the mark and the word for an instance: what the registry knows counts more than what the instance says. */
-export function standing({ health, status, weight }) {
+export function standing({ health, status, weight, checks }) {
   if (health === 'unhealthy') return ['bad', text.states.unhealthy];
   if (health === 'suspect') return ['warn', text.states.suspect];
+  if (status === 'up' && weight > 0 && hasWarning({ checks })) return ['warn', text.states.warning];
   if (status === 'up') return weight > 0 ? ['good', text.states.up] : ['off', text.states.idle];
   return [status === 'out_of_service' ? 'off' : 'moving', text.states[status] ?? status];
 }

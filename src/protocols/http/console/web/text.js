@@ -237,13 +237,14 @@ export const text = {
     ok: 'ok',
     empty: 'empty',
   },
-  trouble({ providers, lost, suspect, unhealthy, failed, removed, condition }, ago) {
+  trouble({ providers, lost, suspect, unhealthy, failed, warning, removed, condition }, ago) {
     const parts = [];
     if (lost) parts.push(`${instances(lost)} lost${ago ? `${lost === 1 ? '' : ', most recently'} ${ago}` : ''}`);
     if (removed && !providers) parts.push(`${number(removed)} removed by an operator`);
     if (condition === 'down' && providers && !unhealthy && !suspect && !failed) parts.push('no instance is receiving traffic');
     if (suspect) parts.push(`${number(suspect)} suspect (no heartbeats, kept by removal protection)`);
     if (unhealthy) parts.push(`${instances(unhealthy)} failing health checks`);
+    if (warning) parts.push(`${instances(warning)} with a warning from a health check`);
     if (failed) parts.push(`${number(failed)} self-reported as out of service`);
     return parts.join('; ') || (providers ? '' : 'no instances');
   },
@@ -439,6 +440,7 @@ export const text = {
     title: (service) => `Instance of ${own(service)}`,
     missing: 'This instance is not registered.',
     called: 'This instance is receiving traffic.',
+    warned: 'A check reports a warning, so Consul clients that ask only for passing instances do not call this instance. Other consumers still do.',
     suspect: 'Its heartbeats have stopped, but removal protection keeps it listed, so it still receives traffic.',
     weightless: 'This instance receives no traffic, because its weight is 0.',
     notCalled: (status) => `This instance receives no traffic, because it is ${status}.`,
@@ -498,6 +500,7 @@ export const text = {
     out_of_service: 'out of service',
     suspect: 'suspect',
     unhealthy: 'unhealthy',
+    warning: 'warning',
     idle: 'weight 0',
     gone: 'gone',
     expired: 'expired',
