@@ -230,7 +230,8 @@ impl ConsulMemory {
     /// Reconstructs the registrations of the copies that an earlier run of the mirror has made.
     fn remember_registrations(&mut self, entries: &[Value]) {
         for entry in entries {
-            let Some((name, MirroredInstance { mark: Some(mark), .. })) = parse_entry(entry) else {
+            let Some((name, MirroredInstance { mark: Some(mark), .. })) = parse_entry(entry, false)
+            else {
                 continue;
             };
             let Some(service) = entry["Service"].as_object() else { continue };
@@ -257,11 +258,21 @@ fn is_known(response: Result<RegistryResponse, Error>) -> Result<bool, Error> {
 }
 
 /// Parses the entries of `GET /v1/health/service/<name>`. Instances are matched across registries
-/// by address, because their node names differ.
+/// by address, because their node names differ. Those that share an address also need their IDs.
 fn parse_instances(entries: &[Value]) -> Instances {
+    let parsed = entries.iter().filter_map(|entry| Some((entry, parse_entry(entry, false)?)));
+    let parsed: Vec<_> = parsed.collect();
+
+    let mut ids = BTreeMap::<InstanceKey, BTreeSet<Option<&str>>>::new();
+    for (entry, (name, _)) in parsed.iter().filter(|(entry, _)| entry_mark(entry).is_none()) {
+        ids.entry(name.clone()).or_default().insert(entry["Service"]["ID"].as_str());
+    }
+
     let mut instances = Instances::new();
-    for entry in entries {
-        let Some((name, listed)) = parse_entry(entry) else { continue };
+    for (entry, parsed) in parsed {
+        let is_shared = ids.get(&parsed.0).is_some_and(|ids| ids.len() > 1);
+        let parsed = if is_shared { parse_entry(entry, true) } else { Some(parsed) };
+        let Some((name, listed)) = parsed else { continue };
 
         // A provider that has migrated has both its own registration and a copy for a while. Prefer
         // its own registration.
@@ -283,18 +294,37 @@ fn non_empty_str(value: Option<&Value>) -> Option<&str> {
     value?.as_str().filter(|text| !text.is_empty())
 }
 
+/// Returns the mark of an instance, if it is a copy.
+fn entry_mark(entry: &Value) -> Option<&str> {
+    non_empty_str(entry["Service"]["Meta"].get(MARK))
+}
+
+/// Returns the key of an instance: its address, followed by its ID if it has no port or if the
+/// address `is_shared`. A copy has the key of its original in its ID.
+fn entry_key(entry: &Value, host: &str, is_shared: bool) -> Option<InstanceKey> {
+    let service = non_empty_str(entry["Service"].get("Service"))?.to_owned();
+    let port = entry["Service"]["Port"].as_u64().unwrap_or(0);
+    let id = entry["Service"]["ID"].as_str().unwrap_or_default();
+
+    let address = format!("{host}:{port}");
+    let key = match entry_mark(entry) {
+        Some(_) => id.strip_prefix(&format!("{MARK}-{service}-")).map_or(address, str::to_owned),
+        None if is_shared || port == 0 => format!("{address}-{id}"),
+        None => address,
+    };
+    Some((service, key))
+}
+
 /// Parses one instance. Returns `None` if it fails its checks: a provider that has moved away can
 /// leave such a registration behind forever, as can an agent that has died, and neither must stand
 /// in the way of a new copy.
-fn parse_entry(entry: &Value) -> Option<(InstanceKey, MirroredInstance)> {
+fn parse_entry(entry: &Value, is_shared: bool) -> Option<(InstanceKey, MirroredInstance)> {
     let service = entry.get("Service")?.as_object()?;
     let host = non_empty_str(service.get("Address"))
         .or_else(|| non_empty_str(entry.pointer("/Node/Address")))?;
-    let port = service.get("Port")?.as_u64()?;
-    let name = (non_empty_str(service.get("Service"))?.to_owned(), format!("{host}:{port}"));
+    let name = entry_key(entry, host, is_shared)?;
 
-    let meta = service.get("Meta").and_then(Value::as_object);
-    let mark = non_empty_str(meta.and_then(|meta| meta.get(MARK)));
+    let mark = entry_mark(entry);
     let checks = entry.get("Checks").and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     let critical = checks.iter().filter(|check| check["Status"] == "critical");
     let critical: Vec<&str> =
@@ -308,11 +338,10 @@ fn parse_entry(entry: &Value) -> Option<(InstanceKey, MirroredInstance)> {
         return None;
     }
 
-    // Connect proxies only make sense in their own registry. roost rejects instances without a
-    // port, and Consul rejects those with no weight.
+    // Connect proxies only make sense in their own registry. Consul rejects instances with no
+    // weight.
     let has_weight = entry.pointer("/Service/Weights/Passing").is_none_or(|weight| *weight != 0);
-    let is_copied =
-        !is_critical && port != 0 && has_weight && non_empty_str(service.get("Kind")).is_none();
+    let is_copied = !is_critical && has_weight && non_empty_str(service.get("Kind")).is_none();
 
     let copy = || is_copied.then(|| build_copy(&name, host, service));
     let instance = MirroredInstance::new(PROTOCOL, mark, copy);
@@ -396,6 +425,28 @@ mod tests {
     }
 
     #[test]
+    fn each_instance_without_an_address_of_its_own_has_a_copy() {
+        for port in [0, 80] {
+            let mut originals =
+                ["a", "b", "c"].map(|id| entry(id, "10.0.0.7", &json!({}), "passing"));
+            for original in &mut originals {
+                original["Service"]["Port"] = port.into();
+            }
+            let originals = parse_instances(&originals);
+            assert_eq!(originals.len(), 3, "{originals:?}");
+
+            // The target lists each copy under the key of its original.
+            let copies = originals.values().map(|original| {
+                let (mut copy, _) = original.copy.clone().unwrap();
+                copy["Service"] = copy["Name"].clone();
+                json!({ "Service": copy })
+            });
+            let copies = parse_instances(&copies.collect::<Vec<_>>());
+            assert!(copies.keys().eq(originals.keys()), "{copies:?}");
+        }
+    }
+
+    #[test]
     fn a_failing_registration_does_not_prevent_a_new_copy() {
         let left_behind = entry("a", "10.0.0.1", &json!({}), "critical");
         let on_dead_agent = entry("b", "10.0.0.2", &json!({MARK: "consul-1"}), "critical");
@@ -406,18 +457,16 @@ mod tests {
     fn withdrawn_or_unregistrable_instances_are_not_copied() {
         let mut all = [
             entry("a", "10.0.0.1", &json!({}), "critical"),
-            entry("b", "10.0.0.2", &json!({}), "passing"),
             entry("c", "10.0.0.3", &json!({}), "passing"),
             entry("d", "10.0.0.4", &json!({}), "passing"),
             entry("e", "10.0.0.5", &json!({"roost-mirror": "eureka-1"}), "passing"),
         ];
         all[0]["Checks"][1]["CheckID"] = "_service_maintenance:a".into();
-        all[1]["Service"]["Port"] = 0.into();
-        all[2]["Service"]["Kind"] = "connect-proxy".into();
-        all[3]["Service"]["Weights"]["Passing"] = 0.into();
+        all[1]["Service"]["Kind"] = "connect-proxy".into();
+        all[2]["Service"]["Weights"]["Passing"] = 0.into();
 
         let all = parse_instances(&all);
-        assert_eq!(all.len(), 5);
+        assert_eq!(all.len(), 4);
         assert!(all.values().all(|listed| *listed == MirroredInstance::default()), "{all:?}");
         assert!(parse_instances(&[json!({}), json!(null), json!({"Service": {}})]).is_empty());
     }
