@@ -3,6 +3,7 @@
 //! They are stored as JSON in the metadata of a registration in roost's native layout, because
 //! older versions preserve metadata.
 
+use core::net::IpAddr;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::health::Health;
 use super::instance::{Instance, STATUS_DEFAULT, WEIGHT_DEFAULT, is_protocol_specific_key};
-use crate::types::{escape_name, table};
+use crate::types::{bare_host, escape_name, table};
 
 /// The metadata key under which the JSON is stored. Consul does not allow dots in metadata keys, so
 /// it cannot collide with a client's key.
@@ -74,7 +75,7 @@ pub struct HealthCheck {
     /// For a TTL check, the maximum time between the provider's reports, in ms.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u32>,
-    /// The target that the registry probes: `tcp://…`, `http://…` or `grpc://…` with an IP address.
+    /// The target that the registry probes: `tcp://…`, `http://…` or `grpc://…` with a port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
     /// For a TLS probe, the server name and port.
@@ -236,6 +237,17 @@ impl CheckedService {
             return weight;
         }
         weight.min(self.warning_weight.unwrap_or(1).saturating_mul(WEIGHT_DEFAULT))
+    }
+
+    /// If `host` is an IP address, returns the instance's address in the other IP version: its
+    /// tagged address `lan_ipv4` or `lan_ipv6`.
+    pub fn other_lan_address(&self, host: &str) -> Option<IpAddr> {
+        let parse = |host: &str| Some(bare_host(host).parse::<IpAddr>().ok()?.to_canonical());
+        let is_ipv4 = parse(host)?.is_ipv4();
+
+        let (other, _) =
+            self.tagged_addresses.get(if is_ipv4 { "lan_ipv6" } else { "lan_ipv4" })?;
+        parse(other).filter(|other| other.is_ipv4() != is_ipv4)
     }
 
     /// Returns the metadata that the client registered, without the keys that the registry added.

@@ -78,7 +78,7 @@ describes_instance! {
 pub struct Instance {
     /// The host name or IP address.
     pub host: String,
-    /// The port, from 1 to 65535.
+    /// The port, from 1 to 65535. It is 0 only for a Consul instance that has no port.
     pub port: u16,
     /// The share of traffic relative to the other instances.
     #[serde(default = "default_weight")]
@@ -142,6 +142,15 @@ impl Instance {
         host: &str,
         port: u16,
     ) -> Result<Instance, EntryError> {
+        Instance::with_optional_port(layout, host, port)?.require_port()
+    }
+
+    /// Like [`Instance::new`], but accepts the port 0.
+    pub fn with_optional_port(
+        layout: impl Into<Cow<'static, str>>,
+        host: &str,
+        port: u16,
+    ) -> Result<Instance, EntryError> {
         let instance = Instance {
             host: host.to_owned(),
             port,
@@ -150,12 +159,24 @@ impl Instance {
             layout: layout.into(),
             ..Instance::default()
         };
-        instance.validate()?;
-        Ok(instance)
+        instance.require_host()
     }
 
     /// Parses the data of a registration in the native layout.
     pub(super) fn parse_native(
+        edition: Edition,
+        data: Option<&[u8]>,
+    ) -> Result<Instance, EntryError> {
+        Instance::parse_with_optional_port(edition, data)?.require_port()
+    }
+
+    /// Parses the data of a Consul instance that has no port. Returns `None` for any other data.
+    pub(crate) fn parse_without_port(data: Option<&[u8]>) -> Option<Instance> {
+        let instance = Instance::parse_with_optional_port(Edition::Present, data).ok()?;
+        (instance.port == 0 && instance.metadata.contains_key(CONSUL)).then_some(instance)
+    }
+
+    fn parse_with_optional_port(
         edition: Edition,
         data: Option<&[u8]>,
     ) -> Result<Instance, EntryError> {
@@ -170,9 +191,7 @@ impl Instance {
             }
         }
 
-        let instance: Instance = from_object(object)?;
-        instance.validate()?;
-        Ok(instance)
+        from_object::<Instance>(object)?.require_host()
     }
 
     /// Serializes the instance as a registration in the native layout. `more` contains fields that
@@ -191,15 +210,12 @@ impl Instance {
         Value::Object(fields).to_string().into_bytes()
     }
 
-    /// Checks that the instance has a usable address.
-    fn validate(&self) -> Result<(), EntryError> {
-        if self.host.is_empty() {
-            return Err(EntryError::EmptyHost);
-        }
-        if self.port == 0 {
-            return Err(EntryError::ZeroPort);
-        }
-        Ok(())
+    fn require_host(self) -> Result<Instance, EntryError> {
+        if self.host.is_empty() { Err(EntryError::EmptyHost) } else { Ok(self) }
+    }
+
+    fn require_port(self) -> Result<Instance, EntryError> {
+        if self.port == 0 { Err(EntryError::ZeroPort) } else { Ok(self) }
     }
 
     /// Returns whether the instance's status and weight allow traffic. This ignores its health.

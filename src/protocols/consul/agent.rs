@@ -105,7 +105,7 @@ pub(super) async fn members(request: ConsulRequest) -> Response {
 /// in discovery and subject to the caller's permissions.
 async fn local_entries(request: &ConsulRequest) -> Result<Vec<Arc<CatalogEntry>>, ConsulError> {
     let view = request.server.catalogue.all(&request.caller.authority, "").await?;
-    let mut entries = view.projection.on_host(&request.node_name);
+    let mut entries = view.projection.on_agent(&request.node_name);
     entries.retain(|entry| entry.is_native);
     Ok(entries)
 }

@@ -28,6 +28,8 @@ pub(super) struct CheckContext<'a> {
     pub(super) node: &'a str,
     /// Returns whether the configuration allows probing an address.
     pub(super) may_probe: &'a dyn Fn(IpAddr) -> bool,
+    /// Whether the leader resolves host names. If not, a name stands for the client's address.
+    pub(super) resolves_names: bool,
     /// The maximum TTL of a check.
     pub(super) ttl_ms_max: u32,
 }
@@ -168,12 +170,8 @@ impl ServiceDefinition {
         let id = fields.take_string("ID")?.unwrap_or_else(|| name.clone());
         let host = fields.take_string("Address")?.unwrap_or_default();
         let port = fields.take_u64("Port")?.unwrap_or(0);
-        let port = u16::try_from(port).ok().filter(|port| *port != 0).ok_or_else(|| {
-            format!(
-                "Port is {port}: it must be between 1 and 65535, so that consumers can reach the \
-                 instance"
-            )
-        })?;
+        let port = u16::try_from(port)
+            .map_err(|_| format!("Port is {port}: it must be between 0 and 65535"))?;
 
         let tags = serde_json::from_value(fields.take("Tags").unwrap_or_else(|| json!([])));
         let tags: Vec<String> = tags.map_err(|_| "Tags must be a list of strings")?;
@@ -470,20 +468,39 @@ fn resolve_probe(
     let port = port.filter(|port| *port != 0);
     let port = port.ok_or_else(|| format!("{kind} is {target:?}: the port is missing"))?;
 
-    let normalize = |host: &str| bare_host(host).to_ascii_lowercase();
-    // If the instance registered a host name, assume that it resolves to the client's address.
-    let instance_ip =
-        normalize(host).parse::<IpAddr>().map_or(context.client, |ip| ip.to_canonical());
-    let ip = match normalize(target_host).parse::<IpAddr>().map(|ip| ip.to_canonical()) {
-        // Clients expect an agent on their own host, so a loopback target means the instance.
-        Ok(ip) if ip.is_loopback() || ip.is_unspecified() => instance_ip,
-        Ok(ip) if ip == context.client || ip == instance_ip => ip,
-        Err(_)
-            if normalize(target_host) == "localhost"
-                || normalize(target_host) == normalize(host) =>
-        {
-            instance_ip
+    let target_host = bare_host(target_host).to_ascii_lowercase();
+    let probe_addr = addr(&probed_host(kind, target, &target_host, host, context)?, port);
+    let probe = match kind {
+        "HTTP" => {
+            format!("http://{probe_addr}{}{path}", if path.starts_with('/') { "" } else { "/" })
         }
+        "TCP" => format!("tcp://{probe_addr}"),
+        _ => format!("grpc://{probe_addr}{path}"),
+    };
+    let server = addr(&fields.take_string("TLSServerName")?.unwrap_or(target_host), port);
+    Ok((probe, is_secure.then_some(server)))
+}
+
+/// Returns the IP address or name that roost connects to for a check on `target_host`, which is
+/// part of `target`. The leader checks the addresses of a name whenever it resolves it.
+fn probed_host(
+    kind: &str,
+    target: &str,
+    target_host: &str,
+    instance_host: &str,
+    context: &CheckContext<'_>,
+) -> Result<String, String> {
+    let instance_host = bare_host(instance_host).to_ascii_lowercase();
+    let parse_ip = |host: &str| host.parse::<IpAddr>().ok().map(|ip| ip.to_canonical());
+    let instance_ip = parse_ip(&instance_host).unwrap_or(context.client);
+
+    let ip = match parse_ip(target_host) {
+        // Clients expect an agent on their own host, so a loopback target means the instance.
+        Some(ip) if ip.is_loopback() || ip.is_unspecified() => instance_ip,
+        None if target_host == "localhost" => instance_ip,
+        Some(ip) if ip == context.client || ip == instance_ip => ip,
+        None if target_host == instance_host && context.resolves_names => return Ok(instance_host),
+        None if target_host == instance_host => context.client,
         _ => {
             return Err(format!(
                 "{kind} is {target:?}: a check may only target the registering host ({}) or \
@@ -497,18 +514,7 @@ fn resolve_probe(
         "this registry is not allowed to probe {ip}: an operator can add the address to \
              networks in the [probe] section of the configuration"
     );
-
-    let probe_addr = addr(&ip.to_string(), port);
-    let probe = match kind {
-        "HTTP" => {
-            format!("http://{probe_addr}{}{path}", if path.starts_with('/') { "" } else { "/" })
-        }
-        "TCP" => format!("tcp://{probe_addr}"),
-        _ => format!("grpc://{probe_addr}{path}"),
-    };
-    let server =
-        addr(&fields.take_string("TLSServerName")?.unwrap_or_else(|| normalize(target_host)), port);
-    Ok((probe, is_secure.then_some(server)))
+    Ok(ip.to_string())
 }
 
 #[cfg(test)]
@@ -521,7 +527,13 @@ mod tests {
         let node = "10.0.0.7";
         ServiceDefinition::parse(
             body,
-            &CheckContext { client, node, may_probe: &may_probe, ttl_ms_max: 600_000 },
+            &CheckContext {
+                client,
+                node,
+                may_probe: &may_probe,
+                resolves_names: true,
+                ttl_ms_max: 600_000,
+            },
         )
     }
 
@@ -587,11 +599,11 @@ mod tests {
             assert_eq!(checks(json!([check]))[0].probe.as_deref(), Some(probe));
         }
 
-        // The instance's host name is mapped to the client's address.
+        // The instance's host name is left for the leader to resolve.
         let body = json!({"Name": "web", "Port": 80, "Address": "h1.example",
             "Check": {"HTTP": "http://h1.example:8080/actuator/health", "Interval": "10s"}});
         let check = parse(body).unwrap().service.checks.remove(0);
-        assert_eq!(check.probe.as_deref(), Some("http://10.0.0.7:8080/actuator/health"));
+        assert_eq!(check.probe.as_deref(), Some("http://h1.example:8080/actuator/health"));
         assert_eq!((check.interval_ms, check.timeout_ms), (10_000, 10_000));
     }
 
@@ -675,7 +687,6 @@ mod tests {
         for (body, expected) in [
             (json!([]), "object"),
             (json!({"Port": 80}), "Missing service name"),
-            (json!({"Name": "web"}), "Port"),
             (json!({"Name": "web", "Port": 70_000}), "Port"),
             (json!({"Name": "web", "Port": 80, "Tags": "a"}), "Tags"),
             (

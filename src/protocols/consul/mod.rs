@@ -15,6 +15,8 @@
 //! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
 //! | `catalog`, `catalog_definition` | registration on named nodes |
 //! | `nodes`, `node_copy` | nodes without instances, and what an instance stores about its node |
+//! | `host_names`, `reverse_dns` | the second address and the name of a registering host |
+//! | `members` | the cluster's own nodes, as the service `consul` |
 //! | `kv`, `session`, `txn` | keys, sessions and transactions |
 //! | `store` | what those three share: consistency, blocking queries and status codes |
 //! | `session_checks` | the node and the checks to which a session is tied |
@@ -31,9 +33,11 @@ mod catalog_definition;
 mod definition;
 mod duration;
 mod filter;
+mod host_names;
 mod interface;
 mod kv;
 pub mod limits;
+mod members;
 mod model;
 mod node_copy;
 mod nodes;
@@ -42,6 +46,7 @@ mod read;
 mod registrations;
 mod request;
 mod response;
+mod reverse_dns;
 mod session;
 mod session_checks;
 mod store;

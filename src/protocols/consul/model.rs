@@ -13,6 +13,7 @@ use roost_core::registry::{
 use roost_core::types::{Zxid, map_of};
 
 use super::definition::WEIGHT_SCALE;
+use super::host_names::{HOST_NAME_KEY, host_name, other_address};
 use super::node_copy::NodeCopy;
 use crate::services::{PackedLabels, Registered};
 
@@ -65,6 +66,10 @@ pub(super) struct ConsulInstance {
     pub(super) id: String,
     /// The Consul node name: a named node, or the host that registered the instance.
     pub(super) node: String,
+    /// Whether `node` is the name of the registering host, and the instance has that host's address.
+    pub(super) has_host_name: bool,
+    /// The addresses other than `node` from which the instance's host sends requests.
+    pub(super) agent_addresses: Vec<String>,
     /// The node's own fields, if the instance was registered through the catalog.
     pub(super) named_node: Option<Box<CatalogNode>>,
     /// The site in which the instance runs, unless that is this one.
@@ -115,6 +120,12 @@ impl CatalogEntry {
         }
         let is_from_agent = is_native && node_copy.is_none();
 
+        let host_name = host_name(&instance.metadata).filter(|_| is_from_agent);
+        let source = host_name.map(|_| record.node.clone());
+        let agent_addresses = source.into_iter().chain(other_address(instance, &record)).collect();
+        let mut meta = record.client_metadata(&instance.metadata);
+        meta.remove(HOST_NAME_KEY);
+
         // Round up, so that a small weight does not become 0.
         let passing = instance.weight.div_ceil(WEIGHT_SCALE);
         let listed = ConsulInstance {
@@ -124,8 +135,14 @@ impl CatalogEntry {
             address: instance.host.clone(),
             port: instance.port,
             tags: CheckedService::instance_tags(instance),
-            meta: PackedLabels::new(&record.client_metadata(&instance.metadata)),
-            node: if record.node.is_empty() { instance.host.clone() } else { record.node },
+            meta: PackedLabels::new(&meta),
+            node: match host_name {
+                Some(name) => name.clone(),
+                None if record.node.is_empty() => instance.host.clone(),
+                None => record.node,
+            },
+            has_host_name: host_name.is_some(),
+            agent_addresses,
             named_node: node_copy.map(|copy| Box::new(copy.node)),
             tagged_addresses: record.tagged_addresses,
             weight: instance.weight,
@@ -218,8 +235,9 @@ impl CatalogEntry {
 
     /// Renders the `Service` object that health and agent responses share.
     pub(super) fn service_json(&self) -> Value {
-        let ConsulInstance { service, id, address, port, tags, meta, enable_tag_override, .. } =
+        let ConsulInstance { service, id, port, tags, meta, enable_tag_override, .. } =
             &self.instance;
+        let address = self.instance.service_address();
         json!({
             "ID": id, "Service": service, "Tags": tags, "Address": address, "Port": port, "Meta": meta,
             "TaggedAddresses": self.instance.tagged_addresses_json(), "Weights": self.instance.weights_json(), "EnableTagOverride": enable_tag_override,
@@ -235,7 +253,7 @@ impl CatalogEntry {
             "ID": listed.node_id(), "Node": listed.node, "Address": listed.node_address(), "Datacenter": self.datacenter(datacenter),
             "TaggedAddresses": listed.node_tagged_addresses(), "NodeMeta": listed.node_meta(),
             "ServiceID": listed.id, "ServiceName": listed.service, "ServiceTags": listed.tags,
-            "ServiceAddress": listed.address, "ServicePort": listed.port, "ServiceMeta": listed.meta,
+            "ServiceAddress": listed.service_address(), "ServicePort": listed.port, "ServiceMeta": listed.meta,
             "ServiceTaggedAddresses": listed.tagged_addresses_json(), "ServiceWeights": listed.weights_json(),
             "ServiceEnableTagOverride": listed.enable_tag_override, "CreateIndex": created, "ModifyIndex": modified,
         })
@@ -295,6 +313,11 @@ impl ConsulInstance {
     fn node_id(&self) -> String {
         let chosen = self.named_node.as_ref().and_then(|node| node.id.clone());
         chosen.unwrap_or_else(|| node_id(&self.node))
+    }
+
+    /// Returns the instance's own address. An empty one makes clients use the node's.
+    fn service_address(&self) -> &str {
+        if self.has_host_name { "" } else { &self.address }
     }
 
     fn node_address(&self) -> &str {

@@ -1,8 +1,9 @@
 //! Looks up Consul registrations by host and ID. Clients refer to their instances and checks only
 //! by IDs, which are unique per host.
 //!
-//! The requests of a client behind NAT can arrive from several addresses. An ID that is unknown on
-//! the caller's host therefore stands for another host's registration, if that is unambiguous.
+//! The requests of a client behind NAT, or on a dual-stack host, can arrive from several addresses.
+//! An ID that is unknown on the caller's host therefore stands for another host's registration, if
+//! that is unambiguous.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,6 +18,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, Zxid, bare_host};
 
 use super::definition::ServiceDefinition;
+use super::host_names::{host_name, other_address};
 use super::node_copy::NodeCopy;
 use super::request::ConsulRequest;
 use super::response::ConsulError;
@@ -62,17 +64,20 @@ impl ConsulRegistration {
         tree.may(&request.caller.authority, self.path.as_str(), Right::Register)
     }
 
-    /// Returns whether a request from another address can come from this instance's application.
+    /// Returns whether a request from the address `client` can come from this instance's application.
     ///
     /// Many applications deregister their ID before they register it, or take a 404 for a heartbeat
     /// as the sign to register again. Neither must affect a replica with the same ID elsewhere.
-    fn may_be_behind_nat(&self) -> bool {
+    fn may_send_from(&self, client: IpAddr) -> bool {
         let ConsulRegistration { host, port, service, record, .. } = self;
 
         // A different address does not prove that the ID is unique: replicas in containers have one
         // too. Rule out the IDs that Consul and Spring Cloud give to every replica by default.
         let is_default_id = record.id == *service || record.id == format!("{service}-{port}");
-        *host != record.node && !is_default_id
+        let is_behind_nat = *host != record.node;
+        let is_dual_stack =
+            record.node.parse::<IpAddr>().is_ok_and(|source| source.is_ipv4() != client.is_ipv4());
+        (is_behind_nat || is_dual_stack) && !is_default_id
     }
 }
 
@@ -115,7 +120,7 @@ impl Projection for Registrations {
     const FINDS_ALL: bool = true;
 
     fn instance(_: &str, registered: &Registered<'_>) -> Vec<RegistrationKey> {
-        let Some(CheckedService { node, id, checks, .. }) = &registered.checked else {
+        let Some(record @ CheckedService { node, id, checks, .. }) = &registered.checked else {
             return Vec::new();
         };
         if registered.protocol() != Protocol::Consul || registered.instance.site.is_some() {
@@ -139,9 +144,12 @@ impl Projection for Registrations {
             own_checks.map(|check| RegistrationKey::OwnCheckOnNode(check.id.clone(), node.clone())),
         );
 
+        let other_address = other_address(&registered.instance, record);
+        let names = [Some(node), other_address.as_ref(), host_name(metadata)];
         let check_ids = checks.iter().map(|check| (IdKind::Check, &check.id));
         for (kind, id) in check_ids.chain([(IdKind::Service, id)]) {
-            keys.push(RegistrationKey::IdOnNode(kind, id.clone(), node.clone()));
+            let on_node = |name: &String| RegistrationKey::IdOnNode(kind, id.clone(), name.clone());
+            keys.extend(names.into_iter().flatten().map(on_node));
             keys.extend(is_from_agent.then(|| RegistrationKey::Id(kind, id.clone())));
         }
         keys.extend(is_from_agent.then(|| {
@@ -297,7 +305,9 @@ pub(super) async fn find_previous(
 
     let key = RegistrationKey::IdAtAddress(id.clone(), host.to_owned(), new.port);
     let is_same = |it: &ConsulRegistration| {
-        it.service == new.name && it.may_be_behind_nat() && it.is_modifiable_by(request)
+        it.service == new.name
+            && it.may_send_from(request.client_ip)
+            && it.is_modifiable_by(request)
     };
     Ok(lookup(request, &key, 1, is_same).await.pop())
 }
@@ -316,7 +326,9 @@ pub(super) async fn find_behind_nat(
         None => "",
         Some(_) if !found.is_empty() => " Several other hosts have registered this ID.",
         // Replicas often share a fixed check ID, even if their service IDs are unique.
-        Some(only) if only.may_be_behind_nat() && id.contains(&only.record.id) => return Ok(only),
+        Some(only) if only.may_send_from(request.client_ip) && id.contains(&only.record.id) => {
+            return Ok(only);
+        }
         Some(_) => {
             " Another host has registered this ID. Behind NAT, register the instance's own \
              Address and a unique ID, and include that ID in every CheckID."

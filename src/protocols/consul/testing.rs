@@ -35,8 +35,13 @@ pub(super) fn check(request: &[u8]) {
     let Ok(body) = serde_json::from_slice::<Value>(body) else { return };
     // Allow probes of only one private network.
     let may_probe = |ip: IpAddr| ip.to_string().starts_with("10.");
-    let context =
-        CheckContext { client: CLIENT, node: "h1", may_probe: &may_probe, ttl_ms_max: 600_000 };
+    let context = CheckContext {
+        client: CLIENT,
+        node: "h1",
+        may_probe: &may_probe,
+        resolves_names: false,
+        ttl_ms_max: 600_000,
+    };
     if let Ok(check) = parse_added_check(body.clone(), "10.0.0.8", &context) {
         assert_safe_check(&check, "10.0.0.8");
     }
@@ -47,8 +52,8 @@ pub(super) fn check(request: &[u8]) {
     }
 
     // The definition survives a round trip through the znode's data.
-    let mut provider = Instance::new("roost", &definition.host, definition.port)
-        .expect("the instance is valid for other clients");
+    let mut provider = Instance::with_optional_port("roost", &definition.host, definition.port)
+        .expect("the instance is valid");
     provider.metadata.clone_from(&definition.meta);
     definition.service.store(&mut provider.metadata);
     let (_, stored) = CheckedService::parse_data(&provider.to_data(Default::default()))

@@ -29,6 +29,8 @@ pub(super) struct VisibleInstances {
 
     /// The instances by Consul node name.
     hosts: BTreeMap<String, Host>,
+    /// The instances by each of their `agent_addresses`.
+    by_agent_address: BTreeMap<String, BTreeMap<Key, Arc<CatalogEntry>>>,
     /// Instances with at least one check that is not passing.
     not_passing: BTreeMap<Key, Arc<CatalogEntry>>,
     pub(super) digests: Digests,
@@ -65,6 +67,10 @@ impl Projection for VisibleInstances {
         entry.heap_bytes() + INDEXED_BYTES + entry.instance.tags.len() * INDEXED_TAG_BYTES
     }
 
+    fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
+        Registered::select_by_consul_id(registered, Self::PROTOCOL)
+    }
+
     fn note_instance(&mut self, _: Zxid, key: &Key, entry: Arc<CatalogEntry>, is_present: bool) {
         // Adds or subtracts the entry's contribution. A wrapping sum does not depend on the order
         // of the changes.
@@ -95,6 +101,17 @@ impl Projection for VisibleInstances {
         }
         if host.entries.is_empty() {
             self.hosts.remove(&entry.instance.node);
+        }
+
+        for address in &entry.instance.agent_addresses {
+            let entries = self.by_agent_address.entry(address.clone()).or_default();
+            entries.remove(key);
+            if is_present {
+                entries.insert(key.clone(), entry.clone());
+            }
+            if entries.is_empty() {
+                self.by_agent_address.remove(address);
+            }
         }
 
         self.not_passing.remove(key);
@@ -136,6 +153,14 @@ impl VisibleInstances {
 
     pub(super) fn on_host(&self, host: &str) -> Vec<Arc<CatalogEntry>> {
         self.hosts.get(host).into_iter().flat_map(|host| host.entries.values().cloned()).collect()
+    }
+
+    /// Returns the instances of the host that sends its requests from `address`.
+    pub(super) fn on_agent(&self, address: &str) -> Vec<Arc<CatalogEntry>> {
+        let mut entries = self.on_host(address);
+        let others = self.by_agent_address.get(address).into_iter().flat_map(BTreeMap::values);
+        entries.extend(others.cloned());
+        entries
     }
 }
 

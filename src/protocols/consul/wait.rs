@@ -28,6 +28,7 @@ use roost_core::types::{Code, ZnodePath, Zxid, hash};
 
 use super::ConsulServer;
 use super::limits::CONSUL_ANSWERS_KNOWN_MAX;
+use super::members;
 use super::model::CatalogEntry;
 use super::nodes::{KnownNodes, NodeScope};
 use super::query_options::ConsistencyMode;
@@ -44,6 +45,9 @@ use crate::services::{ChangeSubscriber, ServiceError, ServiceIndex};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The minimum interval between wakeups of a query that watches all services.
 const WAKEUP_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a blocking query for the cluster's members reads them again. No event reports that one
+/// has stopped responding.
+const MEMBERS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The content hashes of past responses, by cache key and index.
 #[derive(Debug, Default)]
@@ -96,6 +100,8 @@ pub(super) struct Query<'a> {
     deadline: Instant,
     /// Whether the query has finished waiting, and responds with its next result.
     has_timed_out: bool,
+    /// How often to read again, if the result can change without an event.
+    poll_interval: Option<Duration>,
 
     /// Guards that count this query as blocking, and as an open stream of the caller.
     _waiting: Option<(Arc<()>, ClientStream)>,
@@ -118,6 +124,7 @@ impl<'a> Query<'a> {
             subscriber: ChangeSubscriber::new(node, request.caller.for_next_request(), interval),
             deadline: Instant::now() + Duration::from_millis(wait_ms),
             has_timed_out: false,
+            poll_interval: None,
             _waiting: None,
         }
     }
@@ -186,13 +193,14 @@ impl<'a> Query<'a> {
     /// has timed out or the server is stopping.
     pub(super) async fn next_change(&self) -> Result<bool, ConsulError> {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
+        let poll_after = self.poll_interval.filter(|interval| *interval < remaining);
         let ConsulServer { node, stop, .. } = &*self.request.server;
         let has_changed = tokio::select! {
             biased;
             () = http_server::wait_for_failover(node, stop) => false,
-            update = self.subscriber.next(remaining) => {
+            update = self.subscriber.next(poll_after.unwrap_or(remaining)) => {
                 let update = update.transpose()?;
-                update.is_some_and(|update| !update.topics.is_empty())
+                poll_after.is_some() || update.is_some_and(|update| !update.topics.is_empty())
             }
         };
 
@@ -267,19 +275,34 @@ pub(super) async fn query_service(
             query.subscribe(Some(name.clone()))?;
         }
 
-        let body = read_services(request, &names, render).await?;
+        let body = match read_services(request, &names, render).await? {
+            Some(body) => body,
+            None => {
+                query.poll_interval = Some(MEMBERS_INTERVAL);
+                Box::pin(read_members(request, render)).await
+            }
+        };
         if let Some(response) = query.respond(body).await? {
             return Ok(response);
         }
     }
 }
 
+/// Renders the cluster's members as the query's result.
+async fn read_members(request: &ConsulRequest, render: Renderer) -> IndexedBody {
+    let entries = members::entries(request).await;
+    let (content, body) = render_instances(&request.options, &entries, render, &request.datacenter);
+    let index = request.server.node.local().zxid().0;
+    IndexedBody::new(index, Some(content), body, request.accepts_gzip)
+}
+
 /// Reads the services called `names` and renders the query's result, using the response cache.
+/// Returns `None` if the query is for the cluster's members instead.
 async fn read_services(
     request: &ConsulRequest,
     names: &[Arc<str>],
     render: Renderer,
-) -> Result<IndexedBody, ConsulError> {
+) -> Result<Option<IndexedBody>, ConsulError> {
     let mut services = Vec::new();
     for name in names {
         services.extend(
@@ -291,6 +314,12 @@ async fn read_services(
         );
     }
 
+    // As in DNS, instances that were registered under the same name take precedence.
+    let is_empty = || services.iter().all(|service| service.instances().next().is_none());
+    if members::is_requested(request) && is_empty() {
+        return Ok(None);
+    }
+
     let index = services.iter().map(|service| service.revision.0).max().unwrap_or_default();
     let (visibilities, zxids): (Vec<u64>, Vec<u64>) =
         services.iter().map(|service| (service.visibility, service.zxid.0)).unzip();
@@ -298,7 +327,7 @@ async fn read_services(
     // The first half of the key identifies the request, and the second the state that it reads.
     let key = (request.cache_key_for(&visibilities), hash(&(index, zxids)));
     if let Some(cached) = request.server.response_cache.get(key) {
-        return Ok(cached);
+        return Ok(Some(cached));
     }
 
     let instances = services.iter().flat_map(|service| service.instances().cloned());
@@ -313,7 +342,7 @@ async fn read_services(
     // The text is copied as it grows.
     let bytes = 2 * instances.iter().map(|entry| entry.response_bytes()).sum::<usize>();
     let cost = BuildCost { items: instances.len(), bytes };
-    build_cached(request, key, cost, build).await
+    build_cached(request, key, cost, build).await.map(Some)
 }
 
 /// Builds a body and caches it. A large one waits for the client's turn.

@@ -14,13 +14,14 @@ use serde_json::Value;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
-use roost_core::types::{Code, escape_name};
+use roost_core::types::{Code, Feature, escape_name};
 use roost_net::text::{strip_bom, syntax_error};
 
 use super::ConsulServer;
 use super::definition::{
     CheckContext, ServiceDefinition, parse_added_check, parse_check_service_id,
 };
+use super::host_names::add_host_name;
 use super::limits::CONSUL_BODY_BYTES_MAX;
 use super::query_options::parse_bool;
 use super::registrations::{ConsulRegistration, IdKind, find_previous, require};
@@ -104,7 +105,14 @@ async fn with_check_context<T>(
     };
 
     let ttl_ms_max = node.sessions().negotiate_timeout_ms(u32::MAX);
-    parse(&CheckContext { client, node: &request.node_name, may_probe: &may_probe, ttl_ms_max })
+    let resolves_names = node.local().has(Feature::ResolvedChecks);
+    parse(&CheckContext {
+        client,
+        node: &request.node_name,
+        may_probe: &may_probe,
+        resolves_names,
+        ttl_ms_max,
+    })
 }
 
 /// Handles `PUT /v1/agent/service/register`. When a host re-registers an instance, the checks keep
@@ -118,6 +126,7 @@ pub(super) async fn register(
         with_check_context(&request, |context| ServiceDefinition::parse(body, context)).await;
     let mut definition = definition
         .map_err(|reason| ConsulError::bad_request(format!("Invalid service: {reason}")))?;
+    Box::pin(add_host_name(&request, &mut definition)).await;
 
     // Carry the check results over from an earlier registration.
     let existing = find_previous(&request, &definition).await?;

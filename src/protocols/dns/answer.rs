@@ -50,13 +50,15 @@ pub fn parse_domain(text: &str) -> Result<Name, String> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DnsTarget {
     pub(super) host: Host,
+    /// The host's address in the other IP version, if it has both.
+    pub(super) other_address: Option<IpAddr>,
     pub(super) port: u16,
     /// Always at least 1.
     pub(super) weight: u32,
     pub(super) tags: BTreeSet<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Host {
     Address(IpAddr),
     Name(String),
@@ -196,14 +198,14 @@ impl Zone {
         kind: RecordType,
         targets: &[&DnsTarget],
     ) {
-        let addresses = targets.iter().filter_map(|target| match target.host {
-            Host::Address(address) => Some(address),
-            Host::Name(_) => None,
+        let addresses = targets.iter().flat_map(|target| match target.host {
+            Host::Address(address) => [Some(address), target.other_address],
+            Host::Name(_) => [None, None],
         });
 
         // Deduplicate, because instances on the same host differ only in their port.
         let mut seen = BTreeSet::new();
-        let records = addresses.filter(|address| seen.insert(*address));
+        let records = addresses.flatten().filter(|address| seen.insert(*address));
         let records = records.map(|address| self.address_record(name, address));
         response
             .add_answers(records.filter(|record| matches_type(kind, record)).take(DNS_ANSWERS_MAX));
@@ -223,7 +225,11 @@ impl Zone {
     /// Adds an SRV record per instance, and its target's address to the additional section.
     fn add_srv_records(&self, response: &mut Message, name: &Name, targets: &[&DnsTarget]) {
         let max_weight = targets.iter().map(|target| target.weight).max().unwrap_or_default();
-        let hosts = targets.iter().filter_map(|target| Some((*target, self.target_name(target)?)));
+
+        // Consul instances with different IDs can share their address and port.
+        let mut seen = BTreeSet::new();
+        let targets = targets.iter().filter(|target| seen.insert((&target.host, target.port)));
+        let hosts = targets.filter_map(|target| Some((*target, self.target_name(target)?)));
         for (target, host) in hosts.take(DNS_ANSWERS_MAX) {
             let weight = scale_weight(target.weight, max_weight);
             let srv = SRV::new(PRIORITY, weight, target.port, host.clone());
@@ -374,7 +380,7 @@ mod tests {
 
     fn target(host: &str, port: u16, weight: u32) -> DnsTarget {
         let host = host.parse().map_or_else(|_| Host::Name(host.to_owned()), Host::Address);
-        DnsTarget { host, port, weight, tags: Default::default() }
+        DnsTarget { host, other_address: None, port, weight, tags: Default::default() }
     }
 
     fn zone() -> Zone {
@@ -427,6 +433,22 @@ mod tests {
         assert_eq!(sorted_rdata(&srv.answers), expected);
         assert_eq!(sorted_rdata(&srv.additionals), ["10.0.0.5", "10.0.0.5", "2001:db8::7"]);
         assert!(srv.answers.iter().all(|record| record.ttl == 5));
+    }
+
+    #[test]
+    fn dual_stack_instances_at_one_address_have_one_record_of_each_type() {
+        let other_address = "fd00::5".parse().ok();
+        let dual_stack = DnsTarget { other_address, ..target("10.0.0.5", 80, 100) };
+        let targets = [dual_stack.clone(), dual_stack];
+
+        for (kind, expected) in [
+            (RecordType::A, "10.0.0.5"),
+            (RecordType::AAAA, "fd00::5"),
+            (RecordType::SRV, "1 65535 80 0a000005.addr.consul."),
+        ] {
+            let response = resolve(&targets, &query("web.service.consul.", kind));
+            assert_eq!(sorted_rdata(&response.answers), [expected]);
+        }
     }
 
     #[test]

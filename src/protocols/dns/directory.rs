@@ -40,7 +40,9 @@ impl Projection for Targets {
         let bare = bare_host(&instance.host);
         let address = bare.parse::<IpAddr>().map(|address| Host::Address(address.to_canonical()));
         let checked = registered.checked.as_ref();
+        let other_address = checked.and_then(|checked| checked.other_lan_address(bare));
         let target = DnsTarget {
+            other_address,
             tags: CheckedService::instance_tags(instance).into_iter().collect(),
             host: address.unwrap_or_else(|_| Host::Name(instance.host.clone())),
             port: instance.port,
@@ -61,6 +63,10 @@ impl Projection for Targets {
         let tags = instance.target.tags.iter().map(|tag| TAG_OVERHEAD_BYTES + tag.len());
         // The shared response has a second copy of the target.
         size_of::<DnsTarget>() + 2 * tags.sum::<usize>()
+    }
+
+    fn chosen(registered: Vec<Registered<'_>>) -> Vec<Registered<'_>> {
+        Registered::select_by_consul_id(registered, None)
     }
 }
 

@@ -47,7 +47,13 @@ impl MemberDirectory {
         let targets = members.iter().filter_map(|status| {
             let (host, port) = parse_address(&status.member.http_addr)?;
             let host = host.parse().map_or(Host::Name(host), Host::Address);
-            Some(DnsTarget { host, port: port?, weight: WEIGHT_DEFAULT, tags: BTreeSet::new() })
+            Some(DnsTarget {
+                host,
+                other_address: None,
+                port: port?,
+                weight: WEIGHT_DEFAULT,
+                tags: BTreeSet::new(),
+            })
         });
         Lookup::Service(targets.collect())
     }

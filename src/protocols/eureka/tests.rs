@@ -120,6 +120,34 @@ async fn after_a_restart_a_heartbeat_identifies_an_unauthenticated_client() {
 }
 
 #[tokio::test]
+async fn a_late_registration_does_not_replace_a_newer_one() {
+    let fixture = Fixture::new().await;
+    let listed = async || fixture.list("/eureka/apps").await.1;
+
+    for (status, dirty, expected) in [
+        ("DOWN", 2_000, "DOWN"),
+        ("UP", 1_999, "DOWN"),
+        ("UP", 2_000, "UP"),
+        ("DOWN", 2_001, "DOWN"),
+    ] {
+        assert_eq!(fixture.register(&spring_instance("a", 8080, status, dirty)).await, 204);
+        assert_eq!(listed().await, [format!("a ADDED {expected}")], "{status} at {dirty}");
+    }
+
+    // Both requests are planned before either is applied.
+    let newer = spring_instance("a", 8080, "STARTING", 4_000);
+    let older = spring_instance("a", 8080, "UP", 3_000);
+    assert_eq!(tokio::join!(fixture.register(&newer), fixture.register(&older)), (204, 204));
+    assert_eq!(listed().await, ["a ADDED STARTING"]);
+
+    // A client without timestamps always has the last word.
+    let mut undated = spring_instance("a", 8080, "UP", 0);
+    undated["lastDirtyTimestamp"] = Value::Null;
+    assert_eq!(fixture.register(&undated).await, 204);
+    assert_eq!(listed().await, ["a ADDED UP"]);
+}
+
+#[tokio::test]
 async fn a_java_client_registers_renews_reads_and_deregisters() {
     let fixture = Fixture::new().await;
     assert_eq!(

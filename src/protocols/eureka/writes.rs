@@ -13,7 +13,7 @@ use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
-use crate::services::registration::{provider_path, renew_drained, set_run_id};
+use crate::services::registration::{provider_path, register_in_order, renew_drained, set_run_id};
 use crate::services::{self, Caller, ServiceError};
 
 /// Finds the path of the Eureka instance `id` in `app`. `dirty` is the client's
@@ -41,6 +41,12 @@ fn is_current(data: &[u8], dirty: Option<u64>) -> bool {
     stored_last_dirty(data).is_some_and(|stored| dirty <= stored || stored.is_none())
 }
 
+/// Returns whether the client changed its instance after it had sent the registration `new`.
+fn is_newer(stored: &[u8], new: &[u8]) -> bool {
+    let [stored, new] = [stored, new].map(|data| stored_last_dirty(data).flatten());
+    stored.zip(new).is_some_and(|(stored, new)| stored > new)
+}
+
 pub(super) async fn register(
     server: &EurekaServer,
     caller: &Caller,
@@ -66,7 +72,7 @@ pub(super) async fn register(
         drop(server.catalogue.all(&caller.authority, "").await);
     }
 
-    services::register(&server.node, caller, registration, timeout_ms).await?;
+    register_in_order(&server.node, caller, registration, timeout_ms, is_newer).await?;
     increment(&server.registrations);
     Ok(())
 }

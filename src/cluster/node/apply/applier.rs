@@ -360,6 +360,14 @@ impl Applier {
             ) => {
                 let source = HeartbeatSource { node: origin, term: 0, zxid: tree.zxid() };
                 expiry.insert_from(source, *session, *timeout_ms, now);
+
+                // A client that resumes its own session may still rely on the old deadline. One
+                // that changes the TTL of its instance expects the new one immediately.
+                if matches!(op, Op::AttachSession { owner: None, .. })
+                    && tree.is_managed_session(*session)
+                {
+                    expiry.shorten_to_timeout(*session, now);
+                }
             }
             (Op::CloseSession { session, .. }, Reply::Removed { .. }) => {
                 expiry.remove(*session);

@@ -53,6 +53,10 @@ impl SessionDeadlines {
         self.0.scan_late(now.as_monotonic_ms(), max)
     }
 
+    pub(crate) fn shorten_to_timeout(&mut self, session: SessionId, now: MonotonicTime) {
+        self.0.shorten_to_timeout(session, now.as_monotonic_ms());
+    }
+
     pub(crate) fn set_gone(&mut self, session: SessionId, now: MonotonicTime) {
         self.0.set_gone(session, now.as_monotonic_ms());
     }

@@ -281,6 +281,20 @@ impl ExpiryQueue {
         is_known
     }
 
+    /// Gives up any time beyond the session's current timeout, which an earlier, longer timeout had
+    /// earned.
+    pub fn shorten_to_timeout(&mut self, session: SessionId, now_ms: u64) {
+        let Some(entry) = self.sessions.get(&session) else { return };
+        let deadline_ms = self.deadline(entry.timeout_ms, now_ms);
+        let floor_ms = deadline_ms.saturating_add(self.total_discount());
+
+        self.update(session, |entry| {
+            entry.due_ms = entry.due_ms.min(deadline_ms);
+            entry.floor_ms = entry.floor_ms.min(floor_ms);
+            true
+        });
+    }
+
     /// Records that the provider of `session` is gone.
     pub fn set_gone(&mut self, session: SessionId, now_ms: u64) {
         if let Some(entry) = self.sessions.get_mut(&session) {

@@ -10,7 +10,10 @@
 
 use serde_json::{Value, json};
 
-use crate::registry::{self, CheckedService, EffectiveInstance, Health, Instance, List, effective};
+use crate::registry::{
+    self, CheckedService, EffectiveInstance, Health, Instance, LayoutKind, List, Protocol,
+    effective,
+};
 use crate::system::{
     BACKUP, EFFECTS, Effect, EffectRecord, InstanceJson, LINKS, LastBackup, Patched, set_at_pointer,
 };
@@ -112,6 +115,18 @@ impl Tree {
         self.session(owner).is_some_and(|session| session.num_ephemerals() == 1).then_some(owner)
     }
 
+    /// Returns whether roost keeps `session` on behalf of a Consul, Eureka or Nacos instance, whose
+    /// client knows nothing about it.
+    pub fn is_managed_session(&self, session: SessionId) -> bool {
+        let is_managed = |path: &ZnodePath| {
+            self.own_session(path.as_str())?;
+            let instance: Instance =
+                serde_json::from_slice(self.get(path.as_str())?.bytes()?).ok()?;
+            Some(Protocol::detect(path.name(), &instance.metadata) != Protocol::Roost)
+        };
+        self.ephemerals(session).next().and_then(is_managed).unwrap_or(false)
+    }
+
     /// Returns an instance of `list` as clients see it. Fails if `data` does not describe an
     /// instance.
     pub fn effective_instance(
@@ -121,7 +136,31 @@ impl Tree {
         data: Option<&[u8]>,
         health: Health,
     ) -> Result<EffectiveInstance, registry::EntryError> {
-        let mut registered = self.layouts().parse_instance(list, path.name(), data)?;
+        let registered = self.layouts().parse_instance(list, path.name(), data)?;
+        self.with_overrides(path, registered, health)
+    }
+
+    /// Like [`Tree::effective_instance`], for a Consul instance that has no port. Nobody can call
+    /// such an instance, so it is not a valid entry for other protocols.
+    pub fn effective_instance_without_port(
+        &self,
+        list: &List<'_>,
+        path: &ZnodePath,
+        data: Option<&[u8]>,
+        health: Health,
+    ) -> Option<EffectiveInstance> {
+        if list.layout != LayoutKind::Roost {
+            return None;
+        }
+        self.with_overrides(path, Instance::parse_without_port(data)?, health).ok()
+    }
+
+    fn with_overrides(
+        &self,
+        path: &ZnodePath,
+        mut registered: Instance,
+        health: Health,
+    ) -> Result<EffectiveInstance, registry::EntryError> {
         let Patched { shown, before, .. } = self.patched(path);
 
         // If the stored data does not contain the operator's values, apply them here.

@@ -3,6 +3,8 @@
 mod catalog;
 mod datacenters;
 mod guards;
+mod hosts;
+mod instances;
 mod statements;
 mod store;
 

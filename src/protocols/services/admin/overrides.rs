@@ -64,7 +64,7 @@ impl Scope {
     }
 
     /// Creates a scope that covers the address in `data` within the service of `path`. Returns
-    /// `None` unless `path` is a registration in the native layout.
+    /// `None` unless `path` is a registration in the native layout that has a port.
     fn for_address(tree: &Tree, path: &ZnodePath, data: Option<&[u8]>) -> Option<Scope> {
         let service = path.parent()?.parent()?;
         if tree.layouts().list_at(path.parent_str()?)?.layout != LayoutKind::Roost {
@@ -73,7 +73,7 @@ impl Scope {
 
         let claim = tree.layouts().claim(path.as_str(), data)?;
         let (host, port) = claim.addresses.first()?;
-        let address = format!("{host}:{}", (*port)?);
+        let address = format!("{host}:{}", port.filter(|port| *port != 0)?);
         let name = escape_name(&format!("{service}/{address}")).to_string();
         Some(Scope { name, pattern: format!("{service}/**"), address: Some(address) })
     }

@@ -112,11 +112,13 @@ impl<'a> Registered<'a> {
     ///
     /// Live registrations made through the clients' own `protocol` are preferred. Among competing
     /// sessions, only the newest counts, and registrations in several layouts or protocols are
-    /// merged into one.
+    /// merged into one. Instances without a port are left out.
     pub(crate) fn select_visible(
         mut registered: Vec<Registered<'a>>,
         protocol: Option<Protocol>,
     ) -> Vec<Registered<'a>> {
+        registered.retain(|entry| entry.instance.port != 0);
+
         let is_own_protocol = |entry: &Registered<'_>| Some(entry.protocol()) == protocol;
         if registered.iter().any(|entry| is_own_protocol(entry) && entry.health.0 != Health::Gone) {
             registered.retain(is_own_protocol);

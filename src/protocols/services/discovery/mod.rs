@@ -9,6 +9,7 @@
 //! | `freshness` | decides whether this node's state is recent enough for a client |
 //! | `view` | one service at one zxid. No other module above the node parses registrations |
 //! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
+//! | `consul_ids` | tells apart the Consul instances that share an address |
 //! | `labels` | bounds the memory for the labels of parsed instances |
 //! | `selection` | the service that a client requests, and which of its instances |
 //! | `list`, `delta` | the list of service names, and the changes to one service |
@@ -16,6 +17,7 @@
 pub(crate) mod access;
 mod addresses;
 mod catalogue;
+mod consul_ids;
 pub(crate) mod delta;
 pub(crate) mod freshness;
 mod grants;

@@ -28,6 +28,9 @@ use crate::services::{Caller, ServiceError};
 /// The reason reported for an entry that the caller may not read. Clients recognize its beginning.
 pub(crate) const NOT_PERMITTED: &str = "you may not read it: denied by its access control list";
 
+/// The reason reported for a Consul instance that has no port.
+const NO_PORT: &str = "it has no port, so only Consul and DNS clients see it";
+
 /// The estimated size of a registration in a response, excluding its path and data, in bytes.
 const ENTRY_OVERHEAD_BYTES: usize = 512;
 
@@ -313,9 +316,26 @@ impl<'a> ServiceView<'a> {
         let mut effective = self
             .tree
             .effective_instance(&entry.list, entry.path, entry.data()?, entry.health.0)
-            .map_err(|err| err.to_string())?;
+            .map_err(|err| match self.instance_without_port(entry) {
+                Some(_) => NO_PORT.to_owned(),
+                None => err.to_string(),
+            })?;
         effective.instance.site = entry.znode.site().map(str::to_owned);
         Ok(effective)
+    }
+
+    /// Parses `entry` if it is a Consul instance that has no port.
+    fn instance_without_port(&self, entry: &ListEntry<'_>) -> Option<EffectiveInstance> {
+        let ListEntry { list, path, health: (health, _), .. } = entry;
+        let data = entry.data().ok()?;
+        let mut effective = self.tree.effective_instance_without_port(list, path, data, *health)?;
+        effective.instance.site = entry.znode.site().map(str::to_owned);
+        Some(effective)
+    }
+
+    /// Like [`ServiceView::instance`], but also accepts a Consul instance that has no port.
+    fn any_instance(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
+        self.instance(entry).or_else(|reason| self.instance_without_port(entry).ok_or(reason))
     }
 
     /// Checks that an instance of a Dubbo application provides this service, if the metadata of its
@@ -370,7 +390,7 @@ impl<'a> ServiceView<'a> {
         let mut by_address: BTreeMap<Address, Vec<Registered<'a>>> = BTreeMap::new();
         let mut budget = LabelBudget::default();
         for entry in self.entries(Category::is_instances) {
-            match self.parse_registration(&entry) {
+            match self.to_registration(&entry, self.instance(&entry)) {
                 Ok(Some(parsed)) => {
                     // Most addresses have one registration, and a `Vec` would make room for four.
                     let group = by_address.entry(parsed.address());
@@ -402,7 +422,7 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the instance of an entry for which [`ServiceView::instance`] has succeeded.
     pub(crate) fn parse_again(&self, entry: &ListEntry<'_>) -> Instance {
-        self.instance(entry).expect("the state of a view does not change").instance
+        self.any_instance(entry).expect("the state of a view does not change").instance
     }
 
     /// Like `entry_at`, but takes the path as a string.
@@ -413,24 +433,29 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the registration at `path`, if it belongs to the service and the client may read it.
     pub(crate) fn registered_at(&self, path: &str) -> Option<Registered<'a>> {
-        self.parse_registration(&self.find_entry(path)?).ok()?
+        let entry = self.find_entry(path)?;
+        self.to_registration(&entry, self.instance(&entry)).ok()?
     }
 
-    /// Like [`ServiceView::registered_at`], but drops the labels unless `budget` admits them.
+    /// Like [`ServiceView::registered_at`], but drops the labels unless `budget` admits them. It
+    /// also returns a Consul instance that has no port.
     pub(super) fn trimmed_at(
         &self,
         path: &str,
         budget: &mut LabelBudget,
     ) -> Option<Registered<'a>> {
         let entry = self.find_entry(path)?;
-        Some(self.parse_registration(&entry).ok()??.trim(&entry, budget))
+        Some(self.to_registration(&entry, self.any_instance(&entry)).ok()??.trim(&entry, budget))
     }
 
-    /// Parses `entry` into a registration. Returns `None` if it is not selected. Fails with the
-    /// reason if it cannot be parsed.
-    fn parse_registration(&self, entry: &ListEntry<'a>) -> Result<Option<Registered<'a>>, String> {
+    /// Combines `entry` and its `parsed` instance into a registration. Returns `None` if it is not
+    /// selected. Fails with the reason if it could not be parsed.
+    fn to_registration(
+        &self,
+        entry: &ListEntry<'a>,
+        parsed: Result<EffectiveInstance, String>,
+    ) -> Result<Option<Registered<'a>>, String> {
         let is_same_service = entry.list.service == self.selection.service;
-        let parsed = self.instance(entry);
         // From an application that provides this interface, only the Dubbo instances count.
         if !is_same_service
             && !parsed.as_ref().is_ok_and(|parsed| is_dubbo_application(&parsed.instance))

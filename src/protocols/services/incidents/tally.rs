@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::registry::{Category, Health, STATUS_DEFAULT, StatusSource};
+use roost_core::registry::{Category, CheckStatus, Health, STATUS_DEFAULT, StatusSource};
 use roost_core::types::ZnodePath;
 
 use super::grouping::LABELS;
@@ -25,6 +25,7 @@ struct CountedInstance {
     /// Whether the instance would be out of service rather than moving, if it wants no traffic.
     is_out: bool,
     is_failed: bool,
+    has_warning: bool,
     changed_ms: u64,
     labels: Vec<(&'static str, String)>,
     /// The instance's version, and the weight with which it receives traffic.
@@ -34,7 +35,7 @@ struct CountedInstance {
 impl CountedInstance {
     fn new(registered: Registered<'_>) -> CountedInstance {
         let health = registered.reported_health();
-        let Registered { instance, status_by, stat, .. } = registered;
+        let Registered { instance, status_by, stat, checked, .. } = registered;
         let wants_traffic = instance.wants_traffic();
 
         let has_traffic = wants_traffic && health != Health::Unhealthy;
@@ -55,6 +56,8 @@ impl CountedInstance {
             is_failed: instance.status == OUT
                 && health == Health::Healthy
                 && status_by != StatusSource::Operator,
+            has_warning: has_traffic
+                && checked.is_some_and(|checked| checked.worst_status() == CheckStatus::Warning),
             changed_ms: stat.mtime_ms,
             labels: LABELS.into_iter().filter_map(labelled).collect(),
             version: version.map(|version| (version.clone(), weight)),
@@ -92,8 +95,11 @@ impl InstanceTally {
 
     /// Counts the registrations at `paths` again, and those that share an address with them.
     pub(super) fn update(&mut self, service: &ServiceView<'_>, paths: BTreeSet<ZnodePath>) {
-        let reloaded =
-            self.registered.reload(service, paths, |all| Registered::select_visible(all, None));
+        let reloaded = self.registered.reload(service, paths, |all| {
+            // Instances without a port share no address, so each of them counts.
+            let has_port = all.iter().all(|registered| registered.instance.port != 0);
+            if has_port { Registered::select_visible(all, None) } else { all }
+        });
 
         for (path, registered) in reloaded {
             if let Some(before) = self.counted.remove(&path) {
@@ -137,6 +143,7 @@ impl InstanceTally {
         for (applies, count) in [
             (is_healthy, &mut overview.healthy),
             (instance.is_failed, &mut overview.failed),
+            (instance.has_warning, &mut overview.warning),
             (instance.is_starting, &mut self.starting),
             (instance.wants_traffic, &mut self.wanting_traffic),
             (instance.has_traffic && !instance.is_failover, &mut self.serving_locally),

@@ -33,7 +33,7 @@ pub(crate) use in_session::{
     provider_path, register_in_session, unchanged_incarnation,
 };
 pub(crate) use sessionless::{
-    change_checks, check_registered, find, register, register_connected, remove, renew, renewable,
-    report,
+    change_checks, check_registered, find, register, register_connected, register_in_order, remove,
+    renew, renewable, report,
 };
 pub(crate) use transaction::{EntryOutcome, NewRegistration, RegistrationResult, register_all};

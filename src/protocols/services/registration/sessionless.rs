@@ -23,7 +23,7 @@ use super::in_session::{
     declared_registration, owner_of, provider_path, register_in_session, set_timeout,
     unchanged_incarnation,
 };
-use super::transaction::NewRegistration;
+use super::transaction::{IsNewer, NewRegistration};
 use crate::services::admin::{SessionFilter, close_other_sessions};
 use crate::services::{Caller, ServiceError, admin, write};
 
@@ -77,7 +77,19 @@ pub(crate) async fn register(
     registration: Registration,
     timeout_ms: u32,
 ) -> Result<ZnodePath, ServiceError> {
-    Box::pin(register_instance(node, caller, registration, timeout_ms, false)).await
+    Box::pin(register_instance(node, caller, registration, timeout_ms, false, None)).await
+}
+
+/// Like [`register`], for a client whose requests can overtake each other. If the stored
+/// registration `is_newer`, it stays, and the request only counts as a heartbeat.
+pub(crate) async fn register_in_order(
+    node: &Node,
+    caller: &Caller,
+    registration: Registration,
+    timeout_ms: u32,
+    is_newer: IsNewer,
+) -> Result<ZnodePath, ServiceError> {
+    Box::pin(register_instance(node, caller, registration, timeout_ms, false, Some(is_newer))).await
 }
 
 /// Like [`register`], for a client that repeats its registrations whenever it reconnects. A drained
@@ -88,7 +100,7 @@ pub(crate) async fn register_connected(
     registration: Registration,
     timeout_ms: u32,
 ) -> Result<ZnodePath, ServiceError> {
-    Box::pin(register_instance(node, caller, registration, timeout_ms, true)).await
+    Box::pin(register_instance(node, caller, registration, timeout_ms, true, None)).await
 }
 
 /// The steps of a registration. The [parent module](super) says which of them can be repeated.
@@ -98,8 +110,18 @@ async fn register_instance(
     registration: Registration,
     timeout_ms: u32,
     is_connected: bool,
+    is_newer: Option<IsNewer>,
 ) -> Result<ZnodePath, ServiceError> {
-    let request = validate(node, caller, registration, timeout_ms, is_connected).await?;
+    let mut request = validate(node, caller, registration, timeout_ms, is_connected).await?;
+    request.entry.is_newer = is_newer;
+
+    // The local state may still have a registration that has ended, so confirm it.
+    if request.entry.is_outdated(&node.local())
+        && request.entry.is_outdated(&node.read(Consistency::Linearizable, Zxid(0)).await?.tree)
+        && renew(node, caller, &request.entry.path).await?
+    {
+        return Ok(request.entry.path);
+    }
 
     // Do this first, or the deadline could remove the new registration.
     if request.may_be_restart && request.current_session(&node.local()).is_some() {
@@ -108,6 +130,9 @@ async fn register_instance(
 
     let mut attempts = 1;
     while let Err(err) = try_register(node, caller.for_next_request(), &request).await {
+        if request.entry.is_outdated(&node.local()) {
+            break;
+        }
         if attempts == ATTEMPTS_MAX || !request.has_lost_race(&node.local(), &err) {
             return Err(err);
         }

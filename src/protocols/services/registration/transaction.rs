@@ -8,7 +8,7 @@ use roost_core::identity::superuser;
 use roost_core::limits::{DATA_BYTES_MAX, MULTI_OPS_MAX};
 use roost_core::move_optional_fields;
 use roost_core::registry::{
-    Consumer, Instance, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, native_directory,
+    Consumer, Instance, Protocol, STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, native_directory,
 };
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
@@ -26,6 +26,9 @@ const RECORD_ATTEMPTS_MAX: usize = 4;
 /// The minimum retry delay suggested to a client, in ms.
 const RETRY_AFTER_MS_MIN: u64 = 200;
 
+/// Decides from their data whether a stored registration is more recent than a new one.
+pub(crate) type IsNewer = fn(stored: &[u8], new: &[u8]) -> bool;
+
 /// A registration to create, or to update if the session already owns it.
 pub(crate) struct NewRegistration {
     pub(crate) service: String,
@@ -37,6 +40,9 @@ pub(crate) struct NewRegistration {
     takes_over: Option<SessionId>,
     /// If set, the registration must not replace any existing one, even one of the same session.
     must_be_new: bool,
+    /// Set if the client's requests can overtake each other. A more recent registration is then
+    /// never replaced, and the write fails with `bad_version`.
+    pub(super) is_newer: Option<IsNewer>,
 }
 
 impl NewRegistration {
@@ -58,6 +64,7 @@ impl NewRegistration {
             data,
             takes_over: None,
             must_be_new: false,
+            is_newer: None,
         })
     }
 
@@ -99,7 +106,9 @@ impl NewRegistration {
         let host = validate_host(&host)
             .map_err(|reason| ServiceError::bad_arguments(format!("host {host:?} {reason}")))?;
 
-        if port == 0 {
+        // Consul also registers workers that accept no connections.
+        let protocol = Protocol::detect(id.as_deref().unwrap_or_default(), &metadata);
+        if port == 0 && protocol != Protocol::Consul {
             return Err(ServiceError::bad_arguments("port is 0: it must be between 1 and 65535"));
         }
 
@@ -108,7 +117,7 @@ impl NewRegistration {
             weight: weight.unwrap_or(WEIGHT_DEFAULT),
             metadata,
             status: status.as_deref().map_or(Ok(STATUS_DEFAULT), parse_status)?.to_owned(),
-            ..Instance::new("roost", &host, port)
+            ..Instance::with_optional_port("roost", &host, port)
                 .map_err(|err| ServiceError::bad_arguments(err.to_string()))?
         };
         move_optional_fields!(wanted => instance);
@@ -116,6 +125,19 @@ impl NewRegistration {
         let list = native_directory(&namespace.unwrap_or_default(), &service, "providers")?;
         let path = list.child(&id)?;
         NewRegistration::new(service, path, &instance.to_data(wanted.more))
+    }
+
+    /// Returns whether `tree` has a more recent registration of the same instance.
+    pub(super) fn is_outdated(&self, tree: &Tree) -> bool {
+        let stored = tree.get(self.path.as_str()).and_then(|znode| znode.bytes());
+        self.is_newer.zip(stored).is_some_and(|(is_newer, stored)| is_newer(stored, &self.data))
+    }
+
+    /// Returns the op that fails if the registration has changed since [`Self::is_outdated`] was
+    /// asked about `tree`.
+    fn guard(&self, tree: &Tree) -> Option<Op> {
+        let znode = tree.get(self.path.as_str()).filter(|_| self.is_newer.is_some())?;
+        Some(Op::Check { path: self.path.clone(), version: Some(znode.stat().version) })
     }
 
     /// Returns the ops that create or update the registration, given the state in `tree`.
@@ -257,7 +279,12 @@ fn plan_registration(
     entries: &[NewRegistration],
     opening: Option<&Op>,
 ) -> Result<Op, ServiceError> {
+    if entries.iter().any(|entry| entry.is_outdated(tree)) {
+        return Err(ServiceError::from_code(Code::BadVersion));
+    }
+
     let mut ops: Vec<Op> = opening.into_iter().cloned().collect();
+    ops.extend(entries.iter().filter_map(|entry| entry.guard(tree)));
     ops.extend(tree.create_missing_list_ops(entries.iter().map(|entry| &entry.parent)));
     ops.extend(entries.iter().flat_map(|entry| entry.ops(tree, session)));
 
@@ -315,7 +342,7 @@ fn settle_registration(
     entries: &[NewRegistration],
 ) -> Option<ServiceError> {
     match failure.code {
-        Code::NoNode => return None,
+        Code::NoNode | Code::BadVersion => return None,
         Code::NodeExists | Code::NoAuth => {}
         code => return Some(ServiceError::from_code(code)),
     }

@@ -65,7 +65,7 @@ pub(super) fn check_probes<'a>(
         let checks = checks.into_iter().filter(|check| check.probe.is_some());
         // Clients of other protocols can write arbitrary metadata, so enforce the limits here too.
         checks.take(CONSUL_CHECKS_MAX).map(move |check| {
-            let mut config = probe_config(&check, registration)?;
+            let config = probe_config(&check, registration)?;
 
             // A Nacos client has not asked for its check, so it keeps its status if its address may
             // not be probed.

@@ -1,0 +1,131 @@
+//! Instances that share an address, have no port, change their TTL, or report a warning.
+
+use roost_core::api::Condition;
+
+use super::*;
+use crate::services::incidents::{Fleet, OverviewCache};
+
+impl TestBed {
+    async fn ids(&self, uri: &str) -> Vec<String> {
+        self.statuses(uri).await.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Returns the IDs of the instances that roost's own API lists.
+    fn native_ids(&self, service: &str) -> Vec<String> {
+        let tree = self.node.local();
+        let view = ServiceView::new(&tree, &[], Selection::new("", service)).unwrap();
+        view.instances().all.iter().map(|(entry, _)| entry.path.name().to_owned()).collect()
+    }
+
+    fn condition(&self) -> Condition {
+        let (tree, overviews) = (self.node.local(), OverviewCache::new(self.node.clone()));
+        Fleet::new(&self.node, &tree, &[], &overviews).services[0].condition
+    }
+}
+
+#[tokio::test]
+async fn instances_with_different_ids_can_share_an_address() {
+    let bed = TestBed::new().await;
+    for (id, tags) in [("a", "tcp"), ("b", "udp"), ("c", "udp")] {
+        bed.register(json!({"Name": "dns", "ID": id, "Port": 53, "Tags": [tags]})).await;
+    }
+
+    assert_eq!(bed.ids("/v1/health/service/dns").await, ["a", "b", "c"]);
+    assert_eq!(bed.ids("/v1/health/service/dns?tag=tcp").await, ["a"]);
+    assert_eq!(bed.get("/v1/agent/services").await.json().as_object().unwrap().len(), 3);
+    assert_eq!(bed.native_ids("dns"), ["c@10.0.0.7"]);
+
+    bed.put("/v1/agent/service/maintenance/b?enable=true", Value::Null).await;
+    assert_eq!(bed.ids("/v1/health/service/dns?passing").await, ["a", "c"]);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn instance_that_restarts_with_a_new_id_replaces_its_predecessor() {
+    let prober = Arc::new(FakeProber::default());
+    let bed = TestBed::from_node(Node::with_prober(Tree::new(), Some(prober)).await);
+    bed.node.advance_time(5_000).await;
+
+    let check = json!({"TCP": "10.0.0.7:80", "Interval": "1s"});
+    for (id, target) in [("old", "x"), ("other", "y"), ("new", "x")] {
+        let meta = json!({ "target": target });
+        bed.register(json!({"Name": "web", "ID": id, "Port": 80, "Meta": meta, "Check": check}))
+            .await;
+    }
+    assert_eq!(bed.ids("/v1/health/service/web").await, ["new", "other"]);
+
+    for (id, ttl) in [("old", "2s"), ("new", "1m")] {
+        let check = json!({"TTL": ttl, "Status": "passing"});
+        bed.register(json!({"Name": "pay", "ID": format!("pay-{id}"), "Port": 81, "Check": check}))
+            .await;
+    }
+    bed.node.advance_time(5_000).await;
+    assert_eq!(bed.ids("/v1/health/service/pay").await, ["pay-new"]);
+
+    // An application that has migrated replaces the mirror's copy.
+    for id in ["roost-mirror-shop-10.0.0.7:82", "shop"] {
+        bed.register(json!({"Name": "shop", "ID": id, "Port": 82})).await;
+    }
+    assert_eq!(bed.ids("/v1/health/service/shop").await, ["shop"]);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn workers_without_a_port_are_listed_for_consul_clients() {
+    let bed = TestBed::new().await;
+    bed.node.advance_time(5_000).await;
+    for (id, ttl) in [("a", "2s"), ("b", "1m"), ("c", "1m")] {
+        let check = json!({"TTL": ttl, "Status": "passing"});
+        bed.register(json!({"Name": "worker", "ID": id, "Check": check})).await;
+    }
+
+    let listed = bed.get("/v1/catalog/service/worker").await.json();
+    assert_eq!((listed.as_array().unwrap().len(), &listed[0]["ServicePort"]), (3, &json!(0)));
+    assert_eq!(bed.get("/v1/catalog/services").await.json(), json!({"worker": []}));
+    assert_eq!((bed.native_ids("worker").len(), bed.condition()), (0, Condition::Ok));
+
+    let maintenance = bed.put("/v1/agent/service/maintenance/b?enable=true", Value::Null).await;
+    assert_eq!(maintenance.status, 200, "{}", maintenance.text());
+    bed.node.advance_time(5_000).await;
+    assert_eq!(bed.ids("/v1/health/service/worker?passing").await, ["c"]);
+
+    assert_eq!(bed.put("/v1/agent/check/pass/service:a", Value::Null).await.status, 200);
+    assert_eq!(bed.put("/v1/agent/service/deregister/c", Value::Null).await.status, 200);
+    assert_eq!(bed.ids("/v1/health/service/worker?passing").await, ["a"]);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn shorter_ttl_applies_immediately() {
+    let ttl = |ttl: &str| json!({"CheckID": "ttl", "Name": "ttl", "ServiceID": "a", "TTL": ttl, "Status": "passing"});
+    let web = |check: Value| json!({"Name": "web", "ID": "a", "Port": 80, "Check": check});
+
+    for (first, uri, second) in [
+        (ttl("10m"), "service/register", web(ttl("2s"))),
+        (ttl("10m"), "check/register", ttl("2s")),
+        (Value::Null, "check/register", ttl("2s")),
+    ] {
+        let bed = TestBed::new().await;
+        bed.node.advance_time(5_000).await;
+        bed.register(web(first)).await;
+        assert_eq!(bed.put(&format!("/v1/agent/{uri}"), second).await.status, 200);
+
+        bed.node.advance_time(1_000).await;
+        assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "passing"), "{uri}");
+        bed.node.advance_time(4_000).await;
+        assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"), "{uri}");
+        bed.node.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn warning_makes_a_service_degraded() {
+    let bed = TestBed::new().await;
+    bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": {"TTL": "1m"}})).await;
+
+    for (report, expected) in [("warn", Condition::Degraded), ("pass", Condition::Ok)] {
+        bed.put(&format!("/v1/agent/check/{report}/service:a"), Value::Null).await;
+        assert_eq!(bed.condition(), expected);
+    }
+    bed.node.stop().await;
+}
