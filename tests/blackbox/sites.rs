@@ -187,6 +187,7 @@ async fn a_grant_for_a_service_covers_its_failover_instances_in_every_layout() {
 
     let admin = format!("--auth {}", west.ok("access user admin").await.trim());
     west.ok("access grant administer '/**' --to user:admin").await;
+    let app = format!("--auth {}", west.ok("access user app").await.trim());
     west.ok("access grant follow '/services/**' --to anyone").await;
     assert_eq!(west.run(&format!("{admin} access require --force")).await.code, 0);
 
@@ -195,9 +196,10 @@ async fn a_grant_for_a_service_covers_its_failover_instances_in_every_layout() {
     wait_for_instances(&west, "", &["=e@east", "b"]).await;
 
     // The grant covers neither the key itself, nor its copy, nor a local instance in that layout.
+    let denial = ["requires the read permission"];
     for read in ["get /etcd/web/=e@east", "service get web --site east"] {
-        assert!(west.run(read).await.err.contains("requires the read permission"), "{read}");
+        west.fails(1, &format!("{app} {read}"), &denial).await;
     }
     west.ok(&format!("{admin} create /etcd/web/=w {}", endpoint.replace("10.0.", "10.1."))).await;
-    assert!(west.run("service get web").await.err.contains("requires the read permission"));
+    west.fails(1, &format!("{app} service get web"), &denial).await;
 }

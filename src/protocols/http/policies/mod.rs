@@ -289,6 +289,12 @@ fn preview_override_effect(
     let may_steer = drafts
         .iter()
         .all(|draft| tree.access().covers(authority, &draft.policy.pattern, Right::Steer));
+
+    // In an open cluster, everyone may steer, so only the ACLs can keep names private.
+    let is_trusted = may_steer && tree.access().are_logins_required();
+    let client = ReadableTree { tree: &tree, authority };
+    let may_name = |path: &ZnodePath| is_trusted || client.may_read(path.as_str());
+
     let as_superuser = [superuser()];
     let authority: &[AclId] = if may_steer { &as_superuser } else { authority };
 
@@ -305,7 +311,7 @@ fn preview_override_effect(
              instances' paths";
         effect.warnings.push(warning.to_owned());
     }
-    if let Some(path) = paths.iter().find(|path| has_fixed_format(&tree, path)) {
+    if let Some(path) = paths.iter().find(|path| has_fixed_format(&tree, path) && may_name(path)) {
         effect.warnings.push(format!(
             "the override cannot change {path}, because its layout has no status, weight or \
                  labels: use `roost deregister` instead"
@@ -313,7 +319,12 @@ fn preview_override_effect(
     }
 
     if removes_traffic {
-        let impact = simulate(&tree, Kind::Overrides, drafts).impact(authority, paths);
+        let has_hidden_instances = !paths.iter().all(may_name);
+        let mut impact = simulate(&tree, Kind::Overrides, drafts).impact(authority, paths);
+        if has_hidden_instances {
+            impact.hide_names(&tree, client.authority);
+        }
+
         effect.unserved = impact.unserved();
         effect.harmed = impact.harmed;
     }

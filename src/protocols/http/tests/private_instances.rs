@@ -99,3 +99,14 @@ async fn records_are_as_private_as_their_instances() {
     let tree = api.node.local();
     assert_eq!(tree.client_view("/roost/tombstones", &[], false).unwrap().num_children(), 0);
 }
+
+#[tokio::test]
+async fn override_warns_about_hidden_instances_without_naming_them() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    let stop = json!({"reason": "test", "pattern": "/**", "ip": "10.0.0.1", "weight": 0});
+    let response = api.send("PUT /v1/policies/overrides/stop", &[], stop.to_string());
+    let text = response.await.json().to_string();
+    assert!(text.contains("no other instance of Pay") && !text.contains(SECRET), "{text}");
+}

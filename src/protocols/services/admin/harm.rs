@@ -43,6 +43,16 @@ impl Impact {
         });
         unserved.collect()
     }
+
+    /// Drops all instance IDs, and the services whose names access control lists hide from the
+    /// client.
+    pub(crate) fn hide_names(&mut self, tree: &Tree, authority: &[AclId]) {
+        self.harmed.retain_mut(|harmed| {
+            harmed.ids.clear();
+            let mut lists = tree.services().lists(&harmed.namespace, &harmed.service).iter();
+            lists.any(|list| tree.is_discoverable(list, authority))
+        });
+    }
 }
 
 /// Computes the impact of removing the registrations in `leaving`, in any layout. The policies in
