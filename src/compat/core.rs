@@ -82,9 +82,14 @@ pub mod identity {
 pub mod limits {
     //! The product's limits, and what happens when each is exceeded.
 
-    #[doc(hidden)]
-    pub use roost_core::limits::CLIENT_GROUPS_TOTAL_MAX as SIGHTS_TOTAL_MAX;
     pub use roost_core::limits::*;
+    #[doc(hidden)]
+    pub use roost_core::limits::{
+        AUDIT_PROVIDER_ACTIONS_PER_S_MAX as AUDIT_PROGRAMS_PER_S_MAX,
+        CLIENT_GROUPS_TOTAL_MAX as SIGHTS_TOTAL_MAX,
+        PROVIDERS_PROBED_AT_ONCE_MAX as PROGRAMS_ASKED_AT_ONCE_MAX,
+        PROVIDERS_TRACKED_MAX as PROGRAMS_KNOWN_MAX,
+    };
 
     #[cfg(feature = "server")]
     #[doc(hidden)]

@@ -220,7 +220,7 @@ limits! { POLICIES
     pub const CHECK_LOOKUPS_MAX: usize = 32;
     /// Maximum number of providers that the leader tracks for liveness probes. Additional providers
     /// are only removed when their sessions time out.
-    pub const PROGRAMS_KNOWN_MAX: usize = 100_000;
+    pub const PROVIDERS_TRACKED_MAX: usize = 100_000;
     /// Maximum number of instances with health probes. Each Consul check counts as one instance.
     /// Additional instances are not probed and are considered healthy, and the leader logs a
     /// warning.

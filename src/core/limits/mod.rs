@@ -72,7 +72,7 @@ pub const DRAIN_RULES_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of concurrent health probes on the leader. Additional probes wait.
 pub const INSTANCES_PROBED_AT_ONCE_MAX: usize = 256;
 /// Maximum number of providers whose ports the leader probes concurrently. Additional probes wait.
-pub const PROGRAMS_ASKED_AT_ONCE_MAX: usize = 128;
+pub const PROVIDERS_PROBED_AT_ONCE_MAX: usize = 128;
 /// Maximum number of instances marked as dead in one transaction. The rest go into the next
 /// transaction.
 pub const DEAD_PER_TXN_MAX: usize = 500;
@@ -250,7 +250,7 @@ pub const AUDIT_DENIALS_PER_S_MAX: usize = 100;
 pub const AUDIT_DELETIONS_PER_S_MAX: usize = 20;
 /// Maximum number of transactions in which providers register, update or deregister instances that
 /// a node writes to its audit log per second. The rest still appear in the history.
-pub const AUDIT_PROGRAMS_PER_S_MAX: usize = 100;
+pub const AUDIT_PROVIDER_ACTIONS_PER_S_MAX: usize = 100;
 /// Maximum number of audit log lines that one client gets for changing values in one top-level
 /// folder without a pause. Further changes are summarized in one line per hour.
 pub const AUDIT_EDITS_BURST_MAX: usize = 100;

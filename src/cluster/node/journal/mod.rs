@@ -46,8 +46,8 @@ use serde::{Deserialize, Serialize};
 
 use roost_core::limits::{
     AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_EDITS_BURST_MAX, AUDIT_LINES_MAX,
-    AUDIT_PROGRAMS_PER_S_MAX, BULK_EDITS_BYTES_MAX, DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX,
-    DEPARTURES_KEPT_MAX, EDITS_BYTES_MAX, EDITS_TXNS_MAX, HISTORY_KEPT_MAX,
+    AUDIT_PROVIDER_ACTIONS_PER_S_MAX, BULK_EDITS_BYTES_MAX, DELETED_BYTES_MAX,
+    DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX, EDITS_BYTES_MAX, EDITS_TXNS_MAX, HISTORY_KEPT_MAX,
     MISSED_WRITES_BYTES_MAX,
 };
 use roost_core::tree::Tree;
@@ -149,7 +149,7 @@ struct Records {
     /// Per-second rate limits for the noisy kinds of audit lines.
     denials: RateLimiter,
     losses: RateLimiter,
-    programs: RateLimiter,
+    provider_actions: RateLimiter,
     budgets: Budgets,
 
     history: Ring<HistoryEntry>,
@@ -190,7 +190,7 @@ impl Journal {
             seq: 0,
             denials: RateLimiter::default(),
             losses: RateLimiter::default(),
-            programs: RateLimiter::default(),
+            provider_actions: RateLimiter::default(),
             budgets: Budgets::default(),
             history: Ring::new(HISTORY_KEPT_MAX, usize::MAX, history::RETENTION_MS),
             totals: Totals::default(),
@@ -306,7 +306,7 @@ impl Journal {
         let is_within_limit = match kind {
             LineKind::Deletion => records.losses.try_acquire(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
             LineKind::Provider => {
-                records.programs.try_acquire(line.at_ms, AUDIT_PROGRAMS_PER_S_MAX)
+                records.provider_actions.try_acquire(line.at_ms, AUDIT_PROVIDER_ACTIONS_PER_S_MAX)
             }
             _ => true,
         };

@@ -78,7 +78,7 @@ pub(crate) async fn run(node: Node, interval: Duration) {
         (last_term, next_poll) = (term, now + POLL_INTERVAL_MS);
         match term {
             Some(term) => poll_members(&node, term).await,
-            None => node.inner.cluster.programs.known.lock().clear(),
+            None => node.inner.cluster.versions.known.lock().clear(),
         }
     }
 }
@@ -87,27 +87,25 @@ pub(crate) async fn run(node: Node, interval: Duration) {
 /// one.
 async fn poll_members(node: &Node, term: u64) {
     // Keep nodes from joining between the poll and the raise.
-    let _level_guard = node.inner.cluster.programs.level_lock.lock().await;
+    let _level_guard = node.inner.cluster.versions.level_lock.lock().await;
 
     let members = node.consensus().status().members;
     let queries = members.iter().map(|status| async {
         let id = status.member.node;
         if id == node.id() {
-            return (id, Some(own_program()));
+            return (id, Some(own_info()));
         }
         let peer = node.inner.peers.peer(id);
         let response = async { query_version(node, &peer?).await };
         (id, response.await.ok().flatten())
     });
-    let programs = join_all(queries).await;
+    let versions = join_all(queries).await;
 
     // A member whose version is unknown counts as level 0, and so prevents a raise.
-    let supported_by_all = programs
-        .iter()
-        .map(|(_, program)| program.as_ref().map_or(0, |program| program.feature_level))
-        .min();
-    *node.inner.cluster.programs.known.lock() =
-        programs.into_iter().filter_map(|(id, program)| Some((id, program?))).collect();
+    let supported_by_all =
+        versions.iter().map(|(_, info)| info.as_ref().map_or(0, |info| info.feature_level)).min();
+    *node.inner.cluster.versions.known.lock() =
+        versions.into_iter().filter_map(|(id, info)| Some((id, info?))).collect();
 
     let level = supported_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
     if let Some(mode) = node.cluster().pending_mode(&node.local())
@@ -136,7 +134,7 @@ async fn commit(node: &Node, op: Op) {
     }
 }
 
-fn own_program() -> MemberInfo {
+fn own_info() -> MemberInfo {
     let version = env!("CARGO_PKG_VERSION").to_owned();
     MemberInfo { version, feature_level: FEATURE_LEVEL_MAX, clock_ahead_ms: 0 }
 }
@@ -186,8 +184,8 @@ async fn query_facts(peer: &Peer, timeout: Duration) -> Result<Option<NodeFacts>
 /// Handles an `About` request. A node without a cluster responds too, because it is queried before
 /// it joins.
 pub(crate) fn serve_about(node: &Node) -> Result<Bytes, String> {
-    let MemberInfo { version, feature_level, .. } = own_program();
-    let (wall_ms, members) = (node.wall_ms(), node.inner.cluster.programs.known.lock().clone());
+    let MemberInfo { version, feature_level, .. } = own_info();
+    let (wall_ms, members) = (node.wall_ms(), node.inner.cluster.versions.known.lock().clone());
     let about = NodeFacts { version, feature_level, wall_ms, members };
     serde_json::to_vec(&about).map(Bytes::from).map_err(|err| err.to_string())
 }
@@ -199,7 +197,7 @@ pub(crate) async fn admit<'a>(
     member: &Member,
 ) -> Result<MutexGuard<'a, ()>, Error> {
     node.cluster().wait_until_initialized().await?;
-    let guard = node.inner.cluster.programs.level_lock.lock().await;
+    let guard = node.inner.cluster.versions.level_lock.lock().await;
 
     // A previous leader may have raised the level in an entry that is not applied yet.
     let index = node.consensus().read_index().await?;
@@ -247,15 +245,15 @@ pub(crate) async fn check_supports_level(
 fn describe_unsupported(
     feature: Feature,
     members: &[NodeId],
-    programs: &BTreeMap<NodeId, MemberInfo>,
+    versions: &BTreeMap<NodeId, MemberInfo>,
 ) -> Vec<String> {
-    if programs.is_empty() {
+    if versions.is_empty() {
         return Vec::new();
     }
 
-    let lacking = members.iter().filter_map(|id| match programs.get(id) {
-        Some(program) if program.feature_level >= feature.level() => None,
-        Some(program) => Some(format!("node {id} runs {}", program.version)),
+    let lacking = members.iter().filter_map(|id| match versions.get(id) {
+        Some(info) if info.feature_level >= feature.level() => None,
+        Some(info) => Some(format!("node {id} runs {}", info.version)),
         None => Some(format!("node {id} is not responding")),
     });
     lacking.collect()
@@ -277,16 +275,16 @@ impl NodeCluster<'_> {
             return Ok(());
         }
 
-        let supports_feature = |program: &MemberInfo| program.feature_level >= feature.level();
+        let supports_feature = |info: &MemberInfo| info.feature_level >= feature.level();
         let all_support = self.member_versions().await.values().all(supports_feature);
         if all_support && self.wait_for_feature(feature).await {
             return Ok(());
         }
 
-        let programs = self.member_versions().await;
+        let versions = self.member_versions().await;
         let members = self.node.consensus().status().members.into_iter();
         let members: Vec<NodeId> = members.map(|status| status.member.node).collect();
-        let unsupported = describe_unsupported(feature, &members, &programs);
+        let unsupported = describe_unsupported(feature, &members, &versions);
         match Requirement::for_level(feature.level()) {
             Some(needed) if !unsupported.is_empty() => Err(Error::Refused(format!(
                 "this feature requires roost {} on every member: {}",
@@ -300,16 +298,16 @@ impl NodeCluster<'_> {
     /// Returns whether any member runs a newer version than this node, as during a rolling upgrade.
     pub async fn has_newer_member(self) -> bool {
         let own = version_numbers(env!("CARGO_PKG_VERSION"));
-        self.member_versions().await.values().any(|program| version_numbers(&program.version) > own)
+        self.member_versions().await.values().any(|info| version_numbers(&info.version) > own)
     }
 
     /// Returns the members that do not respond to the leader. The list is empty if that is unknown.
     pub async fn unresponsive_members(self) -> Vec<NodeId> {
-        let programs = self.member_versions().await;
+        let versions = self.member_versions().await;
         let members = self.local_status().members.into_iter().map(|status| status.member.node);
         // The leader always knows its own version, so an empty map means that there is no
         // information.
-        members.filter(|node| !programs.is_empty() && !programs.contains_key(node)).collect()
+        members.filter(|node| !versions.is_empty() && !versions.contains_key(node)).collect()
     }
 
     /// Returns the members' versions as known to the leader. The map is empty if the leader does
@@ -317,7 +315,7 @@ impl NodeCluster<'_> {
     pub(crate) async fn member_versions(self) -> BTreeMap<NodeId, MemberInfo> {
         match self.node.leadership().leader {
             Some(leader) if leader == self.node.id() => {
-                self.node.inner.cluster.programs.known.lock().clone()
+                self.node.inner.cluster.versions.known.lock().clone()
             }
             Some(leader) => match self.node.inner.peers.peer(leader) {
                 Ok(peer) => {
@@ -400,9 +398,9 @@ mod tests {
         for node in &nodes {
             let is_reported = async {
                 loop {
-                    let programs = node.cluster().status().await.unwrap().programs;
+                    let versions = node.cluster().status().await.unwrap().programs;
                     let ahead_ms =
-                        programs.get(&follower.id()).map_or(0, |program| program.clock_ahead_ms);
+                        versions.get(&follower.id()).map_or(0, |info| info.clock_ahead_ms);
                     if (ahead_ms - TWO_DAYS_MS).abs() < 60_000 {
                         return;
                     }
@@ -429,11 +427,11 @@ mod tests {
 
     #[test]
     fn error_names_the_members_that_lack_a_feature() {
-        let program = |version: &str, feature_level| {
+        let info = |version: &str, feature_level| {
             let version = version.to_owned();
             MemberInfo { version, feature_level, clock_ahead_ms: 0 }
         };
-        let known = BTreeMap::from([(1, program("0.5.0", 4)), (2, program("0.4.0", 3))]);
+        let known = BTreeMap::from([(1, info("0.5.0", 4)), (2, info("0.4.0", 3))]);
         let lacking = |known| describe_unsupported(Feature::Keys, &[1, 2, 3], known);
         assert_eq!(lacking(&known), ["node 2 runs 0.4.0", "node 3 is not responding"]);
         assert!(lacking(&BTreeMap::new()).is_empty());

@@ -55,7 +55,7 @@ pub(super) struct ClusterState {
     pub(super) copies: Mutex<BTreeMap<NodeId, RejectedClient>>,
     automatic: automatic::AutomaticState,
     newer_members: newer_members::NewerMembers,
-    programs: level::MemberVersions,
+    versions: level::MemberVersions,
     pub(super) round_trips: links::RoundTrips,
     /// The latest verdict of the `isolation` task.
     is_isolated: ordered_watch::Sender<bool>,
@@ -81,7 +81,7 @@ impl ClusterState {
             copies: Default::default(),
             automatic: Default::default(),
             newer_members: Default::default(),
-            programs: Default::default(),
+            versions: Default::default(),
             round_trips: Default::default(),
             is_isolated: ordered_watch::channel(false).0,
             restoring: Default::default(),

@@ -59,15 +59,15 @@ pub(crate) async fn get_cluster(
     let status = if params.known { cluster.known_status() } else { cluster.status().await? };
 
     let members = status.members.into_iter().map(|member| {
-        let program = status.programs.get(&member.member.node);
+        let info = status.programs.get(&member.member.node);
         MemberStatus {
             member: member.member,
             role: if member.voter { "voter" } else { "learner" }.to_owned(),
             matched: member.matched,
             lag: member.lag,
-            version: program.map(|program| program.version.clone()),
-            feature_level: program.map(|program| program.feature_level),
-            clock_ahead_ms: program.map(|program| program.clock_ahead_ms),
+            version: info.map(|info| info.version.clone()),
+            feature_level: info.map(|info| info.feature_level),
+            clock_ahead_ms: info.map(|info| info.clock_ahead_ms),
         }
     });
 

@@ -40,7 +40,7 @@ use selection::ProbeSelection;
 use roost_core::identity::Network;
 use roost_core::limits::{
     DEAD_PER_TXN_MAX, EPHEMERALS_SEEN_MAX, INSTANCES_PROBED_AT_ONCE_MAX, INSTANCES_PROBED_MAX,
-    INSTANCES_SOUGHT_MAX, NEIGHBOURS_ASKED_MAX, PROGRAMS_ASKED_AT_ONCE_MAX,
+    INSTANCES_SOUGHT_MAX, NEIGHBOURS_ASKED_MAX, PROVIDERS_PROBED_AT_ONCE_MAX,
 };
 use roost_core::policy::{self, Kind};
 use roost_core::registry::{Absence, HealthCheck};
@@ -75,7 +75,7 @@ struct HealthChecker {
     /// The term in which this node is the confirmed leader, if it is.
     term: Option<u64>,
     schedule: ProbeSchedule,
-    programs: Providers,
+    providers: Providers,
     /// The tree that `providers` reflects.
     synced_root: Option<Arc<Tree>>,
     /// When `providers` is next updated from the tree's changes.
@@ -120,7 +120,7 @@ impl HealthChecker {
             root.finding(path, czxid)
                 .is_some_and(|(finding, _)| finding.absence == Some(Absence::Back))
         };
-        self.programs.restart(now_ms, term.is_some(), is_doubtful);
+        self.providers.restart(now_ms, term.is_some(), is_doubtful);
     }
 
     /// Schedules probes for the instances that a scan selected, and marks those that are no longer
@@ -172,7 +172,7 @@ impl HealthChecker {
                 policy::parse_path(path.as_str()),
                 Some((Kind::Layout | Kind::Probe | Kind::Liveness, _))
             );
-            self.programs.update(path, provider_at(root, reach, path), now_ms);
+            self.providers.update(path, provider_at(root, reach, path), now_ms);
         }
         self.needs_full_scan |= changed.next().is_some();
     }
@@ -216,15 +216,15 @@ impl HealthChecker {
 
         for check in liveness_checks {
             match check {
-                LivenessCheck::Host(host) => self.programs.check_host(host, now_ms),
+                LivenessCheck::Host(host) => self.providers.check_host(host, now_ms),
                 LivenessCheck::Session(session) => {
                     for path in ephemerals(session) {
-                        self.programs.request_probe(path, now_ms, true);
+                        self.providers.request_probe(path, now_ms, true);
                     }
                 }
                 LivenessCheck::Late(session) => {
                     for path in ephemerals(session) {
-                        self.programs.request_probe(path, now_ms, false);
+                        self.providers.request_probe(path, now_ms, false);
                     }
                 }
                 LivenessCheck::Returned(session) => {
@@ -240,7 +240,7 @@ impl HealthChecker {
                             .expiry
                             .lock()
                             .set_gone(session, MonotonicTime::from_monotonic_ms(now_ms));
-                        self.programs.distrust_port(path);
+                        self.providers.distrust_port(path);
                         proofs.push(LivenessChange {
                             path: path.clone(),
                             czxid,
@@ -261,7 +261,7 @@ impl HealthChecker {
         let mut proofs = Vec::new();
         for result in results {
             let path = &result.0;
-            let governed = self.programs.policy_session(path);
+            let governed = self.providers.policy_session(path);
             let czxid = root.get(path.as_str()).map(|znode| znode.stat().czxid);
             let finding = czxid.and_then(|czxid| root.finding(path, czxid));
             let is_dead =
@@ -275,14 +275,14 @@ impl HealthChecker {
                     .lock()
                     .has_heartbeat_since(session, MonotonicTime::from_monotonic_ms(since_ms))
             };
-            proofs.extend(self.programs.on_result(result, now_ms, is_dead, is_back));
+            proofs.extend(self.providers.on_result(result, now_ms, is_dead, is_back));
 
             if let Some(session) = governed
                 && self.term.is_some()
             {
                 // A single responding provider is enough to keep the session.
                 let mut ephemerals = root.ephemerals(session).take(EPHEMERALS_SEEN_MAX);
-                let any_responds = ephemerals.any(|path| self.programs.is_responding(path));
+                let any_responds = ephemerals.any(|path| self.providers.is_responding(path));
                 node.inner.applier.expiry.lock().set_probe_result(session, any_responds);
             }
         }
@@ -315,7 +315,7 @@ impl HealthChecker {
             dead.iter().filter_map(|proof| proof.path.parent()).collect();
         for list in lists.iter().filter_map(|list| root.get(list.as_str())) {
             for neighbour in list.children().take(NEIGHBOURS_ASKED_MAX) {
-                self.programs.request_probe(neighbour, now_ms, true);
+                self.providers.request_probe(neighbour, now_ms, true);
             }
         }
 
@@ -324,7 +324,7 @@ impl HealthChecker {
                 let concerns = chunk.iter().map(concern).collect();
                 let Some(proposer) = Proposer::for_all(node, concerns) else { continue };
 
-                tracing::info!(programs = chunk.len(), first = %chunk[0].path, dead, "instances went down or recovered");
+                tracing::info!(providers = chunk.len(), first = %chunk[0].path, dead, "instances went down or recovered");
                 let instances =
                     chunk.iter().map(|proof| (proof.path.clone(), proof.czxid, proof.owner));
                 let instances = instances.collect();
@@ -386,9 +386,9 @@ fn scan(
         let bounds = (INSTANCES_SOUGHT_MAX, INSTANCES_PROBED_MAX);
         let selection = is_leader.then(|| ProbeSelection::scan(&root, reach.as_deref(), bounds));
         let reach = reach.filter(|_| needs_full_scan);
-        let programs = reach.map(|reach| map_of(providers::find_providers(&root, &reach)));
+        let providers = reach.map(|reach| map_of(providers::find_providers(&root, &reach)));
         let took_us = clock.now_micros().saturating_sub(started_us);
-        ScanResult { selection, programs, root, took_us }
+        ScanResult { selection, providers, root, took_us }
     });
     scanning.map(Result::ok).boxed()
 }
@@ -398,7 +398,7 @@ struct ScanResult {
     /// The instances to probe continuously, if this node is the leader.
     selection: Option<ProbeSelection>,
     /// All providers that may be probed, if this was a full scan.
-    programs: Option<BTreeMap<ZnodePath, Provider>>,
+    providers: Option<BTreeMap<ZnodePath, Provider>>,
     /// The tree that was scanned.
     root: Arc<Tree>,
     took_us: u64,
@@ -484,7 +484,7 @@ pub(crate) async fn run(node: Node) {
             let took_us = clock.now_micros().saturating_sub(now_us);
             checker.next_sync_us = now_us + SCAN_PAUSE_FACTOR * took_us;
         }
-        liveness_checks.has_providers.store(!checker.programs.is_empty(), Relaxed);
+        liveness_checks.has_providers.store(!checker.providers.is_empty(), Relaxed);
 
         // Start a scan and a name resolution if they are due.
         if checker.next_scan_ms <= now_ms && scanning.is_none() {
@@ -517,9 +517,9 @@ pub(crate) async fn run(node: Node) {
 
         // Start the probes that are due, up to the concurrency limits.
         let owner = |session| root.session(session).and_then(|record| record.owner());
-        while liveness_probes.len() < PROGRAMS_ASKED_AT_ONCE_MAX
+        while liveness_probes.len() < PROVIDERS_PROBED_AT_ONCE_MAX
             && let Some(prober) = prober.clone()
-            && let Some((path, number, targets)) = checker.programs.start_due(now_ms, owner)
+            && let Some((path, number, targets)) = checker.providers.start_due(now_ms, owner)
         {
             liveness_probes.spawn(async move {
                 let results = probe_all(prober.as_ref(), targets).await;
@@ -542,9 +542,9 @@ pub(crate) async fn run(node: Node) {
             Some(checker.next_sync_us.div_ceil(1_000)).filter(|_| !should_sync),
             Some(checker.next_scan_ms).filter(|_| scanning.is_none()),
             checker
-                .programs
+                .providers
                 .next_ms()
-                .filter(|_| liveness_probes.len() < PROGRAMS_ASKED_AT_ONCE_MAX),
+                .filter(|_| liveness_probes.len() < PROVIDERS_PROBED_AT_ONCE_MAX),
             checker.schedule.next_ms().filter(|_| probes.len() < INSTANCES_PROBED_AT_ONCE_MAX),
         ];
         let next_ms = next_ms.into_iter().flatten().min().unwrap_or(now_ms);
@@ -566,7 +566,7 @@ pub(crate) async fn run(node: Node) {
             }
             Some(scanned) = OptionFuture::from(scanning.as_mut()) => {
                 scanning = None;
-                let Some(ScanResult { selection, programs, root, took_us }) = scanned else {
+                let Some(ScanResult { selection, providers, root, took_us }) = scanned else {
                     continue;
                 };
                 let now_ms = clock.now_ms();
@@ -575,8 +575,8 @@ pub(crate) async fn run(node: Node) {
                 if let Some(selection) = selection {
                     checker.apply_selection(&node, selection, now_ms);
                 }
-                if let Some(programs) = programs {
-                    checker.programs.replace_all(programs, now_ms);
+                if let Some(providers) = providers {
+                    checker.providers.replace_all(providers, now_ms);
                     // The next sync picks up whatever has changed since the scan.
                     checker.synced_root = Some(root);
                 }

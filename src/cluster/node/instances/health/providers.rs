@@ -28,7 +28,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 
-use roost_core::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROGRAMS_KNOWN_MAX};
+use roost_core::limits::{EPHEMERALS_SEEN_MAX, PROBED_ADDRESSES_MAX, PROVIDERS_TRACKED_MAX};
 use roost_core::policy::{Kind, PolicySpec, ProbeKind, ProbePolicy};
 use roost_core::registry::Claim;
 use roost_core::tree::{Tree, Znode};
@@ -94,16 +94,16 @@ impl ProbeScope {
     }
 }
 
-/// Yields the providers that may be probed, up to `PROGRAMS_KNOWN_MAX`. Cost: O(ephemeral znodes).
+/// Yields the providers that may be probed, up to `PROVIDERS_TRACKED_MAX`. Cost: O(ephemeral znodes).
 pub(super) fn find_providers<'a>(
     tree: &'a Tree,
     reach: &'a ProbeScope,
 ) -> impl Iterator<Item = (ZnodePath, Provider)> + 'a {
     let ephemerals =
         tree.sessions().flat_map(|(_, session)| session.ephemerals().take(EPHEMERALS_SEEN_MAX));
-    let programs =
+    let providers =
         ephemerals.filter_map(|path| Some((path.clone(), provider_at(tree, reach, path)?)));
-    programs.take(PROGRAMS_KNOWN_MAX)
+    providers.take(PROVIDERS_TRACKED_MAX)
 }
 
 /// Returns the provider of the instance at `path`, if it has an address that may be probed.
@@ -243,7 +243,7 @@ fn is_local(ip: IpAddr) -> bool {
 
 #[derive(Debug, Default)]
 struct ProviderState {
-    program: Provider,
+    provider: Provider,
     /// The number of the probe in flight, and the session's owner when it started.
     in_flight: Option<(u64, Option<Owner>)>,
 
@@ -295,7 +295,7 @@ impl Providers {
     /// state.
     pub(super) fn replace_all(&mut self, mut found: BTreeMap<ZnodePath, Provider>, now_ms: u64) {
         let is_outdated = |(path, known): &(&ZnodePath, &ProviderState)| {
-            found.get(*path).is_none_or(|program| *program != known.program)
+            found.get(*path).is_none_or(|provider| *provider != known.provider)
         };
         let outdated = self.known.iter().filter(is_outdated).map(|(path, _)| path.clone());
         let outdated: Vec<ZnodePath> = outdated.collect();
@@ -305,8 +305,8 @@ impl Providers {
 
         // Stagger the first probes of the new providers.
         found.retain(|path, _| !self.known.contains_key(path));
-        for (index, (path, program)) in (0..).zip(found) {
-            self.add(path, program, now_ms + index * 1_000 / PROBES_PER_S);
+        for (index, (path, provider)) in (0..).zip(found) {
+            self.add(path, provider, now_ms + index * 1_000 / PROBES_PER_S);
         }
     }
 
@@ -328,7 +328,7 @@ impl Providers {
             state.in_flight = None;
             state.recheck = None;
             state.is_responding = false;
-            state.has_accepted &= !is_doubtful(path, state.program.czxid);
+            state.has_accepted &= !is_doubtful(path, state.provider.czxid);
             state.pause_ms = RETRY_MS_MIN / 2;
             state.next_ms = next_ms.next().filter(|_| is_leader || !state.has_accepted);
             if let Some(time_ms) = state.next_ms {
@@ -338,28 +338,28 @@ impl Providers {
     }
 
     /// Updates the provider at `path` after its znode has changed. `None` removes it.
-    pub(super) fn update(&mut self, path: &ZnodePath, program: Option<Provider>, now_ms: u64) {
-        if self.known.get(path).map(|known| &known.program) == program.as_ref() {
+    pub(super) fn update(&mut self, path: &ZnodePath, provider: Option<Provider>, now_ms: u64) {
+        if self.known.get(path).map(|known| &known.provider) == provider.as_ref() {
             return;
         }
 
         self.remove(path);
-        if let Some(program) = program
-            && self.known.len() < PROGRAMS_KNOWN_MAX
+        if let Some(provider) = provider
+            && self.known.len() < PROVIDERS_TRACKED_MAX
         {
-            self.add(path.clone(), program, now_ms);
+            self.add(path.clone(), provider, now_ms);
         }
     }
 
-    fn add(&mut self, path: ZnodePath, program: Provider, next_ms: u64) {
-        if let Some(host) = program.host {
+    fn add(&mut self, path: ZnodePath, provider: Provider, next_ms: u64) {
+        if let Some(host) = provider.host {
             self.by_host.entry(host).or_default().insert(path.clone());
         }
         self.queue.insert((next_ms, path.clone()));
 
         let next_ms = Some(next_ms);
         let pause_ms = RETRY_MS_MIN / 2;
-        let state = ProviderState { program, next_ms, pause_ms, ..Default::default() };
+        let state = ProviderState { provider, next_ms, pause_ms, ..Default::default() };
         self.known.insert(path, state);
     }
 
@@ -369,7 +369,7 @@ impl Providers {
             self.queue.remove(&(next_ms, path.clone()));
         }
 
-        if let Some(host) = state.program.host
+        if let Some(host) = state.provider.host
             && let Some(paths) = self.by_host.get_mut(&host)
         {
             paths.remove(path);
@@ -429,8 +429,8 @@ impl Providers {
         self.probe_count += 1;
         state.next_ms = None;
         state.last_probe_ms = now_ms;
-        state.in_flight = Some((self.probe_count, owner(state.program.session)));
-        let targets = state.program.targets.clone();
+        state.in_flight = Some((self.probe_count, owner(state.provider.session)));
+        let targets = state.provider.targets.clone();
         Some((path, self.probe_count, targets))
     }
 
@@ -450,7 +450,7 @@ impl Providers {
         let state = self.known.get_mut(&path)?;
         let (_, owner) = state.in_flight.take_if(|(current, _)| *current == number)?;
 
-        let awaits_heartbeat = is_dead && state.program.sends_heartbeats;
+        let awaits_heartbeat = is_dead && state.provider.sends_heartbeats;
         let accepts = !awaits_heartbeat
             && results.iter().any(|(outcome, _)| *outcome == ProbeOutcome::Answers);
         let refuses = !results.is_empty()
@@ -463,7 +463,7 @@ impl Providers {
         }
 
         // A heartbeat that arrived after the probe started outweighs a refusal.
-        let is_alive = refuses && !is_dead && is_back(state.program.session, state.last_probe_ms);
+        let is_alive = refuses && !is_dead && is_back(state.provider.session, state.last_probe_ms);
         let dead = match (accepts, refuses) {
             (true, _) => is_dead.then_some(false),
             (_, true) if state.has_accepted && !is_dead && !is_alive => Some(true),
@@ -488,19 +488,19 @@ impl Providers {
         };
 
         reschedule(&mut self.queue, &path, state, next_ms);
-        let czxid = state.program.czxid;
+        let czxid = state.provider.czxid;
         Some(LivenessChange { path, czxid, owner, dead: dead? })
     }
 
     /// Returns the session of the provider at `path`, if a policy defines its probe.
     pub(super) fn policy_session(&self, path: &ZnodePath) -> Option<SessionId> {
-        let known = self.known.get(path).filter(|known| known.program.has_policy);
-        known.map(|known| known.program.session)
+        let known = self.known.get(path).filter(|known| known.provider.has_policy);
+        known.map(|known| known.provider.session)
     }
 
     /// Returns whether a policy defines the provider's probe, and the last probe succeeded.
     pub(super) fn is_responding(&self, path: &ZnodePath) -> bool {
-        self.known.get(path).is_some_and(|known| known.program.has_policy && known.is_responding)
+        self.known.get(path).is_some_and(|known| known.provider.has_policy && known.is_responding)
     }
 
     /// Handles a heartbeat from the client of a supposedly dead provider. A refusal proves nothing
@@ -536,7 +536,7 @@ mod tests {
     const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 7));
 
     fn providers_at(names: &[&str]) -> Providers {
-        let program = |port| {
+        let provider = |port| {
             let at = SocketAddr::new(HOST, port);
             let probe = Probe::Tcp { addr: at.to_string() };
             let targets =
@@ -547,84 +547,84 @@ mod tests {
             Provider { czxid, session, host, targets, has_policy: false, sends_heartbeats: true }
         };
 
-        let found = (80..).zip(names).map(|(port, name)| (path(name), program(port)));
-        let mut programs = Providers::default();
-        programs.replace_all(found.collect(), 0);
-        programs
+        let found = (80..).zip(names).map(|(port, name)| (path(name), provider(port)));
+        let mut providers = Providers::default();
+        providers.replace_all(found.collect(), 0);
+        providers
     }
 
     /// Runs all due probes with the same `outcome`. Returns the `dead` flag of each resulting
     /// change.
     fn probe_due(
-        programs: &mut Providers,
+        providers: &mut Providers,
         now_ms: u64,
         outcome: ProbeOutcome,
         is_dead: bool,
     ) -> Vec<bool> {
         let mut proofs = Vec::new();
-        while let Some((path, number, targets)) = programs.start_due(now_ms, |_| None) {
+        while let Some((path, number, targets)) = providers.start_due(now_ms, |_| None) {
             let results = targets.iter().map(|_| (outcome, String::new())).collect();
             let result = (path, number, results);
-            proofs.extend(programs.on_result(result, now_ms, is_dead, |_, _| false));
+            proofs.extend(providers.on_result(result, now_ms, is_dead, |_, _| false));
         }
         proofs.into_iter().map(|proof| proof.dead).collect()
     }
 
     #[test]
     fn only_a_port_that_has_accepted_a_connection_proves_a_death() {
-        let mut programs = providers_at(&["/a"]);
-        assert_eq!(probe_due(&mut programs, 0, ProbeOutcome::Refuses, false), NOTHING);
+        let mut providers = providers_at(&["/a"]);
+        assert_eq!(probe_due(&mut providers, 0, ProbeOutcome::Refuses, false), NOTHING);
 
         // The provider starts listening some time after it registers, and is probed again
         // automatically.
-        let next_ms = programs.next_ms().unwrap();
-        assert_eq!(probe_due(&mut programs, next_ms, ProbeOutcome::Answers, false), NOTHING);
-        assert_eq!(programs.next_ms(), None, "there is no doubt");
+        let next_ms = providers.next_ms().unwrap();
+        assert_eq!(probe_due(&mut providers, next_ms, ProbeOutcome::Answers, false), NOTHING);
+        assert_eq!(providers.next_ms(), None, "there is no doubt");
 
         for outcome in [ProbeOutcome::Silent, ProbeOutcome::Unasked, ProbeOutcome::Answers] {
-            programs.check_host(HOST, 20_000);
-            let now_ms = programs.next_ms().unwrap();
-            assert_eq!(probe_due(&mut programs, now_ms, outcome, false), NOTHING, "{outcome:?}");
+            providers.check_host(HOST, 20_000);
+            let now_ms = providers.next_ms().unwrap();
+            assert_eq!(probe_due(&mut providers, now_ms, outcome, false), NOTHING, "{outcome:?}");
         }
 
-        programs.check_host(HOST, 60_000);
-        assert_eq!(probe_due(&mut programs, 60_100, ProbeOutcome::Refuses, false), [true]);
-        let again_ms = programs.next_ms().unwrap();
-        assert_eq!(probe_due(&mut programs, again_ms, ProbeOutcome::Refuses, true), NOTHING);
-        let again_ms = programs.next_ms().unwrap();
+        providers.check_host(HOST, 60_000);
+        assert_eq!(probe_due(&mut providers, 60_100, ProbeOutcome::Refuses, false), [true]);
+        let again_ms = providers.next_ms().unwrap();
+        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Refuses, true), NOTHING);
+        let again_ms = providers.next_ms().unwrap();
         assert_eq!(
-            probe_due(&mut programs, again_ms, ProbeOutcome::Answers, true),
+            probe_due(&mut providers, again_ms, ProbeOutcome::Answers, true),
             NOTHING,
             "another application may have taken over the address"
         );
 
         // After a heartbeat has revived the provider, its port is trusted again.
-        programs.distrust_port(&path("/a"));
-        let again_ms = programs.next_ms().unwrap();
-        assert_eq!(probe_due(&mut programs, again_ms, ProbeOutcome::Answers, false), NOTHING);
-        programs.check_host(HOST, 200_000);
-        assert_eq!(probe_due(&mut programs, 200_100, ProbeOutcome::Refuses, false), [true]);
+        providers.distrust_port(&path("/a"));
+        let again_ms = providers.next_ms().unwrap();
+        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Answers, false), NOTHING);
+        providers.check_host(HOST, 200_000);
+        assert_eq!(probe_due(&mut providers, 200_100, ProbeOutcome::Refuses, false), [true]);
     }
 
     #[test]
     fn a_provider_without_heartbeats_is_revived_by_its_port() {
-        let mut programs = providers_at(&["/a"]);
-        programs.known.get_mut(&path("/a")).unwrap().program.sends_heartbeats = false;
-        assert_eq!(probe_due(&mut programs, 0, ProbeOutcome::Answers, true), [false]);
+        let mut providers = providers_at(&["/a"]);
+        providers.known.get_mut(&path("/a")).unwrap().provider.sends_heartbeats = false;
+        assert_eq!(probe_due(&mut providers, 0, ProbeOutcome::Answers, true), [false]);
     }
 
     #[test]
     fn probes_are_rate_limited_for_a_host_that_keeps_closing_connections() {
-        let mut programs = providers_at(&["/a"]);
-        probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
+        let mut providers = providers_at(&["/a"]);
+        probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
 
         let mut probes = 0;
         for now_ms in (0..60_000).step_by(50) {
-            programs.check_host(HOST, now_ms);
-            while let Some((path, number, _)) = programs.start_due(now_ms, |_| None) {
+            providers.check_host(HOST, now_ms);
+            while let Some((path, number, _)) = providers.start_due(now_ms, |_| None) {
                 probes += 1;
                 let results = vec![(ProbeOutcome::Answers, String::new())];
-                programs.on_result((path, number, results), now_ms, false, |_, _| false);
+                providers.on_result((path, number, results), now_ms, false, |_, _| false);
             }
         }
 
@@ -633,35 +633,35 @@ mod tests {
 
     #[test]
     fn heartbeat_during_a_refused_probe_causes_a_retry() {
-        let mut programs = providers_at(&["/a"]);
-        probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
+        let mut providers = providers_at(&["/a"]);
+        probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
 
-        programs.request_probe(&path("/a"), 20_000, true);
-        let (path, number, _) = programs.start_due(20_100, |_| None).unwrap();
+        providers.request_probe(&path("/a"), 20_000, true);
+        let (path, number, _) = providers.start_due(20_100, |_| None).unwrap();
         let answer = (path, number, vec![(ProbeOutcome::Refuses, String::new())]);
-        assert_eq!(programs.on_result(answer, 20_101, false, |_, _| true), None);
+        assert_eq!(providers.on_result(answer, 20_101, false, |_, _| true), None);
 
-        let again_ms = programs.next_ms().unwrap();
-        assert_eq!(probe_due(&mut programs, again_ms, ProbeOutcome::Refuses, false), [true]);
+        let again_ms = providers.next_ms().unwrap();
+        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Refuses, false), [true]);
     }
 
     #[test]
     fn first_probes_are_staggered() {
         let names: Vec<String> = (0..1_000).map(|index| format!("/i{index}")).collect();
-        let mut programs = providers_at(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        let first = std::iter::from_fn(|| programs.start_due(99, |_| None)).count();
+        let mut providers = providers_at(&names.iter().map(String::as_str).collect::<Vec<_>>());
+        let first = std::iter::from_fn(|| providers.start_due(99, |_| None)).count();
         assert!((200..300).contains(&first), "{first}");
     }
 
     #[test]
     fn a_new_leader_knows_which_ports_have_accepted_connections() {
         for (is_doubtful, proofs) in [(false, &[true][..]), (true, &[])] {
-            let mut programs = providers_at(&["/a"]);
-            probe_due(&mut programs, 0, ProbeOutcome::Answers, false);
-            programs.restart(50_000, false, |_, _| false);
-            assert_eq!(programs.next_ms(), None, "only the leader asks again");
-            programs.restart(60_000, true, |_, _| is_doubtful);
-            assert_eq!(probe_due(&mut programs, 60_000, ProbeOutcome::Refuses, false), proofs);
+            let mut providers = providers_at(&["/a"]);
+            probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
+            providers.restart(50_000, false, |_, _| false);
+            assert_eq!(providers.next_ms(), None, "only the leader asks again");
+            providers.restart(60_000, true, |_, _| is_doubtful);
+            assert_eq!(probe_due(&mut providers, 60_000, ProbeOutcome::Refuses, false), proofs);
         }
     }
 }

@@ -112,7 +112,7 @@ fn new_providers_are_found_without_a_full_scan() {
 
     put(&mut tree, session, &instance("/services/web/providers", 1), "");
     checker.sync_providers(&Arc::new(tree.clone()), 0);
-    assert!(!checker.programs.is_empty() && !checker.needs_full_scan);
+    assert!(!checker.providers.is_empty() && !checker.needs_full_scan);
 
     set_policy(&mut tree, "all", "/a", "");
     checker.sync_providers(&Arc::new(tree), 0);
