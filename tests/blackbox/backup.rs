@@ -44,10 +44,11 @@ fn broken_node(prefix: Vec<u8>) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_name_that_looks_like_a_subcommand_gets_a_warning() {
-    let cluster = Cluster::start(1).await;
+    let cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     for (name, has_warning) in [("list", true), ("./status", false), ("monday", false)] {
         let mut command = Command::new(ROOST);
         command.args(["backup", name]).env("ROOST_ENDPOINTS", cluster.endpoints());
+        command.env("ROOST_AUTH", "super:test");
         let output = command.current_dir(cluster.dir.path()).output().unwrap();
 
         // Scripts that were written for earlier versions still get their backup.

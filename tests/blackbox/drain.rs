@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Like a real server, a provider needs a while to open its port.
+/// How long a provider takes to open its port.
 const STARTUP: Duration = Duration::from_secs(1);
 const PROVIDERS: usize = 3;
 const CONSUMERS: usize = 4;
@@ -32,6 +32,7 @@ struct Provider {
 
 impl Provider {
     async fn start(registry: &Registry, reserved: &ReservedPort) -> Provider {
+        // Like a real server, this one needs time to start.
         tokio::time::sleep(STARTUP).await;
         let listener = reserved.listen().await;
         let port = reserved.addr().port();

@@ -158,8 +158,10 @@ async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
     let ports = Ports::reserve();
     let dir = prepare_locally(parent.path(), &ports);
     let _nodes = start_nodes(parent.path());
-    let created = run(&dir, "", "init --strict --wait");
-    assert!(created.status.success(), "{created:?}");
+    eventually("the cluster is created", async || {
+        run(&dir, "", "init --strict").status.success().then_some(())
+    })
+    .await;
 
     // Run the manual's commands for the first applications.
     let (_, section) = include_str!("../../docs/INSTALL.md").split_once("## Connect ").unwrap();

@@ -312,6 +312,8 @@ impl Page {
     fn search_weight(&self) -> f64 {
         match self.part {
             _ if self.name == "CHANGELOG" => 0.3,
+            // This guide repeats the tasks of the others for one platform.
+            _ if self.name == "KUBERNETES" => 0.8,
             "Contribute" => 0.3,
             "Operate" | "Develop" => 1.0,
             "" | "Move" | "Interfaces" => 0.85,
