@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
 use futures::StreamExt;
+use futures::future::join_all;
 use reqwest::{Client, Response, StatusCode};
 use roost::client::model::{Mode, MultiOp, Payload};
 use roost::jute::{PathWatch, Request};
@@ -202,6 +203,32 @@ async fn a_state_full_of_labels_can_be_read_in_every_protocol() {
 
     node.assert_serves_others().await;
     node.assert_restarts().await;
+}
+
+#[tokio::test]
+#[ignore = "needs root, to create a memory cgroup"]
+async fn the_results_of_concurrent_ranges_do_not_pile_up() {
+    const READERS: usize = 300;
+    let node = SmallNode::start().await;
+    let http = http_client(CULPRIT_IP);
+
+    // A result has its own copy of each key, so all results together would exceed the memory.
+    for batch in 0..16 {
+        let set = |number| json!({ "KV": { "Verb": "set", "Key": format!("jobs/{batch}/{number:02000}") } });
+        let url = format!("http://127.0.0.1:{}/v1/txn", node.port("consul"));
+        let request = http.put(url).json(&(0..64).map(set).collect::<Vec<_>>());
+        assert_eq!(request.send().await.unwrap().status(), 200);
+    }
+
+    let read = async || {
+        let response = node.send(&http, "consul", "/v1/kv/jobs?recurse", &Value::Null).await;
+        let status = response.status();
+        response.bytes().await.unwrap();
+        status
+    };
+    let statuses = join_all((0..READERS).map(|_| read())).await;
+    assert!(statuses.contains(&StatusCode::OK), "{statuses:?}");
+    node.assert_serves_others().await;
 }
 
 #[tokio::test]

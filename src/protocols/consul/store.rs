@@ -15,6 +15,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::time::Instant;
 
+use roost_cluster::node::WorkTurn;
 use roost_core::access::Right;
 use roost_core::limits::{KEY_DELETIONS_PER_TXN_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX};
 use roost_core::tree::Tree;
@@ -27,7 +28,7 @@ use super::query_options::ConsistencyMode;
 use super::request::ConsulRequest;
 use super::response::{ConsulError, QueryMeta};
 use super::wait::{add_jitter_ms, check_login, read_state};
-use crate::http_server::{run_in_turn, wait_for_failover};
+use crate::http_server::{result_turn, run_in_turn, wait_for_failover};
 use crate::services::{ChangeSubscriber, ServiceError, write};
 
 /// The minimum interval between two reads of a blocking query whose result stays the same.
@@ -61,6 +62,8 @@ pub(super) struct QueryResult<T> {
 pub(super) struct QueryHeaders {
     meta: QueryMeta,
     index: u64,
+    /// Held until the response is built.
+    _turn: Option<WorkTurn>,
 }
 
 impl QueryHeaders {
@@ -113,7 +116,7 @@ pub(super) async fn query<T>(
     read: impl Fn(&Tree) -> Result<QueryResult<T>, ConsulError>,
 ) -> Result<(T, QueryHeaders), ConsulError> {
     let cache_key = request.cache_key_for(&hash(&request.caller.authority));
-    let (result, meta) = match request.options.index {
+    let ((result, turn), meta) = match request.options.index {
         Some(index) => block(request, watched, (cache_key, index), is_large, read).await?,
         None => {
             let (tree, meta) = current_state(request).await?;
@@ -125,16 +128,20 @@ pub(super) async fn query<T>(
     if let Some(content_hash) = content_hash {
         request.server.response_hashes.record(cache_key, index, content_hash);
     }
-    Ok((value, QueryHeaders { meta, index }))
+    Ok((value, QueryHeaders { meta, index, _turn: turn }))
 }
 
-/// Runs `read`. If it `is_large`, it waits for the client's turn.
-pub(super) async fn run_read<T>(
+/// Runs `read`. If it `is_large`, it waits for the client's turn, and also returns a turn that the
+/// caller must keep until it has built its response.
+pub(super) async fn run_read<T, E>(
     request: &ConsulRequest,
     is_large: bool,
-    read: impl FnOnce() -> T,
-) -> T {
-    run_in_turn(&request.server.node, request.caller.client_network(), is_large, read).await
+    read: impl FnOnce() -> Result<T, E>,
+) -> Result<(T, Option<WorkTurn>), E> {
+    let node = &request.server.node;
+    let site = request.caller.client_network();
+    let turn = result_turn(node, site, is_large).await;
+    Ok((run_in_turn(node, site, is_large, read).await?, turn))
 }
 
 /// Reads until the result differs from the one at `known_index`, or until the query times out.
@@ -144,7 +151,7 @@ async fn block<T>(
     (cache_key, known_index): (u64, u64),
     is_large: impl Fn(&Tree) -> bool,
     read: impl Fn(&Tree) -> Result<QueryResult<T>, ConsulError>,
-) -> Result<(QueryResult<T>, QueryMeta), ConsulError> {
+) -> Result<((QueryResult<T>, Option<WorkTurn>), QueryMeta), ConsulError> {
     let ConsulServer { node, stop, response_hashes, blocking_queries, .. } = &*request.server;
     let wait_ms = add_jitter_ms(request.options.wait_ms, node.random());
     let deadline = Instant::now() + Duration::from_millis(wait_ms);
@@ -161,7 +168,7 @@ async fn block<T>(
     loop {
         let (tree, meta) = current_state(request).await?;
         check_login(request)?;
-        let mut result = run_read(request, is_large(&tree), || read(&tree)).await?;
+        let (mut result, turn) = run_read(request, is_large(&tree), || read(&tree)).await?;
 
         // If this node does not know what the client has, the index decides at the first read.
         let content = result.content_hash.unwrap_or(result.index.0);
@@ -170,16 +177,16 @@ async fn block<T>(
             None => result.index.0 > known_index,
         };
         if has_changed {
-            return Ok((result, meta));
+            return Ok(((result, turn), meta));
         }
         if is_last_read {
             // Some clients reload their configuration whenever the index rises.
             result.index = result.index.min(Zxid(known_index));
-            return Ok((result, meta));
+            return Ok(((result, turn), meta));
         }
 
         // Do not keep an old state alive while waiting.
-        drop((tree, result));
+        drop((tree, result, turn));
         let remaining = deadline.saturating_duration_since(Instant::now());
         let has_update = tokio::select! {
             biased;

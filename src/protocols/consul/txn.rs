@@ -59,7 +59,7 @@ pub(super) async fn run(
         verb.takes_prefix() && tree.has_consul_znodes(key, SMALL_MAX / operations.len())
     });
     let outcome = store::run_read(&request, is_large, read).await;
-    let outcome = outcome.map_err(|code| {
+    let (outcome, _turn) = outcome.map_err(|code| {
         store::explain_rejection(ServiceError::from_code(code).with_zxid(tree.zxid()))
     })?;
 

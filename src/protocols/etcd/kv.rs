@@ -71,7 +71,7 @@ async fn range(client: EtcdClient, request: RangeRequest) -> Result<RangeRespons
     let at = requested_zxid(request.revision);
     let query = KeyQuery { range: client.readable_range(range), ..parse_range(request)? };
     let txn = KeyTxn::from_request(KeyRequest::Range(query));
-    let result = client.read(&txn, consistency, at).await.map_err(|status| {
+    let result = client.read_response(&txn, consistency, at).await.map_err(|status| {
         if status == Status::from(EtcdError::RequestTooLarge) {
             Status::new(GrpcCode::ResourceExhausted, RESPONSE_TOO_LARGE)
         } else {
@@ -102,7 +102,7 @@ async fn txn(client: EtcdClient, request: TxnRequest) -> Result<TxnResponse, Sta
     let txn = parse_txn(request, at)?;
 
     let (result, zxid) = if txn.is_read() {
-        client.read(&txn, consistency, requested_zxid(at)).await?
+        client.read_response(&txn, consistency, requested_zxid(at)).await?
     } else {
         client.execute(txn).await?
     };
@@ -138,6 +138,26 @@ impl EtcdClient {
         consistency: Consistency,
         at: Zxid,
     ) -> Result<(KeyTxnReply, Zxid), Status> {
+        self.read_keys(txn, consistency, at, false).await
+    }
+
+    /// Like [`EtcdClient::read`], for a result that becomes the call's response.
+    async fn read_response(
+        &self,
+        txn: &KeyTxn,
+        consistency: Consistency,
+        at: Zxid,
+    ) -> Result<(KeyTxnReply, Zxid), Status> {
+        self.read_keys(txn, consistency, at, true).await
+    }
+
+    async fn read_keys(
+        &self,
+        txn: &KeyTxn,
+        consistency: Consistency,
+        at: Zxid,
+        is_response: bool,
+    ) -> Result<(KeyTxnReply, Zxid), Status> {
         txn.check().map_err(invalid_txn_status)?;
         let node = self.node();
         let authority = &self.authority;
@@ -160,6 +180,7 @@ impl EtcdClient {
         });
         let examined = if is_past { EXPENSIVE_READ_KEYS } else { sizes.sum() };
         let site = Peer::client_network(self.peer.as_ref());
+        self.wait_for_result_turn(is_response && examined > SMALL_MAX).await;
         let reply = run_in_turn(node, site, examined > SMALL_MAX, read).await?;
         Ok((reply.map_err(rejected_txn_status)?, tree.zxid()))
     }

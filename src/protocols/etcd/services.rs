@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde_json::json;
 
+use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::Consistency;
 use roost_core::access::Right;
 use roost_core::registry::{Health, addr, retain_callable};
@@ -271,6 +272,8 @@ pub(super) async fn range(
     let keys = keys.sorted().await;
     let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
     let limit = if request.count_only { 0 } else { limit.unwrap_or(usize::MAX) };
+    client.wait_for_result_turn(keys.len().min(limit) > SMALL_MAX).await;
+
     let kvs = keys
         .values()
         .take(limit)

@@ -63,7 +63,7 @@ pub(crate) use http2::{Connection, Http2};
 pub(crate) use joined_body::joined_body;
 pub(crate) use node::{
     BUILD_MEMORY_FACTOR, build_response, check_readiness, client_network, reserve_read_memory,
-    reserve_response_memory, run_in_turn, wait_for_failover, with_limits, work_turn,
+    reserve_response_memory, result_turn, run_in_turn, wait_for_failover, with_limits, work_turn,
 };
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;

@@ -84,6 +84,21 @@ pub(crate) async fn work_turn(node: &Node, site: ClientNetwork) -> WorkTurn {
     node.sessions().work_turn(requesting_client(site)).await
 }
 
+/// If the result of a read `is_large`, waits until the client may hold one. Keep the turn until the
+/// response is built.
+pub(crate) async fn result_turn(
+    node: &Node,
+    site: ClientNetwork,
+    is_large: bool,
+) -> Option<WorkTurn> {
+    if !is_large {
+        return None;
+    }
+
+    // Box the future, so that requests that do not wait stay small.
+    Some(Box::pin(node.sessions().result_turn(requesting_client(site))).await)
+}
+
 /// Runs `work`. If it `is_long`, it waits for the client's turn, and does not block other tasks.
 pub(crate) async fn run_in_turn<T>(
     node: &Node,

@@ -53,6 +53,8 @@ pub(super) struct SessionsState {
     request_gate: Gate,
     read_queue: ReadQueue,
     work_queue: work_queue::WorkQueue,
+    /// Limits the results of large reads that have yet to be encoded.
+    result_queue: work_queue::WorkQueue,
     /// Until when the node counts as being in a reconnect storm.
     storm_until: AtomicMonotonicTime,
     shares: shares::ClientShares,
@@ -66,6 +68,7 @@ impl SessionsState {
             request_gate: new_gate(),
             read_queue: ReadQueue::default(),
             work_queue: work_queue::WorkQueue::new(clock.clone()),
+            result_queue: work_queue::WorkQueue::new(clock.clone()),
             storm_until: AtomicMonotonicTime::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),

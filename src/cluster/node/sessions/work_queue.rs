@@ -135,7 +135,22 @@ impl Drop for WorkTurn {
 impl NodeSessions<'_> {
     /// Waits until it is `client`'s turn to do long work.
     pub async fn work_turn(self, client: ClientId) -> WorkTurn {
-        let mut turn = self.node.inner.sessions.work_queue.request_turn(&client);
+        self.node.inner.sessions.work_queue.wait_for_turn(&client).await
+    }
+
+    /// Waits until `client` may read a large result that it encodes in a later step. Reading is
+    /// faster than encoding, so such results would otherwise pile up.
+    ///
+    /// Hold the turn until the response is built. Unlike a [work turn](Self::work_turn), it may be
+    /// held while waiting for a work turn or for memory.
+    pub async fn result_turn(self, client: ClientId) -> WorkTurn {
+        self.node.inner.sessions.result_queue.wait_for_turn(&client).await
+    }
+}
+
+impl WorkQueue {
+    async fn wait_for_turn(&self, client: &ClientId) -> WorkTurn {
+        let mut turn = self.request_turn(client);
         if let Ok(turn) = turn.try_recv() {
             return turn;
         }
