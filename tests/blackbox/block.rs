@@ -129,8 +129,11 @@ async fn an_address_is_blocked_in_every_protocol_until_it_is_unblocked() {
     create_ephemeral(&mut buggy, "/buggy").await;
     let mut innocent = site.zookeeper(INNOCENT).await.unwrap();
     create_ephemeral(&mut innocent, "/innocent").await;
-    let stream =
-        site.request(BUGGY, ("http", "GET", "/v1/watch/innocent", "")).send().await.unwrap();
+    let stream = site
+        .request(BUGGY, ("http", "GET", "/v1/watch?watch=data:/innocent", ""))
+        .send()
+        .await
+        .unwrap();
     assert_eq!(stream.status(), 200);
 
     let preview = shell.json("access block 127.0.0.2 --dry-run").await;
@@ -199,7 +202,7 @@ async fn a_user_is_blocked_at_any_address_and_nobody_can_block_themselves() {
     create_ephemeral(&mut zookeeper, "/shop").await;
     let opened = as_shop(("http", "POST", "/v1/sessions", r#"{"timeout_ms":60000}"#)).await;
     let opened: Value = opened.json().await.unwrap();
-    let stream = as_shop(("http", "GET", "/v1/watch/zookeeper", "")).await;
+    let stream = as_shop(("http", "GET", "/v1/watch?watch=data:/zookeeper", "")).await;
     assert_eq!(stream.status(), 200);
 
     site.shell.fails(1, "access block 127.0.0.0/8", &["lock you out", "127.0.0.1"]).await;

@@ -11,8 +11,7 @@ use crate::types::{AclId, ZnodePath};
 /// Stands for the part of a request that is not shown.
 const OMITTED: &str = "...";
 /// The routes that are followed by the path of a znode.
-const ZNODE_ROUTES: [&str; 5] =
-    ["/v1/znodes", "/v1/children", "/v1/acl", "/v1/watchers", "/v1/watch"];
+const ZNODE_ROUTES: [&str; 4] = ["/v1/znodes", "/v1/children", "/v1/acl", "/v1/watchers"];
 /// The URLs that begin with more than two fixed segments, with the number of those.
 const LONG_ROUTES: [(&str, usize); 6] = [
     ("/v1/agent/", 4),
@@ -29,8 +28,12 @@ pub fn redact_request(tree: &Tree, authority: &[AclId], request: &str) -> String
         return request.to_owned();
     }
 
-    let is_visible =
-        |path: &ZnodePath| tree.is_discoverable(path, authority) && tree.discloses(path, authority);
+    // A parent that is gone may have had a restricted list.
+    let is_visible = |path: &ZnodePath| {
+        path.parent_str().is_none_or(|parent| tree.get(parent).is_some())
+            && tree.is_discoverable(path, authority)
+            && tree.discloses(path, authority)
+    };
     let keep_if_visible = |shown: &str, path: Option<ZnodePath>| match path {
         Some(path) if is_visible(&path) => request.to_owned(),
         _ => format!("{shown}{OMITTED}"),
@@ -131,7 +134,7 @@ mod tests {
             ("PUT /v1/agent/check/pass/service:vault-1", "PUT /v1/agent/check/pass/..."),
             ("GET /v1/znodes/private/keys", "GET /v1/znodes/..."),
             ("GET /v1/znodes/priv%61te/keys", "GET /v1/znodes/..."),
-            ("GET /v1/watch/private/keys", "GET /v1/watch/..."),
+            ("GET /v1/children/deleted/keys", "GET /v1/children/..."),
             ("GET /v1/new-route/private/keys", "GET /v1/new-route/..."),
             ("getData /private/keys", "getData ..."),
         ] {
