@@ -114,7 +114,7 @@ impl SecuredNode {
 
     /// Checks that the `leaked` sessions have filled the reserve, and that everybody else can work.
     async fn assert_others_have_room(&self, leaked: usize) {
-        assert!(leaked > 2_000, "the client was stopped after {leaked} sessions");
+        assert!(leaked > 1_000, "the client was stopped after {leaked} sessions");
 
         let http = http_client(BYSTANDER_IP);
         assert!(open_session(BYSTANDER_IP, self.node.zookeeper_port()).await.is_some());

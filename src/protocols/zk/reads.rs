@@ -20,6 +20,8 @@ const NAME_BYTES: usize = 64;
 const REPLY_BYTES: usize = 96;
 /// A read that visits more names than this takes about a millisecond or longer.
 const QUICK_READ_NAMES_MAX: usize = 10_000;
+/// Copying this many bytes of data takes about as long as visiting one name.
+const COPIED_BYTES_PER_NAME: usize = 1 << 10;
 
 /// The session and identities on whose behalf a read runs.
 #[derive(Clone, Copy)]
@@ -183,7 +185,7 @@ pub(super) fn is_long(tree: &Tree, session: SessionId, request: &Request) -> boo
             let names = ops.iter().map(|op| match op {
                 ReadOp::GetChildren(body) => tree.names_max(&body.path),
                 ReadOp::GetData(body) => {
-                    tree.get(&body.path).map_or(0, |znode| znode.data_len() / NAME_BYTES)
+                    tree.get(&body.path).map_or(0, |znode| znode.data_len() / COPIED_BYTES_PER_NAME)
                 }
             });
             names.sum()
