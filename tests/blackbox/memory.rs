@@ -119,7 +119,7 @@ impl SmallNode {
         response.unwrap_or_else(|err| panic!("{listener} {path}: {err:?}"))
     }
 
-    async fn metric(&self, name: &str) -> usize {
+    async fn metric(&self, name: &str) -> f64 {
         let url = self.cluster.nodes[0].url("/metrics");
         let page = http_client(BYSTANDER_IP).get(url).send().await.unwrap().text().await.unwrap();
         let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
@@ -308,7 +308,7 @@ async fn leaked_connections_are_rejected() {
     let node = SmallNode::start_full().await;
 
     let sessions = exhaust(async || open_session(CULPRIT_IP, node.port("zk")).await).await;
-    assert_eq!(node.metric("roost_zk_connections_max").await, 16_384);
+    assert_eq!(node.metric("roost_zk_connections_max").await, 16_384.0);
     assert!((1_000..=12_288).contains(&sessions.len()), "{} connections", sessions.len());
     node.assert_serves_others().await;
     drop(sessions);
