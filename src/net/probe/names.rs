@@ -17,12 +17,12 @@ use roost_core::limits::CHECK_LOOKUPS_MAX;
 
 /// The addresses of a name, or the reason why it cannot be resolved.
 type Resolved = Result<Vec<IpAddr>, String>;
-type Lookup = Shared<BoxFuture<'static, Resolved>>;
+type PendingLookup = Shared<BoxFuture<'static, Resolved>>;
 
 #[derive(Debug)]
 pub(super) struct NameLookups {
     /// The lookups in progress, by name. Each holds one of the `threads`.
-    pending: Mutex<BTreeMap<String, Lookup>>,
+    pending: Mutex<BTreeMap<String, PendingLookup>>,
     threads: Arc<Semaphore>,
 }
 
@@ -47,7 +47,7 @@ impl NameLookups {
     }
 
     /// Waits for a free thread, and starts a lookup unless another check has done so meanwhile.
-    async fn start(self: Arc<Self>, host: String) -> Result<Lookup, String> {
+    async fn start(self: Arc<Self>, host: String) -> Result<PendingLookup, String> {
         let permit = self.threads.clone().acquire_owned().await.map_err(|err| err.to_string())?;
         let lookups = self.clone();
 

@@ -8,14 +8,13 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use roost_cluster::blocking::work_on;
+use roost_cluster::blocking::{self, work_on};
 use roost_core::registry::{CONSUL_NODE_KEY, CheckedService, Instance};
 use roost_core::tree::Tree;
 use roost_core::types::CONSUL_SESSIONS;
 
 use super::definition::ServiceDefinition;
 use super::request::ConsulRequest;
-use super::reverse_dns;
 
 /// The metadata key that holds the name of an instance's host. Consul does not allow dots in
 /// metadata keys, so it cannot collide with a client's key.
@@ -40,7 +39,7 @@ pub(super) fn host_name(metadata: &BTreeMap<String, String>) -> Option<&String> 
     metadata.get(HOST_NAME_KEY)
 }
 
-/// Records the name of the caller's host in `definition`, if the instance needs one and it is known.
+/// Records the name of the caller's host in `definition`, if the instance needs one.
 pub(super) async fn add_host_name(request: &ConsulRequest, definition: &mut ServiceDefinition) {
     let ServiceDefinition { host, meta, service, .. } = definition;
     let is_rabbitmq = service.checks.iter().any(|check| check.notes.starts_with(RABBITMQ_NOTES));
@@ -50,7 +49,7 @@ pub(super) async fn add_host_name(request: &ConsulRequest, definition: &mut Serv
 
     let name = match name_from_session(&request.server.node.local(), &request.node_name) {
         Some(name) => Some(name),
-        None => reverse_dns::look_up(request.client_ip).await,
+        None => name_from_hosts_file(request.client_ip).await,
     };
 
     // Consul names a node without its domain, and RabbitMQ adds one if it uses long names.
@@ -71,4 +70,29 @@ fn name_from_session(tree: &Tree, node: &str) -> Option<String> {
             (session.node == node).then(|| host.to_owned())
         })
     })
+}
+
+/// Looks up `ip` in this node's `/etc/hosts`. A broker that restarts takes no lock.
+async fn name_from_hosts_file(ip: IpAddr) -> Option<String> {
+    let hosts = blocking::run(|| std::fs::read_to_string("/etc/hosts")).await.ok()?.ok()?;
+    first_name(&hosts, ip).map(str::to_owned)
+}
+
+fn first_name(hosts: &str, ip: IpAddr) -> Option<&str> {
+    hosts.lines().find_map(|line| {
+        let mut words = line.split('#').next()?.split_whitespace();
+        if words.next()?.parse::<IpAddr>().ok()? == ip { words.next() } else { None }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_file_is_read_without_its_comments() {
+        let hosts = "# 10.0.0.7 old\n10.0.0.8 mq-2\n10.0.0.7\tmq-1.example mq-1 # broker\n";
+        assert_eq!(first_name(hosts, IpAddr::from([10, 0, 0, 7])), Some("mq-1.example"));
+        assert_eq!(first_name(hosts, IpAddr::from([10, 0, 0, 9])), None);
+    }
 }

@@ -15,7 +15,7 @@
 //! | `write`, `definition`, `registrations` | service and check registration, and lookup by ID |
 //! | `catalog`, `catalog_definition` | registration on named nodes |
 //! | `nodes`, `node_copy` | nodes without instances, and what an instance stores about its node |
-//! | `host_names`, `reverse_dns` | the second address and the name of a registering host |
+//! | `host_names` | the second address and the name of a registering host |
 //! | `members` | the cluster's own nodes, as the service `consul` |
 //! | `kv`, `session`, `txn` | keys, sessions and transactions |
 //! | `store` | what those three share: consistency, blocking queries and status codes |
@@ -46,7 +46,6 @@ mod read;
 mod registrations;
 mod request;
 mod response;
-mod reverse_dns;
 mod session;
 mod session_checks;
 mod store;

@@ -66,7 +66,7 @@ pub(super) struct ConsulInstance {
     pub(super) id: String,
     /// The Consul node name: a named node, or the host that registered the instance.
     pub(super) node: String,
-    /// Whether `node` is the name of the registering host, and the instance has that host's address.
+    /// Whether `node` is the name of the registering host, whose address the instance has.
     pub(super) has_host_name: bool,
     /// The addresses other than `node` from which the instance's host sends requests.
     pub(super) agent_addresses: Vec<String>,

@@ -64,7 +64,7 @@ impl ConsulRegistration {
         tree.may(&request.caller.authority, self.path.as_str(), Right::Register)
     }
 
-    /// Returns whether a request from the address `client` can come from this instance's application.
+    /// Returns whether a request from `client` can come from this instance's application.
     ///
     /// Many applications deregister their ID before they register it, or take a 404 for a heartbeat
     /// as the sign to register again. Neither must affect a replica with the same ID elsewhere.

@@ -2,8 +2,8 @@
 //!
 //! Consul identifies an instance by its ID, so one address can have several: a TCP and a UDP
 //! listener, or the targets of an exporter. But an application that gets a new ID whenever it
-//! starts also leaves several behind. An instance is therefore hidden only if there is evidence that
-//! a newer one has replaced it.
+//! starts also leaves several behind. An instance is therefore hidden only if there is evidence
+//! that a newer one has replaced it.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -33,7 +33,7 @@ impl Successors {
         let has_same_id = !self.ids.insert(hash(&checked.id));
         let has_same_tags = !self.tags.insert(hash(&checked.tags));
 
-        // A stopped process misses its TTL. Its probes keep passing, because the successor responds.
+        // A stopped process misses its TTL. Its probes keep passing, because of its successor.
         let is_leftover = if checked.has_ttl() {
             has_same_tags && entry.health.0 == Health::Unhealthy
         } else {
