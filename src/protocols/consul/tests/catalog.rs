@@ -141,7 +141,7 @@ async fn a_rejected_registration_leaves_nothing_behind() {
         ("Address", json!(""), 500, "Must provide address"),
         ("Address", json!("db:5432"), 400, "Address"),
         ("Datacenter", json!("east"), 500, "No path to datacenter"),
-        ("Service", json!({"Service": "pg"}), 400, "Port"),
+        ("Service", json!({"Service": "pg", "Port": 70_000}), 400, "Port"),
         ("Check", json!({"Name": "a", "ServiceID": "other"}), 500, "Missing service registration"),
         ("Check", json!({"Name": "query"}), 400, "already in use"),
     ] {

@@ -65,10 +65,11 @@ async fn a_failed_check_makes_its_instance_unhealthy_in_every_response() {
     assert_eq!(incidents["incidents"][0]["cause"], "unhealthy");
     assert_eq!(first(&api, "/v1/history", "changes").await["what"], "unhealthy");
 
-    // A warning is not a failure.
+    // A warning is not a failure, but some Consul clients no longer get the instance.
     report(&api, CheckStatus::Warning, "slow").await;
     assert_eq!(first(&api, "/v1/services/web", "providers").await["health"], "healthy");
-    assert_eq!(first(&api, "/v1/overview", "services").await["condition"], "ok");
+    let service = first(&api, "/v1/overview", "services").await;
+    assert_eq!((&service["condition"], &service["warning"]), (&json!("degraded"), &json!(1)));
     assert_eq!(first(&api, "/v1/history", "changes").await["what"], "recovered");
 }
 
