@@ -689,9 +689,9 @@ def mirrored_pods_fail_no_call_during_rolling_updates(release: Release) -> None:
     assert all(pod.exit_codes in ([], [0]) for pod in pods_of(release, "web"))
     mirrors = pods_of(release, "roost-mirror")
     assert [len(pod.exit_codes) for pod in mirrors] == [1, 1], "a mirror has crashed"
+    expected = b'roost_mirror_copies{kubernetes_cluster="default"} 3'
     for pod in mirrors:
         assert "failing: cannot read Kubernetes" in pod.log()
-        expected = b'roost_mirror_copies{kubernetes_cluster="default"} 3'
         wait_until("the metrics count the copies", lambda pod=pod: expected in fetch(pod.address, 9181, "/metrics"))
 
     stop, wait, finish = commands_in_manual("Remove the copies", MIRROR_MANUAL)[0].splitlines()

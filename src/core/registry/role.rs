@@ -115,8 +115,8 @@ impl Layouts {
         parse::parse_instance_with_edition(self.edition(), list, name, data)
     }
 
-    /// Returns whether `data` at `path` is a copy that `roost mirror --kubernetes` would write. Such
-    /// a znode is a registration although it is persistent.
+    /// Returns whether `data` at `path` is a copy that `roost mirror --kubernetes` would write.
+    /// Such a znode is a registration although it is persistent.
     ///
     /// The tree calls this function too, so any change to its result requires a new feature level.
     pub fn is_endpoint_copy(&self, path: &str, data: Option<&[u8]>) -> bool {

@@ -48,6 +48,8 @@ pub(super) enum CopyOutcome {
     Changed(Option<StoredCopy>),
     /// The read has found this state.
     Found(Option<StoredCopy>),
+    /// The read has found a znode that is not one of this cluster's copies.
+    Foreign,
     /// The copy is not in the state that the request expected.
     Conflict,
     /// Repeating the request will not help until an operator has changed something.
@@ -146,16 +148,18 @@ impl CopyPlanner {
                 }
                 self.remember(&path, copy);
             }
+            CopyOutcome::Foreign => {
+                // Forget any copy that it has replaced, whose version could match by chance.
+                self.stored.remove(&path);
+                if self.wanted.get(&path).is_some() {
+                    return self.reject(path, "another instance has this id".to_owned());
+                }
+            }
             CopyOutcome::Conflict | CopyOutcome::Failed(_) => {
                 self.unknown.insert(path);
                 return;
             }
-            CopyOutcome::Rejected(reason) => {
-                self.dequeue(&path);
-                self.disputes.remove(&path);
-                self.rejected.insert(path, reason);
-                return;
-            }
+            CopyOutcome::Rejected(reason) => return self.reject(path, reason),
         }
 
         // The endpoint may have changed during the request.
@@ -169,7 +173,7 @@ impl CopyPlanner {
 
     /// Returns whether any change is waiting to be copied, apart from removals that are not due.
     pub(super) fn has_backlog(&self, now_ms: u64) -> bool {
-        !(self.unknown.is_empty() && self.arrivals.is_empty() && self.departures.is_empty())
+        [&self.unknown, &self.arrivals, &self.departures].iter().any(|queue| !queue.is_empty())
             || !self.disputes.is_empty()
             || self.removals.values().any(|due_ms| *due_ms <= now_ms)
     }
@@ -190,6 +194,13 @@ impl CopyPlanner {
             }
         }
         problems
+    }
+
+    /// Leaves `path` alone until its endpoint changes, or until the next recheck.
+    fn reject(&mut self, path: String, reason: String) {
+        self.dequeue(&path);
+        self.disputes.remove(&path);
+        self.rejected.insert(path, reason);
     }
 
     fn remember(&mut self, path: &str, copy: Option<StoredCopy>) {

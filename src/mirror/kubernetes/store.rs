@@ -1,6 +1,7 @@
 //! Reads and writes the copies in roost.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
@@ -15,6 +16,8 @@ use crate::mirror::registry::{CONCURRENCY, MARK};
 /// The number of copies to request per page. Small pages keep the watch from waiting for the
 /// parser.
 const PAGE_COPIES: &str = "1000";
+/// The minimum timeout for a page, which holds whole services however large they are.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A page of `GET /v1/search`.
 #[derive(Deserialize)]
@@ -47,6 +50,7 @@ impl CopyStore {
     /// Returns all copies that the client may read, in all namespaces, by path.
     pub(super) async fn find_all(&self) -> Result<BTreeMap<String, StoredCopy>, Error> {
         let text = format!("{MIRROR_CLUSTER}={}", self.cluster);
+        let client = self.client.with_timeout(self.client.timeout().max(PAGE_TIMEOUT));
         let mut copies = BTreeMap::new();
         let mut after = None;
 
@@ -56,7 +60,7 @@ impl CopyStore {
                 ("limit", Some(PAGE_COPIES)),
                 ("after", after.as_deref()),
             ];
-            let page: SearchPage = self.client.ask("/v1/search", &query).await?;
+            let page: SearchPage = client.ask("/v1/search", &query).await?;
 
             for SearchHit { namespace, instance } in page.instances {
                 // A linked site may export its own copies of the same cluster.
@@ -117,7 +121,7 @@ impl CopyStore {
             .and_then(|instance| self.recognize(&instance.metadata, znode.stat.version));
         Ok(match copy {
             Some(copy) => CopyOutcome::Found(Some(copy)),
-            None => CopyOutcome::Rejected("another instance has this id".to_owned()),
+            None => CopyOutcome::Foreign,
         })
     }
 

@@ -312,3 +312,14 @@ fn a_rejected_copy_holds_up_nothing_and_is_retried_by_the_next_recheck() {
     assert_eq!(flush(&mut planner, 0), ["up a-80"]);
     assert!(planner.problems(AddressFamily::Ipv4).is_empty());
 }
+
+#[test]
+fn an_instance_that_has_replaced_a_copy_is_never_removed() {
+    let mut planner = synced(&[slice(&[pod("a", "up")])]);
+    planner.recheck(&BTreeMap::new());
+    assert_eq!(planner.next_batch(0), [(path("a"), CopyRequest::Read)]);
+    planner.record(path("a"), CopyOutcome::Foreign, 0);
+
+    planner.update_slice("0", None, 0);
+    assert!(flush(&mut planner, REMOVAL_DELAY_MS).is_empty());
+}
