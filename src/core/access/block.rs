@@ -1,7 +1,7 @@
 //! Blocks, with which an operator stops a client for a limited time.
 
+use core::net::{IpAddr, SocketAddr};
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
 use std::sync::Arc;
 

@@ -4,7 +4,8 @@
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
 //! (`unread`). While the CPU is saturated, it lets probes and writes overtake reads (`priority`).
-//! It turns away clients that an operator has blocked (`blocked`). It adds these extensions to each request:
+//! It turns away clients that an operator has blocked (`blocked`). It adds these extensions to each
+//! request:
 //!
 //! - the client ([`Peer`](roost_core::identity::Peer))
 //! - the socket ([`SocketHandle`])
