@@ -19,6 +19,8 @@ use crate::services::{PackedLabels, Registered};
 
 /// The memory that a string takes in addition to its text, in bytes.
 const STRING_OVERHEAD_BYTES: usize = 40;
+/// How much longer an entry is in JSON than in memory, apart from its checks, in bytes.
+const ENTRY_OVERHEAD_BYTES: usize = 100;
 /// The length of a check in JSON without its values, in bytes.
 const CHECK_FIELD_NAMES_BYTES: usize = 200;
 
@@ -210,7 +212,7 @@ impl CatalogEntry {
     /// Estimates the size of the entry in the largest kind of response, in bytes.
     pub(super) fn response_bytes(&self) -> usize {
         let checks_bytes = self.checks.len() * self.check_overhead_bytes();
-        self.heap_bytes() + checks_bytes
+        ENTRY_OVERHEAD_BYTES + self.heap_bytes() + checks_bytes
     }
 
     /// Estimates what each check adds to a response apart from its own texts, in bytes. It repeats

@@ -104,6 +104,11 @@ fn validate_filter(options: &QueryOptions, render: Renderer) -> Result<(), Consu
     Ok(())
 }
 
+/// Estimates the length of a response with all of `instances`, in bytes.
+pub(super) fn estimate_list_bytes(instances: &[Arc<CatalogEntry>]) -> usize {
+    instances.iter().map(|entry| entry.response_bytes()).sum()
+}
+
 /// Filters and renders `instances`. Returns a hash of the selected content, and the response body.
 pub(super) fn render_instances(
     options: &QueryOptions,
@@ -113,7 +118,8 @@ pub(super) fn render_instances(
 ) -> (u64, String) {
     let mut hasher = DefaultHasher::new();
     // Encode each element at once, because a `Value` takes many times as much memory as its text.
-    let mut body = String::from("[");
+    let mut body = String::with_capacity(estimate_list_bytes(instances));
+    body.push('[');
     let unit = weight_unit(instances);
 
     for entry in instances.iter().filter(|entry| is_selected(options, entry)) {

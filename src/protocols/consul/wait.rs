@@ -32,7 +32,7 @@ use super::members;
 use super::model::CatalogEntry;
 use super::nodes::{KnownNodes, NodeScope};
 use super::query_options::ConsistencyMode;
-use super::read::{Renderer, render_instances};
+use super::read::{Renderer, estimate_list_bytes, render_instances};
 use super::request::ConsulRequest;
 use super::response::{ConsulError, IndexedBody, QueryMeta};
 use super::visible_instances::{Digests, VisibleInstances};
@@ -339,9 +339,7 @@ async fn read_services(
         IndexedBody::new(index, Some(content), body, request.accepts_gzip)
     };
 
-    // The text is copied as it grows.
-    let bytes = 2 * instances.iter().map(|entry| entry.response_bytes()).sum::<usize>();
-    let cost = BuildCost { items: instances.len(), bytes };
+    let cost = BuildCost { items: instances.len(), bytes: estimate_list_bytes(&instances) };
     build_cached(request, key, cost, build).await.map(Some)
 }
 
