@@ -115,6 +115,14 @@ pub fn memory_bytes_max() -> Option<u64> {
     Some(cgroup_limits.chain(rlimits).fold(machine, u64::min))
 }
 
+/// Returns how much of `memory_bytes`, the result of [`memory_bytes_max`], this process can fill
+/// with data. `ulimit -d` limits the address space, where thread stacks and the gaps between
+/// allocations take up to two fifths.
+pub fn usable_memory_bytes(memory_bytes: u64) -> u64 {
+    let data_limit = getrlimit(Resource::RLIMIT_DATA).map_or(u64::MAX, |(soft, _)| soft);
+    memory_bytes.min(data_limit / 5 * 3)
+}
+
 /// Returns the candidate memory limit files for `groups`, the contents of `/proc/self/cgroup`.
 /// Covers cgroup v1 and v2. All ancestors are included, because the limit may be on a pod or a
 /// systemd slice, and because a container may see its own group at the root.

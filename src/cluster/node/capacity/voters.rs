@@ -150,8 +150,8 @@ pub(crate) fn serve(node: &Node, (): ()) -> Option<CapacityReport> {
 fn refresh_own_report(node: &Node) -> CapacityReport {
     let capacity = &node.inner.capacity;
     let memory_bytes = process::memory_bytes_max();
-    if let Some(memory_bytes) = memory_bytes {
-        node.sessions().read_memory().resize(memory_bytes, node.local().state_bytes());
+    if let Some(usable_bytes) = memory_bytes.map(process::usable_memory_bytes) {
+        node.sessions().read_memory().resize(usable_bytes, node.local().state_bytes());
     }
 
     let disk = capacity.disk.condition();
