@@ -250,6 +250,9 @@ fn man_page(command: &clap::Command) -> io::Result<(String, Vec<u8>)> {
         format!(".TH {title} {SECTION} \"\" \"roost {}\" roost\n", env!("CARGO_PKG_VERSION"))
             .into_bytes();
 
+    // Align the text to the left, because groff cannot justify a line with one long word.
+    page.extend_from_slice(b".ad l\n");
+
     man.render_name_section(&mut page)?;
     man.render_synopsis_section(&mut page)?;
     man.render_description_section(&mut page)?;
