@@ -164,7 +164,7 @@ pub(super) fn record_result(
     result: &Outcome,
 ) -> Option<bool> {
     let znode = tree.get(path.as_str()).filter(|znode| znode.stat().czxid == czxid)?;
-    let cluster_ms = node.cluster_ms();
+    let cluster_ms = node.cluster_time().as_cluster_ms();
     let change = |service: &mut CheckedService| service.record_probe_result(id, result, cluster_ms);
     let (service, op) = tree.change_checks(path, change)?;
     let concern = Concern::CheckResult { instance: path.clone(), check: id.to_owned() };

@@ -84,14 +84,14 @@ struct HealthChecker {
     needs_full_scan: bool,
     /// The zxid of the tree at the last scan.
     scanned_zxid: Option<Zxid>,
-    next_scan_ms: u64,
+    next_scan_at: MonotonicTime,
     /// Whether the last scan covered all selected instances.
     is_complete: bool,
     /// The addresses that this node may probe.
     reach: Option<Arc<ProbeScope>>,
 
     /// When the members' addresses are next resolved.
-    resolve_at_ms: u64,
+    resolve_at: MonotonicTime,
 }
 
 impl HealthChecker {
@@ -106,11 +106,11 @@ impl HealthChecker {
     }
 
     /// Handles gaining or losing leadership. Probes and scans from an earlier term become invalid.
-    fn on_leadership_change(&mut self, root: &Tree, term: Option<u64>, now_ms: u64) {
+    fn on_leadership_change(&mut self, root: &Tree, term: Option<u64>, now: MonotonicTime) {
         self.term = term;
         self.schedule = ProbeSchedule::default();
         self.scanned_zxid = None;
-        self.next_scan_ms = now_ms;
+        self.next_scan_at = now;
         self.is_complete = true;
         self.needs_full_scan = true;
 
@@ -120,12 +120,12 @@ impl HealthChecker {
             root.finding(path, czxid)
                 .is_some_and(|(finding, _)| finding.absence == Some(Absence::Back))
         };
-        self.providers.restart(now_ms, term.is_some(), is_doubtful);
+        self.providers.restart(now, term.is_some(), is_doubtful);
     }
 
     /// Schedules probes for the instances that a scan selected, and marks those that are no longer
     /// selected as healthy.
-    fn apply_selection(&mut self, node: &Node, selection: ProbeSelection, now_ms: u64) {
+    fn apply_selection(&mut self, node: &Node, selection: ProbeSelection, now: MonotonicTime) {
         if !selection.dropped.is_empty() {
             // Scan again: there may be more of them, and the proposals may be rejected.
             self.scanned_zxid = None;
@@ -148,12 +148,12 @@ impl HealthChecker {
         }
 
         self.is_complete = selection.is_complete;
-        self.schedule.replace_all(selection.wanted, now_ms);
+        self.schedule.replace_all(selection.wanted, now);
     }
 
     /// Updates `providers` with the providers that have registered or left since the last call. A
     /// full scan would cost far more than the registration itself.
-    fn sync_providers(&mut self, root: &Arc<Tree>, now_ms: u64) {
+    fn sync_providers(&mut self, root: &Arc<Tree>, now: MonotonicTime) {
         let (Some(reach), Some(known)) = (&self.reach, &mut self.synced_root) else { return };
         if known.zxid() == root.zxid() {
             return;
@@ -172,13 +172,13 @@ impl HealthChecker {
                 policy::parse_path(path.as_str()),
                 Some((Kind::Layout | Kind::Probe | Kind::Liveness, _))
             );
-            self.providers.update(path, provider_at(root, reach, path), now_ms);
+            self.providers.update(path, provider_at(root, reach, path), now);
         }
         self.needs_full_scan |= changed.next().is_some();
     }
 
     /// Handles the result of a continuous probe, and proposes a change of health if one is due.
-    fn on_probe_result(&mut self, node: &Node, result: ProbeResult, now_ms: u64) {
+    fn on_probe_result(&mut self, node: &Node, result: ProbeResult, now: MonotonicTime) {
         let root = node.local();
         let recorded = |(path, check): &Subject, czxid| match check {
             Some(id) => checks::recorded_result(&root, path, id, czxid),
@@ -186,8 +186,7 @@ impl HealthChecker {
             None => Some(Ok(None)),
         };
 
-        let Some(((path, check), czxid, outcome)) =
-            self.schedule.on_result(result, recorded, now_ms)
+        let Some(((path, check), czxid, outcome)) = self.schedule.on_result(result, recorded, now)
         else {
             return;
         };
@@ -208,7 +207,7 @@ impl HealthChecker {
         &mut self,
         node: &Node,
         liveness_checks: BTreeSet<LivenessCheck>,
-        now_ms: u64,
+        now: MonotonicTime,
     ) {
         let root = node.local();
         let ephemerals = |session| root.ephemerals(session).take(EPHEMERALS_SEEN_MAX);
@@ -216,15 +215,15 @@ impl HealthChecker {
 
         for check in liveness_checks {
             match check {
-                LivenessCheck::Host(host) => self.providers.check_host(host, now_ms),
+                LivenessCheck::Host(host) => self.providers.check_host(host, now),
                 LivenessCheck::Session(session) => {
                     for path in ephemerals(session) {
-                        self.providers.request_probe(path, now_ms, true);
+                        self.providers.request_probe(path, now, true);
                     }
                 }
                 LivenessCheck::Late(session) => {
                     for path in ephemerals(session) {
-                        self.providers.request_probe(path, now_ms, false);
+                        self.providers.request_probe(path, now, false);
                     }
                 }
                 LivenessCheck::Returned(session) => {
@@ -235,11 +234,7 @@ impl HealthChecker {
                         let Some(czxid) = czxid.filter(is_gone) else { continue };
 
                         // If the proposal is lost, the next heartbeat triggers another one.
-                        node.inner
-                            .applier
-                            .expiry
-                            .lock()
-                            .set_gone(session, MonotonicTime::from_monotonic_ms(now_ms));
+                        node.inner.applier.expiry.lock().set_gone(session, now);
                         self.providers.distrust_port(path);
                         proofs.push(LivenessChange {
                             path: path.clone(),
@@ -252,11 +247,16 @@ impl HealthChecker {
             }
         }
 
-        self.propose_liveness(node, proofs, now_ms);
+        self.propose_liveness(node, proofs, now);
     }
 
     /// Handles the results of liveness probes.
-    fn on_liveness_results(&mut self, node: &Node, results: Vec<LivenessResult>, now_ms: u64) {
+    fn on_liveness_results(
+        &mut self,
+        node: &Node,
+        results: Vec<LivenessResult>,
+        now: MonotonicTime,
+    ) {
         let root = node.local();
         let mut proofs = Vec::new();
         for result in results {
@@ -268,14 +268,10 @@ impl HealthChecker {
                 finding.is_some_and(|(finding, _)| finding.absence == Some(Absence::Refused));
 
             // Whether the client has sent a heartbeat since the probe started.
-            let is_back = |session, since_ms| {
-                node.inner
-                    .applier
-                    .expiry
-                    .lock()
-                    .has_heartbeat_since(session, MonotonicTime::from_monotonic_ms(since_ms))
+            let is_back = |session, since| {
+                node.inner.applier.expiry.lock().has_heartbeat_since(session, since)
             };
-            proofs.extend(self.providers.on_result(result, now_ms, is_dead, is_back));
+            proofs.extend(self.providers.on_result(result, now, is_dead, is_back));
 
             if let Some(session) = governed
                 && self.term.is_some()
@@ -287,11 +283,16 @@ impl HealthChecker {
             }
         }
 
-        self.propose_liveness(node, proofs, now_ms);
+        self.propose_liveness(node, proofs, now);
     }
 
     /// Proposes to mark providers as dead or alive again.
-    fn propose_liveness(&mut self, node: &Node, mut proofs: Vec<LivenessChange>, now_ms: u64) {
+    fn propose_liveness(
+        &mut self,
+        node: &Node,
+        mut proofs: Vec<LivenessChange>,
+        now: MonotonicTime,
+    ) {
         let root = node.local();
         let Some(term) = self.term.filter(|_| root.has(Feature::DeadPrograms)) else { return };
 
@@ -315,7 +316,7 @@ impl HealthChecker {
             dead.iter().filter_map(|proof| proof.path.parent()).collect();
         for list in lists.iter().filter_map(|list| root.get(list.as_str())) {
             for neighbour in list.children().take(NEIGHBOURS_ASKED_MAX) {
-                self.providers.request_probe(neighbour, now_ms, true);
+                self.providers.request_probe(neighbour, now, true);
             }
         }
 
@@ -468,27 +469,27 @@ pub(crate) async fn run(node: Node) {
     let mut resolving: Option<BoxFuture<'static, Option<ProbeScope>>> = None;
 
     loop {
-        let now_ms = clock.now_ms();
+        let now = MonotonicTime::now(&clock);
         let root = node.local();
         let term = confirmed_term(&node);
         if term != checker.term {
             (probes, scanning, liveness_probes) = Default::default();
-            checker.on_leadership_change(&root, term, now_ms);
+            checker.on_leadership_change(&root, term, now);
         }
 
         // Pick up new providers incrementally, pausing in proportion to the time that this takes.
         let now_us = clock.now_micros();
         let should_sync = checker.next_sync_us <= now_us;
         if should_sync {
-            checker.sync_providers(&root, now_ms);
+            checker.sync_providers(&root, now);
             let took_us = clock.now_micros().saturating_sub(now_us);
             checker.next_sync_us = now_us + SCAN_PAUSE_FACTOR * took_us;
         }
         liveness_checks.has_providers.store(!checker.providers.is_empty(), Relaxed);
 
         // Start a scan and a name resolution if they are due.
-        if checker.next_scan_ms <= now_ms && scanning.is_none() {
-            checker.next_scan_ms = now_ms + SCAN_INTERVAL_MS_MIN;
+        if checker.next_scan_at <= now && scanning.is_none() {
+            checker.next_scan_at = now + SCAN_INTERVAL_MS_MIN;
             let has_changed = checker.scanned_zxid.replace(root.zxid()) != Some(root.zxid());
             // The flag is set again if another full scan becomes necessary while this one runs.
             let needs_full_scan = prober.is_some() && std::mem::take(&mut checker.needs_full_scan);
@@ -502,8 +503,8 @@ pub(crate) async fn run(node: Node) {
                 ));
             }
         }
-        if checker.resolve_at_ms <= now_ms && resolving.is_none() && prober.is_some() {
-            checker.resolve_at_ms = now_ms + RESOLVE_INTERVAL_MS;
+        if checker.resolve_at <= now && resolving.is_none() && prober.is_some() {
+            checker.resolve_at = now + RESOLVE_INTERVAL_MS;
             let node = node.clone();
             resolving = Some(async move { node.instances().resolve_probe_scope().await }.boxed());
         }
@@ -512,14 +513,14 @@ pub(crate) async fn run(node: Node) {
         // wait for the next sync, because they may concern providers that are not known yet.
         let checks = if should_sync { liveness_checks.take() } else { BTreeSet::new() };
         if term.is_some() {
-            checker.run_liveness_checks(&node, checks, now_ms);
+            checker.run_liveness_checks(&node, checks, now);
         }
 
         // Start the probes that are due, up to the concurrency limits.
         let owner = |session| root.session(session).and_then(|record| record.owner());
         while liveness_probes.len() < PROVIDERS_PROBED_AT_ONCE_MAX
             && let Some(prober) = prober.clone()
-            && let Some((path, number, targets)) = checker.providers.start_due(now_ms, owner)
+            && let Some((path, number, targets)) = checker.providers.start_due(now, owner)
         {
             liveness_probes.spawn(async move {
                 let results = probe_all(prober.as_ref(), targets).await;
@@ -527,7 +528,7 @@ pub(crate) async fn run(node: Node) {
             });
         }
         while probes.len() < INSTANCES_PROBED_AT_ONCE_MAX
-            && let Some((subject, probe_number, request)) = checker.schedule.start_due(now_ms)
+            && let Some((subject, probe_number, request)) = checker.schedule.start_due(now)
         {
             let reach = checker.reach.clone();
             probes.spawn(async move {
@@ -537,24 +538,25 @@ pub(crate) async fn run(node: Node) {
             });
         }
 
-        let next_ms = [
-            Some(now_ms + SCAN_INTERVAL_MS_MIN),
-            Some(checker.next_sync_us.div_ceil(1_000)).filter(|_| !should_sync),
-            Some(checker.next_scan_ms).filter(|_| scanning.is_none()),
+        let next_sync_at = MonotonicTime::from_monotonic_ms(checker.next_sync_us.div_ceil(1_000));
+        let wake_at = [
+            Some(now + SCAN_INTERVAL_MS_MIN),
+            Some(next_sync_at).filter(|_| !should_sync),
+            Some(checker.next_scan_at).filter(|_| scanning.is_none()),
             checker
                 .providers
-                .next_ms()
+                .next_due()
                 .filter(|_| liveness_probes.len() < PROVIDERS_PROBED_AT_ONCE_MAX),
-            checker.schedule.next_ms().filter(|_| probes.len() < INSTANCES_PROBED_AT_ONCE_MAX),
+            checker.schedule.next_due().filter(|_| probes.len() < INSTANCES_PROBED_AT_ONCE_MAX),
         ];
-        let next_ms = next_ms.into_iter().flatten().min().unwrap_or(now_ms);
+        let wake_at = wake_at.into_iter().flatten().min().unwrap_or(now);
 
         tokio::select! {
             biased;
             Some(Ok(first)) = liveness_probes.join_next() => {
                 let others = std::iter::from_fn(|| liveness_probes.try_join_next());
                 let results = std::iter::once(first).chain(others.filter_map(Result::ok)).collect();
-                checker.on_liveness_results(&node, results, clock.now_ms());
+                checker.on_liveness_results(&node, results, MonotonicTime::now(&clock));
             }
             () = liveness_checks.notified(), if should_sync => {}
             Some(reach) = OptionFuture::from(resolving.as_mut()) => {
@@ -569,22 +571,22 @@ pub(crate) async fn run(node: Node) {
                 let Some(ScanResult { selection, providers, root, took_us }) = scanned else {
                     continue;
                 };
-                let now_ms = clock.now_ms();
+                let now = MonotonicTime::now(&clock);
                 let pause_ms = SCAN_PAUSE_FACTOR * took_us / 1_000;
-                checker.next_scan_ms = now_ms + pause_ms.max(SCAN_INTERVAL_MS_MIN);
+                checker.next_scan_at = now + pause_ms.max(SCAN_INTERVAL_MS_MIN);
                 if let Some(selection) = selection {
-                    checker.apply_selection(&node, selection, now_ms);
+                    checker.apply_selection(&node, selection, now);
                 }
                 if let Some(providers) = providers {
-                    checker.providers.replace_all(providers, now_ms);
+                    checker.providers.replace_all(providers, now);
                     // The next sync picks up whatever has changed since the scan.
                     checker.synced_root = Some(root);
                 }
             }
             Some(Ok(result)) = probes.join_next() => {
-                checker.on_probe_result(&node, result, clock.now_ms());
+                checker.on_probe_result(&node, result, MonotonicTime::now(&clock));
             }
-            () = tokio::time::sleep(Duration::from_millis(next_ms.saturating_sub(now_ms))) => {}
+            () = tokio::time::sleep(Duration::from_millis(wake_at.ms_since(now))) => {}
         }
     }
 }

@@ -36,6 +36,7 @@ use roost_core::types::{Owner, SessionId, ZnodePath, Zxid};
 use roost_net::probe::{Probe, ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::checks::checked_service;
+use crate::node::time::MonotonicTime;
 
 /// The delay between a connection closing and the probe of its provider, in milliseconds. If the
 /// process has died, its port is closed by then.
@@ -248,10 +249,10 @@ struct ProviderState {
     in_flight: Option<(u64, Option<Owner>)>,
 
     /// When the next probe is scheduled, if one is.
-    next_ms: Option<u64>,
+    next_at: Option<MonotonicTime>,
 
     /// When the last probe started.
-    last_probe_ms: u64,
+    last_probe_at: MonotonicTime,
     /// The current interval between probes, or the current backoff.
     pause_ms: u64,
     /// Whether the port has ever accepted a connection, so that a refusal is meaningful.
@@ -272,15 +273,14 @@ pub(super) struct LivenessChange {
     pub(super) dead: bool,
 }
 
-/// The providers that this node can probe, and their schedule. Times are in milliseconds on any one
-/// clock.
+/// The providers that this node can probe, and their schedule.
 #[derive(Debug, Default)]
 pub(super) struct Providers {
     known: BTreeMap<ZnodePath, ProviderState>,
     by_host: HashMap<IpAddr, BTreeSet<ZnodePath>>,
 
     /// The scheduled probes, ordered by time.
-    queue: BTreeSet<(u64, ZnodePath)>,
+    queue: BTreeSet<(MonotonicTime, ZnodePath)>,
 
     /// The number of probes started so far.
     probe_count: u64,
@@ -293,7 +293,11 @@ impl Providers {
 
     /// Replaces the known providers with the result of a full scan. Unchanged providers keep their
     /// state.
-    pub(super) fn replace_all(&mut self, mut found: BTreeMap<ZnodePath, Provider>, now_ms: u64) {
+    pub(super) fn replace_all(
+        &mut self,
+        mut found: BTreeMap<ZnodePath, Provider>,
+        now: MonotonicTime,
+    ) {
         let is_outdated = |(path, known): &(&ZnodePath, &ProviderState)| {
             found.get(*path).is_none_or(|provider| *provider != known.provider)
         };
@@ -306,7 +310,7 @@ impl Providers {
         // Stagger the first probes of the new providers.
         found.retain(|path, _| !self.known.contains_key(path));
         for (index, (path, provider)) in (0..).zip(found) {
-            self.add(path, provider, now_ms + index * 1_000 / PROBES_PER_S);
+            self.add(path, provider, now + index * 1_000 / PROBES_PER_S);
         }
     }
 
@@ -317,11 +321,11 @@ impl Providers {
     /// connection again.
     pub(super) fn restart(
         &mut self,
-        now_ms: u64,
+        now: MonotonicTime,
         is_leader: bool,
         is_doubtful: impl Fn(&ZnodePath, Zxid) -> bool,
     ) {
-        let mut next_ms = (0..).map(|index| now_ms + index * 1_000 / PROBES_PER_S);
+        let mut times = (0..).map(|index| now + index * 1_000 / PROBES_PER_S);
         self.queue.clear();
 
         for (path, state) in &mut self.known {
@@ -330,15 +334,20 @@ impl Providers {
             state.is_responding = false;
             state.has_accepted &= !is_doubtful(path, state.provider.czxid);
             state.pause_ms = RETRY_MS_MIN / 2;
-            state.next_ms = next_ms.next().filter(|_| is_leader || !state.has_accepted);
-            if let Some(time_ms) = state.next_ms {
-                self.queue.insert((time_ms, path.clone()));
+            state.next_at = times.next().filter(|_| is_leader || !state.has_accepted);
+            if let Some(due) = state.next_at {
+                self.queue.insert((due, path.clone()));
             }
         }
     }
 
     /// Updates the provider at `path` after its znode has changed. `None` removes it.
-    pub(super) fn update(&mut self, path: &ZnodePath, provider: Option<Provider>, now_ms: u64) {
+    pub(super) fn update(
+        &mut self,
+        path: &ZnodePath,
+        provider: Option<Provider>,
+        now: MonotonicTime,
+    ) {
         if self.known.get(path).map(|known| &known.provider) == provider.as_ref() {
             return;
         }
@@ -347,26 +356,26 @@ impl Providers {
         if let Some(provider) = provider
             && self.known.len() < PROVIDERS_TRACKED_MAX
         {
-            self.add(path.clone(), provider, now_ms);
+            self.add(path.clone(), provider, now);
         }
     }
 
-    fn add(&mut self, path: ZnodePath, provider: Provider, next_ms: u64) {
+    fn add(&mut self, path: ZnodePath, provider: Provider, next_at: MonotonicTime) {
         if let Some(host) = provider.host {
             self.by_host.entry(host).or_default().insert(path.clone());
         }
-        self.queue.insert((next_ms, path.clone()));
+        self.queue.insert((next_at, path.clone()));
 
-        let next_ms = Some(next_ms);
+        let next_at = Some(next_at);
         let pause_ms = RETRY_MS_MIN / 2;
-        let state = ProviderState { provider, next_ms, pause_ms, ..Default::default() };
+        let state = ProviderState { provider, next_at, pause_ms, ..Default::default() };
         self.known.insert(path, state);
     }
 
     fn remove(&mut self, path: &ZnodePath) {
         let Some(state) = self.known.remove(path) else { return };
-        if let Some(next_ms) = state.next_ms {
-            self.queue.remove(&(next_ms, path.clone()));
+        if let Some(next_at) = state.next_at {
+            self.queue.remove(&(next_at, path.clone()));
         }
 
         if let Some(host) = state.provider.host
@@ -381,7 +390,12 @@ impl Providers {
 
     /// Schedules a probe of a provider that may be dead. `is_targeted` says whether the suspicion
     /// concerns this provider rather than just its host.
-    pub(super) fn request_probe(&mut self, path: &ZnodePath, now_ms: u64, is_targeted: bool) {
+    pub(super) fn request_probe(
+        &mut self,
+        path: &ZnodePath,
+        now: MonotonicTime,
+        is_targeted: bool,
+    ) {
         let Some(state) = self.known.get_mut(path).filter(|state| state.has_accepted) else {
             return;
         };
@@ -390,45 +404,45 @@ impl Providers {
             return;
         }
 
-        if now_ms >= state.last_probe_ms + PAUSE_RESET_MS {
+        if now >= state.last_probe_at + PAUSE_RESET_MS {
             state.pause_ms = PAUSE_MS_MIN;
         }
         let pause_ms = if is_targeted { PAUSE_MS_MIN } else { state.pause_ms };
-        let next_ms = (now_ms + PROBE_DELAY_MS).max(state.last_probe_ms + pause_ms);
-        if state.next_ms.is_none_or(|scheduled_ms| next_ms < scheduled_ms) {
-            reschedule(&mut self.queue, path, state, Some(next_ms));
+        let next_at = (now + PROBE_DELAY_MS).max(state.last_probe_at + pause_ms);
+        if state.next_at.is_none_or(|scheduled_at| next_at < scheduled_at) {
+            reschedule(&mut self.queue, path, state, Some(next_at));
         }
     }
 
     /// Schedules probes of all providers on `host`.
-    pub(super) fn check_host(&mut self, host: IpAddr, now_ms: u64) {
+    pub(super) fn check_host(&mut self, host: IpAddr, now: MonotonicTime) {
         let paths: Vec<ZnodePath> =
             self.by_host.get(&host).into_iter().flatten().cloned().collect();
         for path in &paths {
-            self.request_probe(path, now_ms, false);
+            self.request_probe(path, now, false);
         }
     }
 
-    pub(super) fn next_ms(&self) -> Option<u64> {
-        self.queue.first().map(|(at_ms, _)| *at_ms)
+    pub(super) fn next_due(&self) -> Option<MonotonicTime> {
+        self.queue.first().map(|(due, _)| *due)
     }
 
     /// Starts the next probe that is due, and returns its path, number and targets. `owner` looks
     /// up the current owner of a session.
     pub(super) fn start_due(
         &mut self,
-        now_ms: u64,
+        now: MonotonicTime,
         owner: impl Fn(SessionId) -> Option<Owner>,
     ) -> Option<(ZnodePath, u64, Vec<ProbeTarget>)> {
-        if self.next_ms()? > now_ms {
+        if self.next_due()? > now {
             return None;
         }
         let (_, path) = self.queue.pop_first()?;
         let state = self.known.get_mut(&path)?;
 
         self.probe_count += 1;
-        state.next_ms = None;
-        state.last_probe_ms = now_ms;
+        state.next_at = None;
+        state.last_probe_at = now;
         state.in_flight = Some((self.probe_count, owner(state.provider.session)));
         let targets = state.provider.targets.clone();
         Some((path, self.probe_count, targets))
@@ -442,9 +456,9 @@ impl Providers {
     pub(super) fn on_result(
         &mut self,
         (path, number, results): (ZnodePath, u64, Vec<Probed>),
-        now_ms: u64,
+        now: MonotonicTime,
         is_dead: bool,
-        is_back: impl Fn(SessionId, u64) -> bool,
+        is_back: impl Fn(SessionId, MonotonicTime) -> bool,
     ) -> Option<LivenessChange> {
         let pause_ms_max = PAUSE_MS_MAX.max(self.known.len() as u64 * 1_000 / PROBES_PER_S);
         let state = self.known.get_mut(&path)?;
@@ -463,7 +477,7 @@ impl Providers {
         }
 
         // A heartbeat that arrived after the probe started outweighs a refusal.
-        let is_alive = refuses && !is_dead && is_back(state.provider.session, state.last_probe_ms);
+        let is_alive = refuses && !is_dead && is_back(state.provider.session, state.last_probe_at);
         let dead = match (accepts, refuses) {
             (true, _) => is_dead.then_some(false),
             (_, true) if state.has_accepted && !is_dead && !is_alive => Some(true),
@@ -471,23 +485,22 @@ impl Providers {
         };
 
         let recheck = state.recheck.take();
-        let next_ms = if accepts {
-            recheck
-                .map(|is_targeted| now_ms + if is_targeted { PAUSE_MS_MIN } else { state.pause_ms })
+        let next_at = if accepts {
+            recheck.map(|is_targeted| now + if is_targeted { PAUSE_MS_MIN } else { state.pause_ms })
         } else if is_alive {
-            Some(now_ms + PAUSE_MS_MIN)
+            Some(now + PAUSE_MS_MIN)
         } else if dead == Some(true) {
             state.pause_ms = RETRY_MS_MIN;
-            Some(now_ms + RETRY_MS_MIN)
+            Some(now + RETRY_MS_MIN)
         } else if is_dead || !state.has_accepted {
             state.pause_ms = (state.pause_ms * 2).clamp(RETRY_MS_MIN, RETRY_MS_MAX);
-            Some(now_ms + state.pause_ms)
+            Some(now + state.pause_ms)
         } else {
             // The probe was inconclusive. The next check request will schedule another.
             None
         };
 
-        reschedule(&mut self.queue, &path, state, next_ms);
+        reschedule(&mut self.queue, &path, state, next_at);
         let czxid = state.provider.czxid;
         Some(LivenessChange { path, czxid, owner, dead: dead? })
     }
@@ -512,25 +525,25 @@ impl Providers {
     }
 }
 
-/// Moves the provider's next probe to `next_ms`, or cancels it.
+/// Moves the provider's next probe to `next_at`, or cancels it.
 fn reschedule(
-    queue: &mut BTreeSet<(u64, ZnodePath)>,
+    queue: &mut BTreeSet<(MonotonicTime, ZnodePath)>,
     path: &ZnodePath,
     state: &mut ProviderState,
-    next_ms: Option<u64>,
+    next_at: Option<MonotonicTime>,
 ) {
-    if let Some(previous_ms) = std::mem::replace(&mut state.next_ms, next_ms) {
-        queue.remove(&(previous_ms, path.clone()));
+    if let Some(previous_at) = std::mem::replace(&mut state.next_at, next_at) {
+        queue.remove(&(previous_at, path.clone()));
     }
-    if let Some(next_ms) = next_ms {
-        queue.insert((next_ms, path.clone()));
+    if let Some(next_at) = next_at {
+        queue.insert((next_at, path.clone()));
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::path;
+    use crate::node::testing::{monotonic, path};
 
     const NOTHING: [bool; 0] = [];
     const HOST: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 7));
@@ -549,7 +562,7 @@ mod tests {
 
         let found = (80..).zip(names).map(|(port, name)| (path(name), provider(port)));
         let mut providers = Providers::default();
-        providers.replace_all(found.collect(), 0);
+        providers.replace_all(found.collect(), monotonic(0));
         providers
     }
 
@@ -557,15 +570,15 @@ mod tests {
     /// change.
     fn probe_due(
         providers: &mut Providers,
-        now_ms: u64,
+        now: MonotonicTime,
         outcome: ProbeOutcome,
         is_dead: bool,
     ) -> Vec<bool> {
         let mut proofs = Vec::new();
-        while let Some((path, number, targets)) = providers.start_due(now_ms, |_| None) {
+        while let Some((path, number, targets)) = providers.start_due(now, |_| None) {
             let results = targets.iter().map(|_| (outcome, String::new())).collect();
             let result = (path, number, results);
-            proofs.extend(providers.on_result(result, now_ms, is_dead, |_, _| false));
+            proofs.extend(providers.on_result(result, now, is_dead, |_, _| false));
         }
         proofs.into_iter().map(|proof| proof.dead).collect()
     }
@@ -573,58 +586,64 @@ mod tests {
     #[test]
     fn only_a_port_that_has_accepted_a_connection_proves_a_death() {
         let mut providers = providers_at(&["/a"]);
-        assert_eq!(probe_due(&mut providers, 0, ProbeOutcome::Refuses, false), NOTHING);
+        assert_eq!(probe_due(&mut providers, monotonic(0), ProbeOutcome::Refuses, false), NOTHING);
 
         // The provider starts listening some time after it registers, and is probed again
         // automatically.
-        let next_ms = providers.next_ms().unwrap();
-        assert_eq!(probe_due(&mut providers, next_ms, ProbeOutcome::Answers, false), NOTHING);
-        assert_eq!(providers.next_ms(), None, "there is no doubt");
+        let next_at = providers.next_due().unwrap();
+        assert_eq!(probe_due(&mut providers, next_at, ProbeOutcome::Answers, false), NOTHING);
+        assert_eq!(providers.next_due(), None, "there is no doubt");
 
         for outcome in [ProbeOutcome::Silent, ProbeOutcome::Unasked, ProbeOutcome::Answers] {
-            providers.check_host(HOST, 20_000);
-            let now_ms = providers.next_ms().unwrap();
-            assert_eq!(probe_due(&mut providers, now_ms, outcome, false), NOTHING, "{outcome:?}");
+            providers.check_host(HOST, monotonic(20_000));
+            let now = providers.next_due().unwrap();
+            assert_eq!(probe_due(&mut providers, now, outcome, false), NOTHING, "{outcome:?}");
         }
 
-        providers.check_host(HOST, 60_000);
-        assert_eq!(probe_due(&mut providers, 60_100, ProbeOutcome::Refuses, false), [true]);
-        let again_ms = providers.next_ms().unwrap();
-        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Refuses, true), NOTHING);
-        let again_ms = providers.next_ms().unwrap();
+        providers.check_host(HOST, monotonic(60_000));
         assert_eq!(
-            probe_due(&mut providers, again_ms, ProbeOutcome::Answers, true),
+            probe_due(&mut providers, monotonic(60_100), ProbeOutcome::Refuses, false),
+            [true]
+        );
+        let again_at = providers.next_due().unwrap();
+        assert_eq!(probe_due(&mut providers, again_at, ProbeOutcome::Refuses, true), NOTHING);
+        let again_at = providers.next_due().unwrap();
+        assert_eq!(
+            probe_due(&mut providers, again_at, ProbeOutcome::Answers, true),
             NOTHING,
             "another application may have taken over the address"
         );
 
         // After a heartbeat has revived the provider, its port is trusted again.
         providers.distrust_port(&path("/a"));
-        let again_ms = providers.next_ms().unwrap();
-        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Answers, false), NOTHING);
-        providers.check_host(HOST, 200_000);
-        assert_eq!(probe_due(&mut providers, 200_100, ProbeOutcome::Refuses, false), [true]);
+        let again_at = providers.next_due().unwrap();
+        assert_eq!(probe_due(&mut providers, again_at, ProbeOutcome::Answers, false), NOTHING);
+        providers.check_host(HOST, monotonic(200_000));
+        assert_eq!(
+            probe_due(&mut providers, monotonic(200_100), ProbeOutcome::Refuses, false),
+            [true]
+        );
     }
 
     #[test]
     fn a_provider_without_heartbeats_is_revived_by_its_port() {
         let mut providers = providers_at(&["/a"]);
         providers.known.get_mut(&path("/a")).unwrap().provider.sends_heartbeats = false;
-        assert_eq!(probe_due(&mut providers, 0, ProbeOutcome::Answers, true), [false]);
+        assert_eq!(probe_due(&mut providers, monotonic(0), ProbeOutcome::Answers, true), [false]);
     }
 
     #[test]
     fn probes_are_rate_limited_for_a_host_that_keeps_closing_connections() {
         let mut providers = providers_at(&["/a"]);
-        probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
+        probe_due(&mut providers, monotonic(0), ProbeOutcome::Answers, false);
 
         let mut probes = 0;
-        for now_ms in (0..60_000).step_by(50) {
-            providers.check_host(HOST, now_ms);
-            while let Some((path, number, _)) = providers.start_due(now_ms, |_| None) {
+        for now in (0..60_000).step_by(50).map(monotonic) {
+            providers.check_host(HOST, now);
+            while let Some((path, number, _)) = providers.start_due(now, |_| None) {
                 probes += 1;
                 let results = vec![(ProbeOutcome::Answers, String::new())];
-                providers.on_result((path, number, results), now_ms, false, |_, _| false);
+                providers.on_result((path, number, results), now, false, |_, _| false);
             }
         }
 
@@ -634,22 +653,22 @@ mod tests {
     #[test]
     fn heartbeat_during_a_refused_probe_causes_a_retry() {
         let mut providers = providers_at(&["/a"]);
-        probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
+        probe_due(&mut providers, monotonic(0), ProbeOutcome::Answers, false);
 
-        providers.request_probe(&path("/a"), 20_000, true);
-        let (path, number, _) = providers.start_due(20_100, |_| None).unwrap();
+        providers.request_probe(&path("/a"), monotonic(20_000), true);
+        let (path, number, _) = providers.start_due(monotonic(20_100), |_| None).unwrap();
         let answer = (path, number, vec![(ProbeOutcome::Refuses, String::new())]);
-        assert_eq!(providers.on_result(answer, 20_101, false, |_, _| true), None);
+        assert_eq!(providers.on_result(answer, monotonic(20_101), false, |_, _| true), None);
 
-        let again_ms = providers.next_ms().unwrap();
-        assert_eq!(probe_due(&mut providers, again_ms, ProbeOutcome::Refuses, false), [true]);
+        let again_at = providers.next_due().unwrap();
+        assert_eq!(probe_due(&mut providers, again_at, ProbeOutcome::Refuses, false), [true]);
     }
 
     #[test]
     fn first_probes_are_staggered() {
         let names: Vec<String> = (0..1_000).map(|index| format!("/i{index}")).collect();
         let mut providers = providers_at(&names.iter().map(String::as_str).collect::<Vec<_>>());
-        let first = std::iter::from_fn(|| providers.start_due(99, |_| None)).count();
+        let first = std::iter::from_fn(|| providers.start_due(monotonic(99), |_| None)).count();
         assert!((200..300).contains(&first), "{first}");
     }
 
@@ -657,11 +676,14 @@ mod tests {
     fn a_new_leader_knows_which_ports_have_accepted_connections() {
         for (is_doubtful, proofs) in [(false, &[true][..]), (true, &[])] {
             let mut providers = providers_at(&["/a"]);
-            probe_due(&mut providers, 0, ProbeOutcome::Answers, false);
-            providers.restart(50_000, false, |_, _| false);
-            assert_eq!(providers.next_ms(), None, "only the leader asks again");
-            providers.restart(60_000, true, |_, _| is_doubtful);
-            assert_eq!(probe_due(&mut providers, 60_000, ProbeOutcome::Refuses, false), proofs);
+            probe_due(&mut providers, monotonic(0), ProbeOutcome::Answers, false);
+            providers.restart(monotonic(50_000), false, |_, _| false);
+            assert_eq!(providers.next_due(), None, "only the leader asks again");
+            providers.restart(monotonic(60_000), true, |_, _| is_doubtful);
+            assert_eq!(
+                probe_due(&mut providers, monotonic(60_000), ProbeOutcome::Refuses, false),
+                proofs
+            );
         }
     }
 }

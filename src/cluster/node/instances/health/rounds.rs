@@ -9,6 +9,7 @@ use roost_core::types::{ZnodePath, Zxid, hash};
 use roost_net::probe::ProbeTarget;
 
 use super::check_host::CheckHost;
+use crate::node::time::MonotonicTime;
 
 /// What is probed: an instance, or one of its checks, identified by id.
 pub(super) type Subject = (ZnodePath, Option<String>);
@@ -38,19 +39,18 @@ pub(super) struct ProbeConfig {
 pub(super) type ProbeResult = (Subject, u64, Option<Outcome>);
 
 /// When each subject is probed next, and how many consecutive results contradict the recorded one.
-/// Times are in milliseconds on any one clock.
 #[derive(Default)]
 pub(super) struct ProbeSchedule {
     subjects: HashMap<Subject, ProbeState>,
     /// The upcoming probes, ordered by time. Subjects with a probe in flight are not included.
-    queue: BTreeSet<(u64, Subject)>,
+    queue: BTreeSet<(MonotonicTime, Subject)>,
     probe_count: u64,
 }
 
 struct ProbeState {
     config: ProbeConfig,
     /// When the next probe is scheduled, or when the one in flight was.
-    at_ms: u64,
+    due: MonotonicTime,
 
     /// The number of the probe in flight.
     in_flight: Option<u64>,
@@ -61,47 +61,51 @@ struct ProbeState {
     /// The number of consecutive inconclusive probes.
     inconclusive: u64,
     /// When a result was last returned for recording.
-    reported_ms: u64,
+    reported_at: MonotonicTime,
 }
 
 impl ProbeSchedule {
     /// Replaces the set of subjects with `wanted`. The first probe of a new subject is offset
     /// within its interval by a hash of its name, so that the subjects are not all probed together.
-    pub(crate) fn replace_all(&mut self, wanted: BTreeMap<Subject, ProbeConfig>, now_ms: u64) {
+    pub(crate) fn replace_all(
+        &mut self,
+        wanted: BTreeMap<Subject, ProbeConfig>,
+        now: MonotonicTime,
+    ) {
         let queue = &mut self.queue;
         self.subjects.retain(|subject, state| {
             let is_unchanged = wanted.get(subject) == Some(&state.config);
             if !is_unchanged {
-                queue.remove(&(state.at_ms, subject.clone()));
+                queue.remove(&(state.due, subject.clone()));
             }
             is_unchanged
         });
 
         for (subject, config) in wanted {
             if !self.subjects.contains_key(&subject) {
-                let at_ms = now_ms + hash(&subject) % config.rounds.interval_ms;
-                self.queue.insert((at_ms, subject.clone()));
+                let due = now + hash(&subject) % config.rounds.interval_ms;
+                self.queue.insert((due, subject.clone()));
                 let state = ProbeState {
                     config,
-                    at_ms,
+                    due,
                     in_flight: None,
                     streak: 0,
                     streak_is_success: false,
                     inconclusive: 0,
-                    reported_ms: 0,
+                    reported_at: MonotonicTime::ZERO,
                 };
                 self.subjects.insert(subject, state);
             }
         }
     }
 
-    pub(crate) fn next_ms(&self) -> Option<u64> {
-        self.queue.first().map(|(at_ms, _)| *at_ms)
+    pub(crate) fn next_due(&self) -> Option<MonotonicTime> {
+        self.queue.first().map(|(due, _)| *due)
     }
 
     /// Starts the next probe that is due, and returns its subject, number and configuration.
-    pub(crate) fn start_due(&mut self, now_ms: u64) -> Option<(Subject, u64, ProbeConfig)> {
-        if self.next_ms()? > now_ms {
+    pub(crate) fn start_due(&mut self, now: MonotonicTime) -> Option<(Subject, u64, ProbeConfig)> {
+        if self.next_due()? > now {
             return None;
         }
         let (_, subject) = self.queue.pop_first()?;
@@ -120,14 +124,14 @@ impl ProbeSchedule {
         &mut self,
         (subject, number, outcome): ProbeResult,
         recorded: impl Fn(&Subject, Zxid) -> Option<Outcome>,
-        now_ms: u64,
+        now: MonotonicTime,
     ) -> Option<(Subject, Zxid, Outcome)> {
         let state =
             self.subjects.get_mut(&subject).filter(|state| state.in_flight == Some(number))?;
         let ContinuousProbe { interval_ms, rise, fall } = state.config.rounds;
         state.in_flight = None;
-        state.at_ms = (state.at_ms + interval_ms).max(now_ms);
-        self.queue.insert((state.at_ms, subject.clone()));
+        state.due = (state.due + interval_ms).max(now);
+        self.queue.insert((state.due, subject.clone()));
 
         // An inconclusive probe neither extends nor ends the streak. But a check that cannot be run
         // must not pass forever.
@@ -140,7 +144,7 @@ impl ProbeSchedule {
         // after the last report.
         let is_recorded = match (recorded(&subject, state.config.czxid), &outcome) {
             (Some(Err(previous)), Err(message)) | (Some(Ok(Some(previous))), Ok(Some(message))) => {
-                previous == *message || now_ms < state.reported_ms.saturating_add(MESSAGE_UPDATE_MS)
+                previous == *message || now < state.reported_at + MESSAGE_UPDATE_MS
             }
             (previous, outcome) => previous.as_ref() == Some(outcome),
         };
@@ -165,7 +169,7 @@ impl ProbeSchedule {
 
         // If the proposal is lost or rejected, another streak triggers a new one.
         state.streak = 0;
-        state.reported_ms = now_ms;
+        state.reported_at = now;
         Some((subject, state.config.czxid, outcome))
     }
 }
@@ -173,7 +177,7 @@ impl ProbeSchedule {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::testing::path;
+    use crate::node::testing::{monotonic, path};
 
     fn config(czxid: u64) -> ProbeConfig {
         let rounds = ContinuousProbe { interval_ms: 1_000, rise: 2, fall: 3 };
@@ -196,17 +200,19 @@ mod tests {
         works: Option<bool>,
         is_recorded_healthy: bool,
     ) -> Vec<(Subject, Zxid, Outcome)> {
-        let due: Vec<_> = std::iter::from_fn(|| schedule.start_due(now_ms)).collect();
+        let due: Vec<_> = std::iter::from_fn(|| schedule.start_due(monotonic(now_ms))).collect();
         let results =
             due.into_iter().map(|(subject, number, _)| (subject, number, works.map(outcome)));
         let recorded = |_: &Subject, _| Some(outcome(is_recorded_healthy));
-        results.filter_map(|result| schedule.on_result(result, recorded, now_ms)).collect()
+        results
+            .filter_map(|result| schedule.on_result(result, recorded, monotonic(now_ms)))
+            .collect()
     }
 
     #[test]
     fn health_changes_only_after_a_full_streak() {
         let mut schedule = ProbeSchedule::default();
-        schedule.replace_all(BTreeMap::from([(instance("/a"), config(7))]), 0);
+        schedule.replace_all(BTreeMap::from([(instance("/a"), config(7))]), monotonic(0));
         let down = vec![(instance("/a"), Zxid(7), outcome(false))];
         let mut now_ms = 0;
         let mut probe = |works, is_recorded_healthy, expected: &[(Subject, Zxid, Outcome)]| {
@@ -239,7 +245,7 @@ mod tests {
         let host = Some(CheckHost { host: "::1".to_owned(), client: None });
         let rounds = ContinuousProbe { interval_ms: 1_000, rise: 1, fall: 1 };
         let config = ProbeConfig { host, rounds, ..config(7) };
-        schedule.replace_all(BTreeMap::from([(instance("/a"), config)]), 0);
+        schedule.replace_all(BTreeMap::from([(instance("/a"), config)]), monotonic(0));
 
         let works = [None, None, Some(true), None, None, None];
         let failures = (1..)
@@ -253,12 +259,19 @@ mod tests {
         let mut schedule = ProbeSchedule::default();
         let check = (path("/a"), Some("tcp".to_owned()));
         let rounds = ContinuousProbe { interval_ms: 1_000, rise: 1, fall: 1 };
-        schedule.replace_all(BTreeMap::from([(check, ProbeConfig { rounds, ..config(7) })]), 0);
+        schedule.replace_all(
+            BTreeMap::from([(check, ProbeConfig { rounds, ..config(7) })]),
+            monotonic(0),
+        );
         let mut probe = |now_ms, before: Option<&str>, message: &str| {
-            let (subject, number, _) = schedule.start_due(now_ms).unwrap();
+            let (subject, number, _) = schedule.start_due(monotonic(now_ms)).unwrap();
             let recorded = |_: &Subject, _| before.map(|before| Err(before.to_owned()));
             schedule
-                .on_result((subject, number, Some(Err(message.to_owned()))), recorded, now_ms)
+                .on_result(
+                    (subject, number, Some(Err(message.to_owned()))),
+                    recorded,
+                    monotonic(now_ms),
+                )
                 .is_some()
         };
 
@@ -272,17 +285,18 @@ mod tests {
     fn probes_are_spread_evenly_over_the_interval() {
         let mut schedule = ProbeSchedule::default();
         let all = |count| (0..count).map(|n| (instance(&format!("/s/i{n}")), config(1))).collect();
-        schedule.replace_all(all(1_000), 5_000);
+        schedule.replace_all(all(1_000), monotonic(5_000));
 
         let mut counts = Vec::new();
         for now_ms in (5_000..7_000).step_by(100) {
-            let due: Vec<_> = std::iter::from_fn(|| schedule.start_due(now_ms + 99)).collect();
+            let due: Vec<_> =
+                std::iter::from_fn(|| schedule.start_due(monotonic(now_ms + 99))).collect();
             counts.push(due.len());
             for (subject, number, _) in due {
                 schedule.on_result(
                     (subject, number, Some(Ok(None))),
                     |_, _| Some(Ok(None)),
-                    now_ms + 99,
+                    monotonic(now_ms + 99),
                 );
             }
         }
@@ -291,9 +305,9 @@ mod tests {
 
         // Subjects that are still wanted keep their times.
         let before = schedule.queue.clone();
-        schedule.replace_all(all(1_000), 7_000);
+        schedule.replace_all(all(1_000), monotonic(7_000));
         assert_eq!(schedule.queue, before);
-        schedule.replace_all(all(10), 7_000);
+        schedule.replace_all(all(10), monotonic(7_000));
         assert_eq!((schedule.queue.len(), schedule.subjects.len()), (10, 10));
     }
 
@@ -301,21 +315,21 @@ mod tests {
     fn result_for_an_earlier_registration_is_ignored() {
         let mut schedule = ProbeSchedule::default();
         let wanted = |czxid| BTreeMap::from([(instance("/a"), config(czxid))]);
-        schedule.replace_all(wanted(7), 0);
+        schedule.replace_all(wanted(7), monotonic(0));
         assert!(round(&mut schedule, 1_000, Some(false), true).is_empty());
         assert!(round(&mut schedule, 2_000, Some(false), true).is_empty());
 
-        let (subject, number, _) = schedule.start_due(3_000).unwrap();
+        let (subject, number, _) = schedule.start_due(monotonic(3_000)).unwrap();
         assert_eq!(
-            (schedule.next_ms(), schedule.start_due(9_000)),
+            (schedule.next_due(), schedule.start_due(monotonic(9_000))),
             (None, None),
             "only one probe runs at a time"
         );
 
         // The instance registers again during the third probe.
-        schedule.replace_all(wanted(8), 3_000);
+        schedule.replace_all(wanted(8), monotonic(3_000));
         let late = (subject, number, Some(outcome(false)));
-        assert_eq!(schedule.on_result(late, |_, _| Some(Ok(None)), 3_000), None);
+        assert_eq!(schedule.on_result(late, |_, _| Some(Ok(None)), monotonic(3_000)), None);
 
         for now_ms in [4_000, 5_000] {
             assert!(round(&mut schedule, now_ms, Some(false), true).is_empty());

@@ -111,11 +111,11 @@ fn new_providers_are_found_without_a_full_scan() {
     checker.needs_full_scan = false;
 
     put(&mut tree, session, &instance("/services/web/providers", 1), "");
-    checker.sync_providers(&Arc::new(tree.clone()), 0);
+    checker.sync_providers(&Arc::new(tree.clone()), MonotonicTime::ZERO);
     assert!(!checker.providers.is_empty() && !checker.needs_full_scan);
 
     set_policy(&mut tree, "all", "/a", "");
-    checker.sync_providers(&Arc::new(tree), 0);
+    checker.sync_providers(&Arc::new(tree), MonotonicTime::ZERO);
     assert!(checker.needs_full_scan, "the policy determines how known instances are probed");
 }
 
