@@ -245,6 +245,8 @@ struct Inner {
     progress: progress::ProgressState,
     /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
+    /// The last time that this node, as a follower, read the leader's cluster clock.
+    leader_reading: Mutex<Option<time::Anchor>>,
     proposals: Mutex<writing::propose::PendingProposals>,
     wal: WalHandle,
     snapshots: Arc<Snapshots>,

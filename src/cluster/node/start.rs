@@ -260,6 +260,7 @@ impl Node {
                 watchdog: Arc::new(watchdog),
                 progress: Default::default(),
                 anchor: Mutex::default(),
+                leader_reading: Mutex::default(),
                 proposals: Mutex::default(),
                 wal,
                 snapshots,

@@ -12,11 +12,17 @@
 use std::ops::Add;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use roost_core::identity::superuser;
 use roost_core::tree::Tree;
-use roost_core::types::TxnTime;
+use roost_core::types::{Error, Op, SessionId, Txn, TxnTime};
 use roost_net::clock::Clock;
 
 use super::Node;
+use super::writing::propose::leading_term;
+
+/// How long a follower extrapolates from one reading of the leader's clock, in milliseconds. This
+/// bounds the error if the two machines' clocks drift apart.
+const LEADER_READING_MS_MAX: u64 = 60_000;
 
 /// A point in time on this process's monotonic clock. It means nothing to another node or after a
 /// restart, so it cannot be serialized.
@@ -115,7 +121,7 @@ impl Add<u64> for ClusterTime {
 
 /// A pair of readings of the cluster clock and the local monotonic clock, from which the cluster
 /// time is extrapolated during `term`.
-#[derive(Default)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Anchor {
     term: u64,
     cluster: ClusterTime,
@@ -128,9 +134,38 @@ impl Node {
         self.inner.applier.clock.wall_ms()
     }
 
-    /// Returns the current cluster time, in milliseconds.
+    /// Returns the current cluster time, in milliseconds. On a follower, it can be as old as the
+    /// last write.
     pub fn cluster_ms(&self) -> u64 {
         self.cluster_time().as_cluster_ms()
+    }
+
+    /// Returns the leader's current cluster time in milliseconds, even on a follower of an idle
+    /// cluster. Use this for the start of a timeout, which an older time would cut short.
+    ///
+    /// A follower reads the leader's clock with an empty write, about once a minute at most. Fails
+    /// if that write does.
+    pub async fn leader_cluster_ms(&self) -> Result<u64, Error> {
+        if leading_term(self).is_some() {
+            return Ok(self.cluster_ms());
+        }
+
+        let term = self.leadership().term;
+        let now = self.monotonic_time();
+        let reading = *self.inner.leader_reading.lock();
+        if let Some(reading) = reading
+            && reading.term == term
+            && now.ms_since(reading.monotonic) < LEADER_READING_MS_MAX
+        {
+            return Ok(reading.extrapolate(now).as_cluster_ms());
+        }
+
+        // Boxing this rare step keeps the futures of the callers small.
+        Box::pin(self.submit(Txn::new(SessionId::NONE, vec![superuser()], Op::NOOP))).await?;
+        let cluster = ClusterTime::last_applied(&self.local());
+        let monotonic = self.monotonic_time();
+        *self.inner.leader_reading.lock() = Some(Anchor { term, cluster, monotonic });
+        Ok(cluster.as_cluster_ms())
     }
 
     /// Returns the current cluster time.
@@ -176,12 +211,16 @@ impl Node {
 }
 
 impl Anchor {
+    fn extrapolate(&self, now: MonotonicTime) -> ClusterTime {
+        self.cluster + now.ms_since(self.monotonic)
+    }
+
     /// Returns the cluster time at the local time `now`.
     ///
     /// The anchor is reset in a new term, and whenever `applied` is ahead of it. The latter
     /// happens early in a term, while entries from previous terms are still being applied.
     fn advance(&mut self, term: u64, applied: ClusterTime, now: MonotonicTime) -> ClusterTime {
-        let extrapolated = self.cluster + now.ms_since(self.monotonic);
+        let extrapolated = self.extrapolate(now);
         if self.term == term && extrapolated >= applied {
             return extrapolated;
         }
@@ -192,7 +231,10 @@ impl Anchor {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::Member;
+
     use super::*;
+    use crate::peer::MemoryLinks;
 
     #[test]
     fn clock_resumes_from_applied_time_even_if_applied_late() {
@@ -218,5 +260,36 @@ mod tests {
         assert_eq!(MonotonicTime(5).ms_since(MonotonicTime(9)), 0);
         assert_eq!(ClusterTime(5) + u64::MAX, ClusterTime(u64::MAX));
         assert_eq!(ClusterTime(5).ms_since(ClusterTime(9)), 0);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn follower_of_an_idle_cluster_reads_the_leaders_clock() {
+        const HOUR_MS: u64 = 3_600_000;
+        let links = MemoryLinks::default();
+        let nodes = [Node::lone_at(&links, 1).await, Node::lone_at(&links, 2).await];
+        let members = [1, 2].map(|node| Member {
+            node,
+            peer_addr: format!("{node}:1"),
+            http_addr: format!("{node}:2"),
+            zk_addr: None,
+        });
+        nodes[0].cluster().init(members.to_vec()).await.unwrap();
+        for node in &nodes {
+            node.submit_ok(SessionId::NONE, Op::NOOP).await;
+        }
+        let leader = nodes.iter().find(|node| node.is_leading()).unwrap();
+        let follower = nodes.iter().find(|node| !node.is_leading()).unwrap();
+
+        leader.skip_cluster_time(HOUR_MS);
+        assert!(leader.leader_cluster_ms().await.unwrap() >= HOUR_MS);
+        assert!(follower.leader_cluster_ms().await.unwrap() >= HOUR_MS);
+
+        // The follower reuses its reading instead of writing again, so it misses another jump.
+        leader.skip_cluster_time(HOUR_MS);
+        assert!((HOUR_MS..2 * HOUR_MS).contains(&follower.leader_cluster_ms().await.unwrap()));
+
+        for node in &nodes {
+            node.stop().await;
+        }
     }
 }

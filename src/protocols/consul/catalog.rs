@@ -212,7 +212,7 @@ async fn remove_check(
     id: &str,
 ) -> Result<(), ConsulError> {
     if let Some(instance) = registrations::check_owners(request, &target.name, id).await.first() {
-        let remove = |record: &mut CheckedService| record.checks.retain(|check| check.id != id);
+        let remove = |record: &mut CheckedService, _| record.checks.retain(|check| check.id != id);
         let node = &request.server.node;
         services::change_checks(node, &request.caller, &instance.path, remove).await?;
         return Ok(());

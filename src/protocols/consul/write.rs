@@ -137,7 +137,12 @@ pub(super) async fn register(
         None => false,
     };
     let known: Vec<_> = existing.iter().flat_map(|it| it.own_checks()).cloned().collect();
-    definition.service.inherit_results(&known, replace_checks, node.local().cluster_ms());
+
+    // Only a TTL check can count as failing from its registration on, and so needs the exact time.
+    let has_ttl = definition.service.has_ttl();
+    let cluster_ms =
+        if has_ttl { node.leader_cluster_ms().await? } else { node.local().cluster_ms() };
+    definition.service.inherit_results(&known, replace_checks, cluster_ms);
 
     store_instance(&request, definition, existing.as_ref()).await?;
     Ok(StatusCode::OK)
@@ -209,7 +214,7 @@ pub(super) async fn register_check(
     let node = &request.server.node;
     let check = check.map_err(invalid)?;
 
-    let add = |record: &mut CheckedService| record.add(check.clone(), node.local().cluster_ms());
+    let add = |record: &mut CheckedService, cluster_ms| record.add(check.clone(), cluster_ms);
     services::change_checks(node, &request.caller, &registration.path, add).await?;
     Ok(StatusCode::OK)
 }
@@ -217,8 +222,9 @@ pub(super) async fn register_check(
 /// Handles `PUT /v1/agent/check/deregister/{id}`.
 pub(super) async fn deregister_check(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
     let registration = require(&request, IdKind::Check, &request.path_param).await?;
-    let remove =
-        |record: &mut CheckedService| record.checks.retain(|check| check.id != request.path_param);
+    let remove = |record: &mut CheckedService, _| {
+        record.checks.retain(|check| check.id != request.path_param)
+    };
     services::change_checks(&request.server.node, &request.caller, &registration.path, remove)
         .await?;
     Ok(StatusCode::OK)

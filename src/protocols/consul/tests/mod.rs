@@ -380,6 +380,36 @@ async fn instance_is_removed_only_after_being_critical_for_the_configured_time()
 }
 
 #[tokio::test]
+async fn critical_time_does_not_include_the_idle_time_before_it() {
+    let service = |check| json!({"Name": "web", "ID": "a", "Port": 80, "Check": check});
+    let passing = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
+    let critical = json!({"TTL": "2s", "DeregisterCriticalServiceAfter": "1m"});
+    let added = json!({"Name": "db", "ServiceID": "a", "TTL": "2s", "DeregisterCriticalServiceAfter": "1m"});
+
+    for (registered, uri, body) in [
+        (Some(service(passing.clone())), "/v1/agent/check/fail/service:a", Value::Null),
+        (Some(service(passing)), "/v1/agent/check/register", added),
+        (None, "/v1/agent/service/register", service(critical)),
+    ] {
+        let bed = TestBed::new().await;
+        bed.node.advance_time(5_000).await;
+        if let Some(service) = registered {
+            bed.register(service).await;
+        }
+
+        // An hour passes without a write, and then a check becomes critical.
+        bed.node.skip_cluster_time(3_600_000);
+        assert_eq!(bed.put(uri, body).await.status, 200, "{uri}");
+
+        bed.node.advance_time(30_000).await;
+        assert_eq!(bed.statuses("/v1/health/service/web").await.len(), 1, "{uri}");
+        bed.node.advance_time(40_000).await;
+        assert_eq!(bed.statuses("/v1/health/service/web").await, [], "{uri}");
+        bed.node.stop().await;
+    }
+}
+
+#[tokio::test]
 async fn service_names_ignore_case() {
     let bed = TestBed::new().await;
     let waiting = bed.get("/v1/health/service/payservice?index=1&wait=20s");

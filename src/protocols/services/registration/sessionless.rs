@@ -265,24 +265,35 @@ async fn check_feature_level(node: &Node, checked: &CheckedService) -> Result<()
 }
 
 /// Applies `change` to an instance's checks, leaving the rest of its registration untouched, and
-/// returns the result. A change that has no effect causes no write.
+/// returns the result. `change` also gets the cluster time in milliseconds. A change that has no
+/// effect causes no write.
 pub(crate) async fn change_checks(
     node: &Node,
     caller: &Caller,
     path: &ZnodePath,
-    change: impl Fn(&mut CheckedService),
+    change: impl Fn(&mut CheckedService, u64),
 ) -> Result<CheckedService, ServiceError> {
     check_register_permission(node, caller, path)?;
 
     let not_registered =
         || ServiceError::with_message(Code::NoNode, "the instance is not registered");
-    let apply_change = |tree: &Tree| tree.change_checks(path, &change).ok_or_else(not_registered);
-    let (checked, op) = apply_change(&node.local())?;
+    let apply_change = |tree: &Tree, cluster_ms: u64| {
+        let change = |checked: &mut CheckedService| change(checked, cluster_ms);
+        tree.change_checks(path, change).ok_or_else(not_registered)
+    };
+
+    // Whether anything changes does not depend on the time, so that of the last write will do.
+    let (checked, op) = {
+        let tree = node.local();
+        apply_change(&tree, tree.cluster_ms())?
+    };
     if op.is_some() {
         check_feature_level(node, &checked).await?;
+        let cluster_ms = node.leader_cluster_ms().await?;
+
         // Plan the write against the latest state, because another request may be changing a
         // different check concurrently.
-        let plan = |tree: &Tree| Ok(vec![apply_change(tree)?.1.unwrap_or(Op::NOOP)]);
+        let plan = |tree: &Tree| Ok(vec![apply_change(tree, cluster_ms)?.1.unwrap_or(Op::NOOP)]);
         write::change(node, &caller.on_behalf(), plan).await?;
     }
 
@@ -306,8 +317,7 @@ pub(crate) async fn report(
     id: &str,
     result: (CheckStatus, &str),
 ) -> Result<(), ServiceError> {
-    let cluster_ms = node.local().cluster_ms();
-    let report = |checked: &mut CheckedService| checked.report(id, result, cluster_ms);
+    let report = |checked: &mut CheckedService, cluster_ms| checked.report(id, result, cluster_ms);
     let checked = change_checks(node, caller, path, report).await?;
 
     let is_passing = checked.worst_status() != CheckStatus::Critical;
