@@ -95,7 +95,8 @@ impl ProbeScope {
     }
 }
 
-/// Yields the providers that may be probed, up to `PROVIDERS_TRACKED_MAX`. Cost: O(ephemeral znodes).
+/// Yields the providers that may be probed, up to `PROVIDERS_TRACKED_MAX`. Cost: O(ephemeral
+/// znodes).
 pub(super) fn find_providers<'a>(
     tree: &'a Tree,
     reach: &'a ProbeScope,
