@@ -71,7 +71,7 @@ async fn check_fails_if_the_leader_may_no_longer_run_it() {
     before.register(json!({"Name": "web", "Port": 80, "Check": check})).await;
 
     for prober in [None, Some(Arc::new(NamedHosts) as Arc<dyn Prober>)] {
-        let tree = Tree::clone(&before.node.local());
+        let tree = Tree::clone(&before.node.local()).restored(1 << 50, || [9; 16]);
         let bed = TestBed::from_node(Node::with_prober(tree, prober).await);
         bed.node.advance_time(5_000).await;
         assert_eq!(bed.statuses("/v1/health/service/web").await, only("web", "critical"));

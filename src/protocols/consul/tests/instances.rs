@@ -54,6 +54,15 @@ async fn instance_that_restarts_with_a_new_id_replaces_its_predecessor() {
     }
     assert_eq!(bed.ids("/v1/health/service/web").await, ["new", "other"]);
 
+    let check =
+        json!({"TCP": "10.0.0.7:83", "Interval": "1s", "DeregisterCriticalServiceAfter": "1m"});
+    for id in ["api-1", "api-2"] {
+        let meta = json!({ "started_as": id });
+        bed.register(json!({"Name": "api", "ID": id, "Port": 83, "Meta": meta, "Check": check}))
+            .await;
+    }
+    assert_eq!(bed.ids("/v1/health/service/api").await, ["api-2"]);
+
     for (id, ttl) in [("old", "2s"), ("new", "1m")] {
         let check = json!({"TTL": ttl, "Status": "passing"});
         bed.register(json!({"Name": "pay", "ID": format!("pay-{id}"), "Port": 81, "Check": check}))

@@ -43,11 +43,17 @@ impl Successors {
     }
 }
 
-/// Returns a hash of an instance's tags, metadata and probes, or `None` if it has no probes.
+/// Returns a hash of what an instance keeps when it restarts, or `None` if it has no probes.
 fn definition(entry: &Registered<'_>, checked: &CheckedService) -> Option<u64> {
     let probes: Vec<&String> = checked.checks.iter().filter_map(|it| it.probe.as_ref()).collect();
     if probes.is_empty() {
         return None;
+    }
+
+    // An application that asks for the removal of its dead instances expects to leave some behind.
+    // Its metadata can differ at every start, whereas that of an exporter's target identifies it.
+    if checked.checks.iter().any(|check| check.deregister_after_ms.is_some()) {
+        return Some(hash(&(&checked.tags, probes)));
     }
 
     // Read the metadata again, because `entry` may have been trimmed.
