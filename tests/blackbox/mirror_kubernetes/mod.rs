@@ -230,6 +230,21 @@ async fn an_override_hides_the_status_of_a_copy_only_while_it_lasts() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_can_be_drained_by_its_address() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client_from(0);
+    let shell = Shell { endpoints: cluster.endpoints() };
+    let api = ApiServer::start().await;
+    api.state().put(slice("a", &[(1, "up"), (2, "up")]));
+    let _mirror = start_mirror(&cluster, &api, "mirror", &[]);
+    wait_for_instances(&client, &["p1-80 up", "p2-80 up"]).await;
+
+    let output = shell.run("drain --ip 192.0.2.1 --force --no-wait").await;
+    assert_eq!(output.code, 0, "{output:?}");
+    wait_for_instances(&client, &["p1-80 draining", "p2-80 up"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_register_permission_covers_copies_and_no_other_persistent_znodes() {
     let cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };

@@ -173,8 +173,8 @@ impl RemovalRequest {
         Ok(())
     }
 
-    /// Returns the selected registrations, sorted by path. Runs in O(ephemerals), unless the
-    /// request selects a path or a session.
+    /// Returns the selected registrations, sorted by path. Runs in O(ephemerals + instances),
+    /// unless the request selects a path or a session.
     pub(super) fn candidates(&self, tree: &Tree) -> Result<Vec<(ZnodePath, Zxid)>, ServiceError> {
         let listed: BTreeSet<ZnodePath> = self
             .services
@@ -193,10 +193,11 @@ impl RemovalRequest {
                 tree.ephemerals(*session).filter_map(select).collect()
             }
             _ => {
-                // Search the named services and all ephemerals. One match beyond the limit is
-                // enough to tell that the limit is exceeded.
+                // Search the named services, all ephemerals and all copies of pods. One match
+                // beyond the limit is enough to tell that the limit is exceeded.
                 let ephemerals = tree.sessions().flat_map(|(_, session)| session.ephemerals());
-                let unlisted = ephemerals.filter(|path| !listed.contains(*path));
+                let everywhere = ephemerals.chain(endpoint_copies(tree));
+                let unlisted = everywhere.filter(|path| !listed.contains(*path));
                 let all = listed.iter().chain(unlisted);
                 all.filter_map(select).take(DEREGISTER_ZNODES_MAX + 1).collect()
             }
@@ -316,6 +317,19 @@ impl RemovalRequest {
         ops.push(Op::Deregister { candidates });
         Ok(Op::Multi(ops))
     }
+}
+
+/// Iterates over the copies that `roost mirror --kubernetes` has made. They belong to no session.
+fn endpoint_copies(tree: &Tree) -> impl Iterator<Item = &ZnodePath> {
+    let lists = tree.services().occupied().flat_map(|(_, _, lists)| lists.iter());
+    let entries = lists.filter_map(|list| tree.get(list.as_str())).flat_map(|list| list.children());
+    entries.filter(|path| {
+        tree.get(path.as_str()).is_some_and(|znode| {
+            let data = znode.data().map(|data| &data[..]);
+            znode.ephemeral_owner().is_none()
+                && tree.layouts().is_endpoint_copy(path.as_str(), data)
+        })
+    })
 }
 
 /// Builds the value of [`RemovalRequest::patterns`].
