@@ -98,7 +98,11 @@ impl SecuredNode {
         let response = request.send().await.unwrap();
         let is_success = response.status().is_success();
         let body: Value = response.json().await.unwrap();
-        assert!(is_success || body.to_string().contains("database space exceeded"), "{body}");
+
+        // A client is asked to retry if its other pending writes may take up the remaining space.
+        let rejections = ["database space exceeded", "there is no connection available"];
+        let is_rejected = rejections.iter().any(|text| body.to_string().contains(text));
+        assert!(is_success || is_rejected, "{body}");
         is_success.then_some(body)
     }
 
