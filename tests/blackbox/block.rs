@@ -206,7 +206,7 @@ async fn a_user_is_blocked_at_any_address_and_nobody_can_block_themselves() {
     assert_eq!(stream.status(), 200);
 
     site.shell.fails(1, "access block 127.0.0.0/8", &["lock you out", "127.0.0.1"]).await;
-    site.shell.fails(1, "access block 10.0.0.300", &["neither an IP address nor"]).await;
+    site.shell.fails(4, "access block 10.0.0.300", &["neither an IP address nor"]).await;
     let env = [("ROOST_AUTH", login.as_str())];
     let own = roost_with(&site.shell.endpoints, &env, &["access", "block", "shop"]).await;
     own.assert_one_line_error(1, &["lock you out", "shop"]);
@@ -222,6 +222,8 @@ async fn a_user_is_blocked_at_any_address_and_nobody_can_block_themselves() {
     }
     assert_eq!(site.serving(BUGGY).await, ALL);
 
+    let revenge = as_shop(("http", "POST", "/v1/access/blocks", r#"{"client":"127.0.0.3"}"#)).await;
+    assert_eq!(revenge.status(), 429);
     let own = roost_with(&site.shell.endpoints, &env, &["access", "unblock", "shop"]).await;
     assert_eq!(own.code, 0, "{own:?}");
     eventually("the user is served", async || log_in().await.ok()).await;

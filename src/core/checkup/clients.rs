@@ -38,7 +38,7 @@ pub fn check_heavy_clients(heaviest: &HeaviestClients) -> Option<Finding> {
 
     let what = "clients are causing a heavy load";
     let remedy = "check the applications at these addresses. `roost top` shows what they do, and \
-         `roost access block` stops one. Their load can also make disks and nodes look slow";
+         `roost access block ADDRESS` stops one. Their load can also make disks and nodes look slow";
     about(Urgency::Warning, "heavy_clients", what, &descriptions, remedy)
 }
 

@@ -9,7 +9,7 @@ use roost_cluster::node::Consistency;
 use roost_core::access::Right;
 use roost_core::tree::Tree;
 use roost_core::types::{
-    AclId, CONSUL_SESSIONS, Code, ConsulSession, Op, SessionId, ZnodePath, Zxid, hash,
+    AclId, CONSUL_SESSIONS, Code, ConsulSession, Op, Reply, SessionId, ZnodePath, Zxid, hash,
 };
 
 use super::definition::ObjectFields;
@@ -53,7 +53,12 @@ pub(super) async fn create(
     };
 
     match write::submit(node, request.caller.for_next_request(), op).await {
-        Ok(_) => Ok(json_response(&response)),
+        Ok((reply, _)) => {
+            if let Reply::Session { session, .. } = reply {
+                node.access().record_client(session, &request.caller.authority);
+            }
+            Ok(json_response(&response))
+        }
         Err(err) if err.has_code(Code::BadVersion) => Err(ConsulError::internal(
             "a check of the session has just become critical or was deregistered",
         )),

@@ -373,7 +373,8 @@ async fn open_connection(
         } else {
             Ok(None)
         };
-        let is_blocked = node.access().is_address_blocked(peer.ip()) && is_blockable(uri.path());
+        let is_blocked =
+            node.access().is_address_blocked(peer.ip()) && is_blockable(&method, uri.path());
         let mut delayed = None;
         let handling = match (rejection, slot) {
             (Some(rejection), _) => Err(rejection),
@@ -409,7 +410,9 @@ async fn open_connection(
 
                     // Only the handler knows the user, so it has rejected a blocked one itself.
                     let is_user_blocked = |name| state.node.access().is_user_blocked(name);
-                    if meter.user().is_some_and(is_user_blocked) && is_blockable(uri.path()) {
+                    if meter.user().is_some_and(is_user_blocked)
+                        && is_blockable(&method, uri.path())
+                    {
                         Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
                     }
 

@@ -188,7 +188,7 @@ async fn admit(front: &RouteState, request: Request) -> Result<Request, ServiceE
     };
 
     if let Ok(authority) = &identified.0 {
-        check_unblocked(node, authority, parts.uri.path())?;
+        check_unblocked(node, authority, &parts.method, parts.uri.path())?;
     }
 
     let tree = node.local();

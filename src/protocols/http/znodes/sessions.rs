@@ -70,10 +70,13 @@ pub(crate) async fn open_session(
         password: node.sessions().new_password(),
         owner: None,
     };
+    let authority = caller.authority.clone();
     let (reply, zxid) = write::submit(node, caller, op).await?;
     let Reply::Session { session, timeout_ms } = reply else {
         return Err(write::idempotency_key_mismatch(zxid));
     };
+
+    node.access().record_client(session, &authority);
 
     // Read the password from the tree: if this is an idempotent retry, the session has the password
     // of the first request.
