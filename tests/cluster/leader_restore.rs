@@ -35,6 +35,9 @@ use crate::ops::{create, must_succeed, request, set};
 /// The bytes that a throttled connection lets through: enough for a handshake and many heartbeats.
 const BYTES_MAX: usize = 48 << 10;
 
+/// How often to set up the power failure before giving up.
+const ATTEMPTS_MAX: usize = 10;
+
 /// A network whose connections stall after [`BYTES_MAX`] bytes, unless `is_wide` is set.
 struct ThrottledNet {
     net: Arc<dyn Net>,
@@ -107,6 +110,23 @@ async fn read_after_restart(
     is_wide: &'static AtomicBool,
     wrap: fn(Arc<dyn Net>) -> Arc<dyn Net>,
 ) -> String {
+    for _ in 0..ATTEMPTS_MAX {
+        if let Some(value) = try_read_after_restart(restore_leader, is_wide, wrap).await {
+            return value;
+        }
+    }
+    panic!("no power failure lost the commit index");
+}
+
+/// Makes one attempt. Returns `None` if the commit index survived the power failure, which happens
+/// if the leader's disk thread is scheduled only after the followers have responded.
+async fn try_read_after_restart(
+    restore_leader: bool,
+    is_wide: &'static AtomicBool,
+    wrap: fn(Arc<dyn Net>) -> Arc<dyn Net>,
+) -> Option<String> {
+    is_wide.store(true, Ordering::SeqCst);
+
     // Followers replace a leader whose port refuses connections as soon as one heartbeat is missed.
     // To resume, the leader has to be back before then, even on a busy machine, and it then
     // responds immediately. A leader that does not resume waits for an election and serves nothing
@@ -145,11 +165,10 @@ async fn read_after_restart(
     cluster.crash(leader, 0).await;
     let node = cluster.boot(leader).await;
     let recovered = node.local().get("/register").map(|znode| znode.data().unwrap().to_vec());
-    assert_eq!(
-        recovered.as_deref(),
-        Some(&b"old"[..]),
-        "the commit index was lost in the power failure"
-    );
+    if recovered.as_ref() == Some(&new) {
+        return None;
+    }
+    assert_eq!(recovered.as_deref(), Some(&b"old"[..]));
 
     let mut reading =
         tokio::spawn(async move { node.read(Consistency::Linearizable, Zxid(0)).await });
@@ -160,7 +179,7 @@ async fn read_after_restart(
         Err(_) => in_time("the read", reading).await,
     };
     let data = view.unwrap().unwrap().tree.get("/register").unwrap().data().unwrap().to_vec();
-    String::from_utf8(data[..3].to_vec()).unwrap()
+    Some(String::from_utf8(data[..3].to_vec()).unwrap())
 }
 
 static WITH: AtomicBool = AtomicBool::new(true);
