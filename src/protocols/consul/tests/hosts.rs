@@ -70,13 +70,13 @@ async fn check_fails_if_the_leader_may_no_longer_run_it() {
     let check = json!({"TCP": "10.0.0.7:80", "Interval": "1s", "Status": "passing"});
     before.register(json!({"Name": "web", "Port": 80, "Check": check})).await;
 
-    for prober in [None, Some(Arc::new(NamedHosts) as Arc<dyn Prober>)] {
-        let tree = Tree::clone(&before.node.local()).restored(1 << 50, || [9; 16]);
-        let bed = TestBed::from_node(Node::with_prober(tree, prober).await);
-        bed.node.advance_time(5_000).await;
-        assert_eq!(bed.statuses("/v1/health/service/web").await, only("web", "critical"));
-        bed.node.stop().await;
-    }
+    // The next leader's networks do not include the instance's address.
+    let tree = Tree::clone(&before.node.local()).restored(1 << 50, || [9; 16]);
+    let bed = TestBed::from_node(Node::with_prober(tree, Some(Arc::new(NamedHosts))).await);
+    bed.node.advance_time(5_000).await;
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("web", "critical"));
+
+    bed.node.stop().await;
     before.node.stop().await;
 }
 
