@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -21,12 +22,20 @@ use crate::blocking;
 /// If a batch deletes more ephemeral znodes than this, the thread's other tasks, such as
 /// heartbeats, move to another thread while it is applied.
 const INLINE_DELETIONS_MAX: usize = 1_000;
+/// The same happens if a batch is expected to take longer than this. On a node that is short of
+/// CPU time, an ordinary batch can take as long as an election timeout.
+const INLINE_DURATION_MAX: Duration = Duration::from_millis(20);
 
 /// Receives every change to the replicated state, synchronously and in log order. Implementations
 /// must not block.
 pub trait ApplySink: Send + Sync + 'static {
     /// Called before the entry at `index` is applied to `tree`, if it has transactions.
     fn will_apply(&self, _index: u64, _tree: &Tree, _txns: &[Txn]) {}
+
+    /// Returns how long it will probably take to apply the entry that `will_apply` has announced.
+    fn expected_duration(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Called before the first entry of a term is applied, with the term of the entry before it.
     fn term_began(&self, _previous_term: u64) {}
@@ -122,7 +131,8 @@ impl StateMachine {
         self.sink.will_apply(index, &self.tree, &txns);
 
         let is_slow = self.count_closing_ephemerals(&txns) > INLINE_DELETIONS_MAX
-            || txns.iter().any(deletes_ranges);
+            || txns.iter().any(deletes_ranges)
+            || self.sink.expected_duration() > INLINE_DURATION_MAX;
         let apply_all = || {
             let apply = |mut txn| {
                 let outcome = apply_txn(&mut self.tree, term, time, &mut txn);

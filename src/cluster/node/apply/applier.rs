@@ -7,6 +7,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
@@ -459,6 +460,10 @@ impl ApplySink for Applier {
 
     fn will_have_members(&self, members: &[NodeId]) {
         self.is_member.store(members.contains(&self.node), Ordering::Relaxed);
+    }
+
+    fn expected_duration(&self) -> Duration {
+        self.write_window.lock().expected_duration()
     }
 
     fn will_apply(&self, index: u64, tree: &Tree, txns: &[Txn]) {

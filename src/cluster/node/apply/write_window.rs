@@ -5,6 +5,8 @@
 //! keep the log busy. Otherwise, it holds what this node can apply in a few milliseconds. Every
 //! node applies every entry, so it notices the clients of other nodes without any message.
 
+use std::time::Duration;
+
 use roost_core::identity::{client_address, client_user};
 use roost_core::limits::{WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
 use roost_core::tree::Tree;
@@ -106,6 +108,12 @@ impl WriteWindow {
         (1_000 * self.recent_us).checked_div(self.recent_cost).unwrap_or(0)
     }
 
+    /// Returns how long the current entry will take at the speed of the recent ones.
+    pub(crate) fn expected_duration(&self) -> Duration {
+        let (_, cost) = self.entry;
+        Duration::from_nanos(cost.saturating_mul(self.ns_per_cost()))
+    }
+
     /// Returns the size of the window, as a [cost](write_cost).
     pub(crate) fn size(&self, now_ms: u64) -> usize {
         let affordable = (APPLY_TARGET_US * self.recent_cost).checked_div(self.recent_us);
@@ -154,6 +162,19 @@ mod tests {
                 assert_eq!(scan_cost(&tree, &op), expected, "{op:?}");
             }
         }
+    }
+
+    #[test]
+    fn an_entry_is_expected_to_be_as_slow_as_the_recent_ones() {
+        let mut window = WriteWindow::default();
+        let txns = |count| vec![Txn::new(SessionId::NONE, Vec::new(), Op::NOOP); count];
+
+        window.begin_entry(&txns(10), 0);
+        assert_eq!(window.expected_duration(), Duration::ZERO);
+        window.end_entry(0, 5_000);
+
+        window.begin_entry(&txns(100), 6_000);
+        assert_eq!(window.expected_duration(), Duration::from_millis(50));
     }
 
     #[test]

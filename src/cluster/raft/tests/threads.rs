@@ -20,9 +20,15 @@ struct BlockingSink {
     session: Mutex<SessionId>,
     /// Whether the spawned task ran.
     has_run: Mutex<bool>,
+    /// How long the sink expects each entry to take.
+    expected_duration: Duration,
 }
 
 impl ApplySink for BlockingSink {
+    fn expected_duration(&self) -> Duration {
+        self.expected_duration
+    }
+
     fn applied(&self, _: u64, _: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>) {
         if let Some((session, _)) = tree.sessions().next() {
             *self.session.lock() = session;
@@ -38,10 +44,11 @@ impl ApplySink for BlockingSink {
     fn restored(&self, _: Option<u64>, _: &Tree) {}
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
+/// Creates a session with `znodes` ephemeral znodes and closes it. Returns whether other tasks ran
+/// during that last entry.
+async fn do_other_tasks_run(sink: BlockingSink, znodes: usize) -> bool {
     let store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
-    let sink = Arc::new(BlockingSink::default());
+    let sink = Arc::new(sink);
     let mut machine = StateMachine::new(store.snapshots.clone(), sink.clone(), Tree::new());
 
     let task = tokio::spawn(async move {
@@ -57,7 +64,7 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
             let create = Op::Create { parent, name, data: None, acl: Vec::new(), mode };
             Txn::new(session, Vec::new(), create)
         };
-        let creations: Vec<_> = (0..2_000).map(creation).collect();
+        let creations: Vec<_> = (0..znodes).map(creation).collect();
 
         let close = Op::CloseSession { session, unless_moved_from: None };
         let close = Txn::new(session, Vec::new(), close);
@@ -66,5 +73,16 @@ async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
         *sink.has_run.lock()
     });
 
-    assert!(task.await.unwrap(), "other tasks waited");
+    task.await.unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn heartbeats_continue_while_a_session_with_many_znodes_ends() {
+    assert!(do_other_tasks_run(BlockingSink::default(), 2_000).await);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn heartbeats_continue_while_a_slow_node_applies_an_ordinary_entry() {
+    let sink = BlockingSink { expected_duration: Duration::from_secs(1), ..Default::default() };
+    assert!(do_other_tasks_run(sink, 1).await);
 }
