@@ -85,7 +85,8 @@ async fn dual_stack_host_can_use_either_address() {
     let tagged = json!({"lan_ipv6": {"Address": HOST_V6, "Port": 80}});
 
     for (mut web, id, is_recognized, is_local) in [
-        (json!({}), "web-1", true, false),
+        (json!({}), "web-5f0c91d2", true, false),
+        (json!({}), "web-10-0-0-7", true, false),
         (json!({ "TaggedAddresses": tagged }), "web", true, true),
         (json!({ "Address": HOST_V6 }), "web", true, true),
         // This could be another replica with the default ID.
@@ -109,6 +110,27 @@ async fn dual_stack_host_can_use_either_address() {
         }
         bed.node.stop().await;
     }
+}
+
+#[tokio::test]
+async fn host_in_the_other_ip_version_cannot_withdraw_an_id_that_replicas_may_share() {
+    let bed = TestBed::new().await;
+    bed.register(json!({"Name": "redis", "ID": "redis1", "Port": 80, "Check": {"TTL": "1m"}}))
+        .await;
+
+    for (uri, expected) in [
+        ("check/pass/service:redis1", 200),
+        ("check/fail/service:redis1", 404),
+        ("check/deregister/service:redis1", 404),
+        ("service/maintenance/redis1?enable=true", 404),
+        ("service/deregister/redis1", 404),
+    ] {
+        let response = bed.send(HOST_V6, &format!("PUT /v1/agent/{uri}"), "").await;
+        assert_eq!(response.status, expected, "{uri}");
+    }
+
+    assert_eq!(bed.statuses("/v1/health/service/redis").await, only("redis1", "passing"));
+    bed.node.stop().await;
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 use roost_core::api::Condition;
 
 use super::*;
+use crate::services::admin::drain_many;
 use crate::services::incidents::{Fleet, OverviewCache};
 
 impl TestBed {
@@ -76,6 +77,61 @@ async fn instance_that_restarts_with_a_new_id_replaces_its_predecessor() {
         bed.register(json!({"Name": "shop", "ID": id, "Port": 82})).await;
     }
     assert_eq!(bed.ids("/v1/health/service/shop").await, ["shop"]);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn generated_ids_tell_a_restart_from_a_second_registration() {
+    const UUIDS: [&str; 2] =
+        ["5f0c91d2-aaaa-4c1b-9d3e-07b6e2f4a8c1", "c47e03ab-19f2-4beb-bead-9a1d5c3e7f20"];
+    let ttl = json!({"TTL": "5m", "Status": "passing"});
+    let bed = TestBed::new().await;
+
+    // The name, the check, whether the labels differ, the pause, and how many stay listed.
+    for (name, check, are_labels_new, pause_ms, expected) in [
+        ("restart", &ttl, false, 0, 1),
+        ("unchecked-restart", &Value::Null, false, 0, 1),
+        ("release", &ttl, true, 2_000, 1),
+        ("two-listeners", &ttl, true, 0, 2),
+        ("exporter", &Value::Null, true, 2_000, 2),
+    ] {
+        for uuid in UUIDS {
+            let label = if are_labels_new { uuid } else { "same" };
+            let mut service = json!({"Name": name, "ID": format!("{name}-{uuid}"), "Port": 80});
+            service["Tags"] = json!([label]);
+            service["Meta"] = json!({ "label": label });
+            service["Check"] = check.clone();
+            bed.register(service).await;
+            bed.node.advance_time(pause_ms).await;
+        }
+
+        let ids = bed.ids(&format!("/v1/health/service/{name}")).await;
+        assert_eq!(ids.len(), expected, "{ids:?}");
+        assert!(ids.contains(&format!("{name}-{}", UUIDS[1])), "{ids:?}");
+    }
+
+    // Nomad registers each port of an allocation under the same UUID.
+    for id in UUIDS.iter().flat_map(|uuid| [1, 2].map(|port| format!("task-{uuid}-dns{port}"))) {
+        bed.register(json!({"Name": "dns", "ID": id, "Port": 53})).await;
+    }
+    let expected = [1, 2].map(|port| format!("task-{}-dns{port}", UUIDS[1]));
+    assert_eq!(bed.ids("/v1/health/service/dns").await, expected);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn draining_the_newest_instance_frees_its_address() {
+    let bed = TestBed::new().await;
+    for id in ["a", "b"] {
+        bed.register(json!({"Name": "web", "ID": id, "Port": 80, "Tags": [id]})).await;
+    }
+
+    let caller = Caller::new(Vec::new());
+    let drain = json!({"instances": ["/services/web/providers/b@10.0.0.7"]});
+    let drain = serde_json::from_value(drain).unwrap();
+    drain_many(&bed.node, caller, "", drain).await.unwrap();
+
+    assert_eq!(bed.ids("/v1/health/service/web").await, [""; 0]);
     bed.node.stop().await;
 }
 

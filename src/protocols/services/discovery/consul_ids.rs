@@ -6,7 +6,7 @@
 //! that a newer one has replaced it.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use roost_core::registry::{CheckedService, Health, Protocol, is_protocol_specific_key};
 use roost_core::types::hash;
@@ -15,6 +15,43 @@ use super::instances::Registered;
 
 /// How the ID of a copy that `roost mirror` has registered begins.
 const COPY_PREFIX: &str = "roost-mirror-";
+/// The minimum length of a hexadecimal word that marks an ID as generated.
+const GENERATED_WORD_LEN_MIN: usize = 8;
+/// Instances that register within this many milliseconds of each other belong to one process.
+const SAME_START_MS: u64 = 1_000;
+
+/// An ID that contains a UUID, a hash or a timestamp, such as `web-5f0c91d2`.
+pub(crate) struct GeneratedId {
+    /// A hash of the words that stay the same at every start.
+    template: u64,
+    /// A hash of the words that tell one start from another.
+    start: u64,
+}
+
+impl GeneratedId {
+    /// Returns `None` if `id` looks as if a person had chosen it.
+    pub(crate) fn parse(id: &str) -> Option<GeneratedId> {
+        let has_digit = |word: &str| word.bytes().any(|byte| byte.is_ascii_digit());
+        let is_hex = |word: &str| word.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let words = id.split(|letter: char| !letter.is_ascii_alphanumeric());
+
+        let is_generated =
+            |word: &&str| word.len() >= GENERATED_WORD_LEN_MIN && is_hex(word) && has_digit(word);
+        let generated: Vec<&str> = words.clone().filter(is_generated).collect();
+
+        // The short groups of a UUID and the suffix of a pod's name vary too.
+        let fixed: Vec<&str> = words.filter(|word| !is_hex(word) && !has_digit(word)).collect();
+        (!generated.is_empty())
+            .then(|| GeneratedId { template: hash(&fixed), start: hash(&generated) })
+    }
+}
+
+/// The newest instance whose ID has a given template.
+struct LatestStart {
+    start: u64,
+    labels: Option<u64>,
+    registered_at_ms: u64,
+}
 
 /// What the instances that are newer than the current one have registered, as hashes.
 #[derive(Default)]
@@ -22,6 +59,7 @@ struct Successors {
     ids: BTreeSet<u64>,
     tags: BTreeSet<u64>,
     definitions: BTreeSet<u64>,
+    starts: BTreeMap<u64, LatestStart>,
 }
 
 impl Successors {
@@ -39,7 +77,26 @@ impl Successors {
         } else {
             definition(entry, checked).is_some_and(|it| !self.definitions.insert(it))
         };
-        has_same_id || is_outdated_copy || is_leftover
+        let is_earlier_start = self.replace_earlier_start(entry, checked);
+        has_same_id || is_outdated_copy || is_leftover || is_earlier_start
+    }
+
+    /// Returns whether `entry` has the ID that a successor's application generated at an earlier
+    /// start. A new release may have changed its tags, its metadata and its checks.
+    fn replace_earlier_start(&mut self, entry: &Registered<'_>, checked: &CheckedService) -> bool {
+        let Some(GeneratedId { template, start }) = GeneratedId::parse(&checked.id) else {
+            return false;
+        };
+
+        let (labels, registered_at_ms) = (labels(entry, checked), entry.stat.ctime_ms);
+        let latest = LatestStart { start, labels, registered_at_ms };
+        let latest = self.starts.entry(template).or_insert(latest);
+
+        // The targets of an exporter can have generated IDs too. They differ in their labels, and
+        // are registered together or have no checks.
+        let has_checks = checked.has_ttl() || checked.checks.iter().any(|it| it.probe.is_some());
+        let is_later = latest.registered_at_ms.saturating_sub(registered_at_ms) >= SAME_START_MS;
+        latest.start != start && (latest.labels == labels || has_checks && is_later)
     }
 }
 
@@ -56,12 +113,17 @@ fn definition(entry: &Registered<'_>, checked: &CheckedService) -> Option<u64> {
         return Some(hash(&(&checked.tags, probes)));
     }
 
+    Some(hash(&(labels(entry, checked)?, probes)))
+}
+
+/// Returns a hash of an instance's tags and metadata.
+fn labels(entry: &Registered<'_>, checked: &CheckedService) -> Option<u64> {
     // Read the metadata again, because `entry` may have been trimmed.
     let data = entry.tree.registered(entry.path)?;
     let metadata = data["metadata"].as_object()?.iter();
     let metadata = metadata.filter(|(key, _)| !is_protocol_specific_key(key));
     let metadata: Vec<_> = metadata.map(|(key, value)| (key, value.as_str())).collect();
-    Some(hash(&(&checked.tags, metadata, probes)))
+    Some(hash(&(&checked.tags, metadata)))
 }
 
 impl<'a> Registered<'a> {
@@ -88,6 +150,12 @@ impl<'a> Registered<'a> {
         }
 
         registered.sort_by_key(|entry| Reverse(entry.stat.czxid));
+
+        // roost's own API lists only the newest instance, so its drain stands for the address.
+        if registered.first().is_some_and(|newest| newest.instance.status == "draining") {
+            registered.truncate(1);
+        }
+
         let mut successors = Successors::default();
         registered.retain(|entry| {
             entry.checked.as_ref().is_none_or(|checked| !successors.replace(entry, checked))
