@@ -2,6 +2,7 @@
 
 use roost_cluster::node::AuditLine;
 use roost_core::access::{Right, is_access_path};
+use roost_core::policy::{self, Kind, Pattern};
 use roost_core::system::is_automatic_record;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, ZnodePath, Zxid};
@@ -32,7 +33,16 @@ pub(crate) fn may_read(tree: &Tree, authority: &[AclId], line: &AuditLine) -> bo
         return true;
     }
 
-    tree.acls_permit_since(&path, Zxid(line.zxid), authority)
+    let is_permitted = |path: &ZnodePath| tree.acls_permit_since(path, Zxid(line.zxid), authority);
+    is_permitted(&path) && override_subject(line).as_ref().is_none_or(is_permitted)
+}
+
+/// If `line` sets or removes an override, returns the znode at or under which that selects its
+/// instances. The line outlives the override.
+fn override_subject(line: &AuditLine) -> Option<ZnodePath> {
+    policy::parse_path(&line.path).filter(|(kind, _)| *kind == Kind::Overrides)?;
+    let pattern: Pattern = line.policy.as_ref()?.get("pattern")?.as_str()?.parse().ok()?;
+    ZnodePath::parse(&pattern.prefix).ok()
 }
 
 #[cfg(test)]

@@ -12,7 +12,6 @@
 //!
 //! Once either table has evicted an entry, nothing up to that entry's revision is readable.
 
-use super::records::record_subject;
 use crate::access::Right;
 use crate::codec;
 use crate::identity::permits;
@@ -88,7 +87,7 @@ impl Tree {
     /// reveals what a list has hidden. For a record of an instance, the lists of that instance
     /// count too.
     pub fn acls_permit_since(&self, path: &ZnodePath, zxid: Zxid, authority: &[AclId]) -> bool {
-        let subject = record_subject(path.as_str());
+        let subject = self.subject_of(path.as_str());
         let mut paths = subject.iter().chain([path]).flat_map(ZnodePath::self_and_ancestors);
 
         paths.all(|path| {

@@ -2,20 +2,21 @@
 //!
 //! Drains, effects, blocks and some overrides are named after the path of an instance, which for a
 //! Dubbo provider is its whole URL. They share a few folders under `/roost`, so no list of their
-//! own could hide those names. A record is therefore as private as its *subject* is at the time of
-//! the read. Nothing here changes the replicated state.
+//! own could hide those names. An override can also hold that path, or the instance's labels, in
+//! its data. A record is therefore as private as its *subject* is at the time of the read. Nothing
+//! here changes the replicated state.
 
 use percent_encoding::percent_decode_str;
 
 use crate::identity::permits;
-use crate::policy::{self, Kind};
+use crate::policy::{self, Kind, Policy};
 use crate::system::{DRAINS, EFFECTS, TOMBSTONES};
 use crate::tree::Tree;
-use crate::types::{Acl, AclId, AclList, EventKind, Perms, ZnodePath};
+use crate::types::{Acl, AclId, AclList, Event, EventKind, Perms, ZnodePath};
 
 /// Returns the path of the instance after which the record at `path` is named, if it is such a
 /// record. The instance need not exist.
-pub(in crate::tree) fn record_subject(path: &str) -> Option<ZnodePath> {
+fn record_subject(path: &str) -> Option<ZnodePath> {
     if !path.starts_with("/roost/") {
         return None;
     }
@@ -25,8 +26,7 @@ pub(in crate::tree) fn record_subject(path: &str) -> Option<ZnodePath> {
         (DRAINS | EFFECTS, name) => decode(name),
         (TOMBSTONES, name) => decode(name.strip_prefix("path=")?),
         _ => {
-            let (_, name) =
-                policy::parse_path(path).filter(|(kind, _)| *kind == Kind::Overrides)?;
+            let name = override_name(path)?;
             let named = decode(name.strip_suffix(policy::VALUES_SUFFIX).unwrap_or(name))?;
 
             // The override of a single instance is named after its path, or after its service and
@@ -40,11 +40,44 @@ pub(in crate::tree) fn record_subject(path: &str) -> Option<ZnodePath> {
     }
 }
 
+/// Returns the name of the override at `path`, if there could be one.
+fn override_name(path: &str) -> Option<&str> {
+    policy::parse_path(path).filter(|(kind, _)| *kind == Kind::Overrides).map(|(_, name)| name)
+}
+
+/// Returns the subject of the record that `event` has changed. A deleted override is no longer
+/// among the tree's policies, so this reads the event's data.
+fn event_subject(event: &Event) -> Option<ZnodePath> {
+    let path = event.path.as_str();
+    if !path.starts_with("/roost/") {
+        return None;
+    }
+
+    record_subject(path).or_else(|| {
+        override_name(path)?;
+        policy_subject(&Policy::parse(Kind::Overrides, event.data.as_deref()?).ok()?)
+    })
+}
+
+/// Returns the znode at or under which `policy` selects its instances.
+fn policy_subject(policy: &Policy) -> Option<ZnodePath> {
+    ZnodePath::parse(&policy.pattern.prefix).ok()
+}
+
 impl Tree {
+    /// Like [`record_subject`], but also knows the subject of an override that has any other name.
+    pub(in crate::tree) fn subject_of(&self, path: &str) -> Option<ZnodePath> {
+        if !path.starts_with("/roost/") {
+            return None;
+        }
+        record_subject(path)
+            .or_else(|| policy_subject(self.policies().get(Kind::Overrides, override_name(path)?)?))
+    }
+
     /// Returns whether the znode at `path` is a record of an instance that an access control list
     /// hides from the client. Such a record is left out of listings, and cannot be read.
     pub fn hides_record(&self, path: &str, authority: &[AclId]) -> bool {
-        let Some(subject) = record_subject(path) else { return false };
+        let Some(subject) = self.subject_of(path) else { return false };
         let Some(record) = self.get(path) else { return false };
         !self.acls_permit_since(&subject, record.czxid, authority)
     }
@@ -53,7 +86,7 @@ impl Tree {
     /// filters them.
     pub(in crate::tree) fn restrict_record_events(&mut self) {
         for index in 0..self.events.len() {
-            let Some(subject) = record_subject(self.events[index].path.as_str()) else { continue };
+            let Some(subject) = event_subject(&self.events[index]) else { continue };
             let readers = self.nearest_restriction(&subject);
             let has_subject = self.get(subject.as_str()).is_some();
 

@@ -101,6 +101,55 @@ async fn records_are_as_private_as_their_instances() {
 }
 
 #[tokio::test]
+async fn override_is_as_private_as_the_folder_that_it_names() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+    let since = api.node.local().zxid().0;
+
+    let pattern = "/services/pay/providers/*";
+    let policy =
+        json!({"reason": "r", "pattern": pattern, "selector": {"key": SECRET}, "weight": 5});
+    let set = api.send("PUT /v1/policies/overrides/canary", &[OWNER], policy.to_string());
+    assert_eq!(set.await.status, 200);
+
+    let is_shown_only_to_owner = async |uri: &str| {
+        for (headers, is_shown) in [(&[][..], false), (&[OWNER], true)] {
+            let text = api.send(&format!("GET {uri}"), headers, "").await.json().to_string();
+            assert_eq!(text.contains(SECRET), is_shown, "{uri}: {text}");
+        }
+    };
+    for uri in [
+        "/v1/policies",
+        "/v1/policies/overrides/canary",
+        "/v1/children/roost/policies/overrides?values=true",
+        "/v1/audit",
+        &format!("/v1/poll?watch=subtree:/roost&since={since}"),
+    ] {
+        is_shown_only_to_owner(uri).await;
+    }
+
+    let remove = api.send("DELETE /v1/policies/overrides/canary?reason=r", &[OWNER], "");
+    assert_eq!(remove.await.status, 200);
+    is_shown_only_to_owner("/v1/audit").await;
+    is_shown_only_to_owner(&format!("/v1/poll?watch=subtree:/roost&since={since}")).await;
+}
+
+#[tokio::test]
+async fn selector_does_not_confirm_a_guess_at_a_private_label() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    for uri in ["/v1/drains", "/v1/deregister"] {
+        let guess = async |token: &str| {
+            let body = json!({"selector": {"token": token}, "dry_run": true, "reason": "r"});
+            let response = api.post(uri, body.to_string()).await;
+            (response.status, response.json())
+        };
+        assert_eq!(guess(SECRET).await, guess("wrong").await, "{uri}");
+    }
+}
+
+#[tokio::test]
 async fn override_warns_about_hidden_instances_without_naming_them() {
     let api = TestApi::new().await;
     register_private_instances(&api).await;
