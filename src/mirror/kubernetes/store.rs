@@ -98,12 +98,21 @@ impl CopyStore {
         let result = match request {
             CopyRequest::Read => self.read(path).await,
             CopyRequest::Write { data, mark, version } => {
-                let written = self.write(path, data, version).await;
-                written.map(|version| CopyOutcome::Changed(Some(StoredCopy { mark, version })))
+                let withdrawn_version = version.filter(|_| !wants_traffic(&data));
+                match (self.write(path, data, version).await, withdrawn_version) {
+                    (Ok(version), _) => {
+                        Ok(CopyOutcome::Changed(Some(StoredCopy { mark, version })))
+                    }
+                    // An admission rule, for example, must not keep a terminating pod in service.
+                    (Err(err), Some(version))
+                        if matches!(classify(&err), CopyOutcome::Rejected(_)) =>
+                    {
+                        self.delete(path, version).await
+                    }
+                    (Err(err), _) => Err(err),
+                }
             }
-            CopyRequest::Delete { version } => {
-                self.client.delete(path, Some(version)).await.map(|_| CopyOutcome::Changed(None))
-            }
+            CopyRequest::Delete { version } => self.delete(path, version).await,
         };
         result.unwrap_or_else(|err| classify(&err))
     }
@@ -135,6 +144,10 @@ impl CopyStore {
         Ok(self.client.create(&create).await?.stat.version)
     }
 
+    async fn delete(&self, path: &str, version: i32) -> Result<CopyOutcome, Error> {
+        self.client.delete(path, Some(version)).await.map(|_| CopyOutcome::Changed(None))
+    }
+
     /// Returns the copy that an instance with `metadata` is, if it belongs to this cluster.
     fn recognize(&self, metadata: &BTreeMap<String, String>, version: i32) -> Option<StoredCopy> {
         if metadata.get(MIRROR_CLUSTER) != Some(&self.cluster) {
@@ -142,6 +155,11 @@ impl CopyStore {
         }
         Some(StoredCopy { mark: metadata.get(MARK)?.clone(), version })
     }
+}
+
+/// Returns whether the copy with `data` would receive traffic.
+fn wants_traffic(data: &[u8]) -> bool {
+    serde_json::from_slice::<Instance>(data).is_ok_and(|instance| instance.wants_traffic())
 }
 
 fn classify(err: &Error) -> CopyOutcome {

@@ -245,6 +245,35 @@ async fn a_copy_can_be_drained_by_its_address() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn blocks_and_admission_rules_keep_copies_out_of_service() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client_from(0);
+    let shell = Shell { endpoints: cluster.endpoints() };
+    let api = ApiServer::start().await;
+    api.state().put(slice("a", &[(1, "up"), (2, "up")]));
+    let _mirror = start_mirror(&cluster, &api, "mirror", &["--recheck", "200ms"]);
+    wait_for_instances(&client, &["p1-80 up", "p2-80 up"]).await;
+
+    // A new pod at the blocked address is rejected too.
+    for address in ["192.0.2.1", "192.0.2.3"] {
+        let line = format!("deregister --ip {address} --block 10m --reason test --force");
+        let output = shell.run(&line).await;
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+    api.state().put(slice("a", &[(1, "up"), (2, "up"), (3, "up"), (4, "up")]));
+    wait_for_instances(&client, &["p2-80 up", "p4-80 up"]).await;
+
+    // The rule rejects the new status, so the mirror deletes the copy instead.
+    let policy =
+        r#"'{"pattern":"/services/web/**","deny":[{"who":["anyone"],"host":["192.0.2.2"]}]}'"#;
+    let output =
+        shell.run(&format!("policy set admission web {policy} --reason test --force")).await;
+    assert_eq!(output.code, 0, "{output:?}");
+    api.state().put(slice("a", &[(2, "draining"), (4, "up")]));
+    wait_for_instances(&client, &["p4-80 up"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_register_permission_covers_copies_and_no_other_persistent_znodes() {
     let cluster = Cluster::start(1).await;
     let shell = Shell { endpoints: cluster.endpoints() };

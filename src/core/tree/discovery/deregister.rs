@@ -5,7 +5,7 @@ use crate::system::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
 use crate::tree::apply::{OpClient, check_not_health_record, check_permitted};
 use crate::tree::sites::imports::check_not_imported;
 use crate::tree::{BUILT_IN, Tree};
-use crate::types::{AclId, Code, Data, Perms, Reply, SessionId, ZnodePath, Zxid};
+use crate::types::{AclId, Code, Data, Feature, Perms, Reply, SessionId, ZnodePath, Zxid};
 
 impl Tree {
     /// Deletes the candidates that have not been recreated since they were selected and have no
@@ -78,10 +78,14 @@ impl Tree {
             return Some(tombstone);
         }
 
-        // Address tombstones block only ephemeral znodes.
+        // Address tombstones block only ephemeral znodes, and the copies of pods.
         let ip_prefix = format!("{TOMBSTONES}/ip=");
         let first = tombstones.children_after(&ip_prefix).next()?;
-        if !is_ephemeral || !first.as_str().starts_with(&ip_prefix) {
+        let is_copy = || {
+            self.has(Feature::EndpointCopies)
+                && self.layouts().is_endpoint_copy(entry.path, entry.data)
+        };
+        if !first.as_str().starts_with(&ip_prefix) || !(is_ephemeral || is_copy()) {
             return None;
         }
 
