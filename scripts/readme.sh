@@ -142,7 +142,7 @@ for page in "${pages[@]}"; do
     [ "$(wc -l <"$dir/tour.sh")" -gt 1 ] || failed "docs/$page.md has no block of shell"
     (cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 60 bash -x tour.sh) >"$dir/out" 2>&1 </dev/null &
     tour=$!
-    wait "$tour" || failed "a command of docs/$page.md fails"
+    wait "$tour" || failed "a command of docs/$page.md fails with status $?: $(tail -n 3 "$dir/out" | tr '\n' ' ')"
     kill -9 -- "-$tour" 2>/dev/null
     stop_dev
 done

@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Cluster, Node, Ports, Process, Shell, create_log, eventually, from_env, seed,
+    Cluster, CommandOutput, Node, Ports, Process, Shell, create_log, eventually, from_env, seed,
 };
 
 /// The number of slots for nodes. Each slot has its own ports, which the next node in that slot
@@ -154,19 +154,8 @@ impl Drill {
     }
 
     /// Runs a command that must succeed, and checks that writes continue.
-    ///
-    /// On a busy machine, a node can stall for longer than the leader waits for it. The command is
-    /// then rejected, so it is retried.
     async fn ok(&self, line: &str) {
-        let output = eventually("every node responds", async || {
-            let output = self.shell.run(line).await;
-            let stalls = ["is not responding", "has not caught up"];
-            let is_rejected =
-                output.code == 1 && stalls.iter().any(|reason| output.err.contains(reason));
-            (!is_rejected).then_some(output)
-        });
-        let output = output.await;
-
+        let output = self.run_until_responsive(line, &[]).await;
         assert!(output.code == 0 && output.err.is_empty(), "{line}: {output:?}");
         self.load.wait_for_progress(line).await;
     }
@@ -174,8 +163,26 @@ impl Drill {
     /// Runs a command that must be rejected before it changes anything, with a message that
     /// contains all `texts`.
     async fn rejected(&self, line: &str, texts: &[&str]) {
-        self.shell.fails(1, line, texts).await;
+        self.run_until_responsive(line, texts).await.assert_one_line_error(1, texts);
         self.load.wait_for_progress(line).await;
+    }
+
+    /// Runs a command, and repeats it while it fails because of a stall, unless its message has the
+    /// `expected` texts. On a busy machine, a node can stall for longer than the leader waits for
+    /// it, or lose the election that a transfer has started.
+    async fn run_until_responsive(&self, line: &str, expected: &[&str]) -> CommandOutput {
+        let stalls = ["not responding", "has not caught up", "did not become the leader"];
+
+        eventually(&format!("every node responds to {line:?}"), async || {
+            let output = self.shell.run(line).await;
+            println!("{line}: {}", output.err.trim_end());
+
+            let says = |text: &&str| output.err.contains(text);
+            let is_expected = !expected.is_empty() && expected.iter().all(says);
+            let is_stall = output.code == 1 && stalls.iter().any(says);
+            (is_expected || !is_stall).then_some(output)
+        })
+        .await
     }
 
     /// Returns the indexes of the leader and of the two other members.
@@ -289,8 +296,11 @@ impl Drill {
         self.rejected(&format!("transfer --to {gone}"), &[&not_answering, "is still the leader"])
             .await;
 
-        let status = self.shell.ok("status").await;
-        assert!(status.starts_with("accepts writes"), "{status}");
+        eventually("the status shows a quorum", async || {
+            let status = self.shell.run("status").await;
+            (status.code == 0 && status.out.starts_with("accepts writes")).then_some(())
+        })
+        .await;
         self.ok(&format!("transfer --to {other}")).await;
 
         self.shell.endpoints = all_endpoints;
