@@ -32,6 +32,10 @@ use super::reconfig;
 use super::sasl::SaslExchange;
 use super::writes::{self, ReplyKind};
 
+/// After a step has produced this many bytes of replies, the connection's next read waits for its
+/// client's turn. Copying and sending them takes a good part of a millisecond.
+const LARGE_REPLIES_BYTES: usize = 256 << 10;
+
 /// One connection's outstanding requests, and its buffered replies and events.
 pub(super) struct ConnectionState {
     server: Arc<ZkServer>,
@@ -58,6 +62,8 @@ pub(super) struct ConnectionState {
     needs_turn: bool,
     /// The turn for that read, which the next step uses up.
     turn: Option<Box<WorkTurn>>,
+    /// Whether the latest replies reached `LARGE_REPLIES_BYTES`.
+    had_large_replies: bool,
     /// Whether the connection is about to close, and accepts no more requests.
     is_closing: bool,
     sasl: SaslExchange,
@@ -91,6 +97,7 @@ impl ConnectionState {
             was_full: false,
             needs_turn: false,
             turn: None,
+            had_large_replies: false,
             is_closing: false,
             sasl: SaslExchange::default(),
             users: Vec::new(),
@@ -373,7 +380,12 @@ impl ConnectionState {
         let low_memory = self.is_memory_short();
         self.was_full = !wants_notifications;
         let capacity = ZK_OUTPUT_BYTES_MAX.saturating_sub(self.output.len());
-        let budget = ReadBudget { capacity, is_memory_short: low_memory, has_turn };
+        let budget = ReadBudget {
+            capacity,
+            is_memory_short: low_memory,
+            has_turn,
+            follows_large_replies: self.had_large_replies,
+        };
 
         // Plan under the lock that apply holds while it publishes. Plain reads only need a root
         // and the notifications up to it, so they are planned after the lock is released.
@@ -402,6 +414,7 @@ impl ConnectionState {
 
         // Write the replies, and record the latencies of reads and of updates.
         let mut latencies = [Latency::default(); 2];
+        let output_before = self.output.len();
         for _ in 0..plan.ready {
             let Some(request) = self.pending.pop_front() else { break };
             self.submitted = self.submitted.saturating_sub(1);
@@ -419,6 +432,9 @@ impl ConnectionState {
             result?;
         }
         self.server.metrics.record_latencies(&self.stats, latencies);
+        if plan.ready > 0 {
+            self.had_large_replies = self.output.len() - output_before >= LARGE_REPLIES_BYTES;
+        }
 
         // No reply may reveal a later state until its notifications have been sent.
         let has_gap = matches!(self.inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));

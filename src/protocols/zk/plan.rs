@@ -36,6 +36,19 @@ pub(super) struct ReadBudget {
     pub(super) is_memory_short: bool,
     /// Whether the first request may be a long read.
     pub(super) has_turn: bool,
+    /// Whether the previous replies were large. The next read then probably is too, and finding out
+    /// would cost every small read a second lookup.
+    pub(super) follows_large_replies: bool,
+}
+
+impl ReadBudget {
+    /// Returns whether the read at `position` in the queue has to wait for its client's turn.
+    fn needs_turn(self, position: usize, is_long: impl FnOnce() -> bool) -> bool {
+        match position {
+            0 => !self.has_turn && (self.follows_large_replies || is_long()),
+            _ => is_long(),
+        }
+    }
 }
 
 impl Plan {
@@ -55,12 +68,13 @@ pub(super) fn plan_plain_reads(
     pending: &VecDeque<PendingRequest>,
     root: &Tree,
     session: SessionId,
-    ReadBudget { mut capacity, has_turn, .. }: ReadBudget,
+    budget: ReadBudget,
 ) -> Plan {
+    let mut capacity = budget.capacity;
     let mut ready = 0;
     for entry in pending.iter().take(ZK_READS_AT_ONCE).take_while(|entry| is_plain_read(entry)) {
         let PendingWork::Read(request) = &entry.work else { break };
-        if (ready > 0 || !has_turn) && reads::is_long(root, session, request) {
+        if budget.needs_turn(ready, || reads::is_long(root, session, request)) {
             return Plan::new(ready, true);
         }
         ready += 1;
@@ -84,8 +98,9 @@ pub(super) fn plan(
     root: &Tree,
     requester: Requester<'_>,
     watches: &mut ChannelWatches<'_>,
-    ReadBudget { mut capacity, is_memory_short, has_turn }: ReadBudget,
+    budget: ReadBudget,
 ) -> Plan {
+    let ReadBudget { mut capacity, is_memory_short, .. } = budget;
     let count = pending.len();
     let mut results = inbox.answers.len();
     let mut reads = 0;
@@ -110,7 +125,8 @@ pub(super) fn plan(
                 break;
             }
             PendingWork::Read(request)
-                if (ready > 0 || !has_turn) && reads::is_long(root, requester.session, request) =>
+                if budget
+                    .needs_turn(ready, || reads::is_long(root, requester.session, request)) =>
             {
                 return Plan::new(ready, true);
             }

@@ -122,6 +122,11 @@ async fn output_buffer_stays_bounded_however_many_large_reads_are_pending() {
     let mut total = 0;
     while total < READS * 4 * BYTES {
         assert_eq!(connection.advance(0), Ok(()));
+        if let Some(waiting) = connection.background_task() {
+            waiting.await.unwrap()(&mut connection);
+        }
+
+        assert_eq!(connection.advance(0), Ok(()));
         let buffered = std::mem::take(connection.output()).len();
         assert!((1..ZK_OUTPUT_BYTES_MAX + 5 * BYTES).contains(&buffered), "{buffered}");
         total += buffered;
@@ -218,6 +223,29 @@ async fn each_long_read_waits_for_a_turn_while_pings_are_answered() {
         }
     }
     node.stop().await;
+}
+
+#[tokio::test]
+async fn read_after_a_large_reply_waits_for_a_turn() {
+    let mut connection = connect().await;
+    assert_eq!(error_code_for(&mut connection, &set(LARGE_REPLIES_BYTES)).await, 0);
+    assert_eq!(error_code_for(&mut connection, &get()).await, 0);
+
+    let small_read = Request::Exists(root_path());
+    for request in [&get(), &small_read] {
+        receive(&mut connection, request);
+        assert_eq!(connection.advance(0), Ok(()));
+        assert_eq!(connection.pending_len(), 1);
+
+        connection.background_task().unwrap().await.unwrap()(&mut connection);
+        assert_eq!(connection.advance(0), Ok(()));
+        assert_eq!(connection.pending_len(), 0);
+    }
+
+    // After a small reply, reads no longer wait.
+    receive(&mut connection, &small_read);
+    assert_eq!(connection.advance(0), Ok(()));
+    assert_eq!(connection.pending_len(), 0);
 }
 
 #[test]
