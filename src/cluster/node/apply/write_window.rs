@@ -1,19 +1,23 @@
 //! Decides how much work this node's clients may have on its way through the log.
 //!
 //! Everything behind the outbox is first in, first out, so a write waits for all the work that was
-//! sent before it, through any node. While only one client writes, the window is large enough to
-//! keep the log busy. Otherwise, it holds what this node can apply in a few milliseconds. Every
-//! node applies every entry, so it notices the clients of other nodes without any message.
+//! sent before it, through any node. The window therefore holds what this node can apply in a
+//! given time. While only one client writes, that is enough to keep the log busy, and otherwise it
+//! is much less. Every node applies every entry, so it notices the clients of other nodes without
+//! any message.
 
 use std::time::Duration;
 
 use roost_core::identity::{client_address, client_user};
-use roost_core::limits::{WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
+use roost_core::limits::{BATCH_TXNS_MAX, WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
 use roost_core::tree::Tree;
 use roost_core::types::{Op, Txn};
 
-/// Under contention, applying a full window takes this long, in microseconds.
-const APPLY_TARGET_US: u64 = 5_000;
+/// Under contention, applying a full window takes this long, in microseconds. Receiving, storing
+/// and answering the writes of all nodes' windows takes many times as long.
+const APPLY_TARGET_US: u64 = 1_000;
+/// The same for a single client. The first write of a second client waits behind this much.
+const SOLE_APPLY_TARGET_US: u64 = 10_000;
 /// A client counts as active for this long after a write, in milliseconds.
 const CONTENTION_MS: u64 = 10_000;
 /// The speed of applying is averaged over about this much work.
@@ -116,13 +120,15 @@ impl WriteWindow {
 
     /// Returns the size of the window, as a [cost](write_cost).
     pub(crate) fn size(&self, now_ms: u64) -> usize {
-        let affordable = (APPLY_TARGET_US * self.recent_cost).checked_div(self.recent_us);
-        match affordable {
-            Some(cost) if now_ms < self.contended_until_ms => {
-                (cost as usize).clamp(WRITE_WINDOW_MIN, WRITE_WINDOW_MAX)
-            }
-            _ => WRITE_WINDOW_MAX,
-        }
+        let (target_us, size_min) = if now_ms < self.contended_until_ms {
+            (APPLY_TARGET_US, WRITE_WINDOW_MIN)
+        } else {
+            (SOLE_APPLY_TARGET_US, BATCH_TXNS_MAX)
+        };
+
+        let affordable = (target_us * self.recent_cost).checked_div(self.recent_us);
+        affordable
+            .map_or(WRITE_WINDOW_MAX, |cost| (cost as usize).clamp(size_min, WRITE_WINDOW_MAX))
     }
 }
 
@@ -178,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn the_window_follows_the_speed_of_applying_only_while_several_clients_write() {
+    fn the_window_follows_the_speed_of_applying_and_shrinks_while_several_clients_write() {
         let mut window = WriteWindow::default();
         let mut apply = |address: &str, now_ms: u64| {
             let txn = Txn::new(SessionId::NONE, vec![AclId::new("ip", address)], Op::NOOP);
@@ -187,10 +193,10 @@ mod tests {
             window.size(now_ms)
         };
 
-        assert_eq!(apply("10.0.0.1", 0), WRITE_WINDOW_MAX);
-        assert_eq!(apply("", 10), WRITE_WINDOW_MAX, "the leader is not a client");
+        assert_eq!(apply("10.0.0.1", 0), 5_000);
+        assert_eq!(apply("", 10), 5_000, "the leader is not a client");
         assert_eq!(apply("10.0.0.2", 20), 500);
-        assert_eq!(apply("10.0.0.2", 20 + CONTENTION_MS), WRITE_WINDOW_MAX);
-        assert_eq!(apply("10.0.0.1", 3 * CONTENTION_MS), WRITE_WINDOW_MAX, "the other one is idle");
+        assert_eq!(apply("10.0.0.2", 20 + CONTENTION_MS), 5_000);
+        assert_eq!(apply("10.0.0.1", 3 * CONTENTION_MS), 5_000, "the other one is idle");
     }
 }
