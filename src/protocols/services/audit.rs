@@ -34,7 +34,11 @@ pub(crate) fn may_read(tree: &Tree, authority: &[AclId], line: &AuditLine) -> bo
     }
 
     let is_permitted = |path: &ZnodePath| tree.acls_permit_since(path, Zxid(line.zxid), authority);
-    is_permitted(&path) && override_subject(line).as_ref().is_none_or(is_permitted)
+    let may_see_override = |subject: ZnodePath| {
+        is_permitted(&subject)
+            || line.set_by.as_ref().is_some_and(|author| tree.manages_override(author, authority))
+    };
+    is_permitted(&path) && override_subject(line).is_none_or(may_see_override)
 }
 
 /// If `line` sets or removes an override, returns the znode at or under which that selects its

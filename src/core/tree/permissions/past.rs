@@ -87,7 +87,7 @@ impl Tree {
     /// reveals what a list has hidden. For a record of an instance, the lists of that instance
     /// count too.
     pub fn acls_permit_since(&self, path: &ZnodePath, zxid: Zxid, authority: &[AclId]) -> bool {
-        let subject = self.subject_of(path.as_str());
+        let subject = self.subject_of(path.as_str(), authority);
         let mut paths = subject.iter().chain([path]).flat_map(ZnodePath::self_and_ancestors);
 
         paths.all(|path| {

@@ -8,7 +8,8 @@
 
 use percent_encoding::percent_decode_str;
 
-use crate::identity::permits;
+use crate::access::Right;
+use crate::identity::{client_display_name, permits};
 use crate::policy::{self, Kind, Policy};
 use crate::system::{DRAINS, EFFECTS, TOMBSTONES};
 use crate::tree::Tree;
@@ -65,19 +66,32 @@ fn policy_subject(policy: &Policy) -> Option<ZnodePath> {
 }
 
 impl Tree {
-    /// Like [`record_subject`], but also knows the subject of an override that has any other name.
-    pub(in crate::tree) fn subject_of(&self, path: &str) -> Option<ZnodePath> {
+    /// Like [`record_subject`], but also knows the subject of an override that has any other name,
+    /// unless the client may see that override regardless.
+    pub(in crate::tree) fn subject_of(&self, path: &str, authority: &[AclId]) -> Option<ZnodePath> {
         if !path.starts_with("/roost/") {
             return None;
         }
-        record_subject(path)
-            .or_else(|| policy_subject(self.policies().get(Kind::Overrides, override_name(path)?)?))
+
+        record_subject(path).or_else(|| {
+            let policy = self.policies().get(Kind::Overrides, override_name(path)?)?;
+            policy_subject(policy).filter(|_| !self.manages_override(&policy.set_by, authority))
+        })
+    }
+
+    /// Returns whether the client is the author `set_by` of an override, or an operator. Those must
+    /// be able to find whatever stops a service's traffic. In an open cluster, everyone would pass
+    /// for an operator.
+    pub fn manages_override(&self, set_by: &str, authority: &[AclId]) -> bool {
+        // Anyone can claim the name in a `digest` identity, with any password.
+        let is_author = client_display_name(authority) == set_by && !set_by.starts_with("digest:");
+        is_author || self.access().are_logins_required() && self.may(authority, "/", Right::Operate)
     }
 
     /// Returns whether the znode at `path` is a record of an instance that an access control list
     /// hides from the client. Such a record is left out of listings, and cannot be read.
     pub fn hides_record(&self, path: &str, authority: &[AclId]) -> bool {
-        let Some(subject) = self.subject_of(path) else { return false };
+        let Some(subject) = self.subject_of(path, authority) else { return false };
         let Some(record) = self.get(path) else { return false };
         !self.acls_permit_since(&subject, record.czxid, authority)
     }

@@ -135,6 +135,21 @@ async fn override_is_as_private_as_the_folder_that_it_names() {
 }
 
 #[tokio::test]
+async fn author_sees_an_override_of_instances_that_are_hidden() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    let policy = json!({"reason": "r", "pattern": "/services/pay/providers/*", "weight": 5});
+    let set = api.send("PUT /v1/policies/overrides/slow", &[], policy.to_string());
+    assert_eq!(set.await.status, 200);
+
+    let stranger = [("authorization", "Basic Yjpi")];
+    for (headers, status) in [(&[][..], 200), (&stranger, 403)] {
+        assert_eq!(api.send("GET /v1/policies/overrides/slow", headers, "").await.status, status);
+    }
+}
+
+#[tokio::test]
 async fn selector_does_not_confirm_a_guess_at_a_private_label() {
     let api = TestApi::new().await;
     register_private_instances(&api).await;
