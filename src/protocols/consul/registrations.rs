@@ -75,8 +75,12 @@ impl ConsulRegistration {
         // too. Rule out the IDs that Consul and Spring Cloud give to every replica by default.
         let is_default_id = record.id == *service || record.id == format!("{service}-{port}");
         let is_behind_nat = *host != record.node;
-        let is_dual_stack =
-            record.node.parse::<IpAddr>().is_ok_and(|source| source.is_ipv4() != client.is_ipv4());
+        // A host that has named its second address is found by that one.
+        let is_dual_stack = record.other_lan_address(&record.node).is_none()
+            && record
+                .node
+                .parse::<IpAddr>()
+                .is_ok_and(|source| source.is_ipv4() != client.is_ipv4());
 
         // Any other host may use the other IP version, so only an ID that no replica can share
         // lets it take the instance out of service.

@@ -89,6 +89,8 @@ async fn dual_stack_host_can_use_either_address() {
         (json!({}), "web-10-0-0-7", true, false),
         (json!({ "TaggedAddresses": tagged }), "web", true, true),
         (json!({ "Address": HOST_V6 }), "web", true, true),
+        // The host has named a different second address.
+        (json!({"TaggedAddresses": {"lan_ipv6": {"Address": "fd00::8"}}}), "web-1", false, false),
         // This could be another replica with the default ID.
         (json!({}), "web", false, false),
     ] {

@@ -85,14 +85,17 @@ async fn generated_ids_tell_a_restart_from_a_second_registration() {
     const UUIDS: [&str; 2] =
         ["5f0c91d2-aaaa-4c1b-9d3e-07b6e2f4a8c1", "c47e03ab-19f2-4beb-bead-9a1d5c3e7f20"];
     let ttl = json!({"TTL": "5m", "Status": "passing"});
-    let bed = TestBed::new().await;
+    let probe = json!({"TCP": "10.0.0.7:80", "Interval": "1s"});
+    let prober = Arc::new(FakeProber::default());
+    let bed = TestBed::from_node(Node::with_prober(Tree::new(), Some(prober)).await);
 
     // The name, the check, whether the labels differ, the pause, and how many stay listed.
     for (name, check, are_labels_new, pause_ms, expected) in [
         ("restart", &ttl, false, 0, 1),
         ("unchecked-restart", &Value::Null, false, 0, 1),
-        ("release", &ttl, true, 2_000, 1),
-        ("two-listeners", &ttl, true, 0, 2),
+        ("release", &probe, true, 2_000, 1),
+        ("two-listeners", &probe, true, 0, 2),
+        ("two-heartbeats", &ttl, true, 2_000, 2),
         ("exporter", &Value::Null, true, 2_000, 2),
     ] {
         for uuid in UUIDS {
@@ -132,6 +135,21 @@ async fn draining_the_newest_instance_frees_its_address() {
     drain_many(&bed.node, caller, "", drain).await.unwrap();
 
     assert_eq!(bed.ids("/v1/health/service/web").await, [""; 0]);
+    bed.node.stop().await;
+}
+
+#[tokio::test]
+async fn maintenance_of_the_newest_instance_covers_those_with_its_probes() {
+    let prober = Arc::new(FakeProber::default());
+    let bed = TestBed::from_node(Node::with_prober(Tree::new(), Some(prober)).await);
+    let check = json!({"TCP": "10.0.0.7:80", "Interval": "1s", "Status": "passing"});
+    for id in ["web-4711", "web-815"] {
+        bed.register(json!({"Name": "web", "ID": id, "Port": 80, "Tags": [id], "Check": check}))
+            .await;
+    }
+
+    bed.put("/v1/agent/service/maintenance/web-815?enable=true", Value::Null).await;
+    assert_eq!(bed.statuses("/v1/health/service/web").await, only("web-815", "passing critical"));
     bed.node.stop().await;
 }
 

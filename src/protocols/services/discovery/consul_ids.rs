@@ -8,7 +8,9 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_core::registry::{CheckedService, Health, Protocol, is_protocol_specific_key};
+use roost_core::registry::{
+    CheckedService, Health, OUT_OF_SERVICE, Protocol, is_protocol_specific_key,
+};
 use roost_core::types::hash;
 
 use super::instances::Registered;
@@ -17,6 +19,8 @@ use super::instances::Registered;
 const COPY_PREFIX: &str = "roost-mirror-";
 /// The minimum length of a hexadecimal word that marks an ID as generated.
 const GENERATED_WORD_LEN_MIN: usize = 8;
+/// The same for a decimal number. It is longer than a date.
+const GENERATED_NUMBER_LEN_MIN: usize = 9;
 /// Instances that register within this many milliseconds of each other belong to one process.
 const SAME_START_MS: u64 = 1_000;
 
@@ -35,8 +39,11 @@ impl GeneratedId {
         let is_hex = |word: &str| word.bytes().all(|byte| byte.is_ascii_hexdigit());
         let words = id.split(|letter: char| !letter.is_ascii_alphanumeric());
 
-        let is_generated =
-            |word: &&str| word.len() >= GENERATED_WORD_LEN_MIN && is_hex(word) && has_digit(word);
+        let is_generated = |word: &&str| {
+            let is_number = word.bytes().all(|byte| byte.is_ascii_digit());
+            let len_min = if is_number { GENERATED_NUMBER_LEN_MIN } else { GENERATED_WORD_LEN_MIN };
+            word.len() >= len_min && is_hex(word) && has_digit(word)
+        };
         let generated: Vec<&str> = words.clone().filter(is_generated).collect();
 
         // The short groups of a UUID and the suffix of a pod's name vary too.
@@ -93,16 +100,25 @@ impl Successors {
         let latest = self.starts.entry(template).or_insert(latest);
 
         // The targets of an exporter can have generated IDs too. They differ in their labels, and
-        // are registered together or have no checks.
-        let has_checks = checked.has_ttl() || checked.checks.iter().any(|it| it.probe.is_some());
+        // are registered together or have no checks. A TTL shows whether the process still runs.
         let is_later = latest.registered_at_ms.saturating_sub(registered_at_ms) >= SAME_START_MS;
-        latest.start != start && (latest.labels == labels || has_checks && is_later)
+        let seems_stopped = if checked.has_ttl() {
+            entry.health.0 == Health::Unhealthy
+        } else {
+            !probes(checked).is_empty()
+        };
+        latest.start != start && (latest.labels == labels || is_later && seems_stopped)
     }
+}
+
+/// Returns the targets that an instance's checks probe.
+fn probes(checked: &CheckedService) -> Vec<&String> {
+    checked.checks.iter().filter_map(|it| it.probe.as_ref()).collect()
 }
 
 /// Returns a hash of what an instance keeps when it restarts, or `None` if it has no probes.
 fn definition(entry: &Registered<'_>, checked: &CheckedService) -> Option<u64> {
-    let probes: Vec<&String> = checked.checks.iter().filter_map(|it| it.probe.as_ref()).collect();
+    let probes = probes(checked);
     if probes.is_empty() {
         return None;
     }
@@ -124,6 +140,29 @@ fn labels(entry: &Registered<'_>, checked: &CheckedService) -> Option<u64> {
     let metadata = metadata.filter(|(key, _)| !is_protocol_specific_key(key));
     let metadata: Vec<_> = metadata.map(|(key, value)| (key, value.as_str())).collect();
     Some(hash(&(&checked.tags, metadata)))
+}
+
+/// Removes the instances that would keep sending traffic to an address after an operator has
+/// withdrawn the newest one, which comes first in `registered`.
+fn remove_withdrawn(registered: &mut Vec<Registered<'_>>) {
+    let Some(newest) = registered.first() else { return };
+
+    // roost's own API lists only the newest instance, so its drain stands for the address.
+    if newest.instance.status == "draining" {
+        return registered.truncate(1);
+    }
+
+    // An instance with the same probes may be a predecessor, for which its successor answers.
+    let probes_of = |entry: &Registered<'_>| {
+        let targets = entry.checked.as_ref().filter(|checked| !checked.has_ttl()).map(probes);
+        targets.filter(|targets| !targets.is_empty()).map(|targets| hash(&targets))
+    };
+    if newest.instance.status == OUT_OF_SERVICE
+        && let Some(targets) = probes_of(newest)
+    {
+        let newest = newest.path;
+        registered.retain(|entry| entry.path == newest || probes_of(entry) != Some(targets));
+    }
 }
 
 impl<'a> Registered<'a> {
@@ -151,10 +190,7 @@ impl<'a> Registered<'a> {
 
         registered.sort_by_key(|entry| Reverse(entry.stat.czxid));
 
-        // roost's own API lists only the newest instance, so its drain stands for the address.
-        if registered.first().is_some_and(|newest| newest.instance.status == "draining") {
-            registered.truncate(1);
-        }
+        remove_withdrawn(&mut registered);
 
         let mut successors = Successors::default();
         registered.retain(|entry| {
