@@ -151,10 +151,20 @@ pub(crate) async fn get_history(
         // Collect the individual changes, merging similar ones if requested.
         let mut changes = Vec::new();
         let mut change_index = BTreeMap::new();
+        let mut always_readable = BTreeMap::new();
         for happening in happenings.iter().filter(|happening| {
             happening.at_ms >= detailed_since_ms && times_ms.contains(&happening.at_ms)
         }) {
             let Some(list) = visible_list(&happening.list) else { continue };
+
+            // The entry names instances, so deleting their restricted list must not reveal it.
+            let permits_since =
+                |zxid| tree.acls_permit_since(&happening.list, Zxid(zxid), &caller.authority);
+            let was_always_readable =
+                *always_readable.entry(&happening.list).or_insert_with(|| permits_since(0));
+            if !was_always_readable && !permits_since(happening.zxid) {
+                continue;
+            }
 
             // The author is not part of the key, because each pod is a client of its own.
             let key =

@@ -150,6 +150,22 @@ async fn author_sees_an_override_of_instances_that_are_hidden() {
 }
 
 #[tokio::test]
+async fn history_stays_private_after_its_list_is_deleted() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    let removal = json!({"selector": {"token": SECRET}, "reason": "r"});
+    assert_eq!(api.send("POST /v1/deregister", &[OWNER], removal.to_string()).await.status, 200);
+    api.send(&format!("DELETE /v1/znodes{LIST}"), &[OWNER], "").await;
+    assert!(api.node.local().get(LIST).is_none());
+
+    for (headers, is_shown) in [(&[][..], false), (&[OWNER], true)] {
+        let text = api.send("GET /v1/history", headers, "").await.json().to_string();
+        assert_eq!(text.contains(SECRET), is_shown, "{text}");
+    }
+}
+
+#[tokio::test]
 async fn selector_does_not_confirm_a_guess_at_a_private_label() {
     let api = TestApi::new().await;
     register_private_instances(&api).await;
