@@ -166,21 +166,6 @@ async fn history_stays_private_after_its_list_is_deleted() {
 }
 
 #[tokio::test]
-async fn selector_does_not_confirm_a_guess_at_a_private_label() {
-    let api = TestApi::new().await;
-    register_private_instances(&api).await;
-
-    for uri in ["/v1/drains", "/v1/deregister"] {
-        let guess = async |token: &str| {
-            let body = json!({"selector": {"token": token}, "dry_run": true, "reason": "r"});
-            let response = api.post(uri, body.to_string()).await;
-            (response.status, response.json())
-        };
-        assert_eq!(guess(SECRET).await, guess("wrong").await, "{uri}");
-    }
-}
-
-#[tokio::test]
 async fn override_warns_about_hidden_instances_without_naming_them() {
     let api = TestApi::new().await;
     register_private_instances(&api).await;

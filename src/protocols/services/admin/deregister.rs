@@ -5,12 +5,10 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::{Deregistered, Deregistration, ProviderName};
 use roost_core::limits::{DEREGISTER_ZNODES_MAX, MULTI_OPS_MAX};
-use roost_core::policy::Target;
 use roost_core::registry::native_directory;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
-use super::drain::may_see;
 use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone_path};
 use crate::services::admin::{
     Impact, SessionFilter, check_may_close, close_other_sessions, visible_impact,
@@ -220,14 +218,6 @@ async fn deregister_selected(
         let may_read =
             |path: &ZnodePath| view.tree.may(&caller.authority, path.as_str(), Right::Read);
         candidates.retain(|(path, _)| may_read(path));
-        if matches!(removal.filter, RegistrationFilter::Instances(Target::Selector(_))) {
-            // A denial would confirm a guess at a private label.
-            candidates.retain(|(path, _)| {
-                may_see(&view.tree, caller, path)
-                    || write::check_deletable(&view.tree, caller, [path].into_iter()).is_ok()
-            });
-        }
-
         let tombstones = removal.tombstones(&candidates)?;
         let leaving = candidates.iter().map(|(path, _)| path);
         let permitted = write::check_deletable(&view.tree, caller, leaving);

@@ -239,7 +239,6 @@ pub(crate) async fn drain_many(
     }
 
     let is_named_by_caller = instances.is_some();
-    let selects_by_labels = selector.is_some();
     let paths = match instances {
         Some(paths) => {
             paths.iter().map(|path| ZnodePath::parse(path)).collect::<Result<Vec<_>, _>>()?
@@ -258,12 +257,8 @@ pub(crate) async fn drain_many(
         paths.into_iter().partition(|path| may_drain(&tree, &caller, path));
 
     // The name of a Dubbo provider is its whole URL, so only a folder stands for hidden instances.
-    let (denied, mut hidden): (Vec<_>, Vec<_>) =
+    let (denied, hidden): (Vec<_>, Vec<_>) =
         denied.into_iter().partition(|path| is_named_by_caller || may_see(&tree, &caller, path));
-    if selects_by_labels {
-        // Reporting a match would confirm a guess at a private label.
-        hidden.clear();
-    }
     let hiding_folders: BTreeSet<ZnodePath> =
         hidden.iter().map(|path| visible_ancestor(&tree, &caller, path)).collect();
     let deny_hidden = || ServiceError::with_message(Code::NoAuth, HIDDEN_INSTANCES);
@@ -314,8 +309,7 @@ pub(crate) async fn drain_many(
     Ok(response)
 }
 
-/// Returns whether the caller may know the name and the data of the znode at `path`.
-pub(super) fn may_see(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {
+fn may_see(tree: &Tree, caller: &Caller, path: &ZnodePath) -> bool {
     let authority = &caller.authority;
     tree.is_discoverable(path, authority)
         && tree.readable(path.as_str(), authority).is_ok()
