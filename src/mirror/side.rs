@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use roost_client::zk_client::{self, SharedConnection};
 use roost_core::jute::{Auth, ConnectRequest, ConnectResponse, Request, Response};
@@ -21,6 +21,10 @@ use super::{MirrorError, Result, describe_code};
 const SESSION_TIMEOUT_MS: i32 = 10_000;
 /// The timeout for connecting to one server and completing the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to keep asking for a new session while the servers are running but do not open one.
+/// They close their connections during an election, and expect their clients to try again.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(10);
+const ELECTION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The error message for a server that does not respond, for example because it speaks another
 /// protocol.
 const TIMEOUT_MESSAGE: &str = "timed out waiting for a response: check that this is the ZooKeeper client port \
@@ -73,15 +77,32 @@ impl Side {
     /// connection reflects at least everything that earlier connections have seen. An error lists
     /// the problem with each server.
     pub(super) async fn open(&self, session: &mut Session) -> Result<Connection> {
-        let mut reasons = Vec::new();
-        for address in &self.addresses {
-            let attempt = timeout(CONNECT_TIMEOUT, self.open_at(address, session)).await;
-            match attempt.unwrap_or_else(|_| Err(MirrorError::Lost(TIMEOUT_MESSAGE.to_owned()))) {
-                Err(MirrorError::Lost(message)) => reasons.push(format!("{address}: {message}")),
-                result => return result,
+        // A mirror that already has a session reports the outage, and retries by itself.
+        let is_new = session.is_none();
+        let deadline = Instant::now() + ELECTION_TIMEOUT;
+
+        loop {
+            let mut reasons = Vec::new();
+            let mut is_any_running = false;
+            for address in &self.addresses {
+                let attempt = timeout(CONNECT_TIMEOUT, async {
+                    let server_info = self.server_info(address).await?;
+                    is_any_running |= is_zookeeper(&server_info);
+                    self.open_at(address, &server_info, session).await
+                });
+                let timed_out = |_| Err(MirrorError::Lost(TIMEOUT_MESSAGE.to_owned()));
+                match attempt.await.unwrap_or_else(timed_out) {
+                    Err(MirrorError::Lost(reason)) => reasons.push(format!("{address}: {reason}")),
+                    result => return result,
+                }
             }
+
+            if !is_new || !is_any_running || Instant::now() >= deadline {
+                let message = format!("cannot reach the {}: {}", self.role, reasons.join("; "));
+                return Err(MirrorError::Lost(message));
+            }
+            sleep(ELECTION_RETRY_INTERVAL).await;
         }
-        Err(MirrorError::Lost(format!("cannot reach the {}: {}", self.role, reasons.join("; "))))
     }
 
     async fn connect(&self, address: &str) -> Result<Box<dyn Duplex>> {
@@ -96,8 +117,12 @@ impl Side {
         connector.handshake(socket, address).await.map_err(|err| MirrorError::Lost(err.to_string()))
     }
 
-    async fn open_at(&self, address: &str, session: &mut Session) -> Result<Connection> {
-        let server_info = self.server_info(address).await?;
+    async fn open_at(
+        &self,
+        address: &str,
+        server_info: &str,
+        session: &mut Session,
+    ) -> Result<Connection> {
         // Only roost responds to `srvr` by demanding authentication.
         let first_line = server_info.lines().next().unwrap_or_default();
         let is_roost = first_line.contains("roost") || first_line.contains("requires a login");
@@ -128,7 +153,7 @@ impl Side {
 
         let connection = Connection {
             name: format!("the {} {address}", self.role),
-            version: Version::parse(&server_info).unwrap_or(Version::RECENT),
+            version: Version::parse(server_info).unwrap_or(Version::RECENT),
             is_roost,
             responder: Responder::Server(SharedConnection::new(connection, true)),
         };
@@ -154,6 +179,14 @@ impl Side {
         let _ = exchange.await;
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
+}
+
+/// Returns whether `server_info` is one of ZooKeeper's responses to `srvr`. If so, the address and
+/// the TLS settings are correct.
+fn is_zookeeper(server_info: &str) -> bool {
+    ["Zookeeper version", "This ZooKeeper instance", "srvr is not executed"]
+        .iter()
+        .any(|prefix| server_info.starts_with(prefix))
 }
 
 fn handshake_error(error: io::Error) -> MirrorError {

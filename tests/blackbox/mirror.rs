@@ -2,6 +2,8 @@
 
 use std::fs;
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use nix::sys::signal::Signal;
 use roost::client::model::{Create, Mode};
@@ -321,6 +323,46 @@ async fn a_source_without_recursive_watches_is_mirrored() {
         })
         .await;
     }
+}
+
+/// Starts a proxy to `server` that closes the first two connections that ask for a session, as a
+/// server does during an election. Returns its address.
+async fn start_electing_proxy(server: String) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    let handshakes = Arc::new(AtomicU32::new(0));
+
+    tokio::spawn(async move {
+        while let Ok((mut client, _)) = listener.accept().await {
+            let (server, handshakes) = (server.clone(), handshakes.clone());
+            tokio::spawn(async move {
+                let mut word = [0; 4];
+                client.read_exact(&mut word).await?;
+                if &word != b"srvr" && handshakes.fetch_add(1, Ordering::Relaxed) < 2 {
+                    return Ok(());
+                }
+
+                let mut server = TcpStream::connect(server).await?;
+                server.write_all(&word).await?;
+                copy_bidirectional(&mut client, &mut server).await.map(drop)
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_mirror_that_starts_during_an_election_waits_for_it() {
+    let cluster = start_cluster().await;
+    let client = cluster.client_from(0);
+    create(&client, "/a/x", Mode::Persistent).await;
+    let electing = async || start_electing_proxy(zk_addr(&cluster)).await;
+
+    let (from, to) = (electing().await, electing().await);
+    mirror_ok(&format!("--from {from} --to {to} --path /a --as /b")).await;
+    assert!(exists(&client, "/b/x").await);
+
+    mirror_ok(&format!("--finish --to {} --path /b", electing().await)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
