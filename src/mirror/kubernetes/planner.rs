@@ -186,13 +186,20 @@ impl CopyPlanner {
     pub(super) fn problems(&self, family: AddressFamily) -> Vec<String> {
         let mut problems = self.wanted.problems(family);
 
-        // A missing permission affects every copy of a service, so report only the first.
-        let mut lists = BTreeSet::new();
+        // A missing permission affects every copy of a service, so name only the first.
+        let mut lists = BTreeMap::<_, Vec<_>>::new();
         for (path, reason) in &self.rejected {
-            if lists.insert(path.rsplit_once('/').map(|(list, _)| list)) {
-                problems.push(format!("{path}: {reason}"));
-            }
+            let list = path.rsplit_once('/').map(|(list, _)| list);
+            lists.entry(list).or_default().push((path, reason));
         }
+
+        problems.extend(lists.values().map(|rejected| {
+            let (path, reason) = rejected[0];
+            match rejected.len() - 1 {
+                0 => format!("{path}: {reason}"),
+                others => format!("{path}, and {others} more of this service: {reason}"),
+            }
+        }));
         problems
     }
 

@@ -297,6 +297,18 @@ fn a_version_that_an_override_has_changed_is_no_dispute() {
 }
 
 #[test]
+fn the_rejected_copies_of_a_service_are_counted_in_one_problem() {
+    let mut planner = synced(&[]);
+    planner.update_slice("0", Some(slice(&[pod("a", "up"), pod("b", "up"), pod("c", "up")])), 0);
+    for (path, _) in planner.next_batch(0) {
+        planner.record(path, CopyOutcome::Rejected("no_auth".to_owned()), 0);
+    }
+
+    let expected = format!("{}, and 2 more of this service: no_auth", path("a"));
+    assert_eq!(planner.problems(AddressFamily::Ipv4), [expected]);
+}
+
+#[test]
 fn a_rejected_copy_holds_up_nothing_and_is_retried_by_the_next_recheck() {
     let mut planner = synced(&[slice(&[pod("b", "up")])]);
     planner.update_slice("0", Some(slice(&[pod("a", "up")])), 0);

@@ -251,7 +251,7 @@ async fn blocks_and_admission_rules_keep_copies_out_of_service() {
     let shell = Shell { endpoints: cluster.endpoints() };
     let api = ApiServer::start().await;
     api.state().put(slice("a", &[(1, "up"), (2, "up")]));
-    let _mirror = start_mirror(&cluster, &api, "mirror", &["--recheck", "200ms"]);
+    let mut mirror = start_mirror(&cluster, &api, "mirror", &["--recheck", "200ms"]);
     wait_for_instances(&client, &["p1-80 up", "p2-80 up"]).await;
 
     // A new pod at the blocked address is rejected too.
@@ -262,6 +262,7 @@ async fn blocks_and_admission_rules_keep_copies_out_of_service() {
     }
     api.state().put(slice("a", &[(1, "up"), (2, "up"), (3, "up"), (4, "up")]));
     wait_for_instances(&client, &["p2-80 up", "p4-80 up"]).await;
+    mirror.wait_for_output("wait for the block /roost/tombstones/ip=192.0.2.").await;
 
     // The rule rejects the new status, so the mirror deletes the copy instead.
     let policy =

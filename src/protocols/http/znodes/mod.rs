@@ -18,7 +18,7 @@ use roost_core::access::Right;
 use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
 use roost_core::policy::Reach;
 use roost_core::tree::Tree;
-use roost_core::types::{self, Code, CreateMode, Op, Reply, ZnodePath};
+use roost_core::types::{self, AclId, Code, CreateMode, Op, Reply, ZnodePath};
 
 use super::answer::{self, OCTETS, etag, exact_etag, with_etag};
 use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
@@ -28,6 +28,7 @@ use super::{
     Accept, BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, QueryRequest,
     RawData, ReadParams, ReadRequest, ServiceError, ZnodeParam,
 };
+use crate::services::registration::describe_block;
 use crate::services::write;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -166,25 +167,43 @@ pub(crate) async fn create_znode(
     // empty.
     let op = options.into_op(&path_after_collection(&url)?, Some(data), acl)?;
 
-    let (reply, zxid) = match &op {
+    let authority = caller.authority.clone();
+    let submitted = match &op {
         Op::Create { parent, .. } if parents => {
             let plan = |tree: &Tree| Ok(write::combine_ops(with_parents(tree, parent, &op)));
-            write::submit_planned(server.node(), &caller, plan, write::settle_create).await?
+            write::submit_planned(server.node(), &caller, plan, write::settle_create).await
         }
         _ => {
-            let submitted = write::submit(server.node(), caller, op).await;
+            let submitted = write::submit(server.node(), caller, op.clone()).await;
             let hint = ", or add parents=true";
             submitted.map_err(|err| {
                 if err.has_code(Code::NoNode) { err.append_message(hint) } else { err }
-            })?
+            })
         }
     };
+    let (reply, zxid) =
+        submitted.map_err(|err| explain_block(&server.node().local(), &authority, &op, err))?;
 
     let Reply::Created { path, stat } = write::last_reply(reply) else {
         return Err(write::idempotency_key_mismatch(zxid));
     };
     let body = Created { path: path.to_string(), stat: Stat::from(&stat), zxid: zxid.0 };
     Ok(answer::json_at(StatusCode::CREATED, zxid, &body))
+}
+
+/// Names the block in the error of a `create` that `roost deregister --block` has prevented. The
+/// tree reports that with the same code as a denial by an ACL.
+fn explain_block(tree: &Tree, authority: &[AclId], create: &Op, err: ServiceError) -> ServiceError {
+    if err.has_code(Code::NoAuth)
+        && let Op::Create { parent, name, data, mode, .. } = create
+        && let Ok(path) = parent.child(name)
+        && tree.may(authority, path.as_str(), Right::for_ephemeral(path.as_str()))
+        && let Some(block) = tree.tombstone_of(&path, data.as_ref(), mode.is_ephemeral(), authority)
+        && !tree.hides_record(block.as_str(), authority)
+    {
+        return err.with_message_for(Code::NoAuth, || describe_block(&path, block));
+    }
+    err
 }
 
 /// Returns the ops that create the missing ancestors up to `parent`, followed by `create`.
