@@ -20,17 +20,17 @@ pub(super) fn rows(other: &str) -> Vec<(Request, Option<Right>)> {
     lines(include_str!("permissions.txt")).map(row).collect()
 }
 
-struct Role {
-    name: &'static str,
+pub(super) struct Role {
+    pub(super) name: &'static str,
     right: Option<Right>,
-    authorization: String,
+    pub(super) authorization: String,
     session: String,
     token: String,
 }
 
 /// Creates one user per permission, each granted on `/**`, and makes authentication mandatory. The
 /// first role is anonymous.
-async fn create_roles(api: &TestApi) -> Vec<Role> {
+pub(super) async fn create_roles(api: &TestApi) -> Vec<Role> {
     let mut roles = vec![Role {
         name: "anonymous",
         right: None,

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use roost_core::types::ZnodePath;
 
+use super::permissions::create_roles;
 use super::{TestApi, advance_until};
 
 /// The credentials `a:a`.
@@ -146,6 +147,24 @@ async fn author_sees_an_override_of_instances_that_are_hidden() {
     let stranger = [("authorization", "Basic Yjpi")];
     for (headers, status) in [(&[][..], 200), (&stranger, 403)] {
         assert_eq!(api.send("GET /v1/policies/overrides/slow", headers, "").await.status, status);
+    }
+}
+
+#[tokio::test]
+async fn operator_sees_an_override_of_instances_that_are_hidden() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+
+    let policy = json!({"reason": "r", "pattern": "/services/pay/providers/*", "weight": 5});
+    let set = api.send("PUT /v1/policies/overrides/slow", &[OWNER], policy.to_string());
+    assert_eq!(set.await.status, 200);
+
+    let roles = create_roles(&api).await;
+    for (name, status) in [("reader", 403), ("steerer", 403), ("operator", 200)] {
+        let role = roles.iter().find(|role| role.name == name).unwrap();
+        let headers = [("authorization", role.authorization.as_str())];
+        let response = api.send("GET /v1/policies/overrides/slow", &headers, "").await;
+        assert_eq!(response.status, status, "{name}");
     }
 }
 
