@@ -97,13 +97,17 @@ async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     let full = &cluster.nodes[0];
     let server = zk_addr(&cluster, 0);
 
+    // A node also closes a connection during an election, so one rejection proves nothing.
     let mut clients = Vec::new();
     let hello = ConnectRequest::new(SESSION_MS);
-    while let Some(client) = try_connect(server, &hello).await {
-        clients.push(client);
-        assert!(clients.len() < OPEN_FILES as usize, "some file descriptors must stay reserved");
-    }
-    assert!(clients.len() > OPEN_FILES as usize * 2 / 3, "only {} were accepted", clients.len());
+    eventually("clients have more than two thirds of the file descriptors", async || {
+        while let Some(client) = try_connect(server, &hello).await {
+            clients.push(client);
+            assert!(clients.len() < OPEN_FILES as usize, "some descriptors must stay reserved");
+        }
+        (clients.len() > OPEN_FILES as usize * 2 / 3).then_some(())
+    })
+    .await;
 
     // An HTTP connection also counts as a client until it has sent a request.
     let elsewhere = Client::new(vec![full.endpoint(), cluster.nodes[1].endpoint()]).unwrap();

@@ -169,8 +169,12 @@ async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
         .await
         .expect("the node that is down can be removed");
     must_succeed(&cluster.node(other), request(create("/after", b""))).await;
-    let status = cluster.node(other).cluster().status().await.unwrap();
-    assert_eq!((status.obstacle, status.members.len()), (None, 2));
+    let status = eventually("the status shows no obstacle", async || {
+        let status = cluster.node(other).cluster().status().await.ok();
+        status.filter(|status| status.obstacle.is_none())
+    })
+    .await;
+    assert_eq!(status.members.len(), 2);
 
     let leader = cluster.leader().await;
     cluster

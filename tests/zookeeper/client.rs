@@ -4,6 +4,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use roost::interface::CommonSettings;
@@ -17,7 +18,7 @@ use roost::zk_client::{Connection, ZkReply};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, Setup, in_time};
+use crate::harness::{Cluster, Setup, eventually, in_time};
 
 pub(crate) use roost::zk_client::Message;
 
@@ -66,6 +67,16 @@ pub(crate) async fn cluster(count: NodeId) -> (Arc<Cluster>, Vec<SocketAddr>) {
     cluster_with(count, Setup::default()).await
 }
 
+/// Like [`cluster`], for tests that need the same leader from beginning to end, or a node that is
+/// cut off but has not yet given up its clients. With the usual election timeout, a busy machine
+/// can end either situation at any time.
+pub(crate) async fn cluster_without_elections(count: NodeId) -> (Arc<Cluster>, Vec<SocketAddr>) {
+    let mut setup = Setup::default();
+    setup.raft.election_ms_min = 10_000;
+    setup.raft.election_ms_max = 11_000;
+    cluster_with(count, setup).await
+}
+
 /// Like [`cluster`], with a custom setup.
 pub(crate) async fn cluster_with(count: NodeId, setup: Setup) -> (Arc<Cluster>, Vec<SocketAddr>) {
     let cluster = Cluster::start(count, setup).await;
@@ -89,7 +100,33 @@ pub(crate) struct Client {
 impl Client {
     /// Connects with a new session that has a 20 s timeout.
     pub(crate) async fn new(server: SocketAddr) -> Client {
-        Client::connect(server, ConnectRequest::new(20_000)).await.expect("a session is opened")
+        Client::with_timeout(server, 20_000).await
+    }
+
+    /// Connects with a new session. Like a real client, it tries again if the server closes the
+    /// connection, which a node does after a fraction of `timeout_ms` without its leader.
+    pub(crate) async fn with_timeout(server: SocketAddr, timeout_ms: i32) -> Client {
+        let connecting = async {
+            loop {
+                match Client::connect(server, ConnectRequest::new(timeout_ms)).await {
+                    Some(client) => return client,
+                    None => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        in_time("a session is opened", connecting).await
+    }
+
+    /// Connects with a session that owns the ephemeral znode `path`. It starts over if the session
+    /// is so short that it expires before it has created the znode.
+    pub(crate) async fn owning(server: SocketAddr, timeout_ms: i32, path: &str) -> Client {
+        eventually("a session has created its znode", async || {
+            let mut client = Client::with_timeout(server, timeout_ms).await;
+            client.send(&[create(path, 1)]).await;
+            let reply = client.next().await;
+            matches!(reply, Some(Message::Reply { result: Ok(_), .. })).then_some(client)
+        })
+        .await
     }
 
     /// Connects with the given handshake. Returns `None` if the server closes the connection

@@ -13,7 +13,10 @@ use roost::zk::limits::{
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Client, add_watch, cluster, create, delete, exists, open, section, set};
+use crate::client::{
+    Client, add_watch, cluster, cluster_without_elections, create, delete, exists, open, section,
+    set,
+};
 use crate::harness::{Cluster, Setup, in_time};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,8 +185,7 @@ async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
     other.call(create("/large", 0)).await.unwrap();
     other.call(set("/large", &"x".repeat(100_000))).await.unwrap();
 
-    let mut stuck = Client::connect(servers[0], ConnectRequest::new(500)).await.unwrap();
-    stuck.call(create("/lock", 1)).await.unwrap();
+    let mut stuck = Client::owning(servers[0], 500, "/lock").await;
     // This produces 60 MB of replies, more than the socket and the server will buffer.
     stuck.send(&vec![crate::client::get("/large", false); 600]).await;
     crate::harness::eventually("its lock is released", async || {
@@ -201,7 +203,7 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     /// another client.
     const ROUNDS: usize = 200;
 
-    let (cluster, servers) = cluster(3).await;
+    let (cluster, servers) = cluster_without_elections(3).await;
     let leader = cluster.leader().await;
     let cut_off = (1..=3).find(|id| *id != leader).unwrap();
     let server = servers[cut_off as usize - 1];
@@ -266,13 +268,19 @@ async fn hostile_bytes_are_rejected() {
     let (cluster, servers) = cluster(1).await;
     let mut good = Client::new(servers[0]).await;
     good.call(create("/good", 0)).await.unwrap();
+
+    // Every transaction in the log has a sequence number, even one that fails. Raft's log index
+    // would not do here, because it may be reported only after the client has its reply.
     let state = || {
-        let node = cluster.node(1);
-        (node.local().zxid(), node.cluster().local_status().last_log)
+        let tree = cluster.node(1).local();
+        (tree.zxid(), tree.origin_last(1))
     };
 
     let mut rejected = 0;
     for _ in 0..300 {
+        // Other clients are still served. This also keeps the session from expiring.
+        assert!(good.call(exists("/good", false)).await.is_ok());
+
         let mut bytes = vec![0; random.random_range(0..200)];
         random.fill_bytes(&mut bytes);
 
@@ -319,6 +327,13 @@ async fn hostile_bytes_are_rejected() {
         client.send(&[Request::CloseSession]).await;
         while let Some(bytes) = client.raw_frame().await {
             assert!(bytes.len() >= 16, "a reply has a header");
+        }
+
+        // If the frame has only closed the connection, the session would expire in a later round.
+        if cluster.node(1).local().session(client.session).is_some() {
+            let hello = client.reconnect_request(0);
+            let mut resumed = Client::connect(servers[0], hello).await.unwrap();
+            resumed.call(Request::CloseSession).await.unwrap();
         }
     }
 

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use roost::jute::{EventType, Request, Response};
 use tokio::task::JoinSet;
 
-use crate::client::{Client, Message, children, cluster, create, data, get, set, stat};
+use crate::client::{
+    Client, Message, children, cluster, cluster_without_elections, create, data, get, set, stat,
+};
 use crate::harness::Cluster;
 
 /// A cluster, and the addresses of its ZooKeeper listeners.
@@ -215,7 +217,7 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ping_is_answered_while_writes_wait_for_a_leader() {
-    let (cluster, servers) = cluster(3).await;
+    let (cluster, servers) = cluster_without_elections(3).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;

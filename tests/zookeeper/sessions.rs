@@ -5,7 +5,8 @@ use roost::raft;
 use roost::types::{Data, SessionId};
 
 use crate::client::{
-    Client, Message, children, cluster, cluster_with, create, data, exists, get, open, section, set,
+    Client, Message, children, cluster, cluster_with, cluster_without_elections, create, data,
+    exists, get, open, section, set,
 };
 use crate::harness::{Setup, eventually, until};
 
@@ -112,9 +113,8 @@ async fn a_wrong_password_is_treated_like_an_expired_session() {
 async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
     let (cluster, servers) = cluster(3).await;
     for round in 0..3 {
-        let mut owner = Client::connect(servers[round], ConnectRequest::new(500)).await.unwrap();
         let path = format!("/dying-{round}");
-        owner.call(create(&path, 1)).await.unwrap();
+        let mut owner = Client::owning(servers[round], 500, &path).await;
         let session = owner.session;
         let hello = owner.reconnect_request(0);
 
@@ -127,7 +127,8 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
         assert_eq!(owner.read_to_end().await, [], "the connection of an expired session is closed");
 
         for (index, server) in servers.iter().enumerate() {
-            let expired = Client::connect(*server, hello.clone()).await.unwrap();
+            let resume = async || Client::connect(*server, hello.clone()).await;
+            let expired = eventually("the node responds to the handshake", resume).await;
             assert_eq!(expired.timeout_ms, 0);
             let tree = cluster.node(index as u64 + 1).local();
             assert!(tree.get(&path).is_none(), "node {} still has the znode", index + 1);
@@ -186,7 +187,7 @@ async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_another_cluster() {
-    let (cluster, servers) = cluster(3).await;
+    let (cluster, servers) = cluster_without_elections(3).await;
     let leader = cluster.leader().await;
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[leader as usize - 1]).await;
@@ -213,8 +214,7 @@ async fn a_node_without_a_leader_for_longer_than_the_timeout_disconnects_its_cli
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let cut_off = (1..=3).find(|id| *id != leader).unwrap();
-    let mut client =
-        Client::connect(servers[cut_off as usize - 1], ConnectRequest::new(1_000)).await.unwrap();
+    let mut client = Client::with_timeout(servers[cut_off as usize - 1], 1_000).await;
 
     cluster.isolate(cut_off);
     assert_eq!(client.read_to_end().await, []);

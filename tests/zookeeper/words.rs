@@ -5,7 +5,7 @@ use roost::zk::Section;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Client, cluster, create, get, open, section};
+use crate::client::{Client, cluster, cluster_without_elections, create, get, open, section};
 use crate::harness::in_time;
 
 /// Sends a four-letter word and returns the response.
@@ -21,7 +21,7 @@ pub(crate) async fn send_word(server: SocketAddr, word: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
-    let (cluster, servers) = cluster(3).await;
+    let (cluster, servers) = cluster_without_elections(3).await;
     let leader = cluster.leader().await;
     let mut client = Client::new(servers[leader as usize - 1]).await;
     client.call(create("/w", 1)).await.unwrap();
