@@ -78,7 +78,8 @@ must() {
 }
 
 # Most steps wait more than they compute, so they run beside each other. Each one's output is printed when it has ended.
-BESIDE_MAX=4
+# More than three would starve their clusters on a machine with two cores.
+BESIDE_MAX=3
 declare -A running=()
 started=0
 beside() {
@@ -169,8 +170,7 @@ documents() {
 
     # A cluster from the Debian package.
     beside scripts/package-test.sh
-    # What a reader of README.md pastes, and the examples of the SDK, with the programs that the tests have built.
-    beside scripts/readme.sh
+    # The examples of the SDK, with the programs that the tests have built.
     beside scripts/examples.sh
     command -v promtool >/dev/null && beside promtool test rules tests/monitoring/*.yml
     # scripts/clients/install.sh installs it.
@@ -340,6 +340,11 @@ for part in "${parts[@]}"; do
     esac
 done
 await_all
+# What a reader of the README and the manual pastes. It runs alone, because those commands do not retry if a node is stalled by
+# the tests that fill its disk or its memory.
+if [[ " ${parts[*]} " == *" documents "* ]]; then
+    step scripts/readme.sh
+fi
 if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
     if [ -n "$browser" ]; then step picture; else echo "check: no browser, so the report is not looked at"; fi
 fi
