@@ -111,7 +111,7 @@ pub(crate) struct Applier {
     /// Lock order: `subscribers` before `outbox`.
     pub(crate) subscribers: Mutex<Subscribers>,
     pub(crate) outbox: Mutex<Outbox>,
-    write_window: Mutex<WriteWindow>,
+    pub(crate) write_window: Mutex<WriteWindow>,
     /// A copy of [`WriteWindow::ns_per_cost`], which every write reads.
     pub(crate) apply_ns_per_cost: AtomicU64,
     /// Notified when a delayed delivery becomes due earlier than all the others.

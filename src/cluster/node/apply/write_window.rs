@@ -5,19 +5,28 @@
 //! given time. While only one client writes, that is enough to keep the log busy, and otherwise it
 //! is much less. Every node applies every entry, so it notices the clients of other nodes without
 //! any message.
+//!
+//! Writes that are crossing the network delay nobody, so the window grows with the distance to the
+//! other nodes. Otherwise that distance would limit the throughput.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use roost_core::identity::{client_address, client_user};
 use roost_core::limits::{BATCH_TXNS_MAX, WRITE_WINDOW_MAX, WRITE_WINDOW_MIN};
 use roost_core::tree::Tree;
-use roost_core::types::{Op, Txn};
+use roost_core::types::{NodeId, Op, Txn};
 
 /// Under contention, applying a full window takes this long, in microseconds. Receiving, storing
 /// and answering the writes of all nodes' windows takes many times as long.
 const APPLY_TARGET_US: u64 = 1_000;
 /// The same for a single client. The first write of a second client waits behind this much.
 const SOLE_APPLY_TARGET_US: u64 = 10_000;
+/// A shorter network delay is ignored. On a busy node, it is mostly time spent waiting for a core.
+const NETWORK_DELAY_MIN: Duration = Duration::from_millis(5);
+/// Under contention, the window holds at least what can be applied in this fraction of the network
+/// delay. The other stages of those writes take the rest of that time.
+const CONTENDED_DELAY_DIVISOR: u64 = 2;
 /// A client counts as active for this long after a write, in milliseconds.
 const CONTENTION_MS: u64 = 10_000;
 /// The speed of applying is averaged over about this much work.
@@ -69,6 +78,9 @@ pub(crate) struct WriteWindow {
     /// The cost of the recent entries, and the time that it took to apply them.
     recent_cost: u64,
     recent_us: u64,
+
+    /// How long a write of this node spends on the network before it can be applied.
+    network_delay_us: u64,
 }
 
 impl WriteWindow {
@@ -118,12 +130,31 @@ impl WriteWindow {
         Duration::from_nanos(cost.saturating_mul(self.ns_per_cost()))
     }
 
+    /// Estimates the network delay from the `round_trips` to the other members. A write travels to
+    /// the `leader`, which then waits for a majority. This node's distance from a majority stands
+    /// in for the leader's.
+    pub(crate) fn set_round_trips(
+        &mut self,
+        round_trips: &BTreeMap<NodeId, Duration>,
+        leader: Option<NodeId>,
+    ) {
+        let to_leader = leader.and_then(|leader| round_trips.get(&leader));
+
+        let mut sorted: Vec<&Duration> = round_trips.values().collect();
+        sorted.sort();
+        let to_majority = sorted.get(sorted.len().saturating_sub(1) / 2).copied();
+
+        let delay: Duration = to_leader.into_iter().chain(to_majority).sum();
+        self.network_delay_us =
+            if delay < NETWORK_DELAY_MIN { 0 } else { delay.as_micros() as u64 };
+    }
+
     /// Returns the size of the window, as a [cost](write_cost).
     pub(crate) fn size(&self, now_ms: u64) -> usize {
         let (target_us, size_min) = if now_ms < self.contended_until_ms {
-            (APPLY_TARGET_US, WRITE_WINDOW_MIN)
+            (APPLY_TARGET_US.max(self.network_delay_us / CONTENDED_DELAY_DIVISOR), WRITE_WINDOW_MIN)
         } else {
-            (SOLE_APPLY_TARGET_US, BATCH_TXNS_MAX)
+            (SOLE_APPLY_TARGET_US.max(self.network_delay_us), BATCH_TXNS_MAX)
         };
 
         let affordable = (target_us * self.recent_cost).checked_div(self.recent_us);
@@ -198,5 +229,27 @@ mod tests {
         assert_eq!(apply("10.0.0.2", 20), 500);
         assert_eq!(apply("10.0.0.2", 20 + CONTENTION_MS), 5_000);
         assert_eq!(apply("10.0.0.1", 3 * CONTENTION_MS), 5_000, "the other one is idle");
+    }
+
+    #[test]
+    fn the_window_grows_with_the_distance_that_a_write_travels() {
+        // Two clients write, and applying one write takes 20 µs.
+        let mut window = WriteWindow::default();
+        let txns = ["10.0.0.1", "10.0.0.2"]
+            .map(|address| Txn::new(SessionId::NONE, vec![AclId::new("ip", address)], Op::NOOP));
+        window.begin_entry(&txns, 0);
+        window.end_entry(0, 40);
+
+        // This is node 1. The sizes are those with and without contention.
+        for (situation, leader, round_trips_ms, expected) in [
+            ("all nodes are close", 2, [0, 0], (WRITE_WINDOW_MIN, BATCH_TXNS_MAX)),
+            ("the quorum needs no distant node", 2, [0, 50], (WRITE_WINDOW_MIN, BATCH_TXNS_MAX)),
+            ("the leader is far from its followers", 1, [50, 50], (1_250, 2_500)),
+            ("this follower is far from the others", 2, [50, 50], (2_500, 5_000)),
+        ] {
+            let round_trips = [2, 3].into_iter().zip(round_trips_ms.map(Duration::from_millis));
+            window.set_round_trips(&round_trips.collect(), Some(leader));
+            assert_eq!((window.size(0), window.size(CONTENTION_MS)), expected, "{situation}");
+        }
     }
 }

@@ -58,13 +58,17 @@ impl NodeCluster<'_> {
     }
 }
 
-/// Keeps the router informed about the members.
+/// Keeps the router informed about the members, and the write window about their distance.
 pub(super) async fn track_members(node: Node) {
     let router = &node.inner.peers.router;
     loop {
         let mut others = node.consensus().peer_addresses();
         others.remove(&node.id());
         router.set_members(&others, node.cluster().is_participating());
+
+        let (round_trips, leader) = (router.shortest_round_trips(), node.leadership().leader);
+        node.inner.applier.write_window.lock().set_round_trips(&round_trips, leader);
+
         sleep(router.timing().interval).await;
     }
 }

@@ -172,6 +172,13 @@ impl Router {
         working.map(|(to, link)| (*to, link.round_trip_ms())).collect()
     }
 
+    /// Returns the shortest recent round trip to each member that probes currently reach.
+    pub(crate) fn shortest_round_trips(&self) -> BTreeMap<NodeId, Duration> {
+        let state = self.state.borrow();
+        let working = state.links.iter().filter(|(_, link)| link.passes_probes());
+        working.filter_map(|(to, link)| Some((*to, link.shortest_round_trip()?))).collect()
+    }
+
     /// Returns the route that new connections to `to` take.
     pub(super) fn route(&self, to: NodeId) -> Route {
         let known = self.state.borrow().links.get(&to).map(|link| link.route.clone());

@@ -118,6 +118,11 @@ impl LinkState {
         is_known.then(|| total.as_millis() as u64 / ROUND_TRIP_SAMPLES_MAX as u64)
     }
 
+    /// Returns the shortest recent round trip of the direct link, which load affects the least.
+    pub(super) fn shortest_round_trip(&self) -> Option<Duration> {
+        self.round_trips.iter().min().copied()
+    }
+
     /// Sends new connections over `hops`, or over the direct link if `hops` is empty.
     pub(super) fn set_route(&mut self, hops: Vec<NodeId>) {
         if hops == self.route.hops {
