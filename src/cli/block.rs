@@ -1,6 +1,7 @@
 //! `roost access block`, `unblock` and `blocks`, which stop a client that harms the cluster.
 
 use roost_client::client::model::{AccessBlocks, BlockClient, ClientBlocked};
+use roost_core::checkup::join_with_and;
 
 use super::confirm::{self, Reminder};
 use super::output::{CliError, counted, escape_controls, format_time, table_with_heading};
@@ -77,7 +78,13 @@ fn format_impact(impact: &ClientBlocked) -> String {
     let sessions = counted(impact.sessions as usize, "session");
     let znodes = describe_znodes(impact);
 
-    let mut text = format!("  {requests} in the last 10 s\n  {sessions}, with {znodes}\n");
+    let mut text = format!("  {requests} in the last 10 s");
+    if !impact.missing_nodes.is_empty() {
+        let nodes = join_with_and(impact.missing_nodes.iter().map(|node| format!("node {node}")));
+        text += &format!(", without the figures from {nodes}");
+    }
+
+    text += &format!("\n  {sessions}, with {znodes}\n");
     if impact.more {
         text += "  it may have more sessions: blocking its addresses finds them all\n";
     }
@@ -98,4 +105,19 @@ pub(super) async fn list(context: &Context) -> Result<(), CliError> {
         });
         table_with_heading(["CLIENT", "UNTIL", "BY", "REASON"], rows)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_preview_says_that_the_requests_of_a_node_are_missing() {
+        let mut impact = ClientBlocked::default();
+        assert!(format_impact(&impact).starts_with("  0 requests in the last 10 s\n"));
+
+        impact.missing_nodes = vec![2];
+        let expected = "  0 requests in the last 10 s, without the figures from node 2\n";
+        assert!(format_impact(&impact).starts_with(expected));
+    }
 }

@@ -31,6 +31,8 @@ pub struct ClientBlocked {
     /// The number of requests in the last ten seconds, as far as `GET /v1/cluster/clients` lists
     /// them.
     pub requests: u64,
+    /// The nodes that did not respond, so that `requests` does not include theirs.
+    pub missing_nodes: Vec<u64>,
     /// The number of sessions and leases that the client had before the block.
     pub sessions: u64,
     /// The number of service instances that those sessions own.

@@ -155,6 +155,7 @@ async fn preview(
     let mut preview = ClientBlocked::default();
     preview.client = target.to_string();
     preview.requests = heaviest.clients.iter().filter(is_target).map(|load| load.requests).sum();
+    preview.missing_nodes = heaviest.missing_nodes;
     preview.sessions = found.sessions.len() as u64;
     preview.more = found.more;
 
