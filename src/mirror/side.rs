@@ -191,7 +191,7 @@ fn is_zookeeper(server_info: &str) -> bool {
 
 fn handshake_error(error: io::Error) -> MirrorError {
     MirrorError::Lost(match error.kind() {
-        ErrorKind::UnexpectedEof => "the server closed the connection instead of opening a session: it may still be starting, or require TLS (--from-tls, --to-tls)".to_owned(),
+        ErrorKind::UnexpectedEof => "the server closed the connection instead of opening a session: it may still be starting, have no leader, or require TLS (--from-tls, --to-tls)".to_owned(),
         ErrorKind::InvalidData => "the server does not speak the ZooKeeper protocol".to_owned(),
         _ => error.to_string(),
     })
