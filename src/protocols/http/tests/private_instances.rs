@@ -169,6 +169,30 @@ async fn operator_sees_an_override_of_instances_that_are_hidden() {
 }
 
 #[tokio::test]
+async fn rejected_create_names_a_block_only_to_a_client_that_may_know_it() {
+    let api = TestApi::new().await;
+    register_private_instances(&api).await;
+    let block = json!({"ip": "10.0.0.9", "block_ms": 600_000, "reason": "test"});
+    assert_eq!(api.post("/v1/deregister", block.to_string()).await.status, 200);
+
+    let (_, token) = api.open_session().await;
+    let names_block = async |service: &str| {
+        let create =
+            format!("POST /v1/znodes/services/{service}/providers/b?mode=ephemeral&parents=true");
+        let instance = r#"{"host":"10.0.0.9","port":80}"#;
+        let response = api.send(&create, &[("roost-session", &token)], instance).await;
+        assert_eq!(response.status, 403);
+        response.json().to_string().contains("/roost/tombstones/ip=10.0.0.9")
+    };
+    assert!(names_block("web").await);
+    assert!(!names_block("pay").await, "the list's ACL rejects this client anyway");
+
+    let owner_only = r#"{"acl":[{"perms":"cdrwa","scheme":"auth","id":""}]}"#;
+    assert_eq!(api.send("PUT /v1/acl/roost/tombstones", &[OWNER], owner_only).await.status, 200);
+    assert!(!names_block("web").await, "the blocks are private");
+}
+
+#[tokio::test]
 async fn history_stays_private_after_its_list_is_deleted() {
     let api = TestApi::new().await;
     register_private_instances(&api).await;

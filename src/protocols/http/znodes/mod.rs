@@ -17,8 +17,8 @@ use roost_cluster::node::{SubscriberInfo, SubscriberList};
 use roost_core::access::Right;
 use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, Stat, Znode};
 use roost_core::policy::Reach;
-use roost_core::tree::Tree;
-use roost_core::types::{self, AclId, Code, CreateMode, Op, Reply, ZnodePath};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{self, AclId, Code, CreateMode, Op, Perms, Reply, ZnodePath};
 
 use super::answer::{self, OCTETS, etag, exact_etag, with_etag};
 use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
@@ -28,7 +28,6 @@ use super::{
     Accept, BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, QueryRequest,
     RawData, ReadParams, ReadRequest, ServiceError, ZnodeParam,
 };
-use crate::services::registration::describe_block;
 use crate::services::write;
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -194,14 +193,24 @@ pub(crate) async fn create_znode(
 /// Names the block in the error of a `create` that `roost deregister --block` has prevented. The
 /// tree reports that with the same code as a denial by an ACL.
 fn explain_block(tree: &Tree, authority: &[AclId], create: &Op, err: ServiceError) -> ServiceError {
+    let Op::Create { parent, name, data, mode, .. } = create else { return err };
+    let Ok(path) = parent.child(name) else { return err };
+
+    // A client that would be rejected anyway must not learn which addresses are blocked.
+    let is_otherwise_allowed = || {
+        let folder = parent.self_and_ancestors().find_map(|ancestor| tree.get(ancestor));
+        folder.is_some_and(|folder| permits(folder.acl(), authority, Perms::CREATE))
+            && tree.may(authority, path.as_str(), Right::for_ephemeral(path.as_str()))
+    };
+
     if err.has_code(Code::NoAuth)
-        && let Op::Create { parent, name, data, mode, .. } = create
-        && let Ok(path) = parent.child(name)
-        && tree.may(authority, path.as_str(), Right::for_ephemeral(path.as_str()))
+        && is_otherwise_allowed()
         && let Some(block) = tree.tombstone_of(&path, data.as_ref(), mode.is_ephemeral(), authority)
-        && !tree.hides_record(block.as_str(), authority)
+        && tree.acls_permit_since(block, tree.zxid(), authority)
     {
-        return err.with_message_for(Code::NoAuth, || describe_block(&path, block));
+        return err.with_message_for(Code::NoAuth, || {
+            format!("{path} is blocked: wait for the block {block} to expire, or delete it")
+        });
     }
     err
 }

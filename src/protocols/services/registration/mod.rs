@@ -36,6 +36,4 @@ pub(crate) use sessionless::{
     change_checks, check_registered, find, register, register_connected, register_in_order, remove,
     renew, renewable, report,
 };
-pub(crate) use transaction::{
-    EntryOutcome, NewRegistration, RegistrationResult, describe_block, register_all,
-};
+pub(crate) use transaction::{EntryOutcome, NewRegistration, RegistrationResult, register_all};

@@ -366,18 +366,14 @@ fn settle_registration(
 fn blocked_error(tree: &Tree, caller: &Caller, entries: &[NewRegistration]) -> ServiceError {
     for (index, NewRegistration { path, data, .. }) in entries.iter().enumerate() {
         if let Some(tombstone) = tree.tombstone_of(path, Some(data), true, &caller.authority) {
-            let err = ServiceError::with_message(Code::NoAuth, describe_block(path, tombstone));
+            let message = format!(
+                "{path} was deregistered and is blocked from registering again: wait for the \
+                     block {tombstone} to expire, or delete it"
+            );
+            let err = ServiceError::with_message(Code::NoAuth, message);
             return if entries.len() > 1 { err.with_index(index) } else { err };
         }
     }
 
     ServiceError::from_code(Code::NoAuth)
-}
-
-/// Explains that `tombstone` keeps the instance at `path` from being created.
-pub(crate) fn describe_block(path: &ZnodePath, tombstone: &ZnodePath) -> String {
-    format!(
-        "{path} was deregistered and is blocked from registering again: wait for the block \
-         {tombstone} to expire, or delete it"
-    )
 }
