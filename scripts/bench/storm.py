@@ -32,6 +32,7 @@ import pathlib
 import resource
 import subprocess
 import sys
+import threading
 import time
 
 from servers import Servers
@@ -70,7 +71,7 @@ def limited_group(share):
     if (root / "cpu").exists():
         root = root / "cpu"
         limits = {"cpu.cfs_period_us": str(period_us), "cpu.cfs_quota_us": str(quota_us), "cpu.shares": "262144"}
-    group = root / f"storm-{os.getpid()}"
+    group = root / f"storm-{threading.get_native_id()}"
     try:
         group.mkdir()
         for name, value in limits.items():
