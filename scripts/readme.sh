@@ -40,7 +40,7 @@ failed() {
 # Every block of shell in the part, each behind a line that tells them apart. Like a reader, the shell goes on once it has seen
 # what the text promises, however busy the machine is.
 cat >"$dir/tour.sh" <<'SEES'
-sees() { until grep -qF -- "$1 /services/web/providers/127.0.0.1:$2" out; do sleep 0.1; done; }
+sees() { until grep -q -- "$1" out; do sleep 0.1; done; }
 SEES
 awk '
     /^## / { inside = ($0 == "## Five minutes") }
@@ -48,13 +48,15 @@ awk '
     inside && /^```/ { block = 0; next }
     block { print }
 ' "$readme" | sed \
-    -e 's/^roost services$/sees + 9001; sees + 9002\n&/' \
-    -e 's/^CHILD=/sees - 9002\n&/' \
-    -e 's/^sleep 7$/&\nsees - 9001/' \
-    -e 's/^curl -sN -m 2 /sees + 9003\n&/' >>"$dir/tour.sh"
-[ "$(grep -c '^sees [-+]' "$dir/tour.sh")" = 4 ] || failed "the places where a reader waits are not found in $readme"
+    -e 's|^API=|sees "^event: snapshot"\n&|' \
+    -e 's|^kill $HEARTBEATS$|sees "created.*/provider/a"\n&|' \
+    -e 's|^LEADER=|sees "deleted.*/provider/a"\n&|' \
+    -e 's|^kill $WATCH$|sees "^data: .*/provider/b-"\n&|' \
+    -e 's|^kill $WEB$|sees "^+ /services/web/providers/127.0.0.1:9001"\n&|' \
+    -e 's|^kill $LIVE |sees "^+ /services/web/providers/127.0.0.1:9002"\n&|' >>"$dir/tour.sh"
+[ "$(grep -c '^sees "' "$dir/tour.sh")" = 6 ] || failed "the places where a reader waits are not found in $readme"
 blocks=$(grep -c '^echo; echo "## block' "$dir/tour.sh")
-[ "$blocks" -ge 7 ] || failed "only $blocks blocks of shell are found in $readme"
+[ "$blocks" -ge 10 ] || failed "only $blocks blocks of shell are found in $readme"
 
 : >"$dir/out"
 start_dev() {
@@ -76,7 +78,7 @@ stop_dev() {
     [ "$ended" = 0 ] || failed "roost dev has ended with $ended"
 }
 start_dev --strict
-(cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 120 bash tour.sh) >"$dir/out" 2>&1 </dev/null &
+(cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 300 bash tour.sh) >"$dir/out" 2>&1 </dev/null &
 tour=$!
 wait "$tour"
 ended=$?
@@ -90,32 +92,27 @@ block() {
 says() {
     if [ "$1" = all ]; then cat "$dir/out"; else block "$1"; fi | grep -qF -- "$2" || failed "block $1 does not say: $2"
 }
-says_not() {
-    # Neither what the subscription shows counts, nor what the shell says of jobs that were killed.
-    ! block "$1" | grep -vE '^([-+~] |tour\.sh: line)' | grep -qF -- "$2" || failed "block $1 says: $2"
-}
 providers=/services/web/providers
 
 says 1 leader
 says 1 "strict mode"
-says all "+ $providers/127.0.0.1:9001"
-says all "+ $providers/127.0.0.1:9002"
-# The list.
-says 4 "zone=a"
-says 4 "127.0.0.1:9002"
-says 4 '"ServicePort":9002'
-# Stopped in order, and killed.
-says all "- $providers/127.0.0.1:9002"
-says all "- $providers/127.0.0.1:9001"
-says 6 "ADDRESS"
-says_not 6 "127.0.0.1:9001"
+# The ephemeral znode is created, and expires only after its heartbeats have stopped.
+says all '{"kind":"created","path":"/service/orders/provider/a"'
+says all '{"kind":"deleted","path":"/service/orders/provider/a"}'
+! block 3 | grep -qF '"deleted"' || failed "the session has expired despite its heartbeats"
 # Written through a failover, once.
-says 7 "written through a failover"
-says 7 "dataVersion = 1"
-[ "$(block 7 | grep -c '^accepts writes, ')" = 1 ] || failed "block 7 does not show the cluster"
-# By curl: registered on one node, listed by another.
-says 8 '"port":9003'
-! grep -qE 'command not found|syntax error|panicked|^error: ' "$dir/out" || failed "something in it has failed"
+says 5 "Created /service/orders/provider/b-"
+[ "$(block 5 | grep -oE '(^|[^/])b-[0-9]{10}' | wc -l)" = 1 ] || failed "block 5 does not list exactly one znode"
+says 5 "accepts writes, "
+# The same instance through the Consul API.
+says 7 '"Address":"192.0.2.2"'
+# `roost run` registers, drains and deregisters.
+says 8 "zone=a"
+says all "~ $providers/127.0.0.1:9001"
+says all "- $providers/127.0.0.1:9001"
+# The live registration.
+says all "+ $providers/127.0.0.1:9002"
+! grep -qE 'command not found|syntax error|panicked|^error: |^curl: ' "$dir/out" || failed "something in it has failed"
 
 stop_dev
 

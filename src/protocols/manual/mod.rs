@@ -92,7 +92,7 @@ macro_rules! pages {
 macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
-            "": "index" = "README.md" "CONCEPTS" "COMPARED";
+            "": "index" = "README.md" "README" "CONCEPTS" "COMPARED";
             "Operate": "INSTALL" "KUBERNETES" "KUBERNETES_MIRROR" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
             "Develop": "INTEGRATION" "TEXTBOOK" "KEYS" "TRAFFIC" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
@@ -124,7 +124,8 @@ macro_rules! files {
 /// The files that pages embed or link to. The site serves them by file name, without their
 /// directories.
 const FILES: &[(&str, &[u8])] = files! {
-    "docs/console.png" "docs/concepts.svg" "docs/storm.svg" "docs/FAULTS.svg" "docs/FAULTS.jsonl"
+    "docs/console.png" "docs/design.svg" "docs/concepts.svg" "docs/storm.svg"
+    "docs/FAULTS.svg" "docs/FAULTS.jsonl"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
