@@ -19,7 +19,8 @@ DOCS = HERE.parents[2] / "docs"
 PAGE = DOCS / "INTEGRATION.md"
 PROGRAMS = dict(re.findall(r"^\*\*(\w+)\*\*.*?^```\w+\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE))
 # Those of `roost dev`, which the page names.
-PLACES = {"127.0.0.1:8081": HTTP_ADDRESSES[0], "127.0.0.1:8091": ADDRESSES[0]}
+PLACES = {f"127.0.0.1:{8081 + n}": HTTP_ADDRESSES[n % len(HTTP_ADDRESSES)] for n in range(3)}
+PLACES["127.0.0.1:8091"] = ADDRESSES[0]
 # Where scripts/clients/go/build.sh puts the programs in Go whose libraries are there only while it compiles them.
 COMPILED = pathlib.Path(os.environ["work"], "go-programs")
 
