@@ -5,7 +5,7 @@
     scripts/bench/conditions.py OLD NEW --only links-pause,quiet --logs logs
     scripts/bench/conditions.py --list
 
-Requires root, `ip`, `nft`, `tc`, util-linux and a C compiler. A full run takes up to ten minutes on
+Requires root, `ip`, `nft`, util-linux and a C compiler. A full run takes up to ten minutes on
 two cores. Build both binaries with the same profile. Unoptimized builds are enough for everything
 but throughput and the storm.
 
@@ -43,7 +43,7 @@ from imperfect.report import print_condition
 from imperfect.sandbox import Launcher, Result
 from partial_network.systems import Roost
 
-TOOLS = ("ip", "nft", "tc", "cc", "unshare", "nsenter", "setpriv", "taskset")
+TOOLS = ("ip", "nft", "cc", "unshare", "nsenter", "setpriv", "taskset")
 
 
 def compare(launcher: Launcher, condition: Condition) -> tuple[Result, Result]:
@@ -97,13 +97,13 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("new", nargs="?", type=pathlib.Path, metavar="NEW", help="the binary to judge")
     parser.add_argument("--list", action="store_true", help="list the conditions")
     parser.add_argument("--only", type=parse_names, default=CONDITIONS, metavar="NAME,...", help="select conditions")
-    parser.add_argument("--jobs", type=int, default=3, help="light conditions that run at once (default: 3)")
+    parser.add_argument("--jobs", type=int, help="light conditions at once (default: 1 per CPU, or 2 if optimized)")
     parser.add_argument("--logs", type=pathlib.Path, metavar="DIR", help="keep the logs of the nodes")
 
     args = parser.parse_args()
     if not args.list and args.new is None:
         parser.error("OLD and NEW are required")
-    if args.jobs < 1:
+    if args.jobs is not None and args.jobs < 1:
         parser.error("--jobs must be at least 1")
     return args
 
@@ -126,10 +126,13 @@ def main() -> None:
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: launcher.cancelled.set())
 
-    start = time.monotonic()
     are_optimized = is_optimized(args.new)
+    # Even when idle, the two unoptimized clusters of a condition need most of a CPU.
+    jobs = args.jobs or len(os.sched_getaffinity(0)) * (2 if are_optimized else 1)
+
+    start = time.monotonic()
     failed = []
-    for condition, old, new in compare_all(launcher, args.only, args.jobs):
+    for condition, old, new in compare_all(launcher, args.only, jobs):
         if not print_condition(condition, old, new, are_optimized):
             failed.append(condition.name)
 

@@ -55,12 +55,6 @@ def wrong_mtu(links: Sequence[Link]) -> Iterator[None]:
         subprocess.run([*inside(node), "nft", "delete table ip mtu"], check=True)
 
 
-def limit_bandwidth(node: int, rate: str, queue_ms: int) -> None:
-    """Limits all traffic to `node` to `rate`, such as `2mbit`, behind a queue of `queue_ms`."""
-    shaper = ["tbf", "rate", rate, "burst", "4kb", "latency", f"{queue_ms}ms"]
-    subprocess.run(["tc", "qdisc", "add", "dev", f"port{node}", "root", *shaper], check=True)
-
-
 def use_loss_based_congestion_control(node: int) -> None:
     """Makes the node's TCP fill the queue of a slow link, as the usual default, CUBIC, does.
 

@@ -5,7 +5,7 @@ from .rows import Row
 from .sandbox import Result
 
 # If a thread waited for a CPU for more of the trial than this, overload may explain the result.
-CPU_WAIT_SHARE_MAX = 0.2
+CPU_WAIT_SHARE_MAX = 0.4
 
 
 def print_line(label: str, old: str, new: str, verdict: str = "") -> None:

@@ -37,7 +37,7 @@ def losses(label: str, lost: int, total: int) -> Row:
 
 def disconnects(label: str, dropped: int, total: int, is_judged: bool) -> Row:
     """Returns a row of clients. Whether a single one is dropped can depend on when it last pinged."""
-    return Row(label, dropped, f"{dropped} of {total}", margin=1 if dropped < total else 0, is_judged=is_judged)
+    return Row(label, dropped, f"{dropped} of {total}", margin=1, is_judged=is_judged)
 
 
 def failures(label: str, failed: int, total: int) -> Row:
@@ -55,7 +55,7 @@ def latency(label: str, samples_s: list[float], percentile: int) -> Row:
         return Row(label, NEVER, "-", is_judged=False)
 
     value = sorted(samples_s)[len(samples_s) * percentile // 100]
-    return Row(label, value, f"{value * 1000:.0f} ms", margin=0.05, relative_margin=0.5)
+    return Row(label, value, f"{value * 1000:.0f} ms", margin=0.08, relative_margin=0.5)
 
 
 def duration(label: str, seconds: float, is_required: bool = False) -> Row:

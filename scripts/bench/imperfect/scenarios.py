@@ -10,8 +10,9 @@ from functools import partial
 from partial_network.network import host
 from partial_network.systems import Roost
 from partial_network.trial import wait_until
+from shared_cluster.clients import encode_key
 
-from . import links, rows
+from . import etcd, links, rows
 from .clients import Clients, accepts_write, time_until
 from .cluster import NEW_NODE, VOTERS, Cluster, Setup, call, responds
 from .delay import DelayedLinks
@@ -29,7 +30,7 @@ LARGE_WRITE_BYTES = 20_000
 STATE_BYTES = 5_000_000
 STATE_ZNODES = 50
 # At 2 Mbit/s, the transfer itself takes 21 s.
-JOIN_TIMEOUT_S = 70
+JOIN_TIMEOUT_S = 60
 
 
 def quiet(setup: Setup) -> list[Row]:
@@ -121,7 +122,7 @@ def wrong_mtu_everywhere(setup: Setup) -> list[Row]:
 
 def all_links_pause(setup: Setup) -> list[Row]:
     cluster = Cluster(setup)
-    delayed_links = DelayedLinks(VOTERS, round_trip_ms=0)
+    delayed_links = DelayedLinks(ALL_LINKS)
     clients = Clients(cluster)
 
     delayed_links.pause(2)
@@ -131,7 +132,7 @@ def all_links_pause(setup: Setup) -> list[Row]:
 
 def distant_nodes(setup: Setup) -> list[Row]:
     cluster = Cluster(setup)
-    DelayedLinks(VOTERS, round_trip_ms=100)
+    DelayedLinks(ALL_LINKS, round_trip_ms=100)
     clients = Clients(cluster)
 
     time.sleep(FAULT_S)
@@ -140,7 +141,7 @@ def distant_nodes(setup: Setup) -> list[Row]:
 
 def distant_link_breaks(setup: Setup) -> list[Row]:
     cluster = Cluster(setup, uses_tls=True)
-    DelayedLinks(VOTERS, round_trip_ms=150)
+    DelayedLinks(ALL_LINKS, round_trip_ms=150)
     clients = Clients(cluster)
     leader, follower, _relay = cluster.leader_first()
 
@@ -161,6 +162,10 @@ def only_relay_leaves(setup: Setup) -> list[Row]:
         # Versions before 0.8.0 do not relay, so this may time out.
         time_until(partial(accepts_write, follower), 10)
         leave = subprocess.run(cluster.command(leader, "leave", "--node", str(relay)), check=False)
+
+        # The operator switches off a node that has left, and so it cannot keep relaying.
+        if leave.returncode == 0:
+            cluster.stop(relay)
         write_s = time_until(lambda: all(map(accepts_write, (leader, follower))), 10)
 
     return [
@@ -169,18 +174,33 @@ def only_relay_leaves(setup: Setup) -> list[Row]:
     ]
 
 
-def new_node_joins(setup: Setup, is_flapping: bool) -> list[Row]:
-    # These settings make the leader send a snapshot, as it does in any cluster with a longer past.
-    cluster = Cluster(setup, settings=["raft.snapshot_log_bytes = 1048576", "raft.log_entries_kept = 1"])
-    leader = cluster.leader_first()[0]
+def store_state_in_snapshot(cluster: Cluster, leader: int) -> None:
+    """Writes the state, and makes the leader purge it from its log, as in a cluster of some age."""
+    znode_bytes = STATE_BYTES // STATE_ZNODES
     for number in range(STATE_ZNODES):
         # Random data, so that compression could not make the transfer much shorter.
-        data = base64.b85encode(os.urandom(STATE_BYTES // STATE_ZNODES * 4 // 5)).decode()
+        data = base64.b85encode(os.urandom(znode_bytes))[:znode_bytes].decode()
         call(leader, f"/v1/znodes/state-{number}", data)
+    last_index = cluster.system.status(leader)["applied"]
+
+    # A node takes a snapshot when its log is larger than its state, so keep overwriting one key.
+    filler = {"key": encode_key("filler"), "value": encode_key("x" * znode_bytes)}
+
+    def write_filler_and_check() -> bool:
+        etcd.call(leader, "kv/put", filler)
+        return bool((cluster.system.status(leader)["purged"] or 0) >= last_index)
+
+    wait_until("the leader has purged its log", write_filler_and_check)
+
+
+def new_node_joins(setup: Setup, is_flapping: bool) -> list[Row]:
+    cluster = Cluster(setup, settings=["raft.snapshot_log_bytes = 1048576", "raft.log_entries_kept = 1"])
+    leader = cluster.leader_first()[0]
+    store_state_in_snapshot(cluster, leader)
 
     cluster.add_node(NEW_NODE)
     wait_until("the new node runs", partial(responds, NEW_NODE, "/healthz"))
-    links.limit_bandwidth(NEW_NODE, "2mbit", queue_ms=100 if is_flapping else 1500)
+    DelayedLinks([(voter, NEW_NODE) for voter in VOTERS], bits_per_s=2e6, queue_s=0.1 if is_flapping else 1.5)
     clients = Clients(cluster)
 
     addresses = ["--peer", f"{host(NEW_NODE)}:{Roost.PEER_PORT}", "--http", f"{host(NEW_NODE)}:{Roost.HTTP_PORT}"]
