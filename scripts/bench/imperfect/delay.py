@@ -36,7 +36,7 @@ class DelayedLinks:
     def __init__(
         self, links: Sequence[Link], round_trip_ms: int = 0, bits_per_s: float = math.inf, queue_s: float = 0
     ) -> None:
-        """Each link carries `bits_per_s`, and drops a packet that would queue for over `queue_s`."""
+        """Each link carries `bits_per_s`, and drops packets once its queue exceeds `queue_s`."""
         self.delay_s = round_trip_ms / 2 / 1000
         self.bits_per_s = bits_per_s
         self.queue_s = queue_s

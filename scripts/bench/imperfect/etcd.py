@@ -44,7 +44,7 @@ class EtcdLock:
                 self.is_lost = True
                 return
 
-            # The Go client is connected to every node, so it only waits after it has tried them all.
+            # The Go client is connected to every node, so it only waits after trying them all.
             if attempt % len(self.nodes) == 0:
                 time.sleep(RETRY_DELAY_S)
 

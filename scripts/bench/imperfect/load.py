@@ -1,4 +1,4 @@
-"""The conditions that keep the CPUs busy. Their figures only mean something for optimized builds."""
+"""The conditions that keep the CPUs busy. Their speeds only count for optimized builds."""
 
 import argparse
 import json

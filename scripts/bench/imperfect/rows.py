@@ -5,6 +5,8 @@ from dataclasses import dataclass
 
 # The duration of something that did not happen before the trial stopped waiting for it.
 NEVER = math.inf
+# With fewer successful requests, a percentile is mostly chance.
+LATENCY_SAMPLES_MIN = 20
 
 
 @dataclass(frozen=True)
@@ -18,13 +20,13 @@ class Row:
     margin: float = 0
     relative_margin: float = 0
     is_higher_better: bool = False
-    # False if the figure is only shown, because neither direction is better in this condition.
+    # False if the figure is only shown, because a difference says nothing in this condition.
     is_judged: bool = True
     # True if the figure misses a requirement that applies whatever the old binary does.
     has_failed: bool = False
 
     def is_worse_than(self, old: "Row") -> bool:
-        if not self.is_judged or old.value == NEVER:
+        if not (self.is_judged and old.is_judged) or old.value == NEVER:
             return False
         loss = old.value - self.value if self.is_higher_better else self.value - old.value
         return loss > self.margin + self.relative_margin * old.value
@@ -36,7 +38,7 @@ def losses(label: str, lost: int, total: int) -> Row:
 
 
 def disconnects(label: str, dropped: int, total: int, is_judged: bool) -> Row:
-    """Returns a row of clients. Whether a single one is dropped can depend on when it last pinged."""
+    """Returns a row of clients. Whether a single one is dropped can depend on its last ping."""
     return Row(label, dropped, f"{dropped} of {total}", margin=1, is_judged=is_judged)
 
 
@@ -55,7 +57,8 @@ def latency(label: str, samples_s: list[float], percentile: int) -> Row:
         return Row(label, NEVER, "-", is_judged=False)
 
     value = sorted(samples_s)[len(samples_s) * percentile // 100]
-    return Row(label, value, f"{value * 1000:.0f} ms", margin=0.08, relative_margin=0.5)
+    is_judged = len(samples_s) >= LATENCY_SAMPLES_MIN
+    return Row(label, value, f"{value * 1000:.0f} ms", margin=0.08, relative_margin=0.5, is_judged=is_judged)
 
 
 def duration(label: str, seconds: float, is_required: bool = False) -> Row:

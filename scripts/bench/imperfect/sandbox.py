@@ -104,7 +104,7 @@ def exit_when_input_ends() -> None:
 
 
 def raise_priority() -> None:
-    """Puts the trial ahead of other work on the machine, such as a compiler, where that is allowed."""
+    """Puts the trial ahead of other work, such as a compiler, where that is allowed."""
     with contextlib.suppress(OSError):
         os.nice(NICENESS)
 
