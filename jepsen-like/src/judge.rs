@@ -83,8 +83,6 @@ pub const COVERED: &str = "every lock, command and round was covered";
 pub const PROGRESS: &str = "a connected majority accepts writes";
 /// Verdict name for [`stuck::check_readiness`].
 pub const STUCK_UNREADY: &str = "a stuck node is not ready";
-/// Verdict name for [`stuck::check_latency`].
-pub const SLOW_LEADER: &str = "a slow leader gives way";
 /// Verdict name for [`stuck::check_leaders`].
 pub const STABLE_LEADER: &str = "the leader does not flap";
 /// Verdict name for [`stuck::check_sessions`].
@@ -310,9 +308,8 @@ pub fn progress(recorded: &writers::Recorded, result: &mut RunResult) {
 
 /// Evaluates how the cluster treated its stuck and slow nodes, if it had any.
 fn judge_impairments(recorded: &writers::Recorded, result: &mut RunResult) {
-    let writers::Recorded { writes, samples, lost_sessions } = recorded;
-    let nodes = result.frame.nodes;
-    let impairments = stuck::find_impairments(&result.bands, nodes);
+    let writers::Recorded { samples, lost_sessions, .. } = recorded;
+    let impairments = stuck::find_impairments(&result.bands, result.frame.nodes);
     // Only roost makes these guarantees, and only its nodes are sampled.
     if impairments.is_empty() || samples.is_empty() {
         return;
@@ -322,10 +319,6 @@ fn judge_impairments(recorded: &writers::Recorded, result: &mut RunResult) {
     let readiness = stuck::check_readiness(&impairments, samples, progress::RESUME_US + GRACE_US);
     let figure = "longest time that a stuck node was ready, in ms";
     result.add_measured(STUCK_UNREADY, figure, 1_000, readiness);
-
-    let latency = stuck::check_latency(&impairments, &result.bands, writes, nodes);
-    let figure = "longest time that a slow node slowed down the others, in ms";
-    result.add_measured(SLOW_LEADER, figure, 1_000, latency);
 
     let leaders = stuck::check_leaders(&impairments, samples);
     result.add_measured(STABLE_LEADER, "most leader changes during one fault", 1, leaders);

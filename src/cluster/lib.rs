@@ -11,4 +11,5 @@ pub mod ordered_watch;
 pub mod peer;
 pub mod raft;
 pub mod storage;
+mod timing;
 pub mod watchdog;

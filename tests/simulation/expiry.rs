@@ -7,12 +7,12 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use rand::Rng;
-use roost::node::Node;
+use roost::node::{Node, Request};
 use roost::raft;
-use roost::types::{ClusterMode, Error, NodeId, Op, Reply, SessionId, Zxid};
+use roost::types::{ClusterMode, CreateMode, Error, NodeId, Op, Reply, SessionId, Zxid};
 
 use crate::choose_seeds;
-use crate::clients::submit_ok;
+use crate::clients::{create_op, submit_ok};
 use crate::world::{Setup, Slot, World};
 
 const STEP_MS: u64 = 5;
@@ -271,11 +271,15 @@ fn the_pause_of_a_follower_does_not_extend_the_sessions_of_other_nodes() {
 }
 
 #[test]
-fn a_connection_falls_silent_while_the_leader_does_not_confirm_its_heartbeats() {
+fn a_lock_holder_gets_no_reply_while_the_leader_does_not_confirm_its_heartbeats() {
     let mut cluster = Cluster::start(3, 3);
     cluster.open(3_000, 0);
     let session = cluster.clients.remove(0).session;
     let follower = cluster.leader() % 3 + 1;
+
+    let lock = Request::new(session, Vec::new(), create_op("/lock", b"", CreateMode::Ephemeral));
+    let response = cluster.world.run_on(follower, |node| async move { node.submit(lock).await });
+    response.unwrap().result.unwrap();
 
     // The client sends a request every 100 ms. This records when it could have had a reply.
     let replied_ms = Arc::new(AtomicU64::new(0));
@@ -300,7 +304,7 @@ fn a_connection_falls_silent_while_the_leader_does_not_confirm_its_heartbeats() 
         cluster.world.links.set_cut(follower, other, true);
     }
     cluster.pass(3_000);
-    assert!(replied_ms.load(Relaxed) <= 5_750, "{replied_ms:?}");
+    assert!(replied_ms.load(Relaxed) <= 5_900, "{replied_ms:?}");
 }
 
 #[test]

@@ -9,7 +9,8 @@
 //! workload, sessions hold locks and instances while an operator intervenes. `strict` checks that
 //! strict mode changes nothing on its own. `automatic` covers nodes that join and are replaced.
 //! `partitions` enumerates the ways in which links between nodes can break, and nodes can hang.
-//! `expiry` checks the bounds of session timeouts.
+//! `safeguards` checks that the reactions to such faults do no harm. `expiry` checks the bounds of
+//! session timeouts.
 //!
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
 //! `ROOST_SIM_FROM=5000` sets the first one. `ROOST_SIM_SEED=17` runs only that seed and prints
@@ -29,6 +30,7 @@ mod mixed;
 mod net;
 mod partitions;
 mod run;
+mod safeguards;
 mod scenarios;
 mod slow_network;
 mod strict;

@@ -53,9 +53,20 @@ struct State {
     narrow: BTreeSet<(NodeId, NodeId)>,
     /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
+    /// The links `(from, to)` whose bandwidth is limited.
+    bottlenecks: BTreeMap<(NodeId, NodeId), Bottleneck>,
+    /// How long it takes to open a connection, before the nodes' own handshake.
+    connect_time: Duration,
     /// One in this many messages is lost and retransmitted. Zero means no loss.
     loss: u32,
     pipes: Vec<Weak<Mutex<Pipe>>>,
+}
+
+/// The queue that all connections over a slow link share.
+struct Bottleneck {
+    bytes_per_s: u64,
+    /// When the last queued byte will have been sent.
+    busy_until_us: u64,
 }
 
 /// One direction of a connection.
@@ -132,6 +143,8 @@ impl Links {
             blocked: BTreeSet::new(),
             narrow: BTreeSet::new(),
             slow: BTreeMap::new(),
+            bottlenecks: BTreeMap::new(),
+            connect_time: Duration::from_millis(1),
             loss: 0,
             pipes: Vec::new(),
         };
@@ -197,6 +210,22 @@ impl Links {
         self.state.lock().slow.insert((from, to), delay_us);
     }
 
+    /// Limits the bandwidth of the link from `from` to `to`.
+    pub(crate) fn set_bandwidth(&self, from: NodeId, to: NodeId, bytes_per_s: u64) {
+        let bottleneck = Bottleneck { bytes_per_s, busy_until_us: 0 };
+        self.state.lock().bottlenecks.insert((from, to), bottleneck);
+    }
+
+    /// Sets how long TCP and TLS take to open a connection.
+    pub(crate) fn set_connect_time(&self, connect_time: Duration) {
+        self.state.lock().connect_time = connect_time;
+    }
+
+    /// Returns the time of the world, in µs.
+    pub(crate) fn now_us(&self) -> u64 {
+        self.state.lock().now_us
+    }
+
     /// Makes the network lose one in `one_in` messages. Zero disables packet loss.
     pub(crate) fn set_loss(&self, one_in: u32) {
         self.state.lock().loss = one_in;
@@ -235,7 +264,7 @@ impl Links {
     fn close_pipe(&self, pipe: &mut Pipe) {
         if !pipe.ended {
             pipe.ended = true;
-            let due_us = self.arrival_time(pipe);
+            let due_us = self.arrival_time(pipe, 0);
             pipe.in_flight.push_back((due_us, Bytes::new()));
         }
     }
@@ -301,8 +330,8 @@ impl Links {
         Ok(stream(&backward, &forward))
     }
 
-    /// Returns the arrival time for a message that is sent on `pipe` now.
-    fn arrival_time(&self, pipe: &Pipe) -> u64 {
+    /// Returns the arrival time for a message of `bytes` that is sent on `pipe` now.
+    fn arrival_time(&self, pipe: &Pipe, bytes: usize) -> u64 {
         let mut state = self.state.lock();
         let extra_us = state.slow.get(&(pipe.from, pipe.to)).copied().unwrap_or(0);
         let latency_us = state.random.random_range(100..1_500);
@@ -313,7 +342,14 @@ impl Links {
             0
         };
 
-        (state.now_us + latency_us + retransmit_us + extra_us).max(pipe.last_arrival_us)
+        let mut sent_us = state.now_us;
+        if let Some(bottleneck) = state.bottlenecks.get_mut(&(pipe.from, pipe.to)) {
+            let sending_us = bytes as u64 * 1_000_000 / bottleneck.bytes_per_s;
+            sent_us = sent_us.max(bottleneck.busy_until_us) + sending_us;
+            bottleneck.busy_until_us = sent_us;
+        }
+
+        (sent_us + latency_us + retransmit_us + extra_us).max(pipe.last_arrival_us)
     }
 }
 
@@ -336,7 +372,8 @@ impl Net for NodeNet {
         let to = parse_node_id(addr);
         async move {
             let to = to?;
-            tokio::time::sleep(Duration::from_millis(1)).await;
+            let connect_time = links.state.lock().connect_time;
+            tokio::time::sleep(connect_time).await;
 
             let hangs = {
                 let state = links.state.lock();
@@ -463,7 +500,7 @@ impl AsyncWrite for Stream {
             pipe.silent = true;
         }
         if len > 0 {
-            let due_us = self.links.arrival_time(&pipe);
+            let due_us = self.links.arrival_time(&pipe, len);
             pipe.last_arrival_us = due_us;
             pipe.in_flight.push_back((due_us, Bytes::copy_from_slice(&bytes[..len])));
             pipe.bytes += len;

@@ -93,9 +93,27 @@ struct NodeSlot {
     disk: MemoryDisk,
     snapshots: MemoryDisks,
     starts: u64,
-    /// How long the next commit hangs, in milliseconds.
-    hang_ms: Arc<AtomicU64>,
+    disk_faults: Arc<DiskFaults>,
     running: Option<Running>,
+}
+
+/// What delays the syncs of a node's log.
+#[derive(Default)]
+struct DiskFaults {
+    /// How long the next sync hangs, in milliseconds.
+    hang_ms: AtomicU64,
+    /// How much longer every sync takes, in milliseconds.
+    slow_ms: AtomicU64,
+    /// The world time before which no sync completes.
+    stalled_until_us: AtomicU64,
+}
+
+impl DiskFaults {
+    /// Returns the extra duration of a sync that starts at `now_us`, in µs.
+    fn next_delay_us(&self, now_us: u64) -> u64 {
+        let stall_us = self.stalled_until_us.load(Relaxed).saturating_sub(now_us);
+        stall_us + (self.hang_ms.swap(0, Relaxed) + self.slow_ms.load(Relaxed)) * 1_000
+    }
 }
 
 struct Running {
@@ -239,7 +257,7 @@ impl World {
             disk: MemoryDisk::new(),
             snapshots: MemoryDisks::new(),
             starts: 0,
-            hang_ms: Arc::default(),
+            disk_faults: Arc::default(),
             running: None,
         });
         assert!(place.running.is_none(), "node {id} is already running");
@@ -263,7 +281,7 @@ impl World {
             disk,
             snapshots,
             starts: self.copies_started,
-            hang_ms: Arc::default(),
+            disk_faults: Arc::default(),
             running: None,
         };
         copy.running = Some(self.spawn_process(id, id + COPY_ADDRESS_OFFSET, &copy));
@@ -331,7 +349,7 @@ impl World {
             clock: clock.clone(),
             disk: place.disk.clone(),
             snapshots: place.snapshots.clone(),
-            hang_ms: place.hang_ms.clone(),
+            disk_faults: place.disk_faults.clone(),
         });
 
         let result_slot = started.clone();
@@ -418,7 +436,17 @@ impl World {
 
     /// Makes a node's next commit hang for `ms`.
     pub(crate) fn hang_disk(&self, id: NodeId, ms: u64) {
-        self.slots[&id].hang_ms.store(ms, Relaxed);
+        self.slots[&id].disk_faults.hang_ms.store(ms, Relaxed);
+    }
+
+    /// Makes each of a node's commits take `ms` longer.
+    pub(crate) fn slow_down_disk(&self, id: NodeId, ms: u64) {
+        self.slots[&id].disk_faults.slow_ms.store(ms, Relaxed);
+    }
+
+    /// Keeps a node's commits from completing for the next `ms`.
+    pub(crate) fn stall_disk(&self, id: NodeId, ms: u64) {
+        self.slots[&id].disk_faults.stalled_until_us.store(self.now_us + ms * 1_000, Relaxed);
     }
 
     /// Returns whether a node is paused.
@@ -545,7 +573,7 @@ struct StartParams {
     clock: Clock,
     disk: MemoryDisk,
     snapshots: MemoryDisks,
-    hang_ms: Arc<AtomicU64>,
+    disk_faults: Arc<DiskFaults>,
 }
 
 async fn start(params: StartParams) -> Result<Node, String> {
@@ -558,7 +586,7 @@ async fn start(params: StartParams) -> Result<Node, String> {
         let mut random = random.lock();
         let is_slow = random.random_range(0..50) == 0;
         let us = random.random_range(min_us..=max_us) * if is_slow { 10 } else { 1 };
-        Duration::from_micros(us + params.hang_ms.swap(0, Relaxed) * 1_000)
+        Duration::from_micros(us + params.disk_faults.next_delay_us(params.links.now_us()))
     });
 
     let options = NodeOptions {

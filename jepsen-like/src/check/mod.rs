@@ -22,7 +22,7 @@
 //! | `listing` | an instance is listed for as long as its session lasts, and no longer |
 //! | `coordination` | a shard has one primary at a time, acknowledged changes last, and lists only move forward |
 //! | `progress` | every node of a connected majority accepts writes |
-//! | `stuck` | a stuck or slow node says so and gives way, without flapping and without costing a session |
+//! | `stuck` | a stuck node says so and gives way, and no stuck or slow node causes flapping or costs a session |
 //!
 //! `registry`, `callers` and `views` give no verdicts. They measure the impact on consumers.
 //!

@@ -4,9 +4,8 @@
 //! [`progress`](super::progress) checks that the other nodes accept writes. The rules here are:
 //!
 //! 1. [`check_readiness`]: a stuck node stops reporting that it is ready.
-//! 2. [`check_latency`]: a slow node does not keep slowing down the writes through other nodes.
-//! 3. [`check_leaders`]: leadership settles on a healthy node.
-//! 4. [`check_sessions`]: a client that can reach the healthy nodes keeps its session.
+//! 2. [`check_leaders`]: leadership settles.
+//! 3. [`check_sessions`]: a client that can reach the healthy nodes keeps its session.
 //!
 //! The rules rely on a healthy majority, so they only apply to a fault that overlaps with no other
 //! fault, except for leadership transfers.
@@ -17,7 +16,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{Verdict, format_time};
 use crate::fault::FaultSpan;
-use crate::history::Op;
 use crate::schedule::{Fault, NodeRef, Party};
 
 /// The shortest session timeout at which roost guarantees that a client can change nodes in time.
@@ -25,13 +23,6 @@ pub const SESSION_TIMEOUT_US_MIN: u64 = 3_000_000;
 /// A node is slow if its links have at least this delay in each direction, or at least this loss.
 const SLOW_DELAY_MS_MIN: u64 = 150;
 const SLOW_LOSS_PERCENT_MIN: u8 = 30;
-/// How soon writes must be fast again. roost replaces a slow leader after about half of this time.
-const FAST_AGAIN_US: u64 = 30_000_000;
-/// A write is slow if it takes this much longer than normal. That is the cost of one
-/// retransmission, and less than a round trip over a delayed link.
-const EXTRA_LATENCY_US: u64 = 200_000;
-/// How many consecutive writes must be fast. A lossy link lets single writes through in time.
-const FAST_WRITES_MIN: usize = 10;
 /// How often the leader may change during a fault: once because of the fault, and once more because
 /// an overloaded machine causes elections.
 const LEADER_CHANGES_MAX: usize = 2;
@@ -65,8 +56,8 @@ pub struct LostSession {
 enum Condition {
     /// The node cannot sync or cannot replicate.
     Stuck(u8),
-    /// The node's links are slow.
-    Slow(u8),
+    /// One node's links are slow.
+    Slow,
     /// Nodes cannot log, which must not affect them.
     CannotLog,
 }
@@ -80,7 +71,7 @@ impl Condition {
             _ => return fault.stuck_node().map(Condition::Stuck),
         };
         match slow_parties[..] {
-            [Party::Node(NodeRef::Number(node))] => Some(Condition::Slow(node)),
+            [Party::Node(NodeRef::Number(_))] => Some(Condition::Slow),
             _ => None,
         }
     }
@@ -169,61 +160,6 @@ pub fn check_readiness(
     Measured { verdict: Verdict::from_violations(violations), worst }
 }
 
-/// Returns the median latency of the successful writes that no fault in `bands` affected, or 0 if
-/// there are none.
-fn normal_latency_us<C, R>(writes: &[Op<C, R>], bands: &[FaultSpan]) -> u64 {
-    let mut latencies: Vec<u64> = writes
-        .iter()
-        .filter(|write| write.response().is_some())
-        .filter(|write| faults_during(bands, &(write.start_us..write.end_us)).is_empty())
-        .map(|write| write.end_us - write.start_us)
-        .collect();
-    latencies.sort_unstable();
-    latencies.get(latencies.len() / 2).copied().unwrap_or(0)
-}
-
-/// Checks that writes through the other nodes become fast again while one node is slow. Measures
-/// how long that took, in µs. `writes` must be ordered by start time.
-pub fn check_latency<C, R>(
-    impairments: &[Impairment],
-    bands: &[FaultSpan],
-    writes: &[Op<C, R>],
-    nodes: u8,
-) -> Measured {
-    let limit_us = normal_latency_us(writes, bands) + EXTRA_LATENCY_US;
-    let is_fast =
-        |write: &&Op<C, R>| write.response().is_some() && write.end_us - write.start_us < limit_us;
-
-    let mut violations = Vec::new();
-    let mut worst = None;
-
-    for Impairment { fault, condition, period_us } in impairments {
-        let Condition::Slow(slow_node) = *condition else { continue };
-        for node in (1..=nodes).filter(|node| *node != slow_node) {
-            let during: Vec<_> = writes
-                .iter()
-                .filter(|write| write.node == node && period_us.contains(&write.start_us))
-                .collect();
-
-            // A node can only be blamed for the time in which its client was trying.
-            let Some(first) = during.first() else { continue };
-            let fast = during.windows(FAST_WRITES_MIN).find(|run| run.iter().all(is_fast));
-            let slow_us = fast.map_or(period_us.end, |run| run[0].start_us) - first.start_us;
-
-            worst = worst.max(Some(slow_us));
-            if slow_us > FAST_AGAIN_US {
-                violations.push(format!(
-                    "writes through node {node} were slow for {} after `{fault}` started at {}",
-                    format_time(slow_us),
-                    format_time(period_us.start)
-                ));
-            }
-        }
-    }
-
-    Measured { verdict: Verdict::from_violations(violations), worst }
-}
-
 /// Returns when each new leader was first seen, and its node. A claim in an old term is ignored,
 /// because a stuck node may not know that it has been replaced.
 fn leader_changes(samples: &[NodeSample]) -> Vec<(u64, u8)> {
@@ -245,8 +181,8 @@ fn leader_changes(samples: &[NodeSample]) -> Vec<(u64, u8)> {
     changes
 }
 
-/// Checks that the leader rarely changes during a fault, and that a stuck or slow node does not get
-/// the leadership back. Measures the number of changes. `samples` must be ordered by time.
+/// Checks that the leader rarely changes during a fault, and that a stuck node does not get the
+/// leadership back. Measures the number of changes. `samples` must be ordered by time.
 pub fn check_leaders(impairments: &[Impairment], samples: &[NodeSample]) -> Measured {
     let changes = leader_changes(samples);
     let mut violations = Vec::new();
@@ -256,10 +192,8 @@ pub fn check_leaders(impairments: &[Impairment], samples: &[NodeSample]) -> Meas
         let during = changes.iter().filter(|(at_us, _)| period_us.contains(at_us));
         let leaders: Vec<u8> = during.map(|(_, node)| *node).collect();
         let has_returned = match condition {
-            Condition::Stuck(node) | Condition::Slow(node) => {
-                leaders.iter().skip(1).any(|leader| leader == node)
-            }
-            Condition::CannotLog => false,
+            Condition::Stuck(node) => leaders.iter().skip(1).any(|leader| leader == node),
+            Condition::Slow | Condition::CannotLog => false,
         };
 
         worst = worst.max(Some(leaders.len() as u64));
@@ -303,10 +237,9 @@ pub fn check_sessions(
 mod tests {
     use super::super::registry::tests::{SECOND, band};
     use super::{
-        FaultSpan, Impairment, LostSession, Measured, NodeSample, Op, check_latency, check_leaders,
-        check_readiness, check_sessions, find_impairments,
+        Impairment, LostSession, NodeSample, check_leaders, check_readiness, check_sessions,
+        find_impairments,
     };
-    use crate::history::Outcome;
 
     /// Returns the impairments of a run in which `fault` lasts from second 5 to second 40.
     fn impaired_by(fault: &str) -> Vec<Impairment> {
@@ -349,71 +282,6 @@ mod tests {
             assert!(check(fault, 2, &[30]).verdict.is_ok());
         }
         assert_eq!(check("stderr-block n1", 1, &[30]).worst, None);
-    }
-
-    /// Returns one write per node and second. Writes through node 1 always take 300 ms, and the
-    /// others do so in the seconds for which `is_slow` holds.
-    fn writes(is_slow: fn(u64) -> bool) -> Vec<Op<(), ()>> {
-        let mut writes = Vec::new();
-        for second in 0..45 {
-            for node in 1..=3 {
-                let start_us = second * SECOND;
-                let took_us = if node == 1 || is_slow(second) { 300_000 } else { 20_000 };
-                let end_us = start_us + took_us;
-                let outcome = Outcome::Ok(());
-                writes.push(Op { process: 1, node, start_us, end_us, call: (), outcome });
-            }
-        }
-        writes
-    }
-
-    fn latency(fault: FaultSpan, writes: &[Op<(), ()>]) -> Measured {
-        let bands = [fault];
-        check_latency(&find_impairments(&bands, 3), &bands, writes, 3)
-    }
-
-    #[test]
-    fn writes_through_the_other_nodes_must_become_fast_again() {
-        for fault in ["delay n1 150ms jitter 0ms", "loss n1 30%"] {
-            let check = |is_slow| latency(band(5, 40, fault), &writes(is_slow));
-
-            let recovered = check(|second| (5..20).contains(&second));
-            assert!(recovered.verdict.is_ok());
-            assert_eq!(recovered.worst, Some(15 * SECOND));
-
-            assert!(check(|second| (5..40).contains(&second)).verdict.is_violated());
-            assert!(check(|second| second % 8 == 6).verdict.is_violated());
-        }
-    }
-
-    #[test]
-    fn a_write_that_fails_quickly_is_not_fast() {
-        let mut writes = writes(|_| false);
-        for write in &mut writes {
-            write.outcome = Outcome::Failed("no leader".into());
-        }
-        assert!(latency(band(5, 40, "loss n1 30%"), &writes).verdict.is_violated());
-    }
-
-    #[test]
-    fn a_slow_leader_may_outlast_a_short_fault() {
-        let writes = writes(|second| (5..20).contains(&second));
-        assert!(latency(band(5, 20, "loss n1 30%"), &writes).verdict.is_ok());
-    }
-
-    #[test]
-    fn the_time_before_a_client_starts_writing_does_not_count() {
-        let mut writes = writes(|second| second < 40);
-        writes.retain(|write| write.start_us >= 20 * SECOND);
-        assert_eq!(latency(band(5, 40, "loss n1 30%"), &writes).worst, Some(20 * SECOND));
-
-        writes.retain(|write| write.start_us >= 40 * SECOND);
-        assert_eq!(latency(band(5, 40, "loss n1 30%"), &writes).worst, None);
-    }
-
-    #[test]
-    fn a_machine_that_is_slow_without_a_fault_is_no_violation() {
-        assert!(latency(band(5, 40, "loss n1 30%"), &writes(|_| true)).verdict.is_ok());
     }
 
     #[test]

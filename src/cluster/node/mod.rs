@@ -75,6 +75,7 @@ use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, 
 use crate::blocking;
 use crate::raft::{Consensus, Leadership, Snapshots};
 use crate::storage::WalHandle;
+use crate::timing::Timing;
 use crate::watchdog::Watchdog;
 
 pub use crate::watchdog::{Stage, StuckStage};
@@ -146,8 +147,8 @@ pub enum ReadinessError {
     #[error("this node has no leader")]
     NoLeader,
 
-    /// The node last had the current state this many milliseconds ago, or has been
-    /// [stuck](Node::stuck) for that long.
+    /// The node last had the current state this many milliseconds ago, or [has
+    /// withdrawn](Node::withdrawn_stage) and been stuck for that long.
     #[error("this node's state is {0} ms old")]
     Stale(u64),
 
@@ -472,12 +473,16 @@ impl Node {
         self.leadership().leader == Some(self.id())
     }
 
+    fn timing(&self) -> &Timing {
+        &self.inner.consensus.timing
+    }
+
     pub(crate) fn consensus(&self) -> &Consensus {
         &self.inner.consensus
     }
 
     /// Checks that this node is ready to serve clients: it belongs to a cluster, can reach the
-    /// leader, has caught up and is making progress.
+    /// leader, has caught up and has not withdrawn.
     pub fn check_ready(&self) -> Result<(), ReadinessError> {
         if self.cluster_id().is_none() {
             return Err(ReadinessError::NotInitialized);
@@ -485,7 +490,7 @@ impl Node {
         if let Some(reason) = self.fatal() {
             return Err(ReadinessError::Failed(reason));
         }
-        if let Some(stuck) = self.stuck() {
+        if let Some(stuck) = self.withdrawn_stage() {
             return Err(ReadinessError::Stale(stuck.for_ms));
         }
         if self.leadership().leader.is_none() {
@@ -496,9 +501,7 @@ impl Node {
         }
 
         match self.inner.consensus.age_ms() {
-            Some(age_ms) if age_ms > self.cluster().lease_ms().max(5_000) => {
-                Err(ReadinessError::Stale(age_ms))
-            }
+            Some(age_ms) if age_ms > self.timing().lag_ms => Err(ReadinessError::Stale(age_ms)),
             Some(_) if self.cluster().is_isolated() => Err(ReadinessError::NoLeader),
             Some(_) => Ok(()),
             None => Err(ReadinessError::CatchingUp),

@@ -26,7 +26,6 @@ use crate::peer::{
     CallKind, CallRejection, Handler, Hello, PeerError, StreamReceiver, StreamSender,
 };
 use crate::raft;
-use crate::watchdog::Stage;
 
 /// Routes each call or stream from a peer to the part of the node that handles it.
 pub(super) struct PeerDispatcher {
@@ -129,10 +128,6 @@ impl Handler for PeerDispatcher {
 
         match kind {
             CallKind::Append => match self.require_participant(caller) {
-                // An acknowledged heartbeat tells the leader that it could commit a write.
-                Ok(node) if node.stuck().is_some_and(|stuck| stuck.stage == Stage::Syncing) => {
-                    std::future::ready(Err("this node's disk hangs".to_owned())).boxed()
-                }
                 Ok(node) if !node.inner.capacity.disk.try_append(payload.len()) => {
                     let reason = "this node is compacting its log to free up disk space";
                     std::future::ready(Err(reason.to_owned())).boxed()
@@ -162,7 +157,7 @@ impl Handler for PeerDispatcher {
                 respond_now(self.require_known_process(caller), &payload, overdue::serve)
             }
             CallKind::Progress => {
-                std::future::ready(member.and_then(|node| reports::serve(&node, &payload))).boxed()
+                std::future::ready(member.and_then(|node| reports::serve(&node))).boxed()
             }
             CallKind::Gone => respond_now(member, &payload, liveness::handle_closed_connections),
             CallKind::Silent => respond_now(member, &payload, |node, sessions: Vec<SessionId>| {

@@ -49,12 +49,12 @@ use super::writing::batcher;
 use super::writing::forward;
 use super::{Inner, Node, barrier, compaction, housekeeping, progress};
 use crate::blocking;
-use crate::peer::{self, Acceptor, LinkTiming, Net, Router};
+use crate::peer::{self, Acceptor, Net, Router};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
 use crate::storage::{
     self, Disk, Log, LogFiles, LogRecord, SnapshotStore, WalHandle, Write, spawn_writer,
 };
-use crate::watchdog::Watchdog;
+use crate::watchdog::{Trackers, Watchdog};
 
 /// The folder of the log in the data directory.
 pub(super) const LOG_STORE: &str = "raft";
@@ -209,7 +209,7 @@ impl Node {
         let peer_identity = peer::NodeIdentity::new(id, identity.cluster_id, options.secret);
         let peer_identity = peer_identity.with_start(current_start.mark);
         let stop = CancellationToken::new();
-        let timing = LinkTiming::from_lease(Duration::from_millis(raft.election_ms_max));
+        let timing = raft.timing();
         let net = options.net;
         let (router, acceptor) =
             Router::new(net.clone(), options.acceptor, peer_identity.clone(), timing, stop.clone());
@@ -247,8 +247,13 @@ impl Node {
         let start_ms = clock.now_ms().saturating_sub(started_ms);
         let directory = options.storage.directory();
         let tick_ms = tick.as_millis() as u64;
-        let trackers = [wal.work(), snapshots.writing(), applier.work.clone()];
-        let watchdog = Watchdog::new(trackers, raft.election_ms_max, tick_ms);
+        let trackers = Trackers {
+            log: wal.work(),
+            disk_probes: wal.probes(),
+            snapshots: snapshots.writing(),
+            applying: applier.work.clone(),
+        };
+        let watchdog = Watchdog::new(trackers, timing, tick_ms);
 
         let node = Node {
             inner: Arc::new(Inner {

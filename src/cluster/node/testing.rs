@@ -24,6 +24,8 @@ use crate::storage::{
     self, Disk, Log, MemoryDisk, MemoryDisks, SnapshotStore, WalHandle, spawn_writer,
 };
 
+pub use crate::timing::testing::set_safeguards;
+
 impl Node {
     /// Starts node 1 in memory, without a cluster.
     pub async fn lone() -> Node {
@@ -208,15 +210,20 @@ fn simulate_writer(log: Log, clock: storage::Clock, commit_time: CommitTime) -> 
 
     tokio::spawn(async move {
         loop {
-            let has_work =
-                tokio::time::timeout(storage::TEND_INTERVAL, wakeup.notified()).await.is_ok();
+            let _ = tokio::time::timeout(storage::TEND_INTERVAL, wakeup.notified()).await;
             let closed = writer.is_closed();
-            if has_work {
-                // Simulate the latency of the disk.
+
+            // The sleeps simulate the latency of the disk.
+            if writer.has_jobs() {
+                let started_us = writer.now_us();
                 tokio::time::sleep(commit_time()).await;
+                while writer.step() {}
+                writer.record_sync(started_us);
+            } else if let Some(probe) = writer.begin_probe() {
+                tokio::time::sleep(commit_time()).await;
+                writer.finish_probe(probe);
             }
 
-            while writer.step() {}
             writer.maintain();
             if closed {
                 return;

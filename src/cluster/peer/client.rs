@@ -288,8 +288,15 @@ async fn drive(
 
         let read = connection.read_responses(&mut reader, || dialer.check(start));
         let write = async { Ok(writer.drain(&mut queue).await?) };
-        let driving = abandoned.run_until_cancelled(async { tokio::try_join!(read, write) });
-        driving.await.unwrap_or_else(|| Err(PeerError::rerouted()))
+        let rerouted = async {
+            abandoned.cancelled().await;
+            connection.progress.wait_for_large_calls().await;
+        };
+        tokio::select! {
+            biased;
+            () = rerouted => Err(PeerError::rerouted()),
+            result = async { tokio::try_join!(read, write) } => result,
+        }
     };
 
     let error = match stop.run_until_cancelled(run).await {
@@ -388,7 +395,7 @@ impl Connection {
                 _ => return Err(PeerError::unexpected_message()),
             };
 
-            self.progress.record();
+            self.progress.record(id);
 
             // The caller may have timed out or been dropped.
             if let Some(waiting) = self.calls.lock().waiting.remove(&id) {

@@ -51,7 +51,7 @@ pub use handshake::{Hello, NodeIdentity, PROTOCOL_VERSION};
 pub use message::{CallKind, PeerError};
 pub use net::{Acceptor, Net, TcpNet};
 pub(crate) use rejection::CallRejection;
-pub(crate) use routing::{LinkTiming, Router};
+pub(crate) use routing::Router;
 pub use secret::Secret;
 pub use server::{Handler, serve};
 pub use stream::{StreamReceiver, StreamSender};

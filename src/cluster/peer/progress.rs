@@ -12,13 +12,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::io::AsyncRead;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::frame::FrameReader;
 use super::message::{Message, PeerError};
 use super::outbox::Outbox;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// After this long without a report, no large request is arriving any more. Between two requests,
+/// a report can take twice its interval.
+const REPORT_TIMEOUT: Duration = REPORT_INTERVAL.saturating_mul(3);
+/// The call that a report responds to.
+const REPORT_ID: u64 = 0;
 
 /// Reads the next frame. While it keeps arriving, reports that through `outbox` and `on_progress`.
 pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
@@ -37,7 +42,7 @@ pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
             if now >= *next_report.get_or_insert(now + REPORT_INTERVAL) {
                 next_report = Some(now + REPORT_INTERVAL);
                 on_progress();
-                outbox.push(Message::Response { id: 0, payload: Bytes::new() }).await;
+                outbox.push(Message::Response { id: REPORT_ID, payload: Bytes::new() }).await;
             }
         }
         reader.fill().await?;
@@ -45,19 +50,41 @@ pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
 }
 
 /// When a connection last received a response or a report. Pings do not count, because a node that
-/// hangs still exchanges them. Clones share the time.
+/// hangs still exchanges them. Clones share the times.
 #[derive(Clone)]
-pub(super) struct TransferProgress(Arc<Mutex<Instant>>);
+pub(super) struct TransferProgress(Arc<Mutex<ReceivedAt>>);
+
+struct ReceivedAt {
+    anything: Instant,
+    report: Option<Instant>,
+}
 
 impl Default for TransferProgress {
     fn default() -> TransferProgress {
-        TransferProgress(Arc::new(Mutex::new(Instant::now())))
+        TransferProgress(Arc::new(Mutex::new(ReceivedAt {
+            anything: Instant::now(),
+            report: None,
+        })))
     }
 }
 
 impl TransferProgress {
-    pub(super) fn record(&self) {
-        *self.0.lock() = Instant::now();
+    /// Records a response to the call `id`.
+    pub(super) fn record(&self, id: u64) {
+        let mut received_at = self.0.lock();
+        received_at.anything = Instant::now();
+        if id == REPORT_ID {
+            received_at.report = Some(received_at.anything);
+        }
+    }
+
+    /// Waits for as long as the receiver keeps reporting that a large request is arriving.
+    pub(super) async fn wait_for_large_calls(&self) {
+        loop {
+            let deadline = self.0.lock().report.map(|at| at + REPORT_TIMEOUT);
+            let Some(deadline) = deadline.filter(|it| *it > Instant::now()) else { return };
+            sleep_until(deadline).await;
+        }
     }
 
     /// Waits for `work`, and fails with `Timeout` once there has been no progress for `timeout`.
@@ -73,7 +100,7 @@ impl TransferProgress {
                 return result;
             }
 
-            let latest = *self.0.lock();
+            let latest = self.0.lock().anything;
             if latest <= since {
                 return Err(PeerError::Timeout);
             }

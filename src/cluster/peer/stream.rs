@@ -113,10 +113,14 @@ pub(super) fn start(
         let mut queue = queue;
         let events = events;
         let abandoned = opened.abandoned.clone();
+
+        // A snapshot would have to start over, and is itself what delays the probes of a slow link.
+        // If its route is really broken, the silence closes the connection.
+        let follows_route = kind != CallKind::Snapshot;
         let error = tokio::select! {
             biased;
             () = shutdown.cancelled() => Some(PeerError::Stopping),
-            () = abandoned.cancelled() => Some(PeerError::rerouted()),
+            () = abandoned.cancelled(), if follows_route => Some(PeerError::rerouted()),
             result = run(opened, &mut queue, &events) => result.err(),
         };
         if let Some(error) = error {

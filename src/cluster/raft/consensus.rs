@@ -32,6 +32,7 @@ use super::roster::describe_pending_change;
 use super::state_machine::StateMachine;
 use super::typ::{EncodedBatch, LogId, Raft, TypeConfig};
 use crate::ordered_watch;
+use crate::timing::Timing;
 
 /// Raft timing and log retention settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +61,12 @@ impl Default for Options {
             log_entries_kept: 2_000,
             restore_leader: false,
         }
+    }
+}
+
+impl Options {
+    pub(crate) fn timing(&self) -> Timing {
+        Timing::new(self.heartbeat_ms, self.election_ms_min, self.election_ms_max)
     }
 }
 
@@ -118,6 +125,7 @@ pub struct Consensus {
     pub(super) raft: Raft,
     pub(super) leader_watch: Arc<LeaderWatch>,
     pub(super) clock: Clock,
+    pub(crate) timing: Timing,
     pub(super) control: Arc<ControlConnections>,
     leadership: ordered_watch::Receiver<Leadership>,
     contact: Arc<Mutex<LeaderContact>>,
@@ -136,7 +144,7 @@ impl Consensus {
     ) -> Result<Consensus, Error> {
         let config = openraft::Config {
             cluster_name: "roost".into(),
-            heartbeat_interval: heartbeat::timeout_ms(options),
+            heartbeat_interval: heartbeat::fallback_interval_ms(options),
             election_timeout_min: options.election_ms_min,
             election_timeout_max: options.election_ms_max,
             enable_pre_vote: Some(true),
@@ -150,13 +158,15 @@ impl Consensus {
         let config =
             config.validate().map_err(|err| Error::Refused(format!("raft timing: {err}")))?;
 
+        let timing = options.timing();
         let started = Arc::default();
-        let heartbeat_interval = Duration::from_millis(options.heartbeat_ms);
         let is_quiet = Arc::default();
+        let backoff = log.backoff.clone();
         let network = Network::new(
             dial.clone(),
             Arc::clone(&started),
-            heartbeat_interval,
+            timing,
+            backoff,
             Arc::clone(&is_quiet),
         );
         let control = network.control();
@@ -174,9 +184,10 @@ impl Consensus {
         let leadership = watch_leadership(&raft);
         let leader_watch = Arc::new(LeaderWatch::new(options, clock.clone()));
         let contact = Arc::default();
-        let consensus = Consensus { raft, leader_watch, clock, control, leadership, contact };
+        let consensus =
+            Consensus { raft, leader_watch, clock, timing, control, leadership, contact };
         spawn(failover::run(consensus.clone(), dial));
-        spawn(heartbeat::run(consensus.clone(), heartbeat_interval, is_quiet));
+        spawn(heartbeat::run(consensus.clone(), is_quiet));
         Ok(consensus)
     }
 

@@ -5,7 +5,7 @@
 //! something is:
 //!
 //! - *A leader that shuts down* transfers leadership first ([`Consensus::hand_over`]).
-//! - *A leader that is stuck or slow* does the same, and then stops its heartbeats in case the
+//! - *A leader that is stuck* does the same, and then stops its heartbeats in case the
 //!   transfer fails ([`Consensus::resign`]).
 //! - *A dead leader* sends no heartbeats, and its port refuses connections. A follower that
 //!   observes both expires the lease locally and campaigns. The same happens if a process responds
@@ -210,7 +210,7 @@ impl Consensus {
     }
 
     /// Returns whether this node has given up the leadership of the current term.
-    pub(super) fn has_resigned(&self) -> bool {
+    pub(crate) fn has_resigned(&self) -> bool {
         self.leader_watch.resigned_term.load(Ordering::Relaxed) == self.current_leadership().term
     }
 

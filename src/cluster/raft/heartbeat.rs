@@ -1,9 +1,8 @@
 //! The leader's heartbeats, on networks of any latency and with broken links.
 //!
-//! openraft uses one setting both as the interval between heartbeats and as their timeout. With a
-//! round trip longer than that, no heartbeat is ever acknowledged, and the leader loses its quorum.
-//! So openraft is given the [timeout](timeout_ms), and [`run`] triggers the heartbeats at the
-//! configured interval.
+//! openraft uses one setting both as the interval between heartbeats and as the basis of several
+//! timeouts. So it is given a [long interval](fallback_interval_ms), and [`run`] triggers the
+//! heartbeats at the configured one. `network` waits for a response however long it takes.
 //!
 //! This does not affect any guarantee. A response counts from the time at which its heartbeat was
 //! sent, however late it arrives.
@@ -13,21 +12,30 @@
 //! stops its heartbeats for long enough to allow an election. It then resumes them for a while, in
 //! case its quorum has returned.
 //!
-//! openraft's `quorum_loss_probe_interval` does the same, but by the clock. After a pause of the
+//! That only helps if the leader is cut off. One that can still exchange pings with a quorum is
+//! merely waiting for slow nodes, or its links have just come back, so it is never quiet.
+//!
+//! openraft's `quorum_loss_probe_interval` is similar, but goes by the clock. After a pause of the
 //! leader's process, it would stay quiet without having tried to reach anybody, so every stall of a
 //! whole cluster would end in an election. [`QuorumLoss`] counts unanswered heartbeats instead.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use bytes::Bytes;
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::sleep;
 
 use super::consensus::{Consensus, Options};
+use crate::peer::CallKind;
+use crate::timing::Timing;
 
-/// Returns how long the leader waits for the response to a heartbeat, in milliseconds. This is the
-/// most that openraft accepts, and a candidate waits no longer for a vote either.
-pub(super) fn timeout_ms(options: &Options) -> u64 {
+/// Returns the interval of openraft's own heartbeats, in milliseconds. This is the most that it
+/// accepts.
+pub(super) fn fallback_interval_ms(options: &Options) -> u64 {
     options.heartbeat_ms.max(options.election_ms_min.saturating_sub(1))
 }
 
@@ -35,6 +43,8 @@ pub(super) fn timeout_ms(options: &Options) -> u64 {
 struct QuorumLoss {
     /// The leader's lease, in heartbeat intervals.
     lease: u64,
+    /// How long the leader keeps trying once its lease has expired, in intervals.
+    retry: u64,
     /// The intervals since this node became the leader.
     leading: u64,
     /// The intervals since the leader found that its lease had expired.
@@ -42,9 +52,11 @@ struct QuorumLoss {
 }
 
 impl QuorumLoss {
-    fn new(lease: Duration, interval: Duration) -> QuorumLoss {
-        let lease = lease.as_millis().div_ceil(interval.as_millis().max(1)) as u64;
-        QuorumLoss { lease, leading: 0, expired: 0 }
+    fn new(timing: &Timing) -> QuorumLoss {
+        let interval_ms = timing.heartbeat.as_millis().max(1);
+        let intervals = |duration: Duration| duration.as_millis().div_ceil(interval_ms) as u64;
+        let (lease, retry) = (intervals(timing.lease), intervals(timing.quorum_retry));
+        QuorumLoss { lease, retry, leading: 0, expired: 0 }
     }
 
     /// Counts one interval, and returns whether the leader should be quiet during it. `has_lease`
@@ -59,39 +71,81 @@ impl QuorumLoss {
 
         // Keep trying for half a lease. Then stay quiet for two leases, one for the followers'
         // lease to expire and one for the election, and try again for one.
-        let since_giving_way = self.expired.checked_sub(self.lease.div_ceil(2) + 1);
+        let since_giving_way = self.expired.checked_sub(self.retry + 1);
         since_giving_way.is_some_and(|intervals| intervals % (3 * self.lease) < 2 * self.lease)
     }
 }
 
-/// Triggers a heartbeat every `interval` while this node is the leader, and sets `is_quiet` while
-/// it gives way. Returns when Raft stops.
-pub(super) async fn run(consensus: Consensus, interval: Duration, is_quiet: Arc<AtomicBool>) {
+/// Triggers the heartbeats while this node is the leader, and sets `is_quiet` while it gives way.
+/// Returns when Raft stops.
+pub(super) async fn run(consensus: Consensus, is_quiet: Arc<AtomicBool>) {
     let mut leadership = consensus.leadership();
-    let lease = consensus.lease();
-    let mut quorum_loss = QuorumLoss::new(lease, interval);
-
     loop {
         let is_leader = leadership.borrow_and_update().leader == Some(*consensus.raft.node_id());
-        let ack_age = consensus.quorum_ack_age_ms().map(Duration::from_millis);
-        let lacks_quorum = is_leader && quorum_loss.tick(ack_age.map(|age| age <= lease));
-        is_quiet.store(lacks_quorum || consensus.has_resigned(), Relaxed);
+        let has_reached_quorum = AtomicBool::new(false);
+        is_quiet.store(false, Relaxed);
 
-        let changed = if is_leader {
-            if consensus.raft.trigger().heartbeat().await.is_err() {
-                return;
-            }
-            let Ok(changed) = timeout(interval, leadership.changed()).await else { continue };
-            changed
-        } else {
-            leadership.changed().await
-        };
-
-        quorum_loss = QuorumLoss::new(lease, interval);
-        if changed.is_err() {
-            return;
+        tokio::select! {
+            biased;
+            changed = leadership.changed() => if changed.is_err() { return },
+            never = ping_voters(&consensus, &has_reached_quorum), if is_leader => match never {},
+            () = trigger_heartbeats(&consensus, &has_reached_quorum, &is_quiet), if is_leader => return,
         }
     }
+}
+
+/// Returns whether a quorum has acknowledged this leader within its lease, or `None` if none ever
+/// has.
+fn has_lease(consensus: &Consensus) -> Option<bool> {
+    consensus.quorum_ack_age_ms().map(|age_ms| age_ms <= consensus.timing.lease_ms())
+}
+
+/// Triggers a heartbeat in every interval, until Raft stops.
+async fn trigger_heartbeats(
+    consensus: &Consensus,
+    has_reached_quorum: &AtomicBool,
+    is_quiet: &AtomicBool,
+) {
+    let mut quorum_loss = QuorumLoss::new(&consensus.timing);
+    loop {
+        let was_reached = has_reached_quorum.swap(false, Relaxed);
+        let is_cut_off = quorum_loss.tick(was_reached.then_some(true).or(has_lease(consensus)));
+        is_quiet.store(is_cut_off || consensus.has_resigned(), Relaxed);
+
+        if consensus.raft.trigger().heartbeat().await.is_err() {
+            return;
+        }
+        sleep(consensus.timing.heartbeat).await;
+    }
+}
+
+/// Pings the other voters while the leader has no lease, and sets `has_reached_quorum` whenever
+/// enough of them respond.
+async fn ping_voters(consensus: &Consensus, has_reached_quorum: &AtomicBool) -> Infallible {
+    loop {
+        sleep(consensus.timing.heartbeat).await;
+        if has_lease(consensus) != Some(true) && reaches_quorum(consensus).await {
+            has_reached_quorum.store(true, Relaxed);
+        }
+    }
+}
+
+async fn reaches_quorum(consensus: &Consensus) -> bool {
+    let ping = async |voter| {
+        if voter == *consensus.raft.node_id() {
+            return true;
+        }
+
+        // An older version does not know the call, but its rejection is a response too.
+        let response = consensus.call_beside_heartbeats(voter, CallKind::Ping, Bytes::new()).await;
+        response.err().is_none_or(|err| err.is_unknown_kind())
+    };
+
+    let voters = consensus.voters();
+    let quorum = voters.len() / 2 + 1;
+    let pings: FuturesUnordered<_> = voters.into_iter().map(ping).collect();
+    let responses = pings.filter(|has_responded| std::future::ready(*has_responded));
+    responses.take(quorum).count().await == quorum
 }
 
 #[cfg(test)]
@@ -105,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_leader_gives_way_only_after_it_has_tried_and_resumes_with_its_quorum() {
-        let mut loss = QuorumLoss::new(Duration::from_millis(400), Duration::from_millis(100));
+        let mut loss = QuorumLoss::new(&Timing::new(100, 200, 400));
         assert_eq!(draw(&mut loss, None, 8), "hhhhhh..", "a new leader gets a whole lease");
         assert_eq!(draw(&mut loss, Some(true), 3), "hhh");
         assert_eq!(draw(&mut loss, Some(false), 24), "hh........hhhh........hh");

@@ -10,10 +10,12 @@ use openraft::entry::{EntryPayload, RaftEntry};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use roost_core::codec;
 use roost_core::limits::APPEND_BYTES_MAX;
 
+use super::slow_disk::ElectionBackoff;
 use super::snapshot::Meta;
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::wire::{self, LogIdFormat, Wire, encode};
@@ -34,6 +36,7 @@ pub struct LogStore {
     reader: storage::LogReader,
     purged: Option<LogId>,
     committed: Option<LogId>,
+    pub(super) backoff: ElectionBackoff,
 }
 
 impl LogStore {
@@ -41,7 +44,8 @@ impl LogStore {
     pub fn new(wal: WalHandle, recovered: &Recovered) -> Result<LogStore, String> {
         let purged =
             recovered.purged.as_ref().map(|(_, marker)| decode("purged", marker)).transpose()?;
-        Ok(LogStore { reader: wal.reader(), wal, purged, committed: committed(recovered)? })
+        let committed = committed(recovered)?;
+        Ok(LogStore { reader: wal.reader(), wal, purged, committed, backoff: Default::default() })
     }
 
     /// Returns the index of the last entry that is known to be committed. openraft replays the log
@@ -202,7 +206,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        write_durably(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await
+        let started = Instant::now();
+        write_durably(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await?;
+        self.backoff.record_sync(started);
+        Ok(())
     }
 
     /// Does not force a sync, because a restarted node can learn the commit index again.

@@ -27,6 +27,7 @@ mod members;
 mod network;
 mod roster;
 mod runtime;
+mod slow_disk;
 mod snapshot;
 mod state_machine;
 #[cfg(test)]

@@ -23,10 +23,13 @@ use roost_core::limits::APPENDS_IN_FLIGHT_MAX;
 use roost_core::types::{Member, NodeId};
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
+use super::runtime::without_timeout;
+use super::slow_disk::ElectionBackoff;
 use super::snapshot::{self, SnapshotData};
 use super::typ::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::wire::{self, Wire};
-use crate::peer::{CallKind, Peer};
+use crate::peer::{CallKind, Peer, PeerError};
+use crate::timing::Timing;
 
 /// How long a follower may take to persist entries. With openraft's default of one heartbeat
 /// interval, a slow disk would never acknowledge anything. The time in which entries are still
@@ -42,7 +45,8 @@ pub(super) struct Network {
     dial: Dial,
     /// The local Raft node, set once it has started.
     raft: Arc<OnceLock<Raft>>,
-    heartbeat_interval: Duration,
+    timing: Timing,
+    backoff: ElectionBackoff,
     /// Whether this node, as a leader that gives way, sends no heartbeats. See `heartbeat`.
     is_quiet: Arc<AtomicBool>,
     control: Arc<ControlConnections>,
@@ -52,11 +56,12 @@ impl Network {
     pub(super) fn new(
         dial: Dial,
         raft: Arc<OnceLock<Raft>>,
-        heartbeat_interval: Duration,
+        timing: Timing,
+        backoff: ElectionBackoff,
         is_quiet: Arc<AtomicBool>,
     ) -> Network {
         let control = Arc::new(ControlConnections { dial: dial.clone(), peers: Mutex::default() });
-        Network { dial, raft, heartbeat_interval, is_quiet, control }
+        Network { dial, raft, timing, backoff, is_quiet, control }
     }
 
     pub(super) fn control(&self) -> Arc<ControlConnections> {
@@ -71,6 +76,8 @@ impl Network {
             raft: self.raft.clone(),
             control: self.control.clone(),
             is_quiet: self.is_quiet.clone(),
+            vote_timeout: self.timing.vote,
+            backoff: self.backoff.clone(),
             repeat_interval: None,
         }
     }
@@ -118,7 +125,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 
     async fn new_heartbeat_client(&mut self, target: NodeId, member: &Member) -> Link {
         let peer = self.control.get(target, &member.peer_addr);
-        Link { repeat_interval: Some(self.heartbeat_interval), ..self.link(target, peer, member) }
+        Link { repeat_interval: Some(self.timing.heartbeat), ..self.link(target, peer, member) }
     }
 }
 
@@ -132,6 +139,8 @@ pub(super) struct Link {
     raft: Arc<OnceLock<Raft>>,
     control: Arc<ControlConnections>,
     is_quiet: Arc<AtomicBool>,
+    vote_timeout: Duration,
+    backoff: ElectionBackoff,
     /// How often an unanswered heartbeat is repeated. Only set on the link for heartbeats.
     repeat_interval: Option<Duration>,
 }
@@ -269,7 +278,7 @@ fn decode_response<A: Wire>(response: &Bytes) -> Rpc<A> {
 }
 
 /// Reports every failure as unreachable, which makes openraft back off before it retries.
-fn unreachable(err: crate::peer::PeerError) -> RPCError<TypeConfig> {
+fn unreachable(err: PeerError) -> RPCError<TypeConfig> {
     Unreachable::from_string(err).into()
 }
 
@@ -340,7 +349,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     {
         let link = &*self;
         let responses = match link.repeat_interval {
-            Some(interval) => input.then(move |rpc| link.send_heartbeat(rpc, interval)).boxed(),
+            Some(interval) => {
+                input.then(move |rpc| without_timeout(link.send_heartbeat(rpc, interval))).boxed()
+            }
             None => pipeline_appends(input, move |rpc| link.begin_append(rpc)).boxed(),
         };
         Box::pin(async move { Ok(responses) })
@@ -349,9 +360,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        self.call_control(CallKind::Vote, &rpc, option.hard_ttl()).await
+        without_timeout(self.call_control(CallKind::Vote, &rpc, self.vote_timeout)).await
     }
 
     async fn pre_vote(
@@ -359,6 +370,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
+        // Every election that this node starts by itself begins here.
+        if self.backoff.is_active(self.vote_timeout) {
+            let reason = "the last election may still be waiting for slow disks";
+            return Err(Unreachable::from_string(reason).into());
+        }
         self.call_control(CallKind::PreVote, &rpc, option.hard_ttl()).await
     }
 
@@ -397,9 +413,10 @@ impl Consensus {
         member: NodeId,
         kind: CallKind,
         request: Bytes,
-    ) -> Option<Bytes> {
-        let peer = self.control.get(member, &self.member(member)?.peer_addr);
-        peer.call(kind, request, self.lease()).await.ok()
+    ) -> Result<Bytes, PeerError> {
+        let not_a_member = || PeerError::Unreachable(format!("node {member} is not a member"));
+        let addr = self.member(member).ok_or_else(not_a_member)?.peer_addr;
+        self.control.get(member, &addr).call(kind, request, self.lease()).await
     }
 
     /// Handles an `AppendMessage` call from the leader.
@@ -425,8 +442,14 @@ impl Consensus {
             let term = rpc.vote.leader_id.term;
             let commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term == term);
 
-            let response =
-                consensus.raft.append_entries(rpc).await.map_err(|err| err.to_string())?;
+            let is_heartbeat = rpc.entries.is_empty();
+            let acknowledging = consensus.acknowledge_heartbeat(rpc.vote, rpc.prev_log_id);
+            let response = tokio::select! {
+                biased;
+                response = consensus.raft.append_entries(rpc) => response.map_err(|err| err.to_string())?,
+                () = acknowledging, if is_heartbeat => AppendEntriesResponse::Success,
+            };
+
             if let Some(age_ms) = age_ms
                 && !matches!(response, AppendEntriesResponse::HigherVote(_))
             {

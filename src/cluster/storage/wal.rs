@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::mem;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
@@ -25,7 +26,9 @@ const MOVING_AVERAGE_WINDOW: u64 = 32;
 pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a writer may be idle before it checks that the disk still responds, in microseconds.
-const PROBE_INTERVAL_US: u64 = 1_000_000;
+const PROBE_INTERVAL_US: u64 = 10_000_000;
+/// The same time after [`WalHandle::request_probe`].
+const REQUESTED_PROBE_INTERVAL_US: u64 = 1_000_000;
 
 /// A callback that runs once, when the writes are durable or have failed. It runs on the writer, so
 /// it must not block or submit writes.
@@ -95,6 +98,12 @@ pub struct WalWriter {
     synced_us: u64,
 }
 
+/// A probe of the disk that is in progress.
+pub(crate) struct DiskProbe {
+    started_us: u64,
+    _work: PendingWork,
+}
+
 /// The part that all handles share. Dropping it closes the queue.
 struct HandleInner {
     wal: Arc<Wal>,
@@ -110,8 +119,13 @@ struct Wal {
     /// Why all further commits fail: the error of the first failed commit, or the reason given to
     /// [`WalHandle::fail`].
     broken: OnceLock<String>,
-    /// The queued jobs, and the writer's own work on the disk.
+    /// The queued jobs.
     work: Arc<WorkTracker>,
+    /// The writer's own work on the disk, for which no client is waiting.
+    probes: Arc<WorkTracker>,
+    is_probe_requested: AtomicBool,
+    /// How long the last commit or probe took, in microseconds.
+    last_sync_us: AtomicU64,
 }
 
 #[derive(Default)]
@@ -140,6 +154,9 @@ pub fn wal(log: Log, clock: Clock, wake: Box<dyn Fn() + Send + Sync>) -> (WalHan
         shared: log.shared.clone(),
         broken: OnceLock::new(),
         work: Arc::default(),
+        probes: Arc::default(),
+        is_probe_requested: AtomicBool::new(false),
+        last_sync_us: AtomicU64::new(0),
     });
     let inner = HandleInner { wal: wal.clone(), thread: Mutex::new(None) };
     let writer = WalWriter { wal, log, synced_us: clock(), clock, current: Vec::new() };
@@ -167,7 +184,9 @@ pub fn spawn_writer(log: Log, clock: Clock) -> io::Result<WalHandle> {
                 return;
             }
 
-            writer.probe_disk_if_due();
+            if let Some(probe) = writer.begin_probe() {
+                writer.finish_probe(probe);
+            }
 
             // Keep removing obsolete files, because writes may be waiting for their space.
             if writer.log.file_count() == file_count {
@@ -235,9 +254,25 @@ impl WalHandle {
         self.inner.wal.shared.disk.missing()
     }
 
-    /// Returns the tracker of the work on the disk.
+    /// Returns the tracker of the queued jobs.
     pub(crate) fn work(&self) -> Arc<WorkTracker> {
         self.inner.wal.work.clone()
+    }
+
+    /// Returns the tracker of the probes of an idle disk.
+    pub(crate) fn probes(&self) -> Arc<WorkTracker> {
+        self.inner.wal.probes.clone()
+    }
+
+    /// Has the writer probe the disk now, unless it has just synced.
+    pub(crate) fn request_probe(&self) {
+        self.inner.wal.is_probe_requested.store(true, Relaxed);
+        (self.inner.wal.wake)();
+    }
+
+    /// Returns how long the last sync took, in milliseconds.
+    pub(crate) fn last_sync_ms(&self) -> u64 {
+        self.inner.wal.last_sync_us.load(Relaxed) / 1_000
     }
 
     /// Returns a reader for the log.
@@ -328,8 +363,7 @@ impl WalWriter {
         let result = self.log.persist(&writes).and_then(|()| self.wal.check());
         match &result {
             Ok(()) => {
-                self.synced_us = (self.clock)();
-                let elapsed = self.synced_us.saturating_sub(started);
+                let elapsed = self.record_sync(started);
                 self.wal.shared.stats.lock().record_duration(elapsed);
             }
 
@@ -355,17 +389,46 @@ impl WalWriter {
             // yet.
             queue.committed.clone().filter(|_| queue.jobs.is_empty())
         };
-        let _work = self.wal.work.begin();
+        let _work = self.wal.probes.begin();
         self.log.maintain(committed);
     }
 
-    /// Syncs the disk if nothing else has for a while, so that a quiet node notices when it hangs.
-    fn probe_disk_if_due(&mut self) {
-        if (self.clock)().saturating_sub(self.synced_us) >= PROBE_INTERVAL_US {
-            let _work = self.wal.work.begin();
-            self.log.probe_disk();
-            self.synced_us = (self.clock)();
-        }
+    /// Starts a probe if nothing has synced the disk for a while, so that a quiet node notices when
+    /// it hangs. A simulation lets time pass before it finishes the probe.
+    pub(crate) fn begin_probe(&mut self) -> Option<DiskProbe> {
+        let is_requested = self.wal.is_probe_requested.swap(false, Relaxed);
+        let interval_us =
+            if is_requested { REQUESTED_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US };
+
+        let now_us = (self.clock)();
+        let is_due = now_us.saturating_sub(self.synced_us) >= interval_us;
+        is_due.then(|| DiskProbe { started_us: now_us, _work: self.wal.probes.begin() })
+    }
+
+    /// Syncs the disk for `probe`.
+    pub(crate) fn finish_probe(&mut self, probe: DiskProbe) {
+        self.log.probe_disk();
+        self.record_sync(probe.started_us);
+    }
+
+    /// Records a sync that has just finished, and returns its duration in microseconds.
+    pub(crate) fn record_sync(&mut self, started_us: u64) -> u64 {
+        self.synced_us = (self.clock)();
+        let elapsed_us = self.synced_us.saturating_sub(started_us);
+        self.wal.last_sync_us.store(elapsed_us, Relaxed);
+        elapsed_us
+    }
+
+    /// Returns whether any job is queued.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn has_jobs(&self) -> bool {
+        !self.wal.queue.lock().jobs.is_empty()
+    }
+
+    /// Returns the time on the writer's clock, in microseconds.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn now_us(&self) -> u64 {
+        (self.clock)()
     }
 
     /// Returns whether the queue is closed to new jobs. Some jobs may still be queued.

@@ -79,6 +79,7 @@ mod tests {
         ("site_failover", Ok("RoostSiteFailover")),
         ("site_unreachable", Ok("RoostSiteUnreachable")),
         ("slow_disk", Ok("RoostSlowDisk")),
+        ("slow_leader", Err("it is a suggestion, and the leader may have been chosen on purpose")),
         ("snapshot", Ok("RoostSnapshotFails")),
         ("stalled", Ok("RoostNodeStalls")),
         ("state_size", Ok("RoostStateAlmostFull")),

@@ -10,6 +10,20 @@ pub type LinkReports = BTreeMap<NodeId, Vec<BrokenLink>>;
 
 const REMEDY: &str = "repair the network between these nodes: check the firewall rules and routes \
     for their peer ports in both directions. See docs/OPERATIONS.md#broken-links";
+const SLOW_REMEDY: &str = "the nodes can connect, so find out what delays their packets, such as a \
+    saturated link. See docs/OPERATIONS.md#slow-networks";
+const CERTIFICATE_REMEDY: &str = "the nodes can connect, but reject a certificate: renew or correct \
+    it, and check their clocks. See docs/SECURITY.md#replace-certificates-and-secrets";
+
+/// Returns the remedy for a connection that has failed for `reason`, if the cause cannot be a
+/// firewall or a node that is down.
+pub(super) fn specific_remedy(reason: &str) -> Option<&'static str> {
+    if reason.to_lowercase().contains("certificate") {
+        Some(CERTIFICATE_REMEDY)
+    } else {
+        reason.contains(BrokenLink::SLOW).then_some(SLOW_REMEDY)
+    }
+}
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let reports = cluster.members.iter().filter_map(|member| match &member.answer {
@@ -30,7 +44,8 @@ fn check_links(reports: &LinkReports) -> Vec<Finding> {
 
     let to_finding = |(pair, directions): ([NodeId; 2], Vec<String>)| {
         let message = directions.join("; ");
-        Finding::new(Urgency::Warning, "broken_link", message, REMEDY).of_nodes(pair.to_vec())
+        let remedy = specific_remedy(&message).unwrap_or(REMEDY);
+        Finding::new(Urgency::Warning, "broken_link", message, remedy).of_nodes(pair.to_vec())
     };
     pairs.into_iter().map(to_finding).collect()
 }
@@ -66,9 +81,11 @@ pub fn correct_for_running_nodes(findings: &mut Vec<Finding>, reports: &LinkRepo
                 &format!("node {node} is running, but cannot be reached at its peer address"),
                 1,
             );
-            finding.remedy = "do not replace the node: fix the reported cause, or repair the \
-                network. See docs/OPERATIONS.md#broken-links"
-                .to_owned();
+            let remedy = specific_remedy(&finding.message).unwrap_or(
+                "do not replace the node: fix the reported cause, or repair the network. See \
+                 docs/OPERATIONS.md#broken-links",
+            );
+            finding.remedy = remedy.to_owned();
             has_corrected = true;
         }
     }
@@ -107,6 +124,23 @@ mod tests {
             ]
         );
         assert_eq!(findings[0].nodes, [1, 3]);
+    }
+
+    #[test]
+    fn the_firewall_is_not_blamed_for_a_slow_link_or_a_certificate() {
+        for (reason, remedy) in [
+            ("no response", REMEDY),
+            ("the link is slow: a round trip takes 900 ms", SLOW_REMEDY),
+            (
+                "TLS with b:1 failed: invalid peer certificate: certificate expired",
+                CERTIFICATE_REMEDY,
+            ),
+            ("received fatal alert: CertificateExpired", CERTIFICATE_REMEDY),
+        ] {
+            let link = BrokenLink::new(2, reason.to_owned(), None);
+            let reports = LinkReports::from([(1, vec![link]), (2, Vec::new())]);
+            assert_eq!(check_links(&reports)[0].remedy, remedy, "{reason}");
+        }
     }
 
     #[test]

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use super::network::check_round_trips;
+use super::links::specific_remedy;
+use super::network::{check_leader_position, check_round_trips};
 use super::{
     CheckedMember, Cluster, FactsResponse, Finding, RejectedClient, Urgency, about_nodes,
     describe_mismatch, format_nodes, format_time_ago,
@@ -27,6 +28,8 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
             "follow the steps in the message"
         } else if cluster.reported_facts().any(|(_, facts)| facts.stuck.is_some()) {
             STUCK_REMEDY
+        } else if let Some(remedy) = cluster.members.iter().find_map(connection_remedy) {
+            remedy
         } else if slow_network.is_some() && is_majority_running(&cluster.members) {
             "a majority of the nodes is running, but the network between them is too slow for \
                  raft.election_ms_min and raft.election_ms_max: raise both"
@@ -40,6 +43,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
 
     findings.extend(slow_network);
+    findings.extend(check_leader_position(cluster));
     findings.extend(check_availability(cluster));
     findings.extend(check_copies(cluster));
     findings.extend(check_voter_count(cluster));
@@ -64,10 +68,12 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
         FactsResponse::Nothing(reason) => Some(Unavailability {
             code: "node_down",
             description: format!("is not responding: {reason}"),
-            remedy: "fix the reported cause, such as a mismatched cluster.secret, or check the \
+            remedy: specific_remedy(reason).unwrap_or(
+                "fix the reported cause, such as a mismatched cluster.secret, or check the \
                  node's log: `journalctl -u roost`. If the node is running, check the firewall. If \
                  its machine or disk is lost, replace the node: \
                  docs/OPERATIONS.md#replace-a-dead-machine",
+            ),
         }),
         FactsResponse::Facts(facts, _) if facts.failure.is_none() => Some(Unavailability {
             code: "node_stuck",
@@ -81,6 +87,14 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
                  is lost, replace the node: docs/OPERATIONS.md#replace-a-dead-machine",
         }),
         FactsResponse::Older => None,
+    }
+}
+
+/// Returns the remedy if `member` is running, but the connection to it fails for a known cause.
+fn connection_remedy(member: &CheckedMember) -> Option<&'static str> {
+    match &member.answer {
+        FactsResponse::Nothing(reason) => specific_remedy(reason),
+        FactsResponse::Facts(..) | FactsResponse::Older => None,
     }
 }
 

@@ -71,6 +71,8 @@ pub struct Facts {
     pub copies: BTreeMap<NodeId, RejectedClient>,
     /// The round trip to each other member, in ms. Only the node that runs the checkup measures it.
     pub round_trips_ms: BTreeMap<NodeId, u64>,
+    /// The usual round trip of the node's probes to each member that they reach, in ms.
+    pub link_round_trips_ms: BTreeMap<NodeId, u64>,
     /// The members that the node cannot reach directly.
     pub broken_links: Vec<BrokenLink>,
 }

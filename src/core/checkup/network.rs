@@ -1,8 +1,15 @@
-//! Checks whether the network between the members is fast enough for their Raft timing.
+//! Checks whether the network between the members is fast enough for their Raft timing, and
+//! whether the leader is well placed in it.
 
 use std::collections::BTreeMap;
 
-use super::{Cluster, Finding, Urgency, about_nodes};
+use super::{Cluster, Facts, Finding, Urgency, about_nodes};
+use crate::types::NodeId;
+
+/// A leader is badly placed if it takes this many times as long to reach a quorum as another voter.
+const SLOW_LEADER_FACTOR: u64 = 3;
+/// It must also lose this many milliseconds per write.
+const SLOW_LEADER_EXCESS_MS: u64 = 50;
 
 fn setting_ms(settings: &BTreeMap<String, String>, key: &str) -> Option<u64> {
     settings.get(key)?.parse().ok()
@@ -47,4 +54,38 @@ pub(super) fn check_round_trips(cluster: &Cluster<'_>) -> Option<Finding> {
     );
     let nodes = slow.iter().map(|(node, took_ms)| (*node, format!("{took_ms} ms to node {node}")));
     about_nodes(urgency, "slow_network", &summary, nodes, &remedy)
+}
+
+/// Suggests a transfer if writes would be several times faster under another leader.
+pub(super) fn check_leader_position(cluster: &Cluster<'_>) -> Option<Finding> {
+    let voters = cluster.members.iter().filter(|member| member.is_voter);
+    let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
+
+    // The round trip within which a node reaches enough other voters to commit a write.
+    let quorum_ms = |facts: &Facts| {
+        let round_trips_ms = voters.iter().filter_map(|id| facts.link_round_trips_ms.get(id));
+        let mut round_trips_ms: Vec<u64> = round_trips_ms.copied().collect();
+        round_trips_ms.sort_unstable();
+        round_trips_ms.get((voters.len() / 2).checked_sub(1)?).copied()
+    };
+
+    let is_leader = |facts: &Facts| facts.gauges.get("roost_raft_is_leader") > Some(&0.0);
+    let (leader, facts) = cluster.reported_facts().find(|(_, facts)| is_leader(facts))?;
+    let leader_ms = quorum_ms(facts)?;
+
+    let candidates =
+        cluster.reported_facts().filter(|(id, facts)| voters.contains(id) && facts.stuck.is_none());
+    let (best_ms, best) =
+        candidates.filter_map(|(id, facts)| Some((quorum_ms(facts)?, id))).min()?;
+    if leader_ms < (SLOW_LEADER_FACTOR * best_ms).max(best_ms + SLOW_LEADER_EXCESS_MS) {
+        return None;
+    }
+
+    let message = format!(
+        "the leader, node {leader}, needs {leader_ms} ms to reach a quorum, but node {best} would \
+         need {best_ms} ms"
+    );
+    let remedy =
+        format!("run `roost transfer --to {best}`, and check the network of node {leader}");
+    Some(Finding::new(Urgency::Notice, "slow_leader", message, &remedy).of_nodes(vec![leader]))
 }

@@ -289,6 +289,28 @@ fn unreachable_node_is_critical_if_the_next_failure_loses_the_quorum() {
 }
 
 #[test]
+fn a_transfer_is_suggested_only_if_another_leader_would_be_much_faster() {
+    // Node 1 leads. The round trips are those between nodes 1 and 2, 1 and 3, and 2 and 3.
+    let suggestion = |[first_ms, second_ms, between_ms]: [u64; 3]| {
+        let with_links = |node, is_leader, links: [(NodeId, u64); 2]| {
+            let facts = facts(&[("roost_raft_is_leader", is_leader)]);
+            member(node, Facts { link_round_trips_ms: links.into(), ..facts })
+        };
+        let members = vec![
+            with_links(1, 1.0, [(2, first_ms), (3, second_ms)]),
+            with_links(2, 0.0, [(1, first_ms), (3, between_ms)]),
+            with_links(3, 0.0, [(1, second_ms), (2, between_ms)]),
+        ];
+        run_checkup(&Tree::new(), members).into_iter().find(|it| it.code == "slow_leader")
+    };
+
+    assert!(suggestion([300, 300, 1]).unwrap().remedy.starts_with("run `roost transfer --to 2`"));
+    assert_eq!(suggestion([30, 30, 1]), None, "the difference is too small to matter");
+    assert_eq!(suggestion([300, 300, 300]), None, "all links are slow");
+    assert_eq!(suggestion([1, 300, 300]), None, "only a follower is far away");
+}
+
+#[test]
 fn a_slow_network_is_reported_with_the_settings_that_tolerate_it() {
     let found = |round_trip_ms: u64, election_ms: u64| {
         let timing = [

@@ -65,6 +65,9 @@ pub struct BrokenLink {
 }
 
 impl BrokenLink {
+    /// The beginning of the reason if the member responds, but too late.
+    pub const SLOW: &str = "the link is slow";
+
     /// Creates the description of a broken link.
     pub fn new(to: NodeId, reason: String, relays: Option<Vec<NodeId>>) -> BrokenLink {
         BrokenLink { to, reason, relays }

@@ -295,9 +295,9 @@ impl ClientSocket {
         let node = &server.node;
         let timeout = Duration::from_millis(timeout_ms.into());
         let touch_interval = (timeout / 4).clamp(TOUCH_INTERVAL_MIN, TOUCH_INTERVAL_MAX);
-        let until_failover = || node.cluster().time_until_session_failover(timeout_ms);
-        let mut next_check = std::pin::pin!(tokio::time::sleep(until_failover()));
-        let mut was_failover_due = false;
+        let mut next_check =
+            std::pin::pin!(tokio::time::sleep(self.heartbeats.time_until_overdue()));
+        let mut was_overdue = false;
 
         let mut task: Option<BackgroundTask> = None;
         let mut is_notified = true;
@@ -320,11 +320,14 @@ impl ClientSocket {
             if std::mem::take(&mut is_notified) || state.has_work() {
                 let waiting = state.pending_len();
                 state.advance(node.now_micros())?;
-                // A client that was waiting for replies does not count as silent.
-                let is_touch_due = now_us - last_activity_us >= touch_interval.as_micros() as u64;
-                if is_touch_due && state.pending_len() < waiting {
-                    last_activity_us = now_us;
-                    self.heartbeats.touch();
+                if state.pending_len() < waiting {
+                    self.heartbeats.record_reply();
+
+                    // A client that was waiting for replies does not count as silent.
+                    if now_us - last_activity_us >= touch_interval.as_micros() as u64 {
+                        last_activity_us = now_us;
+                        self.heartbeats.touch();
+                    }
                 }
             }
 
@@ -335,9 +338,7 @@ impl ClientSocket {
             // Send what is ready before failing on a bad frame, so that earlier requests still get
             // their replies.
             let is_held = !state.output().is_empty() && !self.heartbeats.may_send();
-            if is_held {
-                self.write_stalled_since = None;
-            } else {
+            if !is_held {
                 self.send(state.output())?;
             }
             state.report_usage(now_us);
@@ -379,14 +380,19 @@ impl ClientSocket {
             }
 
             let stall_timeout = Duration::from_millis(ZK_PART_MS_MAX);
-            let since =
-                self.write_stalled_since.into_iter().chain(self.partial_request_since).min();
+            let write_stalled_since = self.write_stalled_since.filter(|_| !is_held);
+            let since = write_stalled_since.into_iter().chain(self.partial_request_since).min();
             let stall_timer = since.map(|since| sleep_until(since + stall_timeout));
-            let interest = match (is_reading, state.output().is_empty() || is_held) {
-                (true, true) => Some(Interest::READABLE),
-                (true, false) => Some(Interest::READABLE | Interest::WRITABLE),
-                (false, false) => Some(Interest::WRITABLE),
-                (false, true) => None,
+
+            // Output that is held needs a heartbeat. If the node is not reading, room in the socket
+            // stands in for one.
+            let needs_heartbeat = is_held && !is_reading && !self.heartbeats.is_confirming();
+            let is_writing = needs_heartbeat || !is_held && !state.output().is_empty();
+            let interest = match (is_reading, is_writing) {
+                (true, false) => Some(Interest::READABLE),
+                (true, true) => Some(Interest::READABLE | Interest::WRITABLE),
+                (false, true) => Some(Interest::WRITABLE),
+                (false, false) => None,
             };
 
             let is_routine = state.output().len() <= PING_REPLY_BYTES;
@@ -396,6 +402,8 @@ impl ClientSocket {
                     if ready.map_err(|err| self.on_socket_error(&err))?.is_readable() && is_reading {
                         self.receive(state.is_memory_short())?;
                         last_activity_us = now_us;
+                        self.heartbeats.touch();
+                    } else if needs_heartbeat {
                         self.heartbeats.touch();
                     }
                 }
@@ -411,11 +419,11 @@ impl ClientSocket {
                     return Err("the client is not reading responses, or did not complete its request");
                 }
                 () = next_check.as_mut() => {
-                    // Without a leader, the client's pings renew nothing. Let it go while it can
-                    // still save its session and its locks on another node.
-                    let remaining = until_failover();
-                    if std::mem::replace(&mut was_failover_due, remaining.is_zero()) && remaining.is_zero() {
-                        return Err("this node has had no leader for too much of the session timeout");
+                    // Let the client go while it can still save its session on another node. Check
+                    // twice, because this process may only just have resumed from a pause.
+                    let remaining = self.heartbeats.time_until_overdue();
+                    if std::mem::replace(&mut was_overdue, remaining.is_zero()) && remaining.is_zero() {
+                        return Err("this node has no leader to confirm the client's heartbeat");
                     }
 
                     let pause = if is_reading { remaining } else { remaining.min(touch_interval) };

@@ -266,8 +266,8 @@ impl ConnectionState {
         self.stats.record_request(xid, opcode);
         self.server.metrics.received_bytes.fetch_add(frame.len() as u64, Relaxed);
 
-        // The reply to a ping goes ahead of any pending requests. Like all output, it is only sent
-        // while the leader keeps confirming the client's heartbeats.
+        // The reply to a ping goes ahead of any pending requests. A lock holder only gets it, like
+        // all output, while the leader keeps confirming its heartbeats.
         if let Ok(Request::Ping) = request {
             let zxid = self.last_zxid.0 as i64;
             self.append(xid, zxid, errors::OK, None);

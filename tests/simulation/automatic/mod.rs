@@ -7,9 +7,10 @@ use std::ops::Range;
 
 use rand::Rng;
 use roost::node::{UNASSIGNED_ID, VoterPolicy};
-use roost::types::NodeId;
+use roost::types::{NodeId, Op};
 
 use crate::choose_seeds;
+use crate::clients::submit_ok;
 use crate::copies::TAKEOVER_DELAY_MS;
 use group::{Machine, MachineGroup, POLICY};
 
@@ -69,6 +70,9 @@ fn a_voter_whose_disk_hangs_is_replaced() {
         let (leader, _) = group.leader().unwrap();
         let hung = if is_leader { leader } else { leader % 3 + 1 };
         group.world.hang_disk(hung, 3_600_000);
+
+        // A disk that hangs only counts once a write is waiting for it.
+        group.world.spawn_on(leader, |node| submit_ok(node, Op::NOOP));
         group.until("the spare has taken its vote", |group| {
             voters(group).len() == 3 && !voters(group).contains(&hung)
         });

@@ -1,7 +1,8 @@
 //! Nodes that keep exchanging heartbeats, but make no progress or are slow.
 
-use roost::node::{Node, Stage};
-use roost::types::{CreateMode, NodeId};
+use roost::identity::superuser;
+use roost::node::{Node, Request, Stage};
+use roost::types::{CreateMode, NodeId, SessionId};
 
 use super::topology::Role;
 use super::trial::Trial;
@@ -20,6 +21,18 @@ fn stuck_stage(world: &World, id: NodeId) -> Option<Stage> {
 
 fn is_stale(trial: &mut Trial, role: Role) -> bool {
     trial.world.run_on(trial.nodes[role], |node| async move { node.watching().is_stale() })
+}
+
+fn obstacle(trial: &mut Trial, role: Role) -> Option<String> {
+    let status = |node: Node| async move { node.cluster().status().await.unwrap().obstacle };
+    trial.world.run_on(trial.nodes[role], status)
+}
+
+/// Returns the codes of the findings of `roost doctor` at the node in `role`.
+fn findings(trial: &mut Trial, role: Role) -> Vec<String> {
+    let checkup = |node: Node| async move { node.monitoring().checkup(vec![superuser()]).await };
+    let checkup = trial.world.run_on(trial.nodes[role], checkup).unwrap();
+    checkup.findings.into_iter().map(|finding| finding.code).collect()
 }
 
 /// Checks that the leadership stays where it is, and that the nodes in `roles` serve their clients.
@@ -75,14 +88,33 @@ fn a_node_whose_disk_hangs_says_so_and_does_not_lead() {
 }
 
 #[test]
-fn a_leader_is_not_ready_while_the_disks_of_its_quorum_hang() {
+fn a_stuck_follower_does_not_blame_the_cluster() {
+    let mut trial = Trial::start(10, 3);
+    trial.world.hang_disk(trial.nodes[1], FOREVER_MS);
+    trial.pass(DETECTION_MS);
+
+    // The console recognizes these words.
+    assert!(obstacle(&mut trial, 1).unwrap().contains(" is stuck "));
+    for role in [0, 1] {
+        let findings = findings(&mut trial, role);
+        let has = |code: &str| findings.iter().any(|found| found == code);
+        assert!(has("node_stuck") && !has("no_writes"), "role {role}: {findings:?}");
+    }
+}
+
+#[test]
+fn nodes_keep_serving_and_report_the_cause_while_the_disks_of_a_quorum_hang() {
     let mut trial = Trial::start(9, 3);
     for role in [1, 2] {
         trial.world.hang_disk(trial.nodes[role], FOREVER_MS);
     }
 
     trial.pass(2 * DETECTION_MS);
-    assert!(!trial.world.is_ready(trial.nodes[0]));
+    for role in 0..3 {
+        assert!(trial.world.is_ready(trial.nodes[role]), "role {role}");
+        assert!(obstacle(&mut trial, role).is_some_and(|it| it.contains("stuck")), "role {role}");
+    }
+    assert_eq!(trial.lost_sessions(), []);
 }
 
 #[test]
@@ -94,18 +126,20 @@ fn a_node_serves_again_once_its_disk_responds() {
 }
 
 #[test]
-fn only_a_lasting_fault_on_the_machine_fails_the_health_check() {
+fn the_health_check_fails_only_for_a_lasting_fault_that_the_others_can_make_up_for() {
     let mut trial = Trial::start(6, 3);
     let [hung, alone, crashed] = trial.nodes[..] else { unreachable!() };
     trial.world.hang_disk(hung, FOREVER_MS);
-    trial.pass(1_000);
-    trial.world.crash(crashed, 0, true);
     let is_healthy = |world: &World, id| world.node(id).unwrap().check_health().is_ok();
 
     trial.pass(100_000);
     assert!(is_healthy(&trial.world, hung));
     trial.pass(25_000);
     assert!(!is_healthy(&trial.world, hung));
+
+    trial.world.crash(crashed, 0, true);
+    trial.pass(DETECTION_MS);
+    assert!(is_healthy(&trial.world, hung), "its disk is needed for a quorum");
     assert!(is_healthy(&trial.world, alone), "it merely has no quorum");
 }
 
@@ -128,20 +162,36 @@ fn a_leader_whose_large_packets_are_lost_gives_way() {
         assert!(reply.is_none_or(|reply| reply.lock().is_some()), "seed {seed}");
 
         assert_settled(&mut trial, &[1, 2]);
-        assert!(!trial.world.is_ready(leader), "seed {seed}");
+        let (_, drops_incoming) = directions;
+        let lacks_entry = has_large_write && drops_incoming;
+        assert_eq!(trial.world.is_ready(leader), !lacks_entry, "seed {seed}");
     }
 }
 
 #[test]
-fn a_follower_whose_large_packets_are_lost_says_so() {
-    let mut trial = Trial::start(7, 3);
-    let terms = trial.terms();
-    drop_large_packets_at(&trial.world, trial.nodes[1], (true, true));
+fn a_follower_whose_large_packets_are_lost_says_so_and_withdraws_once_that_matters() {
+    // The large write is stuck on its way either to the follower, or from it.
+    for (seed, writer) in [(7, 0), (8, 1)] {
+        let mut trial = Trial::start(seed, 3);
+        let terms = trial.terms();
+        let follower = trial.nodes[1];
+        drop_large_packets_at(&trial.world, follower, (true, true));
 
-    trial.pass(GIVE_WAY_MS);
-    assert_eq!(stuck_stage(&trial.world, trial.nodes[1]), Some(Stage::Replicating));
-    assert_settled(&mut trial, &[0, 2]);
-    assert_eq!(trial.terms(), terms);
+        trial.pass(GIVE_WAY_MS);
+        assert_eq!(stuck_stage(&trial.world, follower), Some(Stage::Replicating));
+        assert_settled(&mut trial, &[0, 1, 2]);
+
+        let large = Request::new(
+            SessionId::NONE,
+            Vec::new(),
+            create_op("/large", &[0; 5_000], CreateMode::Persistent),
+        );
+        trial.world.spawn_on(trial.nodes[writer], |node| async move { node.submit(large).await });
+        trial.pass(DETECTION_MS);
+        assert!(!trial.world.is_ready(follower), "seed {seed}");
+        assert_settled(&mut trial, &[0, 2]);
+        assert_eq!(trial.terms(), terms);
+    }
 }
 
 #[test]
@@ -181,23 +231,15 @@ fn a_pause_of_all_processes_makes_no_node_stuck() {
 }
 
 #[test]
-fn a_distant_leader_gives_way_once() {
+fn a_distant_leader_stays_and_the_doctor_suggests_a_transfer() {
     for (seed, voters) in (1..).zip([3, 5]) {
         let mut trial = Trial::start(seed, voters);
-        let distant = trial.nodes[0];
-        set_distance(&trial.world, distant, 300);
+        let terms = trial.terms();
+        set_distance(&trial.world, trial.nodes[0], 300);
 
-        trial.pass(8_000);
-        assert_eq!(trial.world.leader(), Some(distant), "it must not react to a short delay");
-        let status = |node: Node| async move { node.cluster().status().await.unwrap().obstacle };
-        let obstacles: Vec<_> =
-            trial.nodes.iter().map(|id| trial.world.spawn_on(*id, status)).collect();
-
-        trial.pass(15_000);
-        for obstacle in obstacles {
-            assert_eq!(*obstacle.lock(), Some(None), "slow writes are still writes");
-        }
-        assert!(trial.world.leader().is_some_and(|leader| leader != distant), "seed {seed}");
-        assert_settled(&mut trial, &[1, 2]);
+        trial.pass(20_000);
+        assert_eq!(trial.terms(), terms, "seed {seed}");
+        assert_eq!(obstacle(&mut trial, 1), None, "slow writes are still writes");
+        assert!(findings(&mut trial, 1).iter().any(|code| code == "slow_leader"), "seed {seed}");
     }
 }

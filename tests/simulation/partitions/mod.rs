@@ -100,7 +100,7 @@ fn check_all(topologies: Vec<Topology>) {
     assert!(failures.is_empty(), "{} of {count} failed:\n{}", failures.len(), failures.join("\n"));
 }
 
-fn runs_all() -> bool {
+pub(crate) fn runs_all() -> bool {
     std::env::var("ROOST_SIM_TOPOLOGIES").is_ok_and(|value| value == "all")
 }
 

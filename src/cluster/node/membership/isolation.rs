@@ -1,26 +1,19 @@
-//! Detects when this node is isolated, meaning that it has had no leader for longer than any
-//! election takes. The other nodes may have a leader, so an isolated node closes its client
-//! connections and rejects requests that could only time out.
+//! Sends clients away while this node is *isolated*, meaning that its [`Health`] has been
+//! `Withdrawn` for several checks in a row. The node then closes its client connections, and rejects
+//! requests that could only time out.
 //!
-//! The same goes for a node that has been [stuck](Node::stuck) for that long, if its clients would
-//! be better off elsewhere.
-//!
-//! A node cannot tell whether it is partitioned or the whole cluster has lost its quorum. Either
-//! way, its clients need to know that they may have lost their locks, and reads that need no leader
-//! still work.
+//! A node without a leader cannot tell whether it is partitioned or the whole cluster has lost its
+//! quorum. Either way, its clients need to know that they may have lost their locks, and reads that
+//! need no leader still work.
 
 use std::time::Duration;
 
 use roost_core::types::NodeId;
 
 use crate::node::apply::channels::CloseReason;
-use crate::node::{Node, NodeCluster, StuckStage};
+use crate::node::{Node, NodeCluster};
+use crate::watchdog::{Health, Withdrawal};
 
-/// The minimum time without a leader before a node counts as isolated, in milliseconds.
-const ISOLATION_THRESHOLD_MS: u64 = 3_000;
-/// The same minimum as a multiple of the election timeout. Elections almost always take less.
-const ISOLATION_THRESHOLD_ELECTIONS: u64 = 4;
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many consecutive checks must find no leader. After a process pause, the first few checks run
 /// before the leader's next message arrives.
 const CONSECUTIVE_CHECKS: u32 = 3;
@@ -58,16 +51,10 @@ impl NodeCluster<'_> {
         unchanged_ms.min(age_ms)
     }
 
-    /// Returns how long this node has been of no use to its clients, because it has no leader or is
-    /// stuck, in milliseconds.
+    /// Returns how long this node has been of no use to its clients, because it has no leader or has
+    /// withdrawn, in milliseconds.
     fn unavailable_ms(self) -> u64 {
-        // The followers are no better off than a leader that cannot replicate.
-        let is_worse_than_others = |stuck: &StuckStage| {
-            let has_others = self.node.consensus().peer_addresses().len() > 1;
-            has_others && (stuck.stage.is_local() || !self.node.is_leading())
-        };
-        let stuck = self.node.stuck().filter(is_worse_than_others);
-        self.leaderless_ms().max(stuck.map_or(0, |stuck| stuck.for_ms))
+        self.leaderless_ms().max(self.node.withdrawn_stage().map_or(0, |stuck| stuck.for_ms))
     }
 
     /// Returns whether a leader with a quorum reaches this node, but not the other way around.
@@ -79,6 +66,8 @@ impl NodeCluster<'_> {
 
     /// Returns how much longer this node may be without a leader before the client of a session
     /// with `timeout_ms` has to move to another node.
+    ///
+    /// This is for heartbeats and handshakes that are waiting for a response.
     ///
     /// Clients send a heartbeat after a third of their timeout. If this node holds on to them for
     /// another quarter, they have five twelfths left to find a node that works.
@@ -99,16 +88,11 @@ impl NodeCluster<'_> {
         }
     }
 
-    /// Returns whether this node has had no leader for so long that its clients should move to
-    /// another node.
+    /// Returns whether this node has withdrawn, so that its clients should move to another node.
     pub fn is_isolated(self) -> bool {
-        // A leader may have appeared since the last check.
+        // The node may have recovered since the last check.
         *self.node.inner.cluster.is_isolated.borrow()
-            && self.unavailable_ms() > self.isolation_threshold_ms()
-    }
-
-    fn isolation_threshold_ms(self) -> u64 {
-        ISOLATION_THRESHOLD_MS.max(ISOLATION_THRESHOLD_ELECTIONS * self.lease_ms())
+            && matches!(self.node.health(), Health::Withdrawn(_))
     }
 
     /// Returns the leader, unless this node has lost contact with it.
@@ -119,14 +103,14 @@ impl NodeCluster<'_> {
     /// Returns how long a leader may be silent before it is replaced, in milliseconds. Shorter
     /// silences are normal between heartbeats.
     pub fn lease_ms(self) -> u64 {
-        self.node.consensus().lease().as_millis() as u64
+        self.node.timing().lease_ms()
     }
 
     /// Returns whether read-only clients should get an error that makes them try their next server.
     /// After a while they are served again, since no other server appears to be better.
     pub fn rejects_readers(self) -> bool {
         self.is_isolated()
-            && self.unavailable_ms() < self.isolation_threshold_ms() + REJECT_READERS_MS
+            && self.unavailable_ms() < self.node.timing().leaderless_ms + REJECT_READERS_MS
     }
 
     /// Waits until this node [is isolated](NodeCluster::is_isolated).
@@ -153,29 +137,21 @@ impl NodeCluster<'_> {
 /// Periodically checks whether the node is isolated, and closes its client connections while it is.
 pub(crate) async fn run(node: Node) {
     let sender = &node.inner.cluster.is_isolated;
-    let threshold_ms = node.cluster().isolation_threshold_ms();
     let mut checks = 0;
 
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
-        let is_unavailable =
-            node.cluster_id().is_some() && node.cluster().unavailable_ms() > threshold_ms;
-        checks = if is_unavailable { checks + 1 } else { 0 };
+        tokio::time::sleep(node.timing().check).await;
+        let withdrawal = match node.health() {
+            Health::Withdrawn(cause) if node.cluster_id().is_some() => Some(cause),
+            _ => None,
+        };
+        checks = if withdrawal.is_some() { checks + 1 } else { 0 };
         let is_isolated = checks >= CONSECUTIVE_CHECKS;
 
         let has_changed = sender
             .send_if_modified(|previous| std::mem::replace(previous, is_isolated) != is_isolated);
         if has_changed {
-            if is_isolated && node.stuck().is_some() {
-                tracing::warn!("this node is stuck: sending its clients to other nodes")
-            } else if is_isolated {
-                tracing::warn!(
-                    "this node has no leader: sending its clients to other nodes. Run `roost \
-                         status` to find the cause"
-                )
-            } else {
-                tracing::info!("this node has a leader again")
-            }
+            log_change(withdrawal);
         }
 
         if is_isolated {
@@ -184,5 +160,18 @@ pub(crate) async fn run(node: Node) {
                 subscribers.channels.disconnect_all(CloseReason::Leaderless)
             });
         }
+    }
+}
+
+fn log_change(withdrawal: Option<Withdrawal>) {
+    match withdrawal {
+        Some(Withdrawal::Stuck(_)) => {
+            tracing::warn!("this node is stuck: sending its clients to other nodes")
+        }
+        Some(Withdrawal::NoLeader(_)) => tracing::warn!(
+            "this node has no leader: sending its clients to other nodes. Run `roost status` to \
+             find the cause"
+        ),
+        None => tracing::info!("this node has a leader again"),
     }
 }

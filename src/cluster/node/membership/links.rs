@@ -4,22 +4,17 @@
 //! heartbeats travel on connections that this node opens, so it checks those itself.
 
 use std::pin::pin;
-use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use roost_core::types::{BrokenLink, NodeId};
+use roost_core::types::{BrokenLink, Error, NodeId};
 
 use super::members::PEER_REQUEST_TIMEOUT;
 use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
-
-/// The longest interval between pings, however long the leader's lease is. The age of the last one
-/// is compared with session timeouts, which can be shorter than the lease.
-const PING_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// Tracks whether this node's requests get through to the leader.
 #[derive(Default)]
@@ -58,6 +53,32 @@ impl NodeCluster<'_> {
     }
 }
 
+/// Fails if this node, as the leader, would lose its quorum without the connections that `member`
+/// relays. A leader that is being removed leaves this check to its successor.
+pub(super) fn check_not_needed_as_relay(node: &Node, member: NodeId) -> Result<(), Error> {
+    if member == node.id() {
+        return Ok(());
+    }
+
+    let router = &node.inner.peers.router;
+    let mut voters = node.consensus().voters();
+    voters.remove(&member);
+    let reachable_now = &router.reachable_without(None) & &voters;
+    let reachable_afterwards = &router.reachable_without(Some(member)) & &voters;
+
+    match reachable_now.difference(&reachable_afterwards).next() {
+        Some(relayed) if reachable_afterwards.len() <= voters.len() / 2 => {
+            Err(Error::Refused(format!(
+                "removing node {member} would lose the quorum, because the leader, node {}, \
+                 reaches node {relayed} only through node {member}: first repair the link that \
+                 `roost doctor` reports",
+                node.id()
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Keeps the router informed about the members, and the write window about their distance.
 pub(super) async fn track_members(node: Node) {
     let router = &node.inner.peers.router;
@@ -69,7 +90,7 @@ pub(super) async fn track_members(node: Node) {
         let (round_trips, leader) = (router.shortest_round_trips(), node.leadership().leader);
         node.inner.applier.write_window.lock().set_round_trips(&round_trips, leader);
 
-        sleep(router.timing().interval).await;
+        sleep(node.timing().link_probe).await;
     }
 }
 
@@ -97,11 +118,13 @@ pub(super) async fn ping_leaders(node: Node) {
 /// Never returns.
 async fn ping(node: &Node, leader: NodeId) {
     let peers = &node.inner.peers;
-    let late = peers.router.timing().interval;
+    let late = node.timing().link_probe;
     let limit = PEER_REQUEST_TIMEOUT.max(node.consensus().lease() * 2);
 
     loop {
-        let next_ping = Instant::now() + late.min(PING_INTERVAL_MAX);
+        // The age of the last ping is compared with session timeouts, which can be shorter than a
+        // long lease.
+        let next_ping = Instant::now() + late.min(node.timing().check);
         let mut response = pin!(peers.call(leader, CallKind::Ping, Bytes::new(), limit));
         let response = match timeout(late, &mut response).await {
             Ok(response) => response,

@@ -20,7 +20,7 @@ use roost_core::types::{
 
 use super::addresses::{self, Addresses};
 use super::own::invite;
-use super::{level, mode};
+use super::{level, links, mode};
 use crate::blocking;
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
@@ -320,8 +320,10 @@ impl NodeCluster<'_> {
             let warning = || self.node.inner.cluster.membership.survivors_warning();
             return Some(self.join_obstacle().or_else(warning).unwrap_or(UNINITIALIZED.into()));
         }
-        if let Some(stuck) = self.node.stuck() {
-            return Some(format!("node {}, which was asked, is {stuck}", self.node.id()));
+        if let Some(stuck) = self.node.inner.watchdog.stuck_work() {
+            let has_withdrawn = self.node.withdrawn_stage().is_some();
+            let others = if has_withdrawn { ". Its clients are sent to healthy nodes" } else { "" };
+            return Some(format!("node {}, which was asked, is {stuck}{others}", self.node.id()));
         }
         let Some(leader) = self.node.leadership().leader else {
             return Some("there is no leader".to_owned() + &self.empty_members_advice().await);
@@ -515,6 +517,7 @@ pub(super) async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
     let change = MembershipChange::Remove(id);
     // Check first, so that a rejected change does not mark the member's id as used.
     node.inner.consensus.check(&change).await?;
+    links::check_not_needed_as_relay(node, id)?;
     mark_id_used(node, id).await?;
     node.inner.consensus.change(&change).await
 }

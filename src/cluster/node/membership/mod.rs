@@ -15,7 +15,7 @@
 //! | `level` | raises the feature level once all members support it |
 //! | `mode` | gives a new cluster its mode, and changes it |
 //! | `links` | monitors the links to the other members, and the round trip to the leader |
-//! | `isolation` | disconnects clients when this node has had no leader for too long |
+//! | `isolation` | disconnects clients when this node has withdrawn |
 
 pub(crate) mod addresses;
 pub(crate) mod audited;

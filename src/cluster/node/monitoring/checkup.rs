@@ -58,7 +58,8 @@ impl NodeMonitoring<'_> {
 
         let tree = self.node.local();
         let now_ms = self.node.wall_ms();
-        let obstacle = status.obstacle;
+        // If this node has withdrawn, the others accept writes, and its own facts say what is wrong.
+        let obstacle = status.obstacle.filter(|_| self.node.withdrawn_stage().is_none());
         let zxid = tree.zxid().0;
         let examining = blocking::run(move || {
             let tree = &tree;
@@ -175,6 +176,7 @@ impl NodeMonitoring<'_> {
         let wall_ms = self.node.wall_ms();
         let mut copies = self.node.inner.cluster.copies.lock().clone();
         copies.retain(|_, rejection| is_recent(rejection, wall_ms));
+        let round_trips_ms = self.node.inner.peers.router.round_trips_ms().into_iter();
 
         Facts {
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -194,6 +196,7 @@ impl NodeMonitoring<'_> {
             webhook_failure: self.node.inner.monitoring.webhook_failure.lock().clone(),
             copies,
             round_trips_ms: BTreeMap::new(),
+            link_round_trips_ms: map_of(round_trips_ms.filter_map(|(to, ms)| Some((to, ms?)))),
             broken_links: self.node.cluster().broken_links(),
         }
     }

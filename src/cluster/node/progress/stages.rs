@@ -5,39 +5,57 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
 
 use crate::node::Node;
-use crate::watchdog::Stage;
-
-const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+use crate::watchdog::{Stage, WorkTracker};
 
 /// Samples the stages until the node stops.
 pub(super) async fn run(node: Node) {
-    let replicating = node.inner.watchdog.work(Stage::Replicating);
-    let reporting = node.inner.watchdog.work(Stage::Reporting);
-    let mut last_position = None;
+    let watchdog = &node.inner.watchdog;
+    let mut replicating = SampledWork::new(watchdog.work(Stage::Replicating));
+    let mut link_probes = SampledWork::new(watchdog.link_probes());
 
     loop {
-        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        tokio::time::sleep(node.timing().check).await;
         let has_leader = node.leadership().leader.is_some()
-            && node.cluster().leaderless_ms() <= node.cluster().lease_ms();
+            && node.cluster().leaderless_ms() <= node.timing().lease_ms();
 
-        // Small entries still get through a link that loses the probes, so they prove nothing then.
+        // A transfer that is moving can delay the probes.
         let are_probes_failing = are_probes_failing(&node);
-        let position = if are_probes_failing {
-            transfer_position(&node)
-        } else if node.is_leading() {
-            commit_position(&node)
+        link_probes.record(has_leader && are_probes_failing, transfer_position(&node));
+
+        // Small entries still arrive over a link that loses large packets. They say nothing about
+        // the writes that this node is trying to send to the leader.
+        let own_writes = node.inner.applier.outbox.lock().seqs();
+        if node.is_leading() {
+            replicating.record(has_leader && is_behind(&node), commit_position(&node));
+        } else if are_probes_failing && !own_writes.is_empty() {
+            replicating.record(has_leader, own_writes.start + transfer_position(&node));
         } else {
-            receiving_position(&node)
-        };
-        if last_position.replace(position) != Some(position) {
-            replicating.record_progress();
+            replicating.record(has_leader && is_behind(&node), receiving_position(&node));
         }
 
-        replicating.set_pending(has_leader && (are_probes_failing || is_behind(&node)));
-        reporting.set_pending(has_leader && node.inner.sessions.reports.is_awaiting_leader());
+        let is_reporting = has_leader && node.inner.sessions.reports.is_awaiting_leader();
+        watchdog.work(Stage::Reporting).set_pending(is_reporting);
+    }
+}
+
+/// Work whose progress shows in a number that changes.
+struct SampledWork<'a> {
+    tracker: &'a WorkTracker,
+    position: Option<u64>,
+}
+
+impl SampledWork<'_> {
+    fn new(tracker: &WorkTracker) -> SampledWork<'_> {
+        SampledWork { tracker, position: None }
+    }
+
+    fn record(&mut self, is_pending: bool, position: u64) {
+        if self.position.replace(position) != Some(position) {
+            self.tracker.record_progress();
+        }
+        self.tracker.set_pending(is_pending);
     }
 }
 

@@ -1,9 +1,15 @@
-//! Keeps a node from looking alive to a client whose heartbeats the leader has not confirmed.
+//! Tracks whether the leader has confirmed the heartbeats of a ZooKeeper connection. Two rules
+//! depend on that:
 //!
-//! A ZooKeeper client treats anything that it receives as proof that its session, and with it its
-//! locks, will last for another two thirds of the timeout. The leader only promises a full timeout
-//! from the last heartbeat that it has confirmed. So once that heartbeat is a third of a timeout
-//! old, the node must stay silent until a later one has been confirmed.
+//! - *A lock holder must not trust its session for longer than the leader does.* A client treats
+//!   anything that it receives as proof that its session will last for another two thirds of the
+//!   timeout. The leader only promises a full timeout from the last heartbeat that it has
+//!   confirmed. So once that heartbeat is almost a third of a timeout old, the node stays silent
+//!   until a later one has been confirmed. Sessions without coordination data never wait.
+//! - *A client must move while it can still keep its session.* If its heartbeat is overdue because
+//!   the node has lost its leader, the connection is closed, but no earlier than necessary.
+
+use std::time::Duration;
 
 use roost_core::types::SessionId;
 
@@ -11,9 +17,6 @@ use super::MANY_SESSIONS;
 use crate::node::time::MonotonicTime;
 use crate::node::{Node, NodeSessions};
 
-/// A connection may send for this fraction of the timeout after its last confirmed heartbeat. The
-/// difference from a third is the client's head start on the expiry.
-const TRUSTED_FRACTION: u64 = 4;
 /// A client with a shorter timeout cannot wait for the next regular report, in milliseconds.
 const PATIENT_TIMEOUT_MS_MIN: u64 = 3_000;
 
@@ -41,6 +44,9 @@ pub struct ConnectionHeartbeats {
     confirmed_at: MonotonicTime,
     /// The first and the last heartbeat since then, if there has been one.
     unconfirmed: Option<(Heartbeat, Heartbeat)>,
+    /// The number of the session's ephemeral znodes, if none of them was coordination data at the
+    /// last check. Checking parses each of them, which is too slow to repeat for every ping.
+    harmless_ephemerals: Option<usize>,
 }
 
 impl NodeSessions<'_> {
@@ -58,6 +64,7 @@ impl NodeSessions<'_> {
             timeout_ms: timeout_ms.into(),
             confirmed_at: MonotonicTime::from_monotonic_ms(requested_us / 1_000),
             unconfirmed: None,
+            harmless_ephemerals: None,
         }
     }
 }
@@ -73,19 +80,60 @@ impl ConnectionHeartbeats {
         self.unconfirmed = Some((self.unconfirmed.map_or(last, |(first, _)| first), last));
     }
 
+    /// Records that a request has been answered, which may have changed what the session holds.
+    pub fn record_reply(&mut self) {
+        self.harmless_ephemerals = None;
+    }
+
+    /// Returns whether a heartbeat is on its way to the leader.
+    pub fn is_confirming(&self) -> bool {
+        self.unconfirmed.is_some()
+    }
+
     /// Returns whether the connection may send anything to its client now.
     pub fn may_send(&mut self) -> bool {
         let now = self.node.monotonic_time();
         self.update(now);
-        self.unconfirmed.is_none() || now <= self.confirmed_at + self.trusted_ms()
+        now <= self.confirmed_at + self.trusted_ms() || !self.may_hold_lock()
     }
 
-    /// Waits until [`may_send`](Self::may_send) is worth calling again. This method is cancel safe.
+    fn may_hold_lock(&mut self) -> bool {
+        let tree = self.node.local();
+        let count = tree.session(self.session).map_or(0, |session| session.num_ephemerals());
+        if self.harmless_ephemerals != Some(count) {
+            let is_harmless = tree.coordination_data(self.session).next().is_none();
+            self.harmless_ephemerals = is_harmless.then_some(count);
+        }
+        self.harmless_ephemerals.is_none()
+    }
+
+    /// Returns how long it is at least until the client has to move to another node, or zero if it
+    /// has to now.
+    ///
+    /// While this node has a leader, a late confirmation only means that the cluster is busy. The
+    /// heartbeat has arrived, and moving would add to the load.
+    pub fn time_until_overdue(&mut self) -> Duration {
+        let now = self.node.monotonic_time();
+        self.update(now);
+
+        let timing = self.node.timing();
+        let overdue_at = self.confirmed_at + timing.session_overdue_ms(self.timeout_ms);
+        if now < overdue_at {
+            return Duration::from_millis(overdue_at.ms_since(now));
+        }
+
+        // A client that has sent no heartbeat has nothing to gain from another node.
+        let leaderless_ms = self.unconfirmed.map_or(0, |_| self.node.cluster().leaderless_ms());
+        Duration::from_millis(timing.lease_ms().min(self.timeout_ms).saturating_sub(leaderless_ms))
+    }
+
+    /// Waits until [`may_send`](Self::may_send) is worth calling again, which is never until the
+    /// client has sent a heartbeat. This method is cancel safe.
     ///
     /// If the client is only waiting for a routine reply to its heartbeat, a large cluster lets it
     /// share the next regular report, because each report costs a round of consensus messages.
     pub async fn wait_for_confirmation(&self, is_routine: bool) {
-        let Some((first, _)) = self.unconfirmed else { return };
+        let Some((first, _)) = self.unconfirmed else { return std::future::pending().await };
         let reports = &self.node.inner.sessions.reports;
 
         let is_large = self.node.local().session_count() >= MANY_SESSIONS;
@@ -98,7 +146,7 @@ impl ConnectionHeartbeats {
     }
 
     fn trusted_ms(&self) -> u64 {
-        self.timeout_ms / TRUSTED_FRACTION
+        self.node.timing().session_trusted_ms(self.timeout_ms)
     }
 
     /// Takes note of the reports that have been confirmed.

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `arrivals` | limits how many clients may open a session concurrently |
 //! | `liveness` | reports session heartbeats to the leader |
-//! | `confirmation` | tells a connection whether the leader has confirmed its client's heartbeats |
+//! | `confirmation` | tells a connection when it may send to a lock holder, and when to close |
 //! | `stalls` | reports the time in which this node could not hear its clients |
 //! | `disconnect` | reports closed connections |
 //! | `expiry` | expires timed-out sessions on the leader |

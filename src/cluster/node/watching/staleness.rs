@@ -10,7 +10,6 @@
 //! as stale, from its own thread.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
 
@@ -19,10 +18,6 @@ use roost_core::types::{Error, Zxid};
 use crate::node::{Consistency, Node, NodeWatching};
 use crate::ordered_watch;
 
-/// The minimum age at which the state counts as stale, in milliseconds. Together with the checks
-/// below, this lets subscribers know within three seconds.
-const STALE_AGE_MS: u64 = 2_000;
-const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// How many consecutive checks must disagree with the verdict to change it. After a process pause,
 /// the first checks run before the leader's next message arrives. After a recovery, the delay lets
 /// subscribers take the changes that they have missed.
@@ -35,7 +30,7 @@ enum Verdict {
     /// The state is stale, but a linearizable read may succeed: the node hears from a quorum, or
     /// has only just started.
     Behind,
-    /// The node hears from no quorum, or is stuck.
+    /// The node hears from no quorum, or has withdrawn because it is stuck.
     NoQuorum,
 }
 
@@ -116,10 +111,8 @@ impl History {
             if node.cluster_id().is_some() { node.consensus().leader_age_ms() } else { Some(0) };
         self.quorum_at_ms = self.quorum_at_ms.max(quorum_age_ms.map_or(0, to_time));
 
-        // Replacing an unresponsive leader takes one lease, and a failed election up to another.
-        let age_ms_max = STALE_AGE_MS.max(node.cluster().lease_ms() * 5 / 2);
-        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) <= age_ms_max;
-        if node.stuck().is_some() {
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) <= node.timing().stale_ms;
+        if node.withdrawn_stage().is_some() {
             Verdict::NoQuorum
         } else if self.current_at_ms.is_some_and(is_recent) {
             Verdict::Current
@@ -207,7 +200,7 @@ impl NodeWatching<'_> {
 pub(super) async fn run(node: Node) {
     let staleness = &node.inner.staleness;
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(node.timing().check).await;
 
         let mut history = staleness.history.lock();
         let verdict = history.check(&node);

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use roost_core::types::NodeId;
 
@@ -13,9 +13,10 @@ use super::state::LinkState;
 use crate::peer::Peer;
 use crate::peer::dialer::Routing;
 
-/// How long the direct link must work before a working detour is given up. Every change of the
-/// route closes connections, so a link that comes and goes must not cause one each time.
-const RETURN_DELAY: Duration = Duration::from_secs(3);
+/// Every change of the route closes connections, so each return to a link that flaps waits twice as
+/// long as the last one. The wait grows to this many times the first. A link that has worked for
+/// that long starts afresh.
+const RETURN_FACTOR_MAX: u32 = 32;
 
 /// A path over which a probe has succeeded.
 struct Detour {
@@ -28,23 +29,33 @@ impl Router {
     /// Keeps the route to `to` on a working detour whenever its direct link is broken. Never
     /// returns.
     pub(super) async fn run_detours(self: &Arc<Self>, to: NodeId, addr: &str) {
+        let delay_max = self.timing.link_return * RETURN_FACTOR_MAX;
+        let mut last_return: Option<(Instant, Duration)> = None;
+
         loop {
             self.wait_for_link(to, LinkState::is_broken).await;
+            let delay = match last_return {
+                Some((at, delay)) if at.elapsed() < delay_max => delay_max.min(2 * delay),
+                _ => self.timing.link_return,
+            };
+
             tokio::select! {
                 biased;
-                () = self.wait_until_repaired(to) => {}
+                () = self.wait_until_repaired(to, delay) => {}
                 never = self.keep_detour(to, addr) => match never {},
             }
 
             if self.route(to).is_detour() {
                 tracing::info!(node = to, "the direct link to another node works again");
                 self.update_link(to, |link| link.set_route(Vec::new()));
+                last_return = Some((Instant::now(), delay));
             }
         }
     }
 
-    /// Waits until the direct link is the better route again.
-    async fn wait_until_repaired(&self, to: NodeId) {
+    /// Waits until the direct link is the better route again: it has worked for `delay`, or it works
+    /// and the detour does not.
+    async fn wait_until_repaired(&self, to: NodeId, delay: Duration) {
         let is_detour_useless =
             |link: &LinkState| !link.route.is_detour() || link.is_detour_overdue;
         loop {
@@ -54,7 +65,7 @@ impl Router {
                 let link = state.links.get(&to)?;
                 (link.is_broken() || is_detour_useless(link)).then(|| link.is_broken())
             });
-            let is_broken_again = timeout(RETURN_DELAY, interrupted).await.unwrap_or(false);
+            let is_broken_again = timeout(delay, interrupted).await.unwrap_or(false);
             if !is_broken_again {
                 return;
             }
@@ -90,10 +101,10 @@ impl Router {
     /// Probes `detour` until a probe fails.
     async fn wait_until_lost(&self, to: NodeId, detour: &Detour) {
         loop {
-            sleep(self.timing.interval).await;
-            let probe = self.probe(to, &detour.peer);
+            sleep(self.timing.link_probe).await;
+            let probe = self.probe_detour(to, &detour.peer, &detour.hops);
             let on_overdue = |link: &mut LinkState| link.is_detour_overdue = true;
-            if self.report_if_overdue(to, probe, on_overdue).await.is_err() {
+            if self.report_if_overdue(&detour.hops, 1, probe, on_overdue).await.is_err() {
                 return;
             }
             self.update_link(to, |link| link.is_detour_overdue = false);
@@ -114,7 +125,7 @@ impl Router {
             let result = tokio::select! {
                 biased;
                 () = is_outdated => continue,
-                result = self.probe(to, &peer) => result,
+                result = self.probe_detour(to, &peer, &hops) => result,
             };
 
             match result {
@@ -122,7 +133,7 @@ impl Router {
                 Err(error) => {
                     tracing::debug!(node = to, ?hops, %error, "a detour does not work");
                     avoided = hops.first().copied();
-                    sleep(self.timing.interval / 2).await;
+                    sleep(self.timing.link_probe / 2).await;
                 }
             }
         }

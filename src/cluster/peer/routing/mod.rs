@@ -24,6 +24,8 @@
 //!
 //! - A route only changes after a call over the new route has completed. A node that is down or
 //!   paused responds on no route, so its connections are left alone.
+//! - Slow is not broken. Each limit allows for the measured round trip of its link, and a change of
+//!   the route does not interrupt a large transfer that is moving.
 //! - Routes only affect availability. A wrong table can delay a connection, but the handshake still
 //!   decides who is at its other end.
 //! - Versions before 0.8.0 neither relay nor accept tunnels. They are nobody's neighbors, so no
@@ -35,7 +37,7 @@ mod state;
 mod table;
 mod tunnel;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,33 +55,18 @@ use super::dialer::{Dialer, Routing};
 use super::handshake::NodeIdentity;
 use super::net::{Acceptor, Net};
 use crate::ordered_watch;
+use crate::timing::Timing;
 use state::{LinkState, RoutingState};
 use tunnel::{AcceptedTunnel, TunnelAcceptor};
 
 pub(super) use state::Route;
 pub(super) use tunnel::RELAYED_FROM;
 
-/// How quickly a broken link is detected. Both times follow from the leader's lease, so that a
-/// detour is usually in place before the lease expires.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct LinkTiming {
-    /// The interval between probes while any link is broken.
-    pub(crate) interval: Duration,
-    /// How long a probe or a connection attempt may take before its link is in doubt.
-    pub(crate) overdue: Duration,
-}
-
-impl LinkTiming {
-    pub(crate) fn from_lease(lease: Duration) -> LinkTiming {
-        LinkTiming { interval: lease / 4, overdue: lease / 2 }
-    }
-}
-
 /// Chooses the route to each member, and relays connections for the others.
 pub(crate) struct Router {
     net: Arc<dyn Net>,
     identity: NodeIdentity,
-    timing: LinkTiming,
+    timing: Timing,
     state: ordered_watch::Sender<RoutingState>,
 
     /// Limits the tunnels of other nodes that pass through this node or end here.
@@ -97,7 +84,7 @@ impl Router {
         net: Arc<dyn Net>,
         acceptor: Box<dyn Acceptor>,
         identity: NodeIdentity,
-        timing: LinkTiming,
+        timing: Timing,
         shutdown: CancellationToken,
     ) -> (Arc<Router>, Box<dyn Acceptor>) {
         let (accepted, tunnels) = mpsc::channel(RELAY_TUNNELS_MAX);
@@ -114,12 +101,8 @@ impl Router {
         (Arc::new(router), Box::new(TunnelAcceptor { direct: acceptor, tunnels }))
     }
 
-    pub(crate) fn timing(&self) -> LinkTiming {
-        self.timing
-    }
-
     /// Sets the other members and their addresses, and starts to monitor the new links. Call this
-    /// once per [`LinkTiming::interval`], because it also expires what was learned from probes.
+    /// once per [`Timing::link_probe`], because it also expires what was learned from probes.
     ///
     /// Until the process `is_participating`, it may be a copy of another one, so it keeps its
     /// neighbors to itself.
@@ -177,6 +160,17 @@ impl Router {
         let state = self.state.borrow();
         let working = state.links.iter().filter(|(_, link)| link.passes_probes());
         working.filter_map(|(to, link)| Some((*to, link.shortest_round_trip()?))).collect()
+    }
+
+    /// Returns this node, and the members that it could reach without the help of `excluded`.
+    pub(crate) fn reachable_without(&self, excluded: Option<NodeId>) -> BTreeSet<NodeId> {
+        let state = self.state.borrow();
+        let mut reached = state.table.reachable_without(excluded);
+
+        // The table lacks the members that run a version before 0.8.0.
+        let direct = state.links.iter().filter(|(_, link)| !link.is_broken()).map(|(to, _)| *to);
+        reached.extend(direct.filter(|to| Some(*to) != excluded));
+        reached
     }
 
     /// Returns the route that new connections to `to` take.

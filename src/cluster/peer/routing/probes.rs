@@ -19,8 +19,14 @@ use crate::peer::{CallKind, Hello, Peer, PeerError};
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest pause between two probes, so that several changes share one.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
+/// A probe fails when its connection would, if that were silent.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(PEER_SILENCE_MS_MAX);
 /// How often a working link is checked with a new connection.
 const CONNECTION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The most round trips that opening a connection takes: one for TCP, two for TLS, and two for the
+/// handshake.
+pub(super) const CONNECT_ROUND_TRIPS: u32 = 5;
 
 /// The size of a probe, which is more than an Ethernet frame. A link with a wrong MTU passes small
 /// packets, but stalls every connection that carries a large one.
@@ -79,12 +85,13 @@ impl Router {
             let round = self.state.borrow().probe_round;
             let started = Instant::now();
             let is_jumbo = started >= next_jumbo;
-            let probing =
-                self.send_probe(to, &peer, if is_jumbo { JUMBO_PROBE_BYTES } else { PROBE_BYTES });
+            let round_trips = if peer.has_connection() { 1 } else { 1 + CONNECT_ROUND_TRIPS };
+            let bytes = if is_jumbo { JUMBO_PROBE_BYTES } else { PROBE_BYTES };
+            let probing = self.send_probe(to, &peer, bytes, PROBE_TIMEOUT);
             let on_overdue = |link: &mut LinkState| {
                 link.probe_fault.get_or_insert(PeerError::Timeout);
             };
-            let result = self.report_if_overdue(to, probing, on_overdue).await;
+            let result = self.report_if_overdue(&[to], round_trips, probing, on_overdue).await;
 
             // An older version does not know the call, but it has responded.
             let supports_tunnels = result.is_ok();
@@ -103,7 +110,7 @@ impl Router {
                 link.probe_fault = fault;
             });
 
-            let mut interval = self.timing.interval;
+            let mut interval = self.timing.link_probe;
             if !self.state.borrow().table.has_broken_link() {
                 interval = interval.max(IDLE_INTERVAL);
             }
@@ -115,14 +122,26 @@ impl Router {
         }
     }
 
-    /// Sends one probe to `to` through `peer`.
-    pub(super) async fn probe(&self, to: NodeId, peer: &Peer) -> Result<(), PeerError> {
-        self.send_probe(to, peer, PROBE_BYTES).await
+    /// Sends one probe to `to` through `peer`, whose connection leads over `hops`.
+    pub(super) async fn probe_detour(
+        &self,
+        to: NodeId,
+        peer: &Peer,
+        hops: &[NodeId],
+    ) -> Result<(), PeerError> {
+        // The first probe opens a connection for each hop, and then one through the tunnel.
+        let opening = self.state.borrow().patience(hops, 2 * CONNECT_ROUND_TRIPS);
+        self.send_probe(to, peer, PROBE_BYTES, PROBE_TIMEOUT.max(opening)).await
     }
 
-    async fn send_probe(&self, to: NodeId, peer: &Peer, bytes: usize) -> Result<(), PeerError> {
+    async fn send_probe(
+        &self,
+        to: NodeId,
+        peer: &Peer,
+        bytes: usize,
+        limit: Duration,
+    ) -> Result<(), PeerError> {
         let request = LinkProbe::encode(&self.state.borrow(), Some(to), bytes);
-        let limit = Duration::from_millis(PEER_SILENCE_MS_MAX);
         let response = peer.call(CallKind::LinkProbe, request, limit).await?;
 
         let response = LinkProbe::decode(&response).map_err(PeerError::Failed)?;
@@ -166,7 +185,7 @@ impl Router {
             // While probes fail, they keep trying to connect anyway.
             self.wait_for_link(to, |link| link.probe_fault.is_none()).await;
             if self.observe_connect(to, peer.probe_start()).await.is_err() {
-                sleep(self.timing.interval).await;
+                sleep(self.timing.link_probe).await;
             }
         }
     }
@@ -180,7 +199,8 @@ impl Router {
         let on_overdue = |link: &mut LinkState| {
             link.connect_fault.get_or_insert(PeerError::Timeout);
         };
-        let result = self.report_if_overdue(to, connecting, on_overdue).await;
+        let result =
+            self.report_if_overdue(&[to], CONNECT_ROUND_TRIPS, connecting, on_overdue).await;
 
         // Any other error comes from a process that was reached.
         let fault = result.as_ref().err().filter(|err| matches!(err, PeerError::Unreachable(_)));
@@ -188,20 +208,23 @@ impl Router {
         result
     }
 
-    /// Waits for `work`, and applies `on_overdue` to the link if that takes too long. It keeps
-    /// waiting, because a late response shows that the member was merely slow.
+    /// Waits for `work`, which takes `round_trips` over `hops`. If that takes too long, applies
+    /// `on_overdue` to the link to the last of the hops. It keeps waiting, because a late response
+    /// shows that the member was merely slow.
     pub(super) async fn report_if_overdue<T>(
         &self,
-        to: NodeId,
+        hops: &[NodeId],
+        round_trips: u32,
         work: impl Future<Output = T>,
         on_overdue: impl FnOnce(&mut LinkState),
     ) -> T {
         let mut work = pin!(work);
-        if let Ok(output) = timeout(self.timing.overdue, &mut work).await {
+        let patience = self.state.borrow().patience(hops, round_trips);
+        if let Ok(output) = timeout(patience, &mut work).await {
             return output;
         }
 
-        self.update_link(to, on_overdue);
+        self.update_link(*hops.last().expect("a path has a destination"), on_overdue);
         work.await
     }
 }

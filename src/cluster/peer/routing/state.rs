@@ -8,19 +8,17 @@ use tokio_util::sync::CancellationToken;
 
 use roost_core::types::{BrokenLink, NodeId};
 
-use super::LinkTiming;
 use super::table::LinkTable;
 use super::tunnel::Hop;
 use crate::peer::PeerError;
+use crate::timing::Timing;
 
 /// How long a link without a detour must be broken before operators see it. On a slow network,
 /// opening a connection puts a working link in doubt for a moment.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
 
-/// How many probes the round trip of a link is averaged over.
+/// How many probes the round trip of a link is taken from.
 const ROUND_TRIP_SAMPLES_MAX: usize = 8;
-/// The most that one probe counts for, so that a pause of either process does not dominate.
-const ROUND_TRIP_SAMPLE_MAX: Duration = Duration::from_secs(1);
 
 /// The way that new connections to a member take.
 #[derive(Clone, Default)]
@@ -102,7 +100,7 @@ impl LinkState {
         if self.round_trips.len() == ROUND_TRIP_SAMPLES_MAX {
             self.round_trips.pop_front();
         }
-        self.round_trips.push_back(duration.min(ROUND_TRIP_SAMPLE_MAX));
+        self.round_trips.push_back(duration);
     }
 
     /// Returns whether probes get through, directly or over a detour.
@@ -110,12 +108,18 @@ impl LinkState {
         self.probe_fault.is_none() || self.route.is_detour() && !self.is_detour_overdue
     }
 
-    /// Returns the mean round trip of the direct link, once there have been enough probes. Unlike
-    /// the median, it shows packet loss.
+    /// Returns the usual round trip of the direct link, or zero before the first probe. It is the
+    /// median, which a pause of either process does not change.
+    pub(super) fn round_trip(&self) -> Duration {
+        let mut sorted = Vec::from_iter(self.round_trips.iter().copied());
+        sorted.sort_unstable();
+        sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default()
+    }
+
+    /// Returns the same in milliseconds, once there have been enough probes.
     pub(super) fn round_trip_ms(&self) -> Option<u64> {
-        let total: Duration = self.round_trips.iter().sum();
         let is_known = self.round_trips.len() == ROUND_TRIP_SAMPLES_MAX;
-        is_known.then(|| total.as_millis() as u64 / ROUND_TRIP_SAMPLES_MAX as u64)
+        is_known.then(|| self.round_trip().as_millis() as u64)
     }
 
     /// Returns the shortest recent round trip of the direct link, which load affects the least.
@@ -149,7 +153,7 @@ impl Drop for LinkState {
 }
 
 pub(super) struct RoutingState {
-    timing: LinkTiming,
+    timing: Timing,
     pub(super) links: BTreeMap<NodeId, LinkState>,
     /// The direct routes to the members that were dialed before `set_members` added them.
     first_routes: BTreeMap<NodeId, Route>,
@@ -164,7 +168,7 @@ pub(super) struct RoutingState {
 }
 
 impl RoutingState {
-    pub(super) fn new(own_id: NodeId, timing: LinkTiming) -> RoutingState {
+    pub(super) fn new(own_id: NodeId, timing: Timing) -> RoutingState {
         RoutingState {
             timing,
             links: BTreeMap::new(),
@@ -223,9 +227,19 @@ impl RoutingState {
         }
     }
 
+    /// Returns how long `round_trips` over `hops` may take before they are overdue.
+    pub(super) fn patience(&self, hops: &[NodeId], round_trips: u32) -> Duration {
+        let round_trip = match hops {
+            [neighbor] => self.links.get(neighbor).map(LinkState::round_trip),
+            // Only this node's own links are measured, so assume the worst for each hop.
+            _ => self.links.values().map(|link| link.round_trip() * hops.len() as u32).max(),
+        };
+        self.timing.link_overdue + round_trip.unwrap_or_default() * round_trips
+    }
+
     /// Starts a round of probes, unless one was requested within the last interval.
     pub(super) fn request_probes(&mut self, now: Instant) {
-        if self.probes_requested_at.is_none_or(|at| now >= at + self.timing.interval) {
+        if self.probes_requested_at.is_none_or(|at| now >= at + self.timing.link_probe) {
             self.probes_requested_at = Some(now);
             self.probe_round += 1;
         }
@@ -242,10 +256,11 @@ impl RoutingState {
             }
         }
 
-        let offer_lifetime = self.timing.interval + self.timing.overdue;
+        let offer_lifetime = self.timing.link_probe + self.timing.link_overdue;
         let is_neighbor = |link: &LinkState| {
             if link.is_broken() {
-                link.offered_callbacks_at.is_some_and(|at| now < at + offer_lifetime)
+                link.offered_callbacks_at
+                    .is_some_and(|at| now < at + offer_lifetime + link.round_trip())
             } else {
                 link.supports_tunnels
             }
@@ -276,6 +291,10 @@ impl RoutingState {
         let describe = |(to, link): (&NodeId, &LinkState)| {
             let reason = match link.fault()? {
                 PeerError::Unreachable(reason) => reason.clone(),
+                PeerError::Timeout if link.round_trip() > self.timing.election => {
+                    let round_trip_ms = link.round_trip().as_millis();
+                    format!("{}: a round trip takes {round_trip_ms} ms", BrokenLink::SLOW)
+                }
                 PeerError::Timeout => "no response".to_owned(),
                 // The member has responded, so the network is not at fault.
                 _ => return None,

@@ -105,6 +105,18 @@ impl LinkTable {
             .all(|(from, to)| self.entry(*from).is_some_and(|entry| entry.neighbors.contains(to)))
     }
 
+    /// Returns this node, and all nodes to which a path leads that does not include `excluded`.
+    pub(super) fn reachable_without(&self, excluded: Option<NodeId>) -> BTreeSet<NodeId> {
+        let mut reached = BTreeSet::from([self.own_id]);
+        let mut pending = vec![self.own_id];
+
+        while let Some(node) = pending.pop() {
+            let neighbors = self.entry(node).into_iter().flat_map(|entry| &entry.neighbors);
+            pending.extend(neighbors.filter(|it| Some(**it) != excluded && reached.insert(**it)));
+        }
+        reached
+    }
+
     /// Returns a shortest path from this node that does not begin with `avoided`. The path lists
     /// the relays in order, followed by `to`.
     pub(super) fn shortest_path(&self, to: NodeId, avoided: Option<NodeId>) -> Option<Vec<NodeId>> {

@@ -28,6 +28,7 @@ use roost_net::threads::boxed;
 use roost_net::tls::Duplex;
 
 use super::Router;
+use super::probes::CONNECT_ROUND_TRIPS;
 use super::state::LinkState;
 use crate::peer::{Acceptor, CallKind, PeerError, StreamReceiver, StreamSender};
 
@@ -93,7 +94,8 @@ impl Router {
         };
 
         let hop = if is_broken {
-            let limit = Duration::from_millis(PEER_CONNECT_MS_MAX) + self.timing.overdue;
+            let opening = self.state.borrow().patience(&[next], CONNECT_ROUND_TRIPS);
+            let limit = Duration::from_millis(PEER_CONNECT_MS_MAX) + opening;
             timeout(limit, self.take_callback(next)).await.map_err(|_| {
                 PeerError::Unreachable(format!("node {next} has opened no connection to this node"))
             })?
@@ -187,7 +189,7 @@ impl Router {
             };
 
             let Some((header, hop)) = used else {
-                sleep(self.timing.interval).await;
+                sleep(self.timing.link_probe).await;
                 continue;
             };
             let router = self.clone();

@@ -308,6 +308,8 @@ pub(crate) struct NodeMetrics {
     node: u64,
     /// The reason why the node did not respond, or null if it did.
     problem: Option<String>,
+    /// Where the node has stopped making progress, or null if it has not.
+    stuck: Option<String>,
     /// The roost version that the node runs.
     version: Option<String>,
     /// How far the node's wall clock is ahead of the clock of the node serving this request, in ms.
@@ -430,6 +432,7 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
             Ok((facts, ahead_ms)) => {
                 let counts = facts.gauges.iter().filter(|(name, _)| is_connection_gauge(name));
                 body.restart.clients = Some(counts.map(|(_, count)| count).sum::<f64>() as u64);
+                body.stuck = facts.stuck;
                 body.version = Some(facts.version);
                 body.clock_ahead_ms = Some(ahead_ms);
                 body.stalled_percent = Some(facts.stalled_percent);

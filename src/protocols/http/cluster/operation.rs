@@ -47,7 +47,7 @@ fn healthy_response(server: &HttpServer) -> HttpResult {
 }
 
 /// Liveness check: succeeds unless the node has been stuck for two minutes, for a cause on its own
-/// machine. It never fails for lack of a quorum.
+/// machine, and the other voters are healthy. It never fails for lack of a quorum.
 #[utoipa::path(get, path = "/healthz", tag = "operation",
     responses((status = 200, description = "The process is alive", body = Health)))]
 pub(crate) async fn healthz(server: HttpServer) -> HttpResult {

@@ -111,7 +111,7 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         state_bytes_max: node.own_state_bytes_max(),
         leaderless_ms: node.cluster().leaderless_ms(),
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
-        is_stuck: node.stuck().is_some(),
+        is_stuck: node.withdrawn_stage().is_some(),
         is_leaving: state.automatic.is_leaving.load(Relaxed),
         disputes_removal: state.automatic.disputes_removal.load(Relaxed),
         leader: leader.as_ref().map(|leader| leader.node),

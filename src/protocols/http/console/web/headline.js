@@ -31,9 +31,13 @@ function fleet({ value, error } = {}, me) {
 export function headline({ cluster, incidents, nodes, checkup }, me) {
   const services = fleet(incidents, me);
   if (contact.failing) return { mark: 'bad', what: text.status.noContact, known: services };
+  // A stuck node cannot speak for the cluster, which may be accepting writes through the other nodes.
+  if (cluster?.value?.obstacle?.includes(' is stuck ')) return { mark: 'bad', what: words.stuck([cluster.value.node]), known: services };
   if (acceptsWrites(cluster, checkup) === false) return { mark: 'bad', what: words.noWrites, known: services };
   // Without a majority, the answer about the cluster takes seconds.
   if (contact.isStale || contact.ageMs > OLD_MS) return { mark: 'warn', what: words.alone, known: services };
+  const stuck = (nodes?.value?.nodes ?? []).filter(({ stuck }) => stuck).map(({ node }) => node);
+  if (stuck.length && !['bad', 'warn'].includes(services.mark)) return { mark: 'warn', what: words.stuck(stuck) };
   const silent = (nodes?.value?.nodes ?? []).filter(({ problem }) => problem).map(({ node }) => node);
   if (!silent.length) return services;
   const isTrouble = ['bad', 'warn'].includes(services.mark);

@@ -35,6 +35,7 @@ export function nodesTable(cluster, nodes, { isBrief = false } = {}) {
   };
   const state = (row) => {
     if (row.facts?.problem) return html`<span title=${row.facts.problem}>${badge('bad', words.silent)}</span>`;
+    if (row.facts?.stuck) return html`<span title=${row.facts.stuck}>${badge('bad', words.stuck)}</span>`;
     const role = row.node === cluster.leader ? words.leads : words[row.role];
     return badge(row.facts ? 'good' : 'unknown', role);
   };
@@ -89,6 +90,12 @@ const problems = ({ nodes }) =>
     .filter(({ problem }) => problem)
     .map(({ node, problem }) => html`<p><b>${words.node} ${node}:</b> ${linked(sentence(problem))} ${manualLink('OPERATIONS.md#replace-a-dead-machine')}</p>`);
 
+/** Says where nodes have stopped making progress. */
+const stuckNodes = ({ nodes }) =>
+  nodes
+    .filter(({ stuck }) => stuck)
+    .map(({ node, stuck }) => html`<p><b>${words.node} ${node}:</b> ${sentence(stuck)} ${manualLink('TROUBLESHOOTING.md#a-node-is-stuck')}</p>`);
+
 /** Says which nodes cannot reach each other, and which nodes relay their connections. */
 const brokenLinks = ({ nodes }) =>
   nodes.flatMap((node) => node.broken_links ?? []).map((link) => html`<p>${badge('warn', words.brokenLink)} ${sentence(link)} ${manualLink('OPERATIONS.md#broken-links')}</p>`);
@@ -119,7 +126,7 @@ export const nodes = {
   view: ({ known, cluster = known, nodes, samples, clients }) => html`
     <h1>${words.title}</h1>
     ${modeNote(cluster)}
-    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
+    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), stuckNodes(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
     ${clients?.value ? html`<section class="panel"><h2>${text.heaviestClients.title}</h2>${clientsTable(clients.value)}</section>` : ''}
     <section class="panel">${show(samples, charts)}</section>`,
 };

@@ -39,7 +39,7 @@ function noticing(ask, stateOf) {
 }
 
 const latestCluster = noticing(cluster, (answer) => answer.accepts_writes);
-const latestFacts = noticing(facts, ({ nodes }) => nodes.filter(({ problem }) => problem).map(({ node }) => node).join());
+const latestFacts = noticing(facts, ({ nodes }) => nodes.filter(({ problem, stuck }) => problem || stuck).map(({ node }) => node).join());
 
 /** The state of the registry, as a small line. */
 function registry(cluster, nodes, me) {

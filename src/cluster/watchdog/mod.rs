@@ -1,17 +1,22 @@
-//! The watchdog, which decides whether a node is making progress.
+//! The watchdog, which measures whether a node is making progress.
 //!
 //! A node that hangs usually keeps exchanging heartbeats, so only completed work counts. Each
 //! [`Stage`] records its work in a [`WorkTracker`]. A stage is *stuck* once it has had work for a
-//! while without completing any.
+//! while without completing any. What follows from that is decided in `health`.
+//!
+//! Probes of an idle disk and of the links are tracked apart from real work. They are reported in
+//! the same way, but no client is waiting for them.
 //!
 //! The watchdog has its own thread, and reads nothing but atomics, so whatever blocks a stage
 //! cannot block the verdict. It does not count the time in which it was not running itself. After a
 //! pause of the whole process, no stage has had a chance to make progress either.
 
+mod health;
+
 use std::fmt;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -20,14 +25,14 @@ use tokio_util::sync::CancellationToken;
 use roost_net::clock::Clock;
 use roost_net::threads::spawn;
 
+use crate::timing::Timing;
+use health::Observation;
+
+pub(crate) use health::{Health, Withdrawal};
+
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// The most time that one check may count, in milliseconds. The rest was a pause of the watchdog.
 const COUNTED_MS_MAX: u64 = 200;
-/// The shortest time without progress after which a stage is stuck, in milliseconds. It leaves a
-/// stuck leader enough time to give way within five seconds.
-const STUCK_MS_MIN: u64 = 2_500;
-/// The same time as a multiple of the leader's lease, which operators raise on slow hardware.
-const STUCK_LEASES: u64 = 3;
 
 /// How much longer a write to a snapshot may take than one to the log, in milliseconds. The last
 /// one syncs the whole state, and no client waits for it.
@@ -151,63 +156,150 @@ struct WatchedStage {
     waiting_ms: AtomicU64,
 }
 
+impl WatchedStage {
+    fn new(work: Arc<WorkTracker>) -> WatchedStage {
+        WatchedStage { work, ..WatchedStage::default() }
+    }
+
+    fn waiting_ms(&self) -> u64 {
+        self.waiting_ms.load(Relaxed)
+    }
+}
+
+/// The trackers of the parts that exist before the watchdog does.
+#[derive(Default)]
+pub(crate) struct Trackers {
+    /// The writes to the log.
+    pub(crate) log: Arc<WorkTracker>,
+    /// The probes of the log's disk.
+    pub(crate) disk_probes: Arc<WorkTracker>,
+    /// The writes to snapshots.
+    pub(crate) snapshots: Arc<WorkTracker>,
+    /// The log entry that is being applied.
+    pub(crate) applying: Arc<WorkTracker>,
+}
+
 /// Measures how long each stage of a node has been without progress.
 pub(crate) struct Watchdog {
+    /// The real work of each stage.
     stages: [WatchedStage; Stage::ALL.len()],
     /// The second part of [`Stage::Syncing`]. Progress in one must not hide a hang in the other.
     snapshots: WatchedStage,
-    stuck_ms: u64,
+    disk_probes: WatchedStage,
+    link_probes: WatchedStage,
+
+    /// Whether the other voters form a healthy majority. It is only kept up to date while this node
+    /// has work that is waiting.
+    is_replaceable: AtomicBool,
+    /// The task that does so.
+    polls: WatchedStage,
+
+    timing: Timing,
     /// The interval of the periodic stages, which complete nothing in between.
     tick_ms: u64,
 }
 
 impl Watchdog {
-    /// Creates the watchdog of a node that records its writes to the `log` and to `snapshots`, and
-    /// the entries that it is `applying`, in these trackers.
-    pub(crate) fn new(
-        [log, snapshots, applying]: [Arc<WorkTracker>; 3],
-        lease_ms: u64,
-        tick_ms: u64,
-    ) -> Watchdog {
+    pub(crate) fn new(trackers: Trackers, timing: Timing, tick_ms: u64) -> Watchdog {
         let mut stages: [WatchedStage; Stage::ALL.len()] = Default::default();
-        stages[Stage::Syncing as usize].work = log;
-        stages[Stage::Applying as usize].work = applying;
+        stages[Stage::Syncing as usize].work = trackers.log;
+        stages[Stage::Applying as usize].work = trackers.applying;
 
-        let snapshots = WatchedStage { work: snapshots, ..WatchedStage::default() };
-        Watchdog { stages, snapshots, stuck_ms: STUCK_MS_MIN.max(STUCK_LEASES * lease_ms), tick_ms }
+        Watchdog {
+            stages,
+            snapshots: WatchedStage::new(trackers.snapshots),
+            disk_probes: WatchedStage::new(trackers.disk_probes),
+            link_probes: WatchedStage::default(),
+            is_replaceable: AtomicBool::new(false),
+            polls: WatchedStage::default(),
+            timing,
+            tick_ms,
+        }
     }
 
+    /// Returns the tracker of the real work of `stage`.
     pub(crate) fn work(&self, stage: Stage) -> &Arc<WorkTracker> {
         &self.stages[stage as usize].work
     }
 
-    /// Returns after how many milliseconds without progress a stage is stuck.
-    pub(crate) fn stuck_ms(&self) -> u64 {
-        self.stuck_ms
+    /// Returns the tracker of the probes of the links.
+    pub(crate) fn link_probes(&self) -> &Arc<WorkTracker> {
+        &self.link_probes.work
     }
 
-    /// Returns how long `stage` has had work without completing any, in milliseconds.
-    pub(crate) fn waiting_ms(&self, stage: Stage) -> u64 {
-        let waiting_ms = self.stages[stage as usize].waiting_ms.load(Relaxed);
+    /// Returns the tracker of the task that calls [`Watchdog::set_replaceable`].
+    pub(crate) fn polls(&self) -> &Arc<WorkTracker> {
+        &self.polls.work
+    }
+
+    /// Records whether the other voters form a healthy majority without this node.
+    pub(crate) fn set_replaceable(&self, is_replaceable: bool) {
+        self.is_replaceable.store(is_replaceable, Relaxed);
+    }
+
+    /// Returns how long `stage` has had real work without completing any, in milliseconds.
+    pub(crate) fn work_wait_ms(&self, stage: Stage) -> u64 {
+        let waiting_ms = self.stages[stage as usize].waiting_ms();
         match stage {
             Stage::Syncing => {
-                let snapshot_ms = self.snapshots.waiting_ms.load(Relaxed);
-                waiting_ms.max(snapshot_ms.saturating_sub(SNAPSHOT_ALLOWANCE_MS))
+                waiting_ms.max(self.snapshots.waiting_ms().saturating_sub(SNAPSHOT_ALLOWANCE_MS))
             }
             Stage::Expiring | Stage::Reporting => waiting_ms.saturating_sub(self.tick_ms),
             Stage::Applying | Stage::Replicating => waiting_ms,
         }
     }
 
-    /// Returns the first stage that is stuck, if any.
+    /// Like [`Watchdog::work_wait_ms`], but also counts the probes of `stage`.
+    pub(crate) fn wait_ms(&self, stage: Stage) -> u64 {
+        let probe_ms = match stage {
+            Stage::Syncing => self.disk_probes.waiting_ms(),
+            Stage::Replicating => self.link_probes.waiting_ms(),
+            Stage::Applying | Stage::Expiring | Stage::Reporting => 0,
+        };
+        self.work_wait_ms(stage).max(probe_ms)
+    }
+
+    /// Returns the first stage whose wait, as measured by `wait_ms`, makes it stuck.
+    fn first_stuck(&self, wait_ms: fn(&Watchdog, Stage) -> u64) -> Option<StuckStage> {
+        let stages = Stage::ALL.map(|stage| StuckStage { stage, for_ms: wait_ms(self, stage) });
+        stages.into_iter().find(|stage| stage.for_ms >= self.timing.stuck_ms)
+    }
+
+    /// Returns the first stage whose real work is stuck, if any.
+    pub(crate) fn stuck_work(&self) -> Option<StuckStage> {
+        self.first_stuck(Watchdog::work_wait_ms)
+    }
+
+    /// Returns the first stage whose work or probes are stuck, if any.
     pub(crate) fn stuck(&self) -> Option<StuckStage> {
-        let stages = Stage::ALL.map(|stage| StuckStage { stage, for_ms: self.waiting_ms(stage) });
-        stages.into_iter().find(|stage| stage.for_ms >= self.stuck_ms)
+        self.first_stuck(Watchdog::wait_ms)
+    }
+
+    /// Returns the health of a node that has been without a leader for `leaderless_ms`.
+    pub(crate) fn health(&self, leaderless_ms: u64) -> Health {
+        // A node that cannot even ask the others is of no use to its clients either.
+        let cannot_poll = self.polls.waiting_ms() >= self.timing.stuck_ms;
+        let observation = Observation {
+            leaderless_ms,
+            stuck_work: self.stuck_work(),
+            stuck_probe: self.stuck(),
+            is_replaceable: cannot_poll || self.is_replaceable.load(Relaxed),
+        };
+        observation.assess(&self.timing)
+    }
+
+    /// Returns the stage because of which the node has withdrawn, if that is the cause.
+    pub(crate) fn withdrawn_stage(&self) -> Option<StuckStage> {
+        match self.health(0) {
+            Health::Withdrawn(Withdrawal::Stuck(stuck)) => Some(stuck),
+            _ => None,
+        }
     }
 
     /// Accounts for the `elapsed_ms` since the last check.
     fn check(&self, elapsed_ms: u64) {
-        for stage in self.stages.iter().chain([&self.snapshots]) {
+        let others = [&self.snapshots, &self.disk_probes, &self.link_probes, &self.polls];
+        for stage in self.stages.iter().chain(others) {
             let completed = stage.work.completed();
             let has_progressed = stage.completed.swap(completed, Relaxed) != completed;
             if has_progressed || !stage.work.is_pending() {
@@ -218,8 +310,8 @@ impl Watchdog {
         }
     }
 
-    /// Checks the stages until `stop` is cancelled. Calls `on_stuck`, which must not block, after
-    /// each check that finds one of them stuck.
+    /// Checks the stages until `stop` is cancelled. Calls `on_withdrawn`, which must not block,
+    /// after each check that finds the node withdrawn because one of them is stuck.
     ///
     /// On a single-threaded runtime the watchdog is a task, so that a simulation can be replayed
     /// from its seed.
@@ -227,7 +319,7 @@ impl Watchdog {
         self: Arc<Self>,
         clock: Clock,
         stop: CancellationToken,
-        on_stuck: impl Fn() + Send + 'static,
+        on_withdrawn: impl Fn() + Send + 'static,
     ) -> io::Result<()> {
         let mut checked_ms = clock.now_ms();
         let mut logged = None;
@@ -235,11 +327,10 @@ impl Watchdog {
             let now_ms = clock.now_ms();
             self.check(now_ms.saturating_sub(std::mem::replace(&mut checked_ms, now_ms)));
 
-            let stuck = self.stuck();
-            if stuck.is_some() {
-                on_stuck();
+            if self.withdrawn_stage().is_some() {
+                on_withdrawn();
             }
-            log_change(&mut logged, stuck);
+            log_change(&mut logged, self.stuck());
         };
 
         if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
@@ -284,7 +375,7 @@ mod tests {
     use super::*;
 
     fn watchdog() -> Watchdog {
-        Watchdog::new(Default::default(), 800, 200)
+        Watchdog::new(Trackers::default(), Timing::new(100, 400, 800), 200)
     }
 
     /// Runs the checks of `ms` milliseconds, and returns the stage that is stuck afterwards.
@@ -338,8 +429,21 @@ mod tests {
     }
 
     #[test]
+    fn a_probe_that_hangs_is_reported_but_withdraws_no_node() {
+        let watchdog = watchdog();
+        watchdog.set_replaceable(true);
+        let _probe = watchdog.disk_probes.work.begin();
+        assert_eq!(pass(&watchdog, 60_000), Some(Stage::Syncing));
+        assert_eq!(watchdog.withdrawn_stage(), None);
+
+        let _write = watchdog.work(Stage::Syncing).begin();
+        pass(&watchdog, 2_500);
+        assert_eq!(watchdog.withdrawn_stage().map(|stuck| stuck.for_ms), Some(2_500));
+    }
+
+    #[test]
     fn the_expiry_task_may_rest_for_its_interval() {
-        let watchdog = Watchdog::new(Default::default(), 800, 10_000);
+        let watchdog = Watchdog { tick_ms: 10_000, ..watchdog() };
         let _work = watchdog.work(Stage::Expiring).begin();
 
         assert_eq!(pass(&watchdog, 12_000), None);
@@ -348,15 +452,17 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
     async fn the_verdict_arrives_while_the_runtime_is_blocked() {
-        let watchdog = Arc::new(Watchdog { stuck_ms: 100, ..watchdog() });
+        let timing = Timing { stuck_ms: 100, ..watchdog().timing };
+        let watchdog = Arc::new(Watchdog { timing, ..watchdog() });
         let stop = CancellationToken::new();
         let (sender, verdicts) = mpsc::channel();
-        let on_stuck = move || sender.send(()).unwrap_or_default();
-        watchdog.clone().start(Clock::system(), stop.clone(), on_stuck).unwrap();
+        let on_withdrawn = move || sender.send(()).unwrap_or_default();
+        watchdog.clone().start(Clock::system(), stop.clone(), on_withdrawn).unwrap();
 
         // This blocks the only worker until the watchdog has noticed.
         let blocked = tokio::spawn(async move {
             let _work = watchdog.work(Stage::Applying).begin();
+            let _poll = watchdog.polls().begin();
             verdicts.recv().unwrap();
             watchdog.stuck().map(|stuck| stuck.stage)
         });

@@ -1,0 +1,190 @@
+//! Slow is not broken: clusters whose disks or links work, but take their time.
+
+use std::time::Duration;
+
+use rand::Rng;
+use roost::node::Node;
+use roost::types::{CreateMode, Error, NodeId, Op};
+
+use super::{Fault, Situation, links_of, pass, run, start_cluster};
+use crate::clients::{create_op, submit_ok};
+use crate::world::World;
+
+/// Runs the cluster until `condition` holds, and panics if that takes more than `limit_ms`.
+fn within(world: &mut World, limit_ms: u64, what: &str, condition: impl Fn(&World) -> bool) {
+    let deadline_us = world.now_us + limit_ms * 1_000;
+    while !condition(world) {
+        assert!(world.now_us < deadline_us, "{limit_ms} ms have passed, and still not: {what}");
+        pass(world, 50);
+    }
+}
+
+fn set_cut(world: &World, a: NodeId, b: NodeId, is_cut: bool) {
+    world.links.set_cut(a, b, is_cut);
+    world.links.set_cut(b, a, is_cut);
+}
+
+fn has_detour(world: &mut World, from: NodeId, to: NodeId) -> bool {
+    let links = world.run_on(from, |node| async move { node.cluster().broken_links() });
+    links.iter().any(|link| link.to == to && link.relays.is_some())
+}
+
+fn term(world: &World, id: NodeId) -> u64 {
+    world.node(id).unwrap().leadership().term
+}
+
+#[test]
+fn no_request_fails_because_all_syncs_are_slow() {
+    for (seed, sync_ms) in [(1, 400), (2, 1_000)] {
+        let failures = run(seed, Fault::SlowSyncs(sync_ms), Situation::enumerate()[0]);
+        assert!(failures.is_empty(), "{sync_ms} ms: {failures:?}");
+    }
+}
+
+#[test]
+fn a_leader_is_elected_although_a_vote_takes_long_to_sync() {
+    let syncs_ms = [(400, 400), (1_000, 1_000), (2_000, 2_000), (0, 1_000), (1_000, 0)];
+    for (seed, (first_ms, second_ms)) in (1..).zip(syncs_ms) {
+        let (mut world, [leader, first, second]) = start_cluster(seed);
+        world.slow_down_disk(first, first_ms);
+        world.slow_down_disk(second, second_ms);
+        pass(&mut world, 1_000);
+        let old_term = term(&world, leader);
+
+        // An election takes five syncs in a row, and may have to be repeated once.
+        world.crash(leader, 0, seed % 2 == 0);
+        let limit_ms = 2_000 + 10 * first_ms.max(second_ms);
+        within(&mut world, limit_ms, "both nodes are ready under a new leader", |world| {
+            [first, second].iter().all(|id| term(world, *id) > old_term && world.is_ready(*id))
+        });
+
+        let new_term = term(&world, first);
+        world.run_on(second, |node| submit_ok(node, Op::NOOP));
+        pass(&mut world, 5_000);
+        assert_eq!(term(&world, first), new_term, "seed {seed}");
+    }
+}
+
+#[test]
+fn a_leader_resumes_as_soon_as_its_links_do() {
+    let (mut world, nodes @ [leader, ..]) = start_cluster(1);
+    let set_all = |world: &World, is_cut| {
+        links_of(world, &nodes).iter().for_each(|(a, b)| world.links.set_cut(*a, *b, is_cut));
+    };
+
+    set_all(&world, true);
+    pass(&mut world, 1_500);
+    set_all(&world, false);
+
+    let reply = world.spawn_on(leader, |node| submit_ok(node, Op::NOOP));
+    within(&mut world, 400, "a write has succeeded", |_| reply.lock().is_some());
+}
+
+#[test]
+fn a_detour_works_although_opening_a_connection_takes_long() {
+    let (mut world, nodes @ [leader, follower, _]) = start_cluster(1);
+    for (from, to) in links_of(&world, &nodes) {
+        world.links.set_slow(from, to, 75_000);
+    }
+    world.links.set_connect_time(Duration::from_millis(300));
+    pass(&mut world, 10_000);
+
+    set_cut(&world, leader, follower, true);
+    pass(&mut world, 10_000);
+    assert!(has_detour(&mut world, follower, leader) && world.is_ready(follower));
+}
+
+/// Stops a follower, and stores 1 MB that it can only get from a snapshot.
+fn start_with_lagging_follower() -> (World, [NodeId; 3]) {
+    let (mut world, nodes @ [leader, lagging, _]) = start_cluster(1);
+    world.crash(lagging, 0, false);
+
+    for number in 0..50 {
+        // Random bytes, because snapshots are compressed.
+        let data: Vec<u8> = (0..20_000).map(|_| world.random.random()).collect();
+        let create = create_op(&format!("/large-{number}"), &data, CreateMode::Persistent);
+        world.run_on(leader, |node| submit_ok(node, create));
+    }
+    for _ in 0..50 {
+        world.run_on(leader, |node| submit_ok(node, Op::NOOP));
+    }
+
+    let has_purged = |node: Node| node.cluster().local_status().purged.is_some();
+    within(&mut world, 70_000, "the log is compacted", |it| has_purged(it.node(leader).unwrap()));
+    (world, nodes)
+}
+
+fn has_caught_up(world: &World, id: NodeId) -> bool {
+    world.node(id).is_some_and(|node| node.local().get("/large-49").is_some())
+}
+
+#[test]
+fn a_snapshot_arrives_although_it_delays_the_probes() {
+    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+
+    // The transfer takes 25 s, and keeps a queue of 1.5 s in front of all other packets.
+    for from in [leader, other] {
+        world.links.set_bandwidth(from, lagging, 40_000);
+    }
+    world.boot(lagging);
+    within(&mut world, 35_000, "the node has caught up", |world| has_caught_up(world, lagging));
+}
+
+#[test]
+fn a_snapshot_arrives_over_a_link_that_flaps() {
+    let (mut world, [leader, lagging, other]) = start_with_lagging_follower();
+    for from in [leader, other] {
+        world.links.set_bandwidth(from, lagging, 100_000);
+    }
+    world.boot(lagging);
+
+    for _ in 0..4 {
+        pass(&mut world, 4_500);
+        set_cut(&world, leader, lagging, true);
+        pass(&mut world, 2_000);
+        set_cut(&world, leader, lagging, false);
+    }
+    assert!(has_caught_up(&world, lagging));
+}
+
+#[test]
+fn a_link_that_keeps_flapping_stops_interrupting_writes() {
+    let (mut world, [leader, follower, _]) = start_cluster(1);
+    let flap = |world: &mut World| {
+        set_cut(world, leader, follower, true);
+        let reply = world.spawn_on(follower, |node| submit_ok(node, Op::NOOP));
+        pass(world, 200);
+        let was_prompt = reply.lock().is_some();
+
+        pass(world, 2_000);
+        set_cut(world, leader, follower, false);
+        pass(world, 5_000);
+        was_prompt
+    };
+
+    let prompt: Vec<bool> = (0..4).map(|_| flap(&mut world)).collect();
+    assert_eq!(prompt, [false, false, true, true]);
+}
+
+#[test]
+fn the_only_relay_cannot_be_removed() {
+    for relay_leads in [false, true] {
+        let (mut world, [leader, first, second]) = start_cluster(1);
+        let (relay, a, b) =
+            if relay_leads { (leader, first, second) } else { (first, leader, second) };
+        set_cut(&world, a, b, true);
+        pass(&mut world, 3_000);
+
+        let remove = move |node: Node| async move { node.cluster().remove(relay).await };
+        let refusal = world.run_on(a, remove);
+        let names_the_cause = |why: &str| why.contains(&format!("only through node {relay}"));
+        assert!(
+            matches!(&refusal, Err(Error::Refused(why)) if names_the_cause(why)),
+            "{refusal:?}"
+        );
+
+        set_cut(&world, a, b, false);
+        pass(&mut world, 6_000);
+        assert_eq!(world.run_on(a, remove), Ok(()));
+    }
+}
