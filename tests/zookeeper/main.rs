@@ -14,6 +14,7 @@ mod curator;
 mod disconnect;
 mod isolation;
 mod limits;
+mod lock_holders;
 mod namespaces;
 mod ops;
 mod order;

@@ -73,10 +73,12 @@ class Clients:
     def read_term(self) -> int:
         return max(int(self.cluster.system.status(node)["term"]) for node in self.cluster.in_service)
 
-    def finish(self, should_clients_move: bool = False) -> list[Row]:
+    def finish(self, should_clients_move: bool = False, may_lock_holders_leave: bool = False) -> list[Row]:
         """Stops the requests, waits until the cluster has recovered, and returns all rows.
 
         If `should_clients_move`, one node was at fault, and was right to disconnect its clients.
+        If `may_lock_holders_leave`, the nodes could not confirm heartbeats for a while. Guarantee 17
+        then makes them hold back their replies to lock holders, who may give up their connections.
         """
         ended_at = time.monotonic()
         pollers = [self.reads, self.liveness, *self.readiness.values(), *([self.writes] if self.writes else [])]
@@ -94,7 +96,7 @@ class Clients:
         elections = self.read_term() - self.first_term
         return [
             *self.request_rows(ended_at),
-            *self.zookeeper_rows(recovered_at, is_judged=not should_clients_move),
+            *self.zookeeper_rows(recovered_at, should_clients_move, may_lock_holders_leave),
             *self.etcd_and_stream_rows(is_judged=not should_clients_move),
             *self.health_rows(),
             Row("Rise of the term", elections, str(elections), margin=2, is_judged=not should_clients_move),
@@ -120,14 +122,16 @@ class Clients:
             ]
         return result
 
-    def zookeeper_rows(self, recovered_at: float, is_judged: bool) -> list[Row]:
-        groups = {
-            "ZooKeeper lock holders": [session for session in self.sessions if session.role is Role.LOCK_HOLDER],
-            "Other ZooKeeper clients": [session for session in self.sessions if session.role is not Role.LOCK_HOLDER],
-        }
+    def zookeeper_rows(self, recovered_at: float, should_clients_move: bool, may_lock_holders_leave: bool) -> list[Row]:
+        lock_holders = [session for session in self.sessions if session.role is Role.LOCK_HOLDER]
+        others = [session for session in self.sessions if session.role is not Role.LOCK_HOLDER]
+        groups = [
+            ("ZooKeeper lock holders", lock_holders, not (should_clients_move or may_lock_holders_leave)),
+            ("Other ZooKeeper clients", others, not should_clients_move),
+        ]
 
         result = []
-        for name, group in groups.items():
+        for name, group, is_judged in groups:
             dropped = sum(session.disconnects > 0 for session in group)
             lost = sum(session.has_expired or session.last_reply_at < recovered_at for session in group)
             result.append(rows.disconnects(f"{name} disconnected", dropped, len(group), is_judged))

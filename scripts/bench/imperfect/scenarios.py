@@ -127,7 +127,7 @@ def all_links_pause(setup: Setup) -> list[Row]:
 
     delayed_links.pause(2)
     time.sleep(AFTERMATH_S)
-    return clients.finish()
+    return clients.finish(may_lock_holders_leave=True)
 
 
 def distant_nodes(setup: Setup) -> list[Row]:

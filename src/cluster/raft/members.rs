@@ -32,6 +32,8 @@ use super::typ::{LogId, TypeConfig, Vote};
 /// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
 /// installing a large snapshot.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long one round of catching up may take. A node whose disk hangs keeps responding.
+const CATCH_UP_ROUND_TIMEOUT_MS: u64 = 120_000;
 /// The maximum number of catch-up rounds for a new voter. See section 4.2.1 of the Raft thesis.
 const CATCH_UP_ROUNDS_MAX: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -418,7 +420,13 @@ impl Consensus {
                 });
                 match progress.await? {
                     Some(true) => break,
-                    Some(false) => {}
+                    Some(false) if self.clock.now_ms() - start_ms < CATCH_UP_ROUND_TIMEOUT_MS => {}
+                    Some(false) => {
+                        return Err(Error::Refused(format!(
+                            "node {node} responds, but has not caught up yet: see `roost doctor`, \
+                             and try again"
+                        )));
+                    }
                     None => {
                         return Err(Error::Refused(format!(
                             "node {node} is a member but is not responding: start it. If its \

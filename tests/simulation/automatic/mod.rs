@@ -80,6 +80,21 @@ fn a_voter_whose_disk_hangs_is_replaced() {
 }
 
 #[test]
+fn no_voter_is_replaced_while_all_disks_stall() {
+    let mut group = MachineGroup::form(7, 3, POLICY);
+    group.start(4..=4);
+    group.settle(3);
+    let before = voters(&group);
+
+    for id in group.world.ids() {
+        group.world.stall_disk(id, LONG_MS);
+    }
+    group.world.spawn_on(group.leader().unwrap().0, |node| submit_ok(node, Op::NOOP));
+    group.pass_until(LONG_MS + 3_000, |group| voters(group) != before);
+    assert_eq!(voters(&group), before);
+}
+
+#[test]
 fn a_voter_that_keeps_crashing_is_replaced() {
     let mut group = MachineGroup::form(9, 3, VoterPolicy { remove_after_ms: u64::MAX, ..POLICY });
     group.start(4..=4);

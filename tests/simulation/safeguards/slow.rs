@@ -1,11 +1,13 @@
 //! Slow is not broken: clusters whose disks or links work, but take their time.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use rand::Rng;
 use roost::node::Node;
 use roost::types::{CreateMode, Error, NodeId, Op};
 
+use super::clients::{self, Failures};
 use super::{Fault, Situation, links_of, pass, run, start_cluster};
 use crate::clients::{create_op, submit_ok};
 use crate::world::World;
@@ -39,6 +41,22 @@ fn no_request_fails_because_all_syncs_are_slow() {
         let failures = run(seed, Fault::SlowSyncs(sync_ms), Situation::enumerate()[0]);
         assert!(failures.is_empty(), "{sync_ms} ms: {failures:?}");
     }
+}
+
+#[test]
+fn the_last_node_to_recover_from_a_common_stall_does_not_withdraw() {
+    let (mut world, nodes @ [leader, ..]) = start_cluster(1);
+    let failures = Failures::default();
+    for id in nodes {
+        clients::start(&mut world, id, true, &failures);
+    }
+    let old_term = term(&world, leader);
+
+    for id in nodes {
+        world.stall_disk(id, if id == leader { 6_600 } else { 6_000 });
+    }
+    pass(&mut world, 9_000);
+    assert_eq!((failures.counts(), term(&world, leader)), (BTreeMap::new(), old_term));
 }
 
 #[test]
@@ -187,4 +205,16 @@ fn the_only_relay_cannot_be_removed() {
         pass(&mut world, 6_000);
         assert_eq!(world.run_on(a, remove), Ok(()));
     }
+}
+
+#[test]
+fn no_member_is_removed_if_the_quorum_would_need_an_idle_disk_that_hangs() {
+    let (mut world, [leader, hung, healthy]) = start_cluster(1);
+    world.run_on(healthy, |node| submit_ok(node, Op::NOOP));
+    pass(&mut world, 100);
+    world.stall_disk(hung, 3_600_000);
+
+    let refusal = world.run_on(leader, |node| async move { node.cluster().remove(healthy).await });
+    assert!(matches!(refusal, Err(Error::Refused(_))), "{refusal:?}");
+    world.run_on(leader, |node| submit_ok(node, Op::NOOP));
 }

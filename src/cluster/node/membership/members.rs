@@ -518,6 +518,8 @@ pub(super) async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
     // Check first, so that a rejected change does not mark the member's id as used.
     node.inner.consensus.check(&change).await?;
     links::check_not_needed_as_relay(node, id)?;
+
+    // The change needs a quorum that has stored this entry, which rules out a disk that hangs.
     mark_id_used(node, id).await?;
     node.inner.consensus.change(&change).await
 }
@@ -525,12 +527,9 @@ pub(super) async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
 /// Permanently marks `id` as used in the replicated state, as any write through that node would.
 ///
 /// This proposes a no-op transaction with the node as its origin. The transaction uses incarnation
-/// 0, which precedes the node's first start, so it cannot collide with real ones.
+/// 0, which precedes the node's first start, so it cannot collide with real ones. If the id is
+/// marked already, the tree ignores it as a duplicate.
 async fn mark_id_used(node: &Node, id: NodeId) -> Result<(), Error> {
-    if node.local().origin_last(id).is_some() {
-        return Ok(());
-    }
-
     let txn = Txn {
         origin: Origin { node: id, incarnation: 0, seq: 1 },
         ..Txn::new(SessionId::NONE, Vec::new(), Op::NOOP)

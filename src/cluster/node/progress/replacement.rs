@@ -15,6 +15,7 @@ pub(super) async fn run(node: Node) {
     let watchdog = &node.inner.watchdog;
     let timing = node.timing();
     let mut positions = BTreeMap::new();
+    let mut healthy_since = None;
 
     loop {
         let _poll = watchdog.polls().begin();
@@ -23,14 +24,22 @@ pub(super) async fn run(node: Node) {
         // Start early, so that the answer is there by the time that the work counts as stuck.
         let waiting_ms = longest_wait_ms(&node);
         if waiting_ms < timing.stuck_ms / 2 {
+            healthy_since = None;
             watchdog.set_replaceable(false);
             continue;
         }
 
+        let polled_at = node.monotonic_time();
         let voters = poll_voters(&node).await;
         record_follower_progress(&node, &voters, &mut positions);
 
+        // The others have to stay healthy for a lease. When a common cause ends, they can recover a
+        // moment before this node does.
         let successor = voters.successor(waiting_ms);
+        healthy_since = successor.and(healthy_since.or(Some(polled_at)));
+        let is_settled = |since| node.monotonic_time() >= since + timing.lease_ms();
+        let successor = successor.filter(|_| healthy_since.is_some_and(is_settled));
+
         watchdog.set_replaceable(successor.is_some());
         if let Some((stuck, successor)) = reason_to_give_way(&node).zip(successor) {
             give_way(&node, stuck, successor).await;

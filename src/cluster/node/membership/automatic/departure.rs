@@ -65,6 +65,7 @@ impl NodeCluster<'_> {
                     && found.advertised.is_some()
                     && !found.is_leaving
                     && !found.is_stuck
+                    && !found.is_degraded
             })
         };
 

@@ -46,8 +46,10 @@ pub(super) struct NodeDescription {
     /// How long the node has been without a leader, in milliseconds.
     pub(super) leaderless_ms: u64,
     pub(super) is_participating: bool,
-    /// Whether the node has stopped making progress.
+    /// Whether the node has withdrawn, because it has stopped making progress.
     pub(super) is_stuck: bool,
+    /// Whether anything is stuck, even if the node keeps serving. It must not be relied on then.
+    pub(super) is_degraded: bool,
     /// Whether the node is shutting down.
     pub(super) is_leaving: bool,
     /// Whether the node keeps its data, although a node with another history has removed it.
@@ -112,6 +114,7 @@ pub(super) fn describe(node: &Node) -> NodeDescription {
         leaderless_ms: node.cluster().leaderless_ms(),
         is_participating: node.cluster().is_participating() && node.fatal().is_none(),
         is_stuck: node.withdrawn_stage().is_some(),
+        is_degraded: node.stuck().is_some(),
         is_leaving: state.automatic.is_leaving.load(Relaxed),
         disputes_removal: state.automatic.disputes_removal.load(Relaxed),
         leader: leader.as_ref().map(|leader| leader.node),

@@ -122,7 +122,7 @@ fn condition_of(
     let is_eligible = knows_voters && response.advertised.is_some();
     let may_vote = status.voter || (is_eligible && !response.is_too_small_for(node));
 
-    if may_vote && response.leader_addr.is_some() {
+    if may_vote && response.leader_addr.is_some() && !response.is_degraded {
         MemberCondition::Ready
     } else {
         MemberCondition::Responding
