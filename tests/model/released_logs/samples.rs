@@ -5,6 +5,8 @@ pub(super) const NATIVE: &str =
 const CURATOR: &str = r#"{"name":"app","id":"i#","address":"10.0.0.#","port":80}"#;
 const SERVERSET: &str = r#"{"serviceEndpoint":{"host":"10.0.0.#","port":80},"status":"ALIVE"}"#;
 const APPLICATION: &str = r#"{"ID":"x","ServiceName":"shop","Host":"10.0.0.#","Port":80}"#;
+pub(super) const POD_COPY: &str =
+    r#"{"host":"10.0.0.#","port":80,"weight":100,"metadata":{"roost-mirror-cluster":"default"}}"#;
 
 /// Registrations, and locks that resemble them, as paths and data. The prefix `java:` stands for a
 /// Java-serialized string.
@@ -27,6 +29,15 @@ pub(super) const ZNODES: &[(&str, &str)] = &[
         "/services/web/providers/web@h#",
         r#"{"host":"10.0.0.#","port":80,"metadata":{"consul.service":"{\"id\":\"web\",\"node\":\"h#\",\"checks\":[{\"id\":\"a\",\"probe\":\"tcp://10.0.0.#:80\",\"status\":\"critical\",\"failing_since_ms\":9}]}"}}"#,
     ),
+    (
+        "/services/web/providers/named@h#",
+        r#"{"host":"10.0.0.#","port":80,"metadata":{"consul.service":"{\"id\":\"named\",\"node\":\"h#\",\"checks\":[{\"id\":\"a\",\"probe\":\"tcp://h#.example:80\",\"status\":\"passing\"}]}"}}"#,
+    ),
+    (
+        "/services/web/providers/portless@h#",
+        r#"{"host":"10.0.0.#","port":0,"metadata":{"consul.service":"{\"id\":\"portless\",\"node\":\"h#\"}"}}"#,
+    ),
+    ("/services/web/providers/pod#-80", POD_COPY),
     ("/services/web/providers/lock-000000000#", NATIVE),
     ("/services/web/consumers/c#", ""),
     ("/ns/dev/services/web/providers/i#", NATIVE),
@@ -59,7 +70,20 @@ pub(super) const ZNODES: &[(&str, &str)] = &[
         r#"{"id":"k#","name":"user","endpoints":["grpc://10.0.0.#:80"]}"#,
     ),
     ("/serverset/cache/member_000000000#", SERVERSET),
+    // The textbook layout.
     ("/service/web/provider/10.0.0.#:80", ""),
+    ("/service/web/provider/10.0.0.#:80", r#"{"weight":0}"#),
+    ("/service/web/provider/10.0.0.#%3A80", "10.9.9.9:99"),
+    ("/service/web/provider/10.0.0.#:80-0000000007", ""),
+    ("/service/web/provider/t#", NATIVE),
+    ("/service/web/provider/t#", "http://10.0.0.#/web?weight=5&zone=a"),
+    ("/service/web/provider/t#", r#"{"ip":"10.0.0.#","port":"80","enabled":false}"#),
+    ("/service/web/provider/t#", r#"{"serviceHost":"10.0.0.#","servicePort":80,"status":"DOWN"}"#),
+    ("/service/web/provider/t#", "12:30"),
+    ("/service/web/provider/server000000000#", "10.0.0.#:80"),
+    ("/service/web/provider/leader", "10.0.0.#:80"),
+    ("/service/web/provider/n_000000000#", "10.0.0.#:80"),
+    ("/service/web/consumer/c#", "10.0.0.#:80"),
     // Places that only a policy describes.
     ("/workers/w#", "http://10.0.0.#:80"),
     ("/workers/w#", "java:http://10.0.0.#:80"),
@@ -95,6 +119,7 @@ pub(super) const DUBBO_RULES: &[&str] = &[
     "0.0.0.0/Api?weight=5&group=a%2526b&roost=1",
     "0.0.0.0/Api?weight=5&~query=a%3Db&roost=1",
     "0.0.0.0/Api?weight=5&side=provider",
+    "0.0.0.0/Api?weight=5&side=consumer&roost=1",
     "0.0.0.0/Api?weight=5&~zone=b",
     "0.0.0.0/Api?weight=5&providerAddresses=10.0.0.2:80",
     "10.0.0.1/Api?disabled=true",
@@ -119,6 +144,7 @@ pub(super) const POLICIES: &[(&str, &str)] = &[
     ("overrides/host", r#""pattern":"/**","ip":"10.0.0.#","status":"out_of_service""#),
     ("overrides/zone", r#""pattern":"/**","selector":{"zone":"a"},"weight":0"#),
     ("overrides/workers", r#""pattern":"/workers/*","status":"draining""#),
+    ("overrides/textbook", r#""pattern":"/service/web/provider/*","weight":#"#),
     ("curator/web", r#""pattern":"/services/web""#),
     ("liveness/off", r#""pattern":"/**","mode":"off""#),
     ("folders/off", r#""pattern":"/**","mode":"off""#),
@@ -135,6 +161,7 @@ pub(super) const SETTINGS: &[(&str, &str)] = &[
         "/zookeeper/quota/services/web/zookeeper_limits",
         "count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit=1#",
     ),
+    ("/roost/access/blocks/10.0.0.9", r#"{"client":"10.0.0.9","set_by":"test"}"#),
     ("/roost/sites/exempt/%2Fservices%2Fweb%2Fproviders/i#", ""),
     ("/zookeeper/quota/services/web/zookeeper_stats", "count=0,bytes=0"),
 ];

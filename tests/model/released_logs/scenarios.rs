@@ -3,12 +3,14 @@
 use roost::limits::{KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, SUSPECT_SERVICES_BYTES_MAX};
 use roost::types::{
     ClusterMode, ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange,
-    KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, Requirement, SessionId,
-    Silence, escape_name, parse_acl,
+    KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth, Requirement,
+    SessionId, Silence, escape_name, parse_acl,
 };
 
 use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
-use super::samples::{CONSUL_NODES, DUBBO_RULES, NATIVE, POLICIES, SETTINGS, TIES, ZNODES};
+use super::samples::{
+    CONSUL_NODES, DUBBO_RULES, NATIVE, POD_COPY, POLICIES, SETTINGS, TIES, ZNODES,
+};
 
 /// The number of random steps at each of the earlier levels, and at the level of the log.
 const STEPS_PER_UPGRADE: usize = 100;
@@ -44,6 +46,15 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
             exempt_instance,
             imports_under_quota,
             drained_run,
+        ]);
+    }
+    if log.tree.has(Feature::TextbookDetails) {
+        scenarios.extend([
+            steered_textbook_providers,
+            overridden_dubbo_provider,
+            emptied_copies,
+            replaced_failover_key,
+            pod_copies,
         ]);
     }
     for scenario in scenarios {
@@ -100,6 +111,18 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         register_dead(log, &Sample::new(("/etcd/dead/=e#", data), level as u8));
     }
 
+    if level == Feature::TextbookDetails.level() {
+        // The new level reads the data of these providers, and hides the drained one.
+        for template in [
+            ("/service/old/provider/10.0.1.3:80", r#"{"weight":7}"#),
+            ("/service/old/provider/a", "10.0.1.4:80"),
+            ("/service/old/provider/10.0.1.5:80", ""),
+        ] {
+            register_in_new_session(log, &Sample::new(template, 1));
+        }
+        log.drain(&path("/service/old/provider/10.0.1.5:80"));
+    }
+
     let to = Requirement::for_level(level).unwrap();
     if level == Feature::Modes.level() {
         // This raises the level in the same way, and is the only op that enables the textbook
@@ -107,6 +130,9 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         log.administer(Op::Initialize { level: to.clone(), mode: ClusterMode::Protective });
     }
     log.administer(Op::RaiseLevel { to, term: 1 });
+    if level == Feature::TextbookDetails.level() {
+        log.act_as_leader();
+    }
 }
 
 /// Takes each sample through the rules that treat instances differently from other znodes.
@@ -378,5 +404,107 @@ fn drained_run(log: &mut Generator) {
     for sample in [&first, &second] {
         log.close(session);
         session = register_in_new_session(log, sample);
+    }
+}
+
+/// Overrides the weight of all instances that match `pattern`.
+fn override_weight(log: &mut Generator, pattern: &str, weight: u8) {
+    let fields = format!(r#""pattern":"{pattern}","weight":#"#);
+    log.put(&Sample::policy(("overrides/weight", &fields), weight));
+    log.act_as_leader();
+}
+
+fn remove_overrides(log: &mut Generator) {
+    log.delete("/roost/policies/overrides");
+    log.act_as_leader();
+}
+
+/// Hides each kind of textbook provider and shows it again. While it is hidden, it changes the
+/// format of its data, and registers in a new session.
+fn steered_textbook_providers(log: &mut Generator) {
+    for template in ZNODES.iter().filter(|(at, _)| at.starts_with("/service/")) {
+        let sample = Sample::new(*template, 1);
+        let session = register_in_new_session(log, &sample);
+        for weight in [5, 0] {
+            override_weight(log, "/service/**", weight);
+        }
+
+        for data in [NATIVE, "10.0.0.#:80", ""] {
+            let Sample { path, data } = Sample::new((template.0, data), 1);
+            log.submit(session, Op::SetData { path, data: Some(data), version: None });
+        }
+        log.close(session);
+
+        let successor = register_in_new_session(log, &sample);
+        remove_overrides(log);
+        log.drain(&sample.path);
+        log.close(successor);
+    }
+}
+
+/// Lets the leader write the rules that give a Dubbo provider a weight and stop its traffic.
+fn overridden_dubbo_provider(log: &mut Generator) {
+    let provider = ZNODES.iter().find(|(at, _)| at.starts_with("/dubbo/Api/providers/")).unwrap();
+    register_in_new_session(log, &Sample::new(*provider, 1));
+
+    for weight in [5, 0] {
+        override_weight(log, "/dubbo/**", weight);
+    }
+    remove_overrides(log);
+}
+
+/// Removes the last imported znode of a folder, while the site is linked and after an unlink.
+fn emptied_copies(log: &mut Generator) {
+    let secret = Sample::new(("/roost/access/sites/far", "{}"), 1);
+
+    for template in [
+        ("/ns/@far/services/last/providers/i#", NATIVE),
+        ("/ns/@far/services/last/consumers/c#", ""),
+        ("/ns/@far/etcd/last/=75#", "10.0.0.#:80"),
+    ] {
+        let Sample { path, data } = Sample::new(template, 1);
+        for is_linked in [true, false] {
+            log.import(ImportChange::Put { path: path.clone(), data: Some(data.clone()) });
+            if !is_linked {
+                log.delete(secret.path.as_str());
+            }
+
+            log.import(ImportChange::Remove { path: path.clone() });
+            log.import(ImportChange::Remove { path: path.parent().unwrap() });
+        }
+        log.put(&secret);
+    }
+}
+
+/// Puts an etcd key in place of a failover instance that has a health record.
+fn replaced_failover_key(log: &mut Generator) {
+    let sample = Sample::new(("/etcd/shop/=75#", "10.0.0.#:80"), 1);
+
+    for is_conditional in [false, true] {
+        let path = sample.path.clone();
+        log.import(ImportChange::Put { path: path.clone(), data: Some(Data::new(b"10.0.1.1:80")) });
+        log.import(ImportChange::SetHealth { path, health: ReportedHealth::Suspect });
+
+        let lease = log.open_for(&sample);
+        log.register(lease, &sample, is_conditional);
+        log.close(lease);
+    }
+}
+
+/// Writes an override's own value to persistent instances, and then registers them at a blocked
+/// address. Only the copy of a pod keeps the value, and only that copy is refused.
+fn pod_copies(log: &mut Generator) {
+    for data in [POD_COPY, NATIVE] {
+        let at = "/services/web/providers/pod#-80";
+        log.register(SessionId::NONE, &Sample::new((at, data), 1), false);
+        override_weight(log, "/services/**", 5);
+
+        let changed = data.replace(r#""weight":100"#, r#""weight":5,"group":"a""#);
+        log.put(&Sample::new((at, &changed), 1));
+        remove_overrides(log);
+
+        log.put(&Sample::new(("/roost/tombstones/ip=10.0.0.2@%2F**", ""), 1));
+        log.register(SessionId::NONE, &Sample::new((at, data), 2), false);
+        log.delete("/services/web/providers");
     }
 }
