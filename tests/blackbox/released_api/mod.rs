@@ -31,3 +31,5 @@ mod v0_5_0;
 mod v0_6_0;
 #[rustfmt::skip]
 mod v0_7_0;
+#[rustfmt::skip]
+mod v0_8_0;
