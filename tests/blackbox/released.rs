@@ -18,7 +18,7 @@ const SECRET: &str = "a secret of the compatibility check";
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 /// The commit of each release, with the summary line that its own `roost dump` prints for its data
 /// directory.
-const RELEASES: [(&str, &str); 7] = [
+const RELEASES: [(&str, &str); 8] = [
     ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
     ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
     ("4e27f13", "tree: zxid=102 digest=b4ae85a5fbcef6f2 znodes=113\n"),
@@ -26,6 +26,7 @@ const RELEASES: [(&str, &str); 7] = [
     ("eed0aaf", "tree: zxid=120 digest=033e9a26cd042d3f znodes=148\n"),
     ("6962eff", "tree: zxid=136 digest=b1ebe029fd31854c znodes=178\n"),
     ("1a5b38c", "tree: zxid=153 digest=dfdb3b59d61a6db9 znodes=200\n"),
+    ("3a080c1", "tree: zxid=209 digest=c83e99b5ff92d91f znodes=218\n"),
 ];
 /// The znodes that a restored cluster rewrites: the record of the last backup, its parent, and the
 /// member list.
@@ -156,7 +157,7 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_released_version_is_restored_intact() {
-    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c"];
+    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     for (release, encrypted) in backups {
         let dir = tempfile::tempdir().unwrap();
@@ -181,7 +182,7 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
-    for release in ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c"] {
+    for release in ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"] {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let (_node, [eureka, consul, nacos, etcd]) =
@@ -302,6 +303,86 @@ async fn a_purge_and_a_history_policy_of_a_release_keep_past_values_unavailable(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hidden_textbook_provider_of_a_release_returns_when_its_override_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("3a080c1", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+    let ok = async |line: &str| shell.ok(&format!("--auth super:test {line}")).await;
+
+    // Only their data has the addresses and weights of these providers.
+    assert_eq!(ports_and_weights(&shell, "orders").await, [(9301, 50), (9302, 0)]);
+    assert_eq!(ok("ls /service/orders/provider").await, "[a]\n");
+
+    ok("override rm off").await;
+    eventually("both providers are listed", async || {
+        (ok("ls /service/orders/provider").await == "[a, b]\n").then_some(())
+    })
+    .await;
+    assert_eq!(ports_and_weights(&shell, "orders").await, [(9301, 50), (9302, 100)]);
+    let data = ok("get /service/orders/provider/b").await;
+    assert_eq!(data.trim(), r#"{"host":"127.0.0.1","port":9302}"#);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_copy_of_a_pod_from_a_release_is_treated_as_a_registration() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("3a080c1", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+    let ok = async |line: &str| shell.ok(&format!("--auth super:test {line}")).await;
+
+    let path = "/services/pods/providers/0b1c-8080";
+    let data = ok(&format!("get {path}")).await;
+    assert_eq!(ports_and_weights(&shell, "pods").await, [(9303, 100)]);
+
+    // A deregistration by address blocks no other persistent znode.
+    ok("deregister --service pods --ip 127.0.0.1 --block 1h --force").await;
+    assert_eq!(ports_and_weights(&shell, "pods").await, []);
+    let again = shell.run(&format!("--auth super:test create {path} '{}'", data.trim())).await;
+    assert!(again.code != 0 && again.err.contains("blocked"), "{again:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_address_that_a_release_has_blocked_can_be_unblocked() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("3a080c1", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+    let blocks = async || shell.json("--auth super:test access blocks").await["blocks"].take();
+
+    // The block outlasts this date, because its TTL only runs while the cluster does.
+    let expected = json!([{
+        "client": "192.0.2.99", "expires_at_ms": 1_800_331_369_871_u64,
+        "set_by": "ip:127.0.0.1", "reason": "compatibility",
+    }]);
+    assert_eq!(blocks().await, expected);
+
+    shell.ok("--auth super:test access unblock 192.0.2.99").await;
+    assert_eq!(blocks().await, json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn consul_instances_of_a_release_can_share_a_port_or_have_none() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, [_, consul, ..]) = start_with_protocols("3a080c1", dir.path(), &ports).await;
+    let in_catalog = async |service: &str| {
+        let listed = get_json(consul, &format!("/v1/catalog/service/{service}")).await;
+        let entries = listed.as_array().unwrap().iter();
+        entries.map(|it| json!([it["ServiceID"], it["ServicePort"]])).collect::<Value>()
+    };
+
+    assert_eq!(in_catalog("names").await, json!([["names-tcp", 9304], ["names-udp", 9304]]));
+    assert_eq!(in_catalog("worker").await, json!([["worker", 0]]));
+
+    // roost's own API lists each address once, and only if it has a port.
+    let shell = Shell { endpoints: node.endpoint() };
+    assert_eq!(ports_and_weights(&shell, "names").await, [(9304, 100)]);
+    assert_eq!(ports_and_weights(&shell, "worker").await, []);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_automatic_member_of_a_release_opens_intact_and_keeps_its_identity() {
     const NAME: &str = "1a5b38c.automatic";
     const CLUSTER_ID: &str = "5e4482b6fbfa31c50701c1d50200c1d5";
@@ -353,6 +434,13 @@ async fn start_with_protocols(release: &str, dir: &Path, ports: &Ports) -> (Node
     start(&mut node, Path::new(ROOST), SUPER);
     node.wait_until_ready().await;
     (node, listeners)
+}
+
+/// Returns the port and the weight of each provider of `service`.
+async fn ports_and_weights(shell: &Shell, service: &str) -> Vec<(u64, u64)> {
+    let listed = shell.json(&format!("--auth super:test service get {service}")).await;
+    let providers = listed["providers"].as_array().unwrap().iter();
+    providers.map(|it| (it["port"].as_u64().unwrap(), it["weight"].as_u64().unwrap())).collect()
 }
 
 /// Fetches JSON from a protocol's listener as the superuser.
