@@ -1,6 +1,6 @@
 //! Exercises clients and operator commands during a rolling upgrade. Version 0.5.0 has other rules
 //! for locks, drains and overrides, and version 0.6.0 does not know the cluster's mode. Version
-//! 0.7.0 has the current feature level, so nothing has to wait for the end of its upgrade.
+//! 0.7.0 knows the mode, and version 0.8.0 also knows the blocks of clients.
 
 use serde_json::json;
 
@@ -11,6 +11,9 @@ use crate::zookeeper::{EPHEMERAL, SEQUENTIAL, ZooKeeper};
 
 /// A lock value that version 0.5.0 mistakes for an instance.
 const HOLDER: &str = r#"{"host":"192.0.2.9","port":80}"#;
+
+/// An address that no client of these tests has.
+const BLOCKED: &str = "192.0.2.99";
 
 /// Makes the node at index `leader` the leader, then uses locks, elections, instances, drains and
 /// overrides through every node. Each `round` uses its own names.
@@ -155,7 +158,7 @@ pub(crate) async fn mode_cannot_be_changed(node: &Node) {
     assert_eq!(shell.json("mode").await["mode"], "protective");
 }
 
-/// Switches to strict mode through an upgraded node, while node 3 runs version 0.7.0.
+/// Switches to strict mode through an upgraded node, while node 3 runs version 0.7.0 or later.
 pub(crate) async fn switch_to_strict_mode(node: &Node) {
     let shell = Shell { endpoints: node.endpoint() };
     assert_eq!(shell.json("mode").await["mode"], "protective");
@@ -176,6 +179,21 @@ pub(crate) async fn assert_all_nodes_are_strict(cluster: &Cluster) {
     cluster.wait_for_agreement().await;
     for node in &cluster.nodes {
         assert_eq!(Shell { endpoints: node.endpoint() }.json("mode").await["mode"], "strict");
+    }
+}
+
+/// Blocks an address through an upgraded node, while node 3 runs version 0.8.0.
+pub(crate) async fn block_a_client(node: &Node) {
+    let shell = Shell { endpoints: node.endpoint() };
+    let result = shell.run(&format!("access block {BLOCKED} --ttl 1h --reason r")).await;
+    assert_eq!(result.code, 0, "{result:?}");
+}
+
+/// Checks that every node lists the block of [`block_a_client`].
+pub(crate) async fn assert_all_nodes_block_the_client(cluster: &Cluster) {
+    for node in &cluster.nodes {
+        let listed = Shell { endpoints: node.endpoint() }.json("access blocks").await;
+        assert_eq!(listed["blocks"][0]["client"], BLOCKED, "node {}: {listed}", node.id);
     }
 }
 

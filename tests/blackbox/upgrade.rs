@@ -17,8 +17,9 @@ use tokio::task::JoinHandle;
 use crate::harness::{Cluster, Node, Ports, ROOST, Shell, eventually, roost};
 use crate::mistakes::watch_losses;
 use crate::mixed_versions::{
-    assert_all_nodes_are_strict, lists_textbook_service, mode_can_be_changed,
-    mode_cannot_be_changed, switch_to_strict_mode, undo_reports_the_lost_counter, use_registry,
+    assert_all_nodes_are_strict, assert_all_nodes_block_the_client, block_a_client,
+    lists_textbook_service, mode_can_be_changed, mode_cannot_be_changed, switch_to_strict_mode,
+    undo_reports_the_lost_counter, use_registry,
 };
 use crate::released::{program, start};
 use crate::zookeeper::ZooKeeper;
@@ -31,6 +32,9 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long a provider may go without a heartbeat.
 const PROVIDER_TTL: Duration = Duration::from_secs(20);
+
+/// The releases that have no etcd listener.
+const WITHOUT_ETCD: [&str; 4] = ["c0e616a", "d0b1f91", "4e27f13", "fbeb49c"];
 
 /// The state shared by all clients.
 #[derive(Default)]
@@ -129,10 +133,7 @@ pub(crate) fn etcd_port(cluster: &Cluster, index: usize) -> u16 {
 pub(crate) fn run(cluster: &mut Cluster, index: usize, program: &Path) {
     let port = zk_port(&cluster.ports, &cluster.nodes[index]);
     let mut more = format!("[zk]\nlisten = \"127.0.0.1:{port}\"\n");
-    if program == Path::new(ROOST)
-        || program.iter().any(|part| part == "eed0aaf" || part == "6962eff" || part == "1a5b38c")
-    {
-        // Older versions have no etcd listener.
+    if !program.iter().any(|part| WITHOUT_ETCD.iter().any(|release| part == *release)) {
         more += &format!("[etcd]\nlisten = \"127.0.0.1:{}\"\n", etcd_port(cluster, index));
     }
     start(&mut cluster.nodes[index], program, &more);
@@ -266,7 +267,33 @@ async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_f
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_upgrade_from_the_latest_release_keeps_the_mode() {
+async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_can_be_reverted() {
+    let mut cluster = upgrade_while_using_the_registry("3a080c1", 7, async |node: &Node| {
+        switch_to_strict_mode(node).await;
+        block_a_client(node).await;
+    })
+    .await;
+    assert_all_nodes_are_strict(&cluster).await;
+    assert!(lists_textbook_service(&cluster, "after").await);
+
+    // The feature level has not risen, so the release must still accept an upgraded data directory.
+    let level = cluster.client_from(0).cluster().await.unwrap().feature_level;
+    assert_eq!(
+        level, 7,
+        "use `revert_unfinished_upgrade`, and correct \"Downgrade\" in the manual"
+    );
+    cluster.nodes[0].stop().await;
+    run(&mut cluster, 0, &program("3a080c1"));
+    cluster.nodes[0].wait_until_ready().await;
+
+    use_registry(&cluster, 6, 0).await;
+    assert_all_nodes_are_strict(&cluster).await;
+    assert_all_nodes_block_the_client(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn an_upgrade_from_the_older_release_0_7_keeps_the_mode() {
     let cluster = upgrade_while_using_the_registry("1a5b38c", 6, switch_to_strict_mode).await;
     assert_all_nodes_are_strict(&cluster).await;
     assert!(lists_textbook_service(&cluster, "after").await);
@@ -274,10 +301,15 @@ async fn an_upgrade_from_the_latest_release_keeps_the_mode() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
-async fn an_unfinished_upgrade_from_the_latest_release_can_be_reverted() {
-    let released = program("1a5b38c");
+async fn an_unfinished_upgrade_from_the_older_release_0_7_can_be_reverted() {
+    revert_unfinished_upgrade("1a5b38c", 6).await;
+}
+
+/// Upgrades one node from `release`, which has the feature level `level`, and downgrades it again.
+async fn revert_unfinished_upgrade(release: &str, level: u32) {
+    let released = program(release);
     let mut cluster = start_cluster_with(&released).await;
-    wait_for_feature_level(&cluster, 6).await;
+    wait_for_feature_level(&cluster, level).await;
 
     // The feature level does not rise, so the release must still accept an upgraded data directory.
     for (round, program) in [Path::new(ROOST), &released].into_iter().enumerate() {

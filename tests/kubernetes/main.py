@@ -27,7 +27,8 @@ def prepare_files() -> None:
         (WORK / "dev" / device).touch()
         run("mount", "--bind", f"/dev/{device}", WORK / "dev" / device)
 
-    for image, variable in [("current", "ROOST"), ("0.6.0", "ROOST_RELEASED"), ("0.7.0", "ROOST_0_7")]:
+    variables = {"current": "ROOST", "0.6.0": "ROOST_RELEASED", "0.7.0": "ROOST_0_7", "0.8.0": "ROOST_0_8"}
+    for image, variable in variables.items():
         (WORK / "images" / image).mkdir(parents=True)
         if binary := os.environ.get(variable):
             shutil.copyfile(binary, WORK / "images" / image / "roost").chmod(0o755)

@@ -21,8 +21,8 @@ RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
 MIRROR_MANUAL = "docs/KUBERNETES_MIRROR.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
-# The commit of version 0.7.0, which was the first one with a chart.
-RELEASED_COMMIT = "1a5b38c"
+# The commit of each released version that has a chart.
+RELEASED_COMMITS = {"0.7.0": "1a5b38c", "0.8.0": "3a080c1"}
 
 
 def install(release: Release, *values: str, replicas: int = 3) -> None:
@@ -66,13 +66,13 @@ def render(*values: str) -> str:
     return run("helm", "template", "roost", CHART, *[f"--set={value}" for value in values])
 
 
-def released_chart() -> str:
-    directory = WORK / "released"
+def released_chart(version: str) -> str:
+    directory = WORK / f"released-{version}"
     directory.mkdir(exist_ok=True)
 
     # The test runs as root, and the clone may belong to another user.
     git = ["git", "-c", f"safe.directory={CHECKOUT}", "-C", CHECKOUT]
-    run(*git, "archive", f"--output={directory}/chart.tar", RELEASED_COMMIT, CHART, "config/monitoring")
+    run(*git, "archive", f"--output={directory}/chart.tar", RELEASED_COMMITS[version], CHART, "config/monitoring")
     run("tar", "-xf", directory / "chart.tar", "-C", directory)
     return str(directory / CHART)
 
@@ -139,9 +139,9 @@ def an_upgrade_repairs_a_broken_installation(release: Release) -> None:
 
 
 def an_upgrade_repairs_a_release_that_is_already_stuck(release: Release) -> None:
-    release.deploy("image.tag=missing", wait=False, chart=released_chart())
+    release.deploy("image.tag=missing", wait=False, chart=released_chart("0.7.0"))
     release.wait_for_pods()
-    release.deploy("image.tag=0.7.0", wait=False, chart=released_chart())
+    release.deploy("image.tag=0.7.0", wait=False, chart=released_chart("0.7.0"))
     wait_until("one pod has the corrected image", lambda: release.pod(2).has_started)
     assert not release.pod(0).address and not release.pod(1).address
 
@@ -173,9 +173,17 @@ def deleting_the_pods_repairs_a_broken_manifest(release: Release) -> None:
 
 
 def the_released_chart_upgrades_in_place(release: Release) -> None:
+    upgrade_released_chart(release, "0.8.0")
+
+
+def the_chart_of_the_older_release_0_7_upgrades_in_place(release: Release) -> None:
+    upgrade_released_chart(release, "0.7.0")
+
+
+def upgrade_released_chart(release: Release, version: str) -> None:
     # Helm 3 applies on the client side, and Helm 4 keeps doing so for such a release.
-    release.helm("install", "roost", released_chart(), "--server-side=false", *WAIT,
-                 "--set=image.tag=0.7.0,protocols.dns.enabled=true")
+    release.helm("install", "roost", released_chart(version), "--server-side=false", *WAIT,
+                 f"--set=image.tag={version},protocols.dns.enabled=true")
     release.wait_for_voters(3)
 
     def identity() -> list[object]:
@@ -780,5 +788,6 @@ LONG: list[Scenario] = [
     two_lost_volumes_need_a_recovery,
     three_lost_volumes_are_restored_from_a_scheduled_backup,
     a_client_cannot_fill_the_volumes,
+    the_chart_of_the_older_release_0_7_upgrades_in_place,
     the_released_manifest_upgrades_in_place,
 ]
