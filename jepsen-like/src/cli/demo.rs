@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use futures::future::try_join_all;
+use futures::future::join_all;
 use tokio::sync::Mutex;
 
 use super::publish::PlannedRun;
@@ -47,6 +47,8 @@ const ROUNDS: [(Workload, &str); 2] = [
 
 /// Runs the comparison, prints its table and its conclusion, and writes the report to `out`.
 /// Returns whether all guarantees held.
+///
+/// Fails if a run did not finish, but only after reporting the runs that did.
 pub(super) async fn demo(roost: Option<&Path>, out: &Path) -> Result<bool, String> {
     let schedule: Schedule = SCHEDULE.parse()?;
     let systems = systems(roost)?;
@@ -54,32 +56,68 @@ pub(super) async fn demo(roost: Option<&Path>, out: &Path) -> Result<bool, Strin
     write_file(&out.join("schedule.txt"), SCHEDULE)?;
     println!("{INTRODUCTION}");
 
+    let targets: Vec<String> = systems.iter().map(|system| system.name()).collect();
+    let seconds = schedule.duration_ms / 1_000;
+    compare(&targets, seconds, out, |workload| run_round(&systems, &schedule, workload, out)).await
+}
+
+/// Runs all rounds, and reports the runs that finished. `run` runs one round, and returns an
+/// outcome for each of the `targets`, in the same order.
+async fn compare<F: Future<Output = Vec<Result<RunResult, String>>>>(
+    targets: &[String],
+    round_seconds: u64,
+    out: &Path,
+    mut run: impl FnMut(Workload) -> F,
+) -> Result<bool, String> {
+    // The conclusion is about the target of the first result. Grouping the results by target keeps
+    // roost in that place, even if its first run fails.
+    let mut by_target: Vec<Vec<RunResult>> = vec![Vec::new(); targets.len()];
+    let mut unfinished = Vec::new();
+
     // The rounds do not overlap, because six unoptimized clusters can overload two cores.
-    let mut results = Vec::new();
     for (number, (workload, description)) in (1..).zip(ROUNDS) {
-        let seconds = schedule.duration_ms / 1_000;
-        println!("Round {number} ({seconds} s): {description} …");
-        results.extend(run_round(&systems, &schedule, workload, out).await?);
+        println!("Round {number} ({round_seconds} s): {description} …");
+        for (index, outcome) in run(workload).await.into_iter().enumerate() {
+            match outcome {
+                Ok(result) => by_target[index].push(result),
+                Err(reason) => {
+                    println!("  {} did not finish: {reason}", targets[index]);
+                    unfinished.push(format!("{} in round {number}", targets[index]));
+                }
+            }
+        }
+
+        // Save after every round, so that an interrupted comparison still has a report.
+        let results = by_target.concat();
+        write_file(&out.join("summary.json"), &to_json(&results)?)?;
+        write_report(out, &results)?;
     }
 
-    let tradeoff = Tradeoff::new(&results);
-    println!("\n{}", tradeoff.to_text());
-    for sentence in [tradeoff.conclusions(), report::warnings(&results)].concat() {
-        println!("{}\n", wrap(&sentence));
+    let results = by_target.concat();
+    if !results.is_empty() {
+        let tradeoff = Tradeoff::new(&results);
+        println!("\n{}", tradeoff.to_text());
+        for sentence in [tradeoff.conclusions(), report::warnings(&results)].concat() {
+            println!("{}\n", wrap(&sentence));
+        }
     }
 
-    write_file(&out.join("summary.json"), &to_json(&results)?)?;
-    write_report(out, &results)?;
+    if !unfinished.is_empty() {
+        return Err(format!(
+            "the report lacks runs that did not finish: {}",
+            unfinished.join(", ")
+        ));
+    }
     Ok(results.iter().all(RunResult::is_success))
 }
 
-/// Runs `workload` on all `systems` at the same time.
+/// Runs `workload` on all `systems` at the same time, and returns the outcome for each of them.
 async fn run_round(
     systems: &[Arc<dyn System>],
     schedule: &Schedule,
     workload: Workload,
     out: &Path,
-) -> Result<Vec<RunResult>, String> {
+) -> Vec<Result<RunResult, String>> {
     let starting = Arc::new(Mutex::new(()));
     let tasks = systems.iter().map(|system| {
         let run = PlannedRun {
@@ -91,11 +129,28 @@ async fn run_round(
             dir: out.to_owned(),
             starting: Arc::clone(&starting),
         };
-        tokio::spawn(async move { run.attempt().await })
+        tokio::spawn(async move {
+            let name = run.system.name();
+            let testbed = start_with_retry(&name, || run.start()).await?;
+            run.run_on(testbed).await
+        })
     });
 
-    let outcomes = try_join_all(tasks).await.map_err(|err| format!("a task failed: {err}"))?;
-    outcomes.into_iter().collect()
+    let outcomes = join_all(tasks).await.into_iter();
+    outcomes.map(|task| task.unwrap_or_else(|err| Err(format!("a task failed: {err}")))).collect()
+}
+
+/// Calls `start`, and once more if it fails, because a cluster can miss its startup timeout on a
+/// busy machine. The run itself is never retried, so a retry cannot hide a violation.
+async fn start_with_retry<T, F: Future<Output = Result<T, String>>>(
+    target: &str,
+    mut start: impl FnMut() -> F,
+) -> Result<T, String> {
+    match start().await {
+        Ok(started) => return Ok(started),
+        Err(reason) => println!("  {target} did not start, retrying once: {reason}"),
+    }
+    start().await
 }
 
 fn systems(roost: Option<&Path>) -> Result<[Arc<dyn System>; 3], String> {
@@ -123,4 +178,70 @@ fn wrap(text: &str) -> String {
         }
     }
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+    use std::path::Path;
+
+    use super::{compare, start_with_retry};
+    use crate::report::tests::result;
+    use crate::run::RunResult;
+    use crate::workload::Workload;
+
+    fn finished(target: &str, workload: Workload) -> Result<RunResult, String> {
+        Ok(RunResult { workload, ..result(target, 10, &[]) })
+    }
+
+    /// Returns the target of each run in the summary.
+    fn saved_targets(out: &Path) -> Vec<String> {
+        let text = std::fs::read_to_string(out.join("summary.json")).unwrap();
+        let results: Vec<RunResult> = serde_json::from_str(&text).unwrap();
+        results.into_iter().map(|run| run.target).collect()
+    }
+
+    #[tokio::test]
+    async fn a_failed_start_is_retried_once() {
+        for (failures, expected) in [(0, Ok(1)), (1, Ok(2)), (2, Err("attempt 2".to_owned()))] {
+            let mut attempt = 0;
+            let start = || {
+                attempt += 1;
+                let has_failed = attempt <= failures;
+                ready(if has_failed { Err(format!("attempt {attempt}")) } else { Ok(attempt) })
+            };
+            assert_eq!(start_with_retry("cp", start).await, expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn finished_runs_are_reported_when_another_run_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let out = dir.path();
+        let run = |workload: Workload| {
+            if workload == Workload::Registry {
+                return ready(vec![Err("timed out".to_owned()), finished("ap", workload)]);
+            }
+
+            assert_eq!(saved_targets(out), ["ap"], "the first round is saved before the second");
+            assert!(out.join("report.html").is_file());
+            ready(vec![finished("cp", workload), finished("ap", workload)])
+        };
+
+        let reason = compare(&["cp".into(), "ap".into()], 1, out, run).await.unwrap_err();
+        assert!(reason.ends_with("did not finish: cp in round 1"), "{reason}");
+        assert_eq!(saved_targets(out), ["cp", "ap", "ap"]);
+    }
+
+    #[tokio::test]
+    async fn an_earlier_report_is_replaced_even_if_no_run_finishes() {
+        let dir = tempfile::tempdir().unwrap();
+        let report = dir.path().join("report.html");
+        std::fs::write(&report, "an earlier report").unwrap();
+
+        let run = |_: Workload| ready(vec![Err("timed out".to_owned())]);
+        let reason = compare(&["cp".into()], 1, dir.path(), run).await.unwrap_err();
+        assert!(reason.ends_with("cp in round 1, cp in round 2"), "{reason}");
+        assert!(std::fs::read_to_string(report).unwrap().contains("no runs to compare"));
+    }
 }

@@ -172,7 +172,13 @@ impl PlannedRun {
         RunOutcome { result: None, failures }
     }
 
-    pub(super) async fn attempt(&self) -> Result<RunResult, String> {
+    async fn attempt(&self) -> Result<RunResult, String> {
+        let testbed = self.start().await?;
+        self.run_on(testbed).await
+    }
+
+    /// Starts a fresh cluster for this run.
+    pub(super) async fn start(&self) -> Result<Testbed, String> {
         let system = Arc::clone(&self.system);
         let schedule = if system.heeds_clocks() {
             self.schedule.clone()
@@ -180,10 +186,12 @@ impl PlannedRun {
             self.schedule.without(&[Family::Clock, Family::Rate])
         };
 
-        let starting = self.starting.lock().await;
-        let mut testbed = Testbed::start(system, &schedule, self.workload, self.net).await?;
-        drop(starting);
+        let _starting = self.starting.lock().await;
+        Testbed::start(system, &schedule, self.workload, self.net).await
+    }
 
+    /// Runs the workload and the faults on the cluster that [`Self::start`] returned.
+    pub(super) async fn run_on(&self, mut testbed: Testbed) -> Result<RunResult, String> {
         let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
         testbed.check_nodes(&mut result).await;
         Ok(result)
