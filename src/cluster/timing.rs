@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! heartbeat < link_overdue < lease < stale < stuck < leaderless < unhealthy
-//!    0.1 s       0.4 s       0.8 s    2 s    2.5 s      3 s         120 s
+//!    0.1 s       0.4 s       0.8 s    2 s    2.5 s     3.2 s        120 s
 //! ```
 //!
 //! Operators raise the lease on slow hardware, so each limit grows with it. Most also have a

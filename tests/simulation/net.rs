@@ -373,6 +373,7 @@ impl Net for NodeNet {
         async move {
             let to = to?;
             let connect_time = links.state.lock().connect_time;
+            // This sleeps in simulated time.
             tokio::time::sleep(connect_time).await;
 
             let hangs = {

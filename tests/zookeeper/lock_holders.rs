@@ -19,7 +19,8 @@ async fn only_a_lock_holder_has_to_ping_before_it_gets_a_late_event() {
         client.call(exists("/news", true)).await.unwrap_err();
     }
 
-    // From here on, an event would make the holder trust its lock for longer than its session lasts.
+    // From here on, an event would make the holder trust its lock for longer than its session
+    // lasts.
     sleep(Duration::from_millis(TIMEOUT_MS as u64 / 3)).await;
     Client::new(servers[0]).await.call(create("/news", 0)).await.unwrap();
 

@@ -213,13 +213,14 @@ fn simulate_writer(log: Log, clock: storage::Clock, commit_time: CommitTime) -> 
             let _ = tokio::time::timeout(storage::TEND_INTERVAL, wakeup.notified()).await;
             let closed = writer.is_closed();
 
-            // The sleeps simulate the latency of the disk.
             if writer.has_jobs() {
                 let started_us = writer.now_us();
+                // Simulate the latency of the disk.
                 tokio::time::sleep(commit_time()).await;
                 while writer.step() {}
                 writer.record_sync(started_us);
             } else if let Some(probe) = writer.begin_probe() {
+                // Simulate the latency of the disk.
                 tokio::time::sleep(commit_time()).await;
                 writer.finish_probe(probe);
             }

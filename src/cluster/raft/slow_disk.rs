@@ -41,8 +41,8 @@ impl ElectionBackoff {
 }
 
 impl Consensus {
-    /// Completes if a heartbeat that has been handed to Raft can be acknowledged without waiting for
-    /// the disk. Otherwise it never does.
+    /// Completes if a heartbeat that has been handed to Raft can be acknowledged without waiting
+    /// for the disk. Otherwise it never does.
     ///
     /// openraft responds only once everything that it has accepted is synced. The response to a
     /// heartbeat promises less: that this node has stored the log up to `previous`, and still

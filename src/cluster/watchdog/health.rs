@@ -63,13 +63,13 @@ mod tests {
         let timing = Timing::new(100, 400, 800);
 
         for (leaderless_ms, stuck_work, stuck_probe, is_replaceable, expected) in [
-            (3_000, None, None, true, Serving),
+            (3_200, None, None, true, Serving),
             (0, None, Some(stuck), true, Degraded(stuck)),
             (0, Some(stuck), None, false, Degraded(stuck)),
             (0, Some(stuck), None, true, Withdrawn(Withdrawal::Stuck(stuck))),
-            (3_001, None, None, false, Withdrawn(Withdrawal::NoLeader(3_001))),
-            (3_001, Some(stuck), None, false, Withdrawn(Withdrawal::NoLeader(3_001))),
-            (3_001, Some(stuck), None, true, Withdrawn(Withdrawal::Stuck(stuck))),
+            (3_201, None, None, false, Withdrawn(Withdrawal::NoLeader(3_201))),
+            (3_201, Some(stuck), None, false, Withdrawn(Withdrawal::NoLeader(3_201))),
+            (3_201, Some(stuck), None, true, Withdrawn(Withdrawal::Stuck(stuck))),
         ] {
             let observation =
                 Observation { leaderless_ms, stuck_work, stuck_probe, is_replaceable };

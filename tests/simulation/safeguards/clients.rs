@@ -13,7 +13,7 @@ use crate::clients::submit_ok;
 use crate::world::World;
 
 pub(super) const SESSION_TIMEOUT_MS: u32 = 6_000;
-/// The pause between two requests of one client. All pauses here are in simulated time.
+/// The pause between two requests of one client.
 const PAUSE: Duration = Duration::from_millis(250);
 /// How long a client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -53,13 +53,18 @@ pub(super) fn start(world: &mut World, id: NodeId, has_writer: bool, failures: &
     }
 }
 
+async fn pause(duration: Duration) {
+    // This sleeps in simulated time.
+    sleep(duration).await;
+}
+
 async fn renew(node: Node, session: SessionId, failures: Failures) {
     loop {
         let renewal = node.sessions().renew(session).await;
         failures.record_if(renewal == Ok(false), "lost session");
 
         let interval = Duration::from_millis(u64::from(SESSION_TIMEOUT_MS / 3));
-        sleep(if renewal.is_ok() { interval } else { PAUSE }).await;
+        pause(if renewal.is_ok() { interval } else { PAUSE }).await;
     }
 }
 
@@ -67,7 +72,7 @@ async fn read(node: Node, failures: Failures) {
     loop {
         let response = timeout(PATIENCE, node.read(Consistency::Linearizable, Zxid(0))).await;
         failures.record_if(!matches!(response, Ok(Ok(_))), "failed read");
-        sleep(PAUSE).await;
+        pause(PAUSE).await;
     }
 }
 
@@ -76,7 +81,7 @@ async fn write(node: Node, failures: Failures) {
         let request = Request::new(SessionId::NONE, Vec::new(), Op::NOOP);
         let response = timeout(PATIENCE, node.submit(request)).await;
         failures.record_if(!matches!(response, Ok(Ok(_))), "failed write");
-        sleep(PAUSE).await;
+        pause(PAUSE).await;
     }
 }
 
@@ -88,6 +93,6 @@ async fn poll_health(node: Node, failures: Failures) {
         failures.record_if(node.check_health().is_err(), "not healthy");
         failures.record_if(node.watching().is_stale(), "stale subscription");
         failures.record_if(node.cluster().is_isolated(), "closed connections");
-        sleep(PAUSE).await;
+        pause(PAUSE).await;
     }
 }

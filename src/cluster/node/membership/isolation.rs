@@ -1,6 +1,6 @@
 //! Sends clients away while this node is *isolated*, meaning that its [`Health`] has been
-//! `Withdrawn` for several checks in a row. The node then closes its client connections, and rejects
-//! requests that could only time out.
+//! `Withdrawn` for several checks in a row. The node then closes its client connections, and
+//! rejects requests that could only time out.
 //!
 //! A node without a leader cannot tell whether it is partitioned or the whole cluster has lost its
 //! quorum. Either way, its clients need to know that they may have lost their locks, and reads that
@@ -51,8 +51,8 @@ impl NodeCluster<'_> {
         unchanged_ms.min(age_ms)
     }
 
-    /// Returns how long this node has been of no use to its clients, because it has no leader or has
-    /// withdrawn, in milliseconds.
+    /// Returns how long this node has been of no use to its clients, because it has no leader or
+    /// has withdrawn, in milliseconds.
     fn unavailable_ms(self) -> u64 {
         self.leaderless_ms().max(self.node.withdrawn_stage().map_or(0, |stuck| stuck.for_ms))
     }

@@ -58,7 +58,8 @@ impl NodeMonitoring<'_> {
 
         let tree = self.node.local();
         let now_ms = self.node.wall_ms();
-        // If this node has withdrawn, the others accept writes, and its own facts say what is wrong.
+        // If this node has withdrawn, the others accept writes, and its own facts say what is
+        // wrong.
         let obstacle = status.obstacle.filter(|_| self.node.withdrawn_stage().is_none());
         let zxid = tree.zxid().0;
         let examining = blocking::run(move || {

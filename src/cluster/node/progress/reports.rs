@@ -17,7 +17,8 @@ use crate::peer::CallKind;
 use crate::watchdog::Stage;
 
 /// A voter only counts as healthy if the asking node has waited this many times as long as the
-/// voter does. An election takes five syncs, so it then costs at most half of the time already lost.
+/// voter does. An election takes five syncs, so it then costs at most half of the time already
+/// lost.
 const HEALTHY_FACTOR: u64 = 10;
 /// A node that has given way counts as unhealthy for this many times the limit for stuck work. If
 /// the load was the cause, the leadership would otherwise move in circles.

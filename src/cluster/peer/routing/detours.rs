@@ -53,8 +53,8 @@ impl Router {
         }
     }
 
-    /// Waits until the direct link is the better route again: it has worked for `delay`, or it works
-    /// and the detour does not.
+    /// Waits until the direct link is the better route again: it has worked for `delay`, or it
+    /// works and the detour does not.
     async fn wait_until_repaired(&self, to: NodeId, delay: Duration) {
         let is_detour_useless =
             |link: &LinkState| !link.route.is_detour() || link.is_detour_overdue;
