@@ -127,9 +127,10 @@ impl LinkState {
         self.round_trips.iter().min().copied()
     }
 
-    /// Sends new connections over `hops`, or over the direct link if `hops` is empty.
+    /// Sends new connections over `hops`, or over the direct link if `hops` is empty. A detour
+    /// replaces the current one even if it has the same hops.
     pub(super) fn set_route(&mut self, hops: Vec<NodeId>) {
-        if hops == self.route.hops {
+        if hops.is_empty() && !self.route.is_detour() {
             return;
         }
         if self.direct_abandoned.is_cancelled() {
@@ -283,7 +284,10 @@ impl RoutingState {
         }
 
         let path = self.table.shortest_path(to, avoided);
-        path.or_else(|| self.table.shortest_path(to, None)).filter(|path| path != current)
+        let path = path.or_else(|| self.table.shortest_path(to, None))?;
+
+        // The path may be fine although the open tunnel hangs, so it is worth a new one.
+        (path != *current || link.is_detour_overdue).then_some(path)
     }
 
     /// See [`Router::broken_links`](super::Router::broken_links).
