@@ -403,6 +403,12 @@ impl ClientSocket {
                         self.receive(state.is_memory_short())?;
                         last_activity_us = now_us;
                         self.heartbeats.touch();
+
+                        // Postponing the check costs less than waking up for it between two pings.
+                        let now = Instant::now();
+                        if next_check.deadline() < now + timeout / 2 {
+                            next_check.as_mut().reset(now + self.heartbeats.time_until_overdue());
+                        }
                     } else if needs_heartbeat {
                         self.heartbeats.touch();
                     }

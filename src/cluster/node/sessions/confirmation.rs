@@ -17,6 +17,9 @@ use super::MANY_SESSIONS;
 use crate::node::time::MonotonicTime;
 use crate::node::{Node, NodeSessions};
 
+/// How often a session that only pings is checked for coordination data, in milliseconds. The check
+/// parses each of its znodes, and a client only acquires a lock through a request.
+const LOCK_CHECK_INTERVAL_MS: u64 = 60_000;
 /// A client with a shorter timeout cannot wait for the next regular report, in milliseconds.
 const PATIENT_TIMEOUT_MS_MIN: u64 = 3_000;
 
@@ -44,9 +47,8 @@ pub struct ConnectionHeartbeats {
     confirmed_at: MonotonicTime,
     /// The first and the last heartbeat since then, if there has been one.
     unconfirmed: Option<(Heartbeat, Heartbeat)>,
-    /// The number of the session's ephemeral znodes, if none of them was coordination data at the
-    /// last check. Checking parses each of them, which is too slow to repeat for every ping.
-    harmless_ephemerals: Option<usize>,
+    /// Until when the session is assumed to hold no coordination data, unless it makes a request.
+    harmless_until: MonotonicTime,
 }
 
 impl NodeSessions<'_> {
@@ -64,7 +66,7 @@ impl NodeSessions<'_> {
             timeout_ms: timeout_ms.into(),
             confirmed_at: MonotonicTime::from_monotonic_ms(requested_us / 1_000),
             unconfirmed: None,
-            harmless_ephemerals: None,
+            harmless_until: MonotonicTime::ZERO,
         }
     }
 }
@@ -82,7 +84,7 @@ impl ConnectionHeartbeats {
 
     /// Records that a request has been answered, which may have changed what the session holds.
     pub fn record_reply(&mut self) {
-        self.harmless_ephemerals = None;
+        self.harmless_until = MonotonicTime::ZERO;
     }
 
     /// Returns whether a heartbeat is on its way to the leader.
@@ -94,17 +96,19 @@ impl ConnectionHeartbeats {
     pub fn may_send(&mut self) -> bool {
         let now = self.node.monotonic_time();
         self.update(now);
-        now <= self.confirmed_at + self.trusted_ms() || !self.may_hold_lock()
+        now <= self.confirmed_at + self.trusted_ms() || !self.may_hold_lock(now)
     }
 
-    fn may_hold_lock(&mut self) -> bool {
-        let tree = self.node.local();
-        let count = tree.session(self.session).map_or(0, |session| session.num_ephemerals());
-        if self.harmless_ephemerals != Some(count) {
-            let is_harmless = tree.coordination_data(self.session).next().is_none();
-            self.harmless_ephemerals = is_harmless.then_some(count);
+    fn may_hold_lock(&mut self, now: MonotonicTime) -> bool {
+        if now < self.harmless_until {
+            return false;
         }
-        self.harmless_ephemerals.is_none()
+
+        let holds_lock = self.node.local().coordination_data(self.session).next().is_some();
+        if !holds_lock {
+            self.harmless_until = now + LOCK_CHECK_INTERVAL_MS;
+        }
+        holds_lock
     }
 
     /// Returns how long it is at least until the client has to move to another node, or zero if it

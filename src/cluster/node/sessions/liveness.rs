@@ -48,6 +48,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
+/// The leader lets its other tasks run after this many heartbeats. On a busy machine, a large
+/// report would otherwise hold up Raft for long enough to cause an election.
+const HEARTBEATS_PER_TURN: usize = 512;
+
 /// How many closed connections per second are reported without waiting for the next report.
 const URGENT_DISCONNECTS_PER_S_MAX: u64 = 32;
 
@@ -266,6 +270,21 @@ fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<Se
         }
     }
     unknown
+}
+
+/// Passes `sessions` to `select` a few at a time, and returns all that it has selected.
+async fn select_in_turns(
+    sessions: &[SessionId],
+    select: impl Fn(&[SessionId]) -> Vec<SessionId>,
+) -> Vec<SessionId> {
+    let mut selected = Vec::new();
+    for (turn, chunk) in sessions.chunks(HEARTBEATS_PER_TURN).enumerate() {
+        if turn > 0 {
+            tokio::task::yield_now().await;
+        }
+        selected.extend(select(chunk));
+    }
+    selected
 }
 
 /// Sends reports every `interval`, and immediately when an urgent one is queued. Only one report is
@@ -494,7 +513,7 @@ async fn apply_and_confirm(
     sessions: &[SessionId],
 ) -> Result<Vec<SessionId>, String> {
     let leadership = node.leadership();
-    let unknown = apply_heartbeats(node, from, sessions);
+    let unknown = select_in_turns(sessions, |chunk| apply_heartbeats(node, from, chunk)).await;
 
     let confirming = async {
         let (index, is_withdrawn) =
@@ -516,7 +535,7 @@ async fn apply_and_confirm(
     let is_gone = |session: &SessionId| {
         unknown.binary_search(session).is_ok() || root.session(*session).is_none()
     };
-    Ok(sessions.iter().copied().filter(is_gone).collect())
+    Ok(select_in_turns(sessions, |chunk| chunk.iter().copied().filter(is_gone).collect()).await)
 }
 
 #[cfg(test)]

@@ -147,6 +147,8 @@ pub struct ExpiryQueue {
 
     /// The time up to which `unheard_ms` has been accounted for.
     unheard_until_ms: u64,
+    /// When time was last discounted from all sessions, or 0 if it never was.
+    overloaded_until_ms: u64,
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
     last_run: LastRun,

@@ -30,9 +30,11 @@ impl ExpiryQueue {
         let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
         let stall_ms = now_ms.saturating_sub(from_ms);
         let before_ms = self.total_discount();
+        let is_continued = self.continues_overload(now_ms, ms);
         self.unheard_ms += stall_ms;
         self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
-        if stall_ms < EXACT_DISCOUNT_MS_MIN {
+        self.overloaded_until_ms = now_ms;
+        if stall_ms < EXACT_DISCOUNT_MS_MIN || is_continued {
             return;
         }
 
@@ -53,6 +55,9 @@ impl ExpiryQueue {
     /// Like [`ExpiryQueue::discount`], for a pause of the process of `node`. It only affects the
     /// sessions whose heartbeats may be waiting there. Takes O(sessions · log sessions).
     pub fn discount_pause(&mut self, node: NodeId, now_ms: u64, ms: u64) {
+        if self.continues_overload(now_ms, ms) {
+            return self.discount(now_ms, ms);
+        }
         let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
 
         // Until a session's first heartbeat, a new leader does not know which node its client uses.
@@ -66,6 +71,15 @@ impl ExpiryQueue {
             entry.excused_until_ms = entry.excused_until_ms.max(now_ms);
         }
         self.rebuild_index();
+    }
+
+    /// Returns whether a stall of `ms` overlaps with an overload that has only just been reported.
+    ///
+    /// Such a stall is discounted from all sessions alike. The reports of an overloaded cluster
+    /// arrive late, and a pass over the queue for each of them would add to the overload.
+    fn continues_overload(&self, now_ms: u64, ms: u64) -> bool {
+        let since_report_ms = now_ms.saturating_sub(self.overloaded_until_ms);
+        self.overloaded_until_ms > 0 && since_report_ms < ms.min(REPORT_DELAY_MS_MAX)
     }
 
     /// Resumes after the leader's own process was paused for `paused_ms`.

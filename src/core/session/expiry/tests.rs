@@ -254,6 +254,17 @@ fn a_stall_only_counts_from_the_last_heartbeat() {
 }
 
 #[test]
+fn a_lasting_overload_is_discounted_from_all_sessions_alike() {
+    let mut queue = ExpiryQueue::new(100, 1_000);
+    queue.discount(10_000, 5_000);
+    queue.insert(S1, 3_000, 10_500);
+
+    // The session also gains the half second before its heartbeat, which saves a pass.
+    queue.discount(11_000, 6_000);
+    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(14_400, S1)]);
+}
+
+#[test]
 fn a_pause_only_excuses_the_clients_of_that_node_and_only_once() {
     let mut queue = ExpiryQueue::new(100, 1_000);
     for (node, session) in [(1, S1), (2, S2)] {
