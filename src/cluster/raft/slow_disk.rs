@@ -19,8 +19,9 @@ use super::consensus::Consensus;
 use super::typ::{LogId, Vote};
 
 /// How many syncs a node waits for after its own. The other side has to sync the same vote, and
-/// then the outcome of the election, before this node hears from it again.
-const SYNCS_AWAITED: u32 = 2;
+/// then the outcome of the election, before this node hears from it again. One more sync may have
+/// been in progress there.
+const SYNCS_AWAITED: u32 = 3;
 
 /// When this node last finished syncing a vote, and how long that took. Clones share both.
 #[derive(Clone, Default)]
@@ -73,7 +74,7 @@ mod tests {
         let backoff = ElectionBackoff::default();
         assert!(!backoff.is_active(limit));
 
-        for (sync_ms, expected_ms) in [(5, 10), (1_000, 2_000), (60_000, 5_000)] {
+        for (sync_ms, expected_ms) in [(5, 15), (1_000, 3_000), (60_000, 5_000)] {
             let started = Instant::now();
             tokio::time::advance(Duration::from_millis(sync_ms)).await;
             backoff.record_sync(started);

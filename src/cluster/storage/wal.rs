@@ -29,6 +29,9 @@ pub const TEND_INTERVAL: Duration = Duration::from_millis(500);
 const PROBE_INTERVAL_US: u64 = 10_000_000;
 /// The same time after [`WalHandle::request_probe`].
 const REQUESTED_PROBE_INTERVAL_US: u64 = 1_000_000;
+/// Writes queue up behind a probe, so a slow disk must have been idle for this many times as long
+/// as a sync takes before it gets one on request.
+const REQUESTED_PROBE_SYNCS: u64 = 10;
 
 /// A callback that runs once, when the writes are durable or have failed. It runs on the writer, so
 /// it must not block or submit writes.
@@ -397,8 +400,12 @@ impl WalWriter {
     /// it hangs. A simulation lets time pass before it finishes the probe.
     pub(crate) fn begin_probe(&mut self) -> Option<DiskProbe> {
         let is_requested = self.wal.is_probe_requested.swap(false, Relaxed);
-        let interval_us =
-            if is_requested { REQUESTED_PROBE_INTERVAL_US } else { PROBE_INTERVAL_US };
+        let interval_us = if is_requested {
+            let syncs_us = REQUESTED_PROBE_SYNCS * self.wal.last_sync_us.load(Relaxed);
+            syncs_us.clamp(REQUESTED_PROBE_INTERVAL_US, PROBE_INTERVAL_US)
+        } else {
+            PROBE_INTERVAL_US
+        };
 
         let now_us = (self.clock)();
         let is_due = now_us.saturating_sub(self.synced_us) >= interval_us;

@@ -84,6 +84,24 @@ fn a_leader_is_elected_although_a_vote_takes_long_to_sync() {
 }
 
 #[test]
+fn the_target_of_a_transfer_stays_the_leader_on_slow_disks() {
+    for seed in 1..=2 {
+        let (mut world, nodes @ [leader, target, _]) = start_cluster(seed);
+        for id in nodes {
+            world.slow_down_disk(id, 1_800);
+            clients::start(&mut world, id, true, &Failures::default());
+        }
+        pass(&mut world, seed * 700);
+        let old_term = term(&world, leader);
+
+        world.spawn_on(leader, |node| async move { node.cluster().transfer(target).await });
+        pass(&mut world, 20_000);
+        assert_eq!((world.leader(), term(&world, target)), (Some(target), old_term + 1));
+        assert!(nodes.iter().all(|id| world.is_ready(*id)), "seed {seed}");
+    }
+}
+
+#[test]
 fn a_leader_resumes_as_soon_as_its_links_do() {
     let (mut world, nodes @ [leader, ..]) = start_cluster(1);
     let set_all = |world: &World, is_cut| {
