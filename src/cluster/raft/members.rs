@@ -402,6 +402,22 @@ impl Consensus {
         }
     }
 
+    /// Waits for up to `limit` until `nodes` have stored all that is in the log now. Returns those
+    /// that have not.
+    pub(crate) async fn wait_for_replication(
+        &self,
+        mut nodes: BTreeSet<NodeId>,
+        limit: Duration,
+    ) -> Result<BTreeSet<NodeId>, Error> {
+        let start = self.metrics();
+        let waiting = self.wait_for_metrics(limit, |now| {
+            nodes.retain(|node| !has_caught_up(&start, now, *node));
+            nodes.is_empty().then_some(())
+        });
+        waiting.await?;
+        Ok(nodes)
+    }
+
     /// Waits until `node` has caught up.
     ///
     /// Each round waits until the node has the log as of the start of that round. The node has

@@ -92,6 +92,19 @@ fn an_auto_scaling_group_can_replace_every_node_in_quick_succession() {
 }
 
 #[test]
+fn a_voter_does_not_hand_its_vote_to_a_learner_whose_disk_has_just_begun_to_hang() {
+    let policy = VoterPolicy { demote_after_ms: 60_000, remove_after_ms: 60_000, ..POLICY };
+    let mut group = MachineGroup::form(5, 3, policy);
+    group.start(4..=4);
+    group.settle(3);
+
+    let follower = group.leader().unwrap().0 % 3 + 1;
+    group.world.stall_disk(4, 3_600_000);
+    group.shut_down(&[follower]);
+    assert_eq!(voters(&group), [1, 2, 3]);
+}
+
+#[test]
 fn the_leader_and_its_successor_both_hand_over_their_votes() {
     let policy =
         VoterPolicy { demote_after_ms: 60_000, remove_after_ms: 60_000, voters_max: 3, ..POLICY };

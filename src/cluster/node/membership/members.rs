@@ -529,7 +529,7 @@ pub(super) async fn remove(node: &Node, id: NodeId) -> Result<(), Error> {
 /// This proposes a no-op transaction with the node as its origin. The transaction uses incarnation
 /// 0, which precedes the node's first start, so it cannot collide with real ones. If the id is
 /// marked already, the tree ignores it as a duplicate.
-async fn mark_id_used(node: &Node, id: NodeId) -> Result<(), Error> {
+pub(super) async fn mark_id_used(node: &Node, id: NodeId) -> Result<(), Error> {
     let txn = Txn {
         origin: Origin { node: id, incarnation: 0, seq: 1 },
         ..Txn::new(SessionId::NONE, Vec::new(), Op::NOOP)

@@ -36,6 +36,12 @@ pub(super) async fn run(node: Node, policy: VoterPolicy) {
 
         // Take all steps at once. A poll can take seconds, and half a replacement leaves no margin.
         let mut members = observe(&node, &policy, &mut history).await;
+        if let Some((RoleChange::Demote(id), _)) = next_change(&policy, node.id(), &members)
+            && confirm_spares(&node, id, &mut members).await.is_err()
+        {
+            continue;
+        }
+
         while confirmed_term(&node) == term
             && let Some((change, reason)) = next_change(&policy, node.id(), &members)
         {
@@ -46,6 +52,32 @@ pub(super) async fn run(node: Node, policy: VoterPolicy) {
             change.apply(&mut members);
         }
     }
+}
+
+/// Checks that the ready learners can store an entry, before the voter `demoted` makes way for one
+/// of them. An idle disk can hang unnoticed for a while. Those that cannot no longer count as
+/// ready.
+async fn confirm_spares(
+    node: &Node,
+    demoted: NodeId,
+    members: &mut [ObservedMember],
+) -> Result<(), Error> {
+    let is_spare =
+        |it: &&mut ObservedMember| !it.is_voter && it.condition == MemberCondition::Ready;
+    let mut spares: Vec<_> = members.iter_mut().filter(is_spare).collect();
+    if spares.is_empty() {
+        return Ok(());
+    }
+
+    members::mark_id_used(node, demoted).await?;
+    let limit = Duration::from_millis(node.timing().stuck_ms);
+    let ids = spares.iter().map(|spare| spare.id).collect();
+    let behind = node.consensus().wait_for_replication(ids, limit).await?;
+
+    for spare in spares.iter_mut().filter(|spare| behind.contains(&spare.id)) {
+        spare.condition = MemberCondition::Responding;
+    }
+    Ok(())
 }
 
 /// Polls all members, and updates `history`.
