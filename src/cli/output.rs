@@ -428,18 +428,21 @@ pub(super) fn status_table(
         .iter()
         .map(|(name, addresses)| format!("{name} clients: {}\n", addresses.join(", ")));
 
-    // If the cluster accepts no writes, the first line already explains why no node is ready.
-    let unready =
-        digests.iter().flatten().filter(|_| no_writes_reason.is_none()).filter_map(|status| {
-            let reason = status.not_ready.as_ref()?;
-            Some(format!("node {} is not ready: {reason}\n", status.state.node))
-        });
+    let unwell = digests.iter().flatten().filter_map(|status| {
+        // If the cluster accepts no writes, the first line already explains why no node is ready.
+        let not_ready = status.not_ready.as_ref().filter(|_| no_writes_reason.is_none());
+        let condition = match not_ready {
+            Some(reason) => format!("not ready: {reason}"),
+            None => status.stuck.clone()?,
+        };
+        Some(format!("node {} is {condition}\n", status.state.node))
+    });
 
     let links = link_reports(digests.iter().flatten());
     let links = between_running_nodes(&links)
         .map(|(from, link)| format!("{}\n", escape_controls(&describe_link(from, link))));
 
-    let more: String = serves.chain(unready).chain(links).collect();
+    let more: String = serves.chain(unwell).chain(links).collect();
     out + &table_with_heading(heading, rows) + &more + &status_warnings(cluster)
 }
 
@@ -517,14 +520,15 @@ mod tests {
         let cluster = serde_json::json!({"node": 1, "term": 1, "state": "leader", "zxid": 1, "digest": "d",
             "members": [member]});
         let cluster = serde_json::from_value(cluster).unwrap();
-        let node =
-            serde_json::json!({"zxid": 1, "digest": "d", "node": 3, "not_ready": "it is cut off"});
+        let node = serde_json::json!({"zxid": 1, "digest": "d", "node": 3, "not_ready": "it is cut off",
+            "stuck": "stuck syncing"});
         let shown = |obstacle| {
             status_table(&cluster, obstacle, &[Ok(serde_json::from_value(node.clone()).unwrap())])
         };
 
         assert!(shown(None).ends_with("node 3 is not ready: it is cut off\n"));
         assert!(!shown(Some("there is no leader")).contains("not ready"), "all of them are not");
+        assert!(shown(Some("there is no leader")).ends_with("node 3 is stuck syncing\n"));
     }
 
     #[test]

@@ -139,6 +139,10 @@ pub struct NodeStatus {
     /// The reason that the node is not ready to serve clients. Omitted if it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_ready: Option<String>,
+    /// Where the node has stopped making progress, even if it is still ready. Omitted if it has
+    /// not.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stuck: Option<String>,
     /// The members that the node cannot reach directly, including those that are down. Omitted if
     /// there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -159,6 +163,7 @@ impl NodeStatus {
             stalled_percent,
             serves,
             not_ready: None,
+            stuck: None,
             broken_links: Vec::new(),
             is_full: false,
         }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Cluster, Facts, Finding, Urgency, about_nodes};
+use crate::limits::PEER_CONNECT_MS_MAX;
 use crate::types::NodeId;
 
 /// A leader is badly placed if it takes this many times as long to reach a quorum as another voter.
@@ -41,11 +42,18 @@ pub(super) fn check_round_trips(cluster: &Cluster<'_>) -> Option<Finding> {
     let slowest_ms = slow.values().max()?;
     let configured_ms = setting_ms(&facts.settings, "raft.election_ms_min")?;
     let election_ms = configured_ms.max((slowest_ms * 3 / 2).next_multiple_of(100));
-    let remedy = format!(
-        "set raft.election_ms_min = {election_ms} and raft.election_ms_max = {} on every node and \
-         restart the nodes, or move them closer together: docs/OPERATIONS.md#slow-networks",
-        2 * election_ms
-    );
+    let remedy = if *slowest_ms >= PEER_CONNECT_MS_MAX {
+        format!(
+            "shorten the round trip before you restart any node, because no setting lets nodes \
+             connect at {PEER_CONNECT_MS_MAX} ms or more: docs/OPERATIONS.md#slow-networks"
+        )
+    } else {
+        format!(
+            "set raft.election_ms_min = {election_ms} and raft.election_ms_max = {} on every node \
+             and restart the nodes, or move them closer together: docs/OPERATIONS.md#slow-networks",
+            2 * election_ms
+        )
+    };
 
     let urgency = if cluster.obstacle.is_some() { Urgency::Critical } else { Urgency::Warning };
     let summary = format!(

@@ -333,6 +333,9 @@ fn a_slow_network_is_reported_with_the_settings_that_tolerate_it() {
     assert!(slow.remedy.contains("election_ms_min = 700 and raft.election_ms_max = 1400"));
     assert!(!single_finding(&findings, "no_writes").remedy.contains("start the nodes"));
 
+    let too_slow = single_finding(&found(1_050, 400), "slow_network");
+    assert!(too_slow.remedy.starts_with("shorten the round trip"), "{too_slow:?}");
+
     for findings in [found(300, 400), found(450, 700)] {
         assert!(findings.iter().all(|finding| finding.code != "slow_network"), "{findings:?}");
     }

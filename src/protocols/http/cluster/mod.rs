@@ -19,7 +19,7 @@ use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
 use roost_core::types::{ClusterId, ClusterMode, Error, NodeId, Zxid};
 
 use super::{Caller, HttpResult, HttpServer, Json, QueryRequest, ServiceError, answer, in_range};
-use crate::services::admin::restart::{Voter, check_relaying, check_restart};
+use crate::services::admin::restart::{Voter, check_connected, check_relaying, check_restart};
 
 fn validate_member(member: &Member) -> Result<(), ServiceError> {
     in_range("node", member.node, 1..=NODE_ID_MAX)?;
@@ -415,10 +415,17 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
     let links: LinkReports =
         responses.map(|(node, (facts, _))| (node, facts.broken_links.clone())).collect();
 
+    // If this node has withdrawn, its obstacle does not apply to the rest of the cluster.
+    let obstacle = status.obstacle.filter(|_| server.node().withdrawn_stage().is_none());
+    let check = |node| {
+        let why = check_restart(node, &voters, obstacle.as_deref())?;
+        check_relaying(node, &links)?;
+        check_connected(node, &voters, &links).map(|()| why)
+    };
+
     let zxid = server.node().local().zxid();
     let nodes = facts.into_iter().map(|(node, answer)| {
-        let checked = check_restart(node, &voters, status.obstacle.as_deref());
-        let restart = match checked.and_then(|why| check_relaying(node, &links).map(|()| why)) {
+        let restart = match check(node) {
             Ok(why) => NodeRestart { safe: true, why, clients: None },
             Err(why) => NodeRestart { safe: false, why, clients: None },
         };

@@ -28,6 +28,7 @@ pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
     let addresses = server.0.extras.addresses.iter();
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
     body.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
+    body.stuck = node.stuck().map(|stuck| stuck.to_string());
     body.broken_links = node.cluster().broken_links();
     body.is_full = node.is_full();
     answer::ok(zxid, &body)

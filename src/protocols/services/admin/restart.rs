@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use roost_core::checkup::{LinkReports, between_running_nodes};
-use roost_core::types::NodeId;
+use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
+use roost_core::types::{BrokenLink, NodeId};
 
 /// A node that lags by more log entries than this does not count towards the quorum.
 const LAG_MAX: u64 = 1_000;
@@ -90,6 +90,30 @@ pub(crate) fn check_relaying(node: NodeId, links: &LinkReports) -> Result<(), St
     Ok(())
 }
 
+/// Fails if the other `voters` could not form a quorum without `node`, because they cannot reach
+/// each other.
+pub(crate) fn check_connected(
+    node: NodeId,
+    voters: &[Voter],
+    links: &LinkReports,
+) -> Result<(), String> {
+    let running = voters.iter().map(|voter| voter.node).filter(|id| links.contains_key(id));
+    let others: Vec<NodeId> = running.filter(|id| *id != node).collect();
+    let reaches = |from: NodeId, to: NodeId| reachable_without(node, from, links).contains(&to);
+    let has_quorum = |first: &NodeId| {
+        let connected = others.iter().filter(|it| reaches(*first, **it) && reaches(**it, *first));
+        connected.count() > voters.len() / 2
+    };
+
+    let is_between_others = |(from, link): &(NodeId, &BrokenLink)| *from != node && link.to != node;
+    match between_running_nodes(links).find(is_between_others) {
+        Some((from, link)) if !others.iter().any(has_quorum) => {
+            Err(format!("the other voters could not form a quorum: {}", describe_link(from, link)))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the running members that `start` could reach if `stopped` were down.
 fn reachable_without(stopped: NodeId, start: NodeId, links: &LinkReports) -> BTreeSet<NodeId> {
     let mut reached = BTreeSet::from([start]);
@@ -110,8 +134,6 @@ fn reachable_without(stopped: NodeId, start: NodeId, links: &LinkReports) -> BTr
 
 #[cfg(test)]
 mod tests {
-    use roost_core::types::BrokenLink;
-
     use super::*;
 
     #[test]
@@ -152,6 +174,16 @@ mod tests {
         for obstacle in [None, Some("node 2 is stuck")] {
             assert_eq!(check_restart(2, &all, obstacle).unwrap(), "2 of 3 voters remain");
         }
+    }
+
+    #[test]
+    fn the_remaining_voters_must_reach_each_other() {
+        let voters = [voter(1, 0), voter(2, 0), voter(3, 0)];
+        let expired = BrokenLink::new(3, "the certificate has expired".to_owned(), None);
+        let links = LinkReports::from([(1, Vec::new()), (2, vec![expired]), (3, Vec::new())]);
+
+        assert!(check_connected(1, &voters, &links).unwrap_err().contains("has expired"));
+        assert_eq!([2, 3].map(|node| check_connected(node, &voters, &links)), [Ok(()), Ok(())]);
     }
 
     #[test]
