@@ -100,6 +100,15 @@ impl Timing {
         let moving = CLIENT_RECONNECT_PAUSE + self.election + self.heartbeat;
         timeout_ms - (moving.as_millis() as u64).min(timeout_ms * 5 / 12)
     }
+
+    /// Returns how long a node has at least been without a leader if that is why a ZooKeeper
+    /// client's heartbeat is overdue, in milliseconds. The client pings after a third of its
+    /// timeout.
+    pub(crate) fn session_leaderless_ms(&self, timeout_ms: u64) -> u64 {
+        let reported_ms = timeout_ms / 3 + self.heartbeat.as_millis() as u64;
+        let waiting_ms = self.session_overdue_ms(timeout_ms).saturating_sub(reported_ms);
+        waiting_ms.max(self.lease_ms()).min(timeout_ms)
+    }
 }
 
 #[cfg(any(test, feature = "testing"))]
@@ -170,6 +179,14 @@ mod tests {
             let syncing = Duration::from_millis(timing.stuck_ms);
             assert!(timing.vote > syncing + timing.election, "{timing:?}");
         }
+    }
+
+    #[test]
+    fn a_short_loss_of_the_leader_never_closes_a_connection_with_a_usual_timeout() {
+        let timing = Timing::new(100, 400, 800);
+        assert_eq!(timing.session_leaderless_ms(3_000), timing.lease_ms());
+        assert!(timing.session_leaderless_ms(6_000) > timing.stale_ms);
+        assert!(timing.session_leaderless_ms(10_000) > timing.leaderless_ms);
     }
 
     #[test]

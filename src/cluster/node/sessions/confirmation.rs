@@ -114,8 +114,8 @@ impl ConnectionHeartbeats {
     /// Returns how long it is at least until the client has to move to another node, or zero if it
     /// has to now.
     ///
-    /// While this node has a leader, a late confirmation only means that the cluster is busy. The
-    /// heartbeat has arrived, and moving would add to the load.
+    /// The heartbeat must be overdue for lack of a leader. If this node had one until recently, the
+    /// cluster is merely busy: the heartbeat has arrived, and moving would add to the load.
     pub fn time_until_overdue(&mut self) -> Duration {
         let now = self.node.monotonic_time();
         self.update(now);
@@ -128,7 +128,9 @@ impl ConnectionHeartbeats {
 
         // A client that has sent no heartbeat has nothing to gain from another node.
         let leaderless_ms = self.unconfirmed.map_or(0, |_| self.node.cluster().leaderless_ms());
-        Duration::from_millis(timing.lease_ms().min(self.timeout_ms).saturating_sub(leaderless_ms))
+        Duration::from_millis(
+            timing.session_leaderless_ms(self.timeout_ms).saturating_sub(leaderless_ms),
+        )
     }
 
     /// Waits until [`may_send`](Self::may_send) is worth calling again, which is never until the

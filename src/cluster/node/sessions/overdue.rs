@@ -353,7 +353,13 @@ async fn publish(node: &Node, term: u64) {
     // A heartbeat is either reflected in this list, or finds its session in the record.
     let call = {
         let mut published = published.lock();
-        let overdue = node.inner.applier.expiry.lock().overdue(OVERDUE_SESSIONS_MAX);
+
+        // In a storm, thousands of live sessions look overdue. An empty list is always safe.
+        let overdue = if node.sessions().is_in_storm() {
+            Vec::new()
+        } else {
+            node.inner.applier.expiry.lock().overdue(OVERDUE_SESSIONS_MAX)
+        };
         if overdue.is_empty() && published.sessions.is_empty() && published.settled_in == Some(term)
         {
             return;
