@@ -405,8 +405,9 @@ impl ClientSocket {
                         self.heartbeats.touch();
 
                         // Postponing the check costs less than waking up for it between two pings.
+                        // The second check of an overdue heartbeat must follow the first promptly.
                         let now = Instant::now();
-                        if next_check.deadline() < now + timeout / 2 {
+                        if !was_overdue && next_check.deadline() < now + timeout / 2 {
                             next_check.as_mut().reset(now + self.heartbeats.time_until_overdue());
                         }
                     } else if needs_heartbeat {
