@@ -1,4 +1,5 @@
-//! Test helpers: ports that no other test can take, and deadlines for polling loops.
+//! Test helpers: ports that no other test can take, deadlines for polling loops, and the sizes of
+//! tests.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -50,4 +51,10 @@ impl PollDeadline {
     pub fn check(&self) {
         assert!(self.0.elapsed() < POLL_TIMEOUT, "still polling after {POLL_TIMEOUT:?}");
     }
+}
+
+/// Returns the size of a test: `full` if `ROOST_FULL` is set, as it is in CI, and otherwise the
+/// quicker `sample`.
+pub fn sample_or_full<T>(sample: T, full: T) -> T {
+    if std::env::var_os("ROOST_FULL").is_some() { full } else { sample }
 }
