@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use roost::limits::OUTBOX_TXNS_MAX;
 use roost::node::Node;
-use roost::raft;
 use roost::types::{Error, Op};
 
 use crate::harness::{Cluster, Setup, in_time, until};
@@ -32,13 +31,9 @@ fn fill(node: &Node) -> Pipeline<usize> {
     panic!("node {} accepts more than {OUTBOX_TXNS_MAX} writes", node.id());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
-    // After four election timeouts without a leader, nodes reject writes immediately. Their queues
-    // must fill up before then.
-    let defaults = Setup::default();
-    let raft = raft::Options { election_ms_max: 15_000, ..defaults.raft };
-    let cluster = Cluster::start(3, Setup { seed: 91, raft, ..Setup::default() }).await;
+    let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     for id in 1..=3 {
         must_succeed(&cluster.node(1), request(create(&format!("/counter-{id}"), b""))).await;
     }
@@ -57,12 +52,7 @@ async fn without_quorum_every_queue_fills_up_then_rejects_and_loses_nothing() {
     }
     for (id, mut pipeline) in pipelines {
         while let Some((version, outcome)) = in_time("a response", pipeline.next()).await {
-            let response = match outcome {
-                Ok(response) => response,
-                // On a busy machine, the request may time out first.
-                Err(Error::OutcomeUnknown) => continue,
-                Err(err) => panic!("node {id}, {version}: {err}"),
-            };
+            let response = outcome.unwrap_or_else(|err| panic!("node {id}, {version}: {err}"));
             let reply = response
                 .result
                 .unwrap_or_else(|failure| panic!("node {id}, {version}: {failure:?}"));

@@ -6,8 +6,9 @@ use std::time::Duration;
 use roost::node::{Node, Request};
 use roost::system::{TOMBSTONES, Tombstone, address_prefix};
 use roost::types::{Code, CreateMode, Error, Op, Reply, SessionId, ZnodePath, Zxid};
+use roost_net::testing::sample_or_full;
 
-use crate::harness::{Cluster, Setup, in_time, until};
+use crate::harness::{Cluster, LONG_SESSION_MS, Setup, in_time, until};
 use crate::ops::{
     create, create_as, must_fail, must_succeed, open_session, request, session_request,
 };
@@ -45,16 +46,12 @@ async fn create_parents(node: &Node) {
     }
 }
 
-/// Registers all instances, retrying each until it is no longer blocked.
+/// Waits until no tombstone blocks the instances, and registers them all.
 async fn register_all(node: &Node, session: SessionId) {
+    let is_gone = || node.local().get(tombstone().as_str()).is_none().then_some(());
+    until("the tombstone is removed", is_gone).await;
     for index in 0..INSTANCES {
-        let registration = || session_request(session, instance(index));
-        let registering = async {
-            while node.submit(registration()).await.unwrap().result.is_err() {
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        };
-        in_time("an instance can register again", registering).await;
+        must_succeed(node, session_request(session, instance(index))).await;
     }
 }
 
@@ -62,14 +59,14 @@ async fn register_all(node: &Node, session: SessionId) {
 async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_killed() {
     let cluster = Cluster::start(3, Setup { seed: 71, ..Setup::default() }).await;
     let mut first = true;
-    for round in 0..6 {
+    for round in 0..sample_or_full(2, 6) {
         let leader = cluster.leader().await;
         let node = cluster.node(leader);
         let other = cluster.others(leader)[0];
         if std::mem::take(&mut first) {
             create_parents(&node).await;
         }
-        let session = open_session(&node, 60_000).await;
+        let session = open_session(&node, LONG_SESSION_MS).await;
         register_all(&node, session).await;
 
         let key = format!("round-{round}");
@@ -103,12 +100,12 @@ async fn batch_deregistration_is_atomic_and_applied_once_even_if_the_leader_is_k
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn deregistered_instance_is_blocked_on_every_node_until_its_tombstone_expires() {
     let cluster = Cluster::start(3, Setup { seed: 72, ..Setup::default() }).await;
     let node = cluster.node(1);
     create_parents(&node).await;
-    let session = open_session(&node, 60_000).await;
+    let session = open_session(&node, LONG_SESSION_MS).await;
     register_all(&node, session).await;
 
     must_succeed(&node, deregister(&node, 2_000, "k")).await;

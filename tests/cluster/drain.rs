@@ -54,7 +54,7 @@ fn watcher(node: &Node) -> Channel {
     channel
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     register_provider(&cluster).await;
@@ -117,7 +117,7 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     assert_eq!((progress.notified, progress.unknown), (2, vec![3]));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn instance_is_removed_at_its_deadline_even_if_the_leader_dies_first() {
     let cluster = Cluster::start(3, Setup { seed: 92, ..Setup::default() }).await;
     register_provider(&cluster).await;
@@ -140,7 +140,7 @@ async fn instance_is_removed_at_its_deadline_even_if_the_leader_dies_first() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn drain_from_an_earlier_version_does_not_delete_a_lock() {
     let cluster = Cluster::start(1, Setup { seed: 93, ..Setup::default() }).await;
     let node = cluster.node(1);

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use roost::node::{Consistency, Node};
 use roost::types::{Error, NodeId, Op, Reply, Zxid};
+use roost_net::testing::sample_or_full;
 
 use crate::harness::{Cluster, Setup, eventually, in_time, until};
 use crate::ops::{Pipeline, create, create_sequential, must_succeed, request, set, stat_of};
 
-const ROUNDS: usize = 20;
 /// The number of writes that a writer keeps in flight.
 const WINDOW: usize = 32;
 
@@ -74,8 +74,8 @@ async fn write(node: Node, from: i32, progress: Arc<Progress>) -> WriterResult {
             };
             match appended {
                 Ok(()) => {}
-                // A node that has had no leader for a few seconds rejects writes without executing
-                // them. On a busy machine, a round can last that long.
+                // A node that has had no leader for several leases rejects writes without executing
+                // them. The former leader stays isolated for as long as its round takes.
                 Err(Error::NoLeader) => break,
                 Err(err) => {
                     assert_eq!(err, Error::Stopping, "node {id}");
@@ -165,7 +165,7 @@ impl Expected {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
+async fn every_write_is_applied_once_and_in_order_across_leader_failures() {
     let cluster = Cluster::start(3, Setup { seed: 11, ..Setup::default() }).await;
     let mut truth = Expected::default();
     must_succeed(&cluster.node(1), request(create("/log", b""))).await;
@@ -174,7 +174,7 @@ async fn every_write_is_applied_once_and_in_order_across_20_leader_failures() {
         truth.versions.insert(id, 0);
     }
 
-    for round in 0..ROUNDS {
+    for round in 0..sample_or_full(2, 20) {
         let leader = cluster.leader().await;
         let progress = Arc::new(Progress::default());
         let acks = |wanted: u64| {
@@ -282,7 +282,7 @@ async fn one_idempotency_key_used_through_all_nodes_at_once_is_applied_once() {
     assert_eq!(tree.get("/keys").unwrap().num_children(), KEYS);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn links_slower_than_the_heartbeat_delay_writes_but_do_not_block_them() {
     let cluster = Cluster::start(3, Setup { seed: 28, ..Setup::default() }).await;
     let heartbeat_ms = Setup::default().raft.heartbeat_ms;

@@ -1,4 +1,10 @@
-//! An in-memory cluster with fault injection.
+//! An in-memory cluster with fault injection. The test's runtime decides how the nodes run:
+//!
+//! - With `flavor = "multi_thread"`, each node has its own threads, which exposes races. Time is
+//!   real, so such a test must not rely on any short timeout, including the nodes' own timeouts for
+//!   queries to their peers.
+//! - With `start_paused = true`, all nodes share the test's thread. Time only passes while every
+//!   task is waiting, so the speed of the machine has no effect, and a sleep takes no real time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -10,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use roost::clock::Clock;
 use roost::limits::CONTAINER_EMPTY_MS;
-use roost::node::testing::MemoryStorage;
+use roost::node::testing::{CommitTime, MemoryStorage};
 use roost::node::{Node, NodeOptions};
 use roost::peer::{Acceptor, MemoryLinks, MemoryNet, Net, Secret};
 use roost::probe::Prober;
@@ -19,13 +25,40 @@ use roost::storage::{MemoryDisk, MemoryDisks};
 use roost::tls::Duplex;
 use roost::types::{FEATURE_LEVEL_MAX, Member, NodeId};
 use roost::watch::Bounds;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 
 /// How long to wait for a condition. Only a failing test waits this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The granularity of session expiry in these clusters.
 pub(crate) const TICK: Duration = Duration::from_millis(50);
+
+/// The longest session timeout. A session with this timeout outlasts a test without heartbeats.
+pub(crate) const LONG_SESSION_MS: u32 = 600_000;
+
+/// The shortest and the longest session timeout that a client can negotiate.
+pub(crate) const SESSION_TIMEOUTS_MS: (u32, u32) = (500, LONG_SESSION_MS);
+
+/// How long a commit takes on the paused clock.
+const COMMIT_TIME: Duration = Duration::from_millis(1);
+
+/// Returns whether the test runs on the paused clock, which needs a single-threaded runtime.
+pub(crate) fn is_clock_paused() -> bool {
+    Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
+}
+
+/// Returns the product's Raft timing on the paused clock, and longer timeouts on the real one.
+///
+/// The long lease keeps a busy machine from causing elections. It does not delay a failover,
+/// because followers replace a leader as soon as it refuses their connections.
+fn raft_options() -> raft::Options {
+    let options = raft::Options { log_entries_kept: 50_000, ..raft::Options::default() };
+    if is_clock_paused() {
+        options
+    } else {
+        raft::Options { election_ms_min: 3_000, election_ms_max: 15_000, ..options }
+    }
+}
 
 /// Wraps a node's network, for example to inject faults.
 pub(crate) type Wrap = fn(Arc<dyn Net>) -> Arc<dyn Net>;
@@ -77,13 +110,7 @@ impl Default for Setup {
         Setup {
             name: "node",
             secret: b"the secret of these tests",
-            raft: raft::Options {
-                heartbeat_ms: 50,
-                election_ms_min: 250,
-                election_ms_max: 500,
-                log_entries_kept: 50_000,
-                restore_leader: false,
-            },
+            raft: raft_options(),
             snapshot_log_bytes: 1 << 30,
             watch_bounds: Bounds::default(),
             seed: 1,
@@ -125,20 +152,55 @@ impl NodeSlot {
 
 struct Running {
     node: Node,
-    runtime: Runtime,
+    runtime: NodeRuntime,
+}
+
+/// A node's own runtime, or `None` on the paused clock. Dropping it kills the tasks that it runs.
+struct NodeRuntime(Option<Runtime>);
+
+impl NodeRuntime {
+    fn new() -> NodeRuntime {
+        // Many threads expose races that a single one would hide.
+        let threads = std::env::var("ROOST_THREADS").map_or(16, |text| text.parse().unwrap());
+        let build = || Builder::new_multi_thread().worker_threads(threads).enable_all().build();
+        NodeRuntime((!is_clock_paused()).then(|| build().unwrap()))
+    }
+
+    fn handle(&self) -> Handle {
+        self.0.as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
+    }
+}
+
+impl Drop for NodeRuntime {
+    /// Does not wait for the threads, so that a test that has panicked cannot hang.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Returns the system clock, or on the paused clock one whose wall time starts at `wall_ms`.
+fn new_clock(wall_ms: u64) -> Clock {
+    if is_clock_paused() { Clock::simulated(wall_ms) } else { Clock::system() }
+}
+
+/// Stops a node without telling its peers, and waits until it no longer writes to its disks.
+async fn halt(node: &Node) {
+    node.stop().await;
+    if is_clock_paused() {
+        // Here the log writer is a task, which `stop` cannot join. It has at most the commit in
+        // progress and one more to finish.
+        tokio::time::sleep(5 * COMMIT_TIME).await;
+    }
 }
 
 impl Cluster {
     /// Creates a cluster with no nodes.
     pub(crate) fn empty(links: MemoryLinks, setup: Setup) -> Cluster {
         println!("seed {}", setup.seed);
-        Cluster {
-            links,
-            clock: Clock::system(),
-            setup,
-            slots: Mutex::default(),
-            isolated: Mutex::default(),
-        }
+        let clock = new_clock(1_700_000_000_000);
+        Cluster { links, clock, setup, slots: Mutex::default(), isolated: Mutex::default() }
     }
 
     /// Starts nodes 1 to `count` as the voters of a new cluster, and waits until they have a
@@ -170,7 +232,7 @@ impl Cluster {
         self.on(first, move |node| async move { node.cluster().init(members).await }).await
     }
 
-    /// Runs `work` on a node's own runtime, so that any tasks it spawns die with the node.
+    /// Runs `work` on a node's runtime. On the real clock, any tasks it spawns die with the node.
     pub(crate) async fn on<F: Future<Output: Send> + Send + 'static>(
         &self,
         id: NodeId,
@@ -179,7 +241,7 @@ impl Cluster {
         let task = {
             let places = self.slots.lock();
             let running = places[&id].running.as_ref().expect("the node is running");
-            running.runtime.spawn(work(running.node.clone()))
+            running.runtime.handle().spawn(work(running.node.clone()))
         };
         task.await.expect("the node stays up in the meantime")
     }
@@ -219,7 +281,8 @@ impl Cluster {
             slot.starts += 1;
             let disk = slot.disk.clone();
             let snapshots = slot.snapshots.clone();
-            (Arc::new(MemoryStorage { disk, snapshots, commit_time: None }), slot.starts)
+            let commit_time = is_clock_paused().then(|| Arc::new(|| COMMIT_TIME) as CommitTime);
+            (Arc::new(MemoryStorage { disk, snapshots, commit_time }), slot.starts)
         };
 
         let net = self.links.at(&addr);
@@ -233,13 +296,13 @@ impl Cluster {
             net: setup.wrap.map_or(net.clone(), |wrap| wrap(net)),
             acceptor: acceptor.await,
             storage,
-            clock: Clock::system(),
+            clock: new_clock(self.clock.wall_ms()),
             seed: setup.seed << 16 | id << 8 | starts,
             raft: setup.raft.clone(),
             tick: TICK,
             check_interval: Duration::from_millis(100),
             container_empty_ms: CONTAINER_EMPTY_MS,
-            timeouts_ms: (500, 60_000),
+            timeouts_ms: SESSION_TIMEOUTS_MS,
             super_digest: None,
             founder: None,
             snapshot_log_bytes: setup.snapshot_log_bytes,
@@ -253,17 +316,9 @@ impl Cluster {
             window_ms: setup.window_ms,
         };
 
-        // Many threads expose races that a single one would hide.
-        let threads = std::env::var("ROOST_THREADS").map_or(16, |text| text.parse().unwrap());
-        let runtime =
-            Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap();
-        let node = match runtime.spawn(Node::start(options)).await.unwrap() {
-            Ok(node) => node,
-            Err(error) => {
-                runtime.shutdown_background();
-                return Err(error.why);
-            }
-        };
+        let runtime = NodeRuntime::new();
+        let started = runtime.handle().spawn(Node::start(options)).await.unwrap();
+        let node = started.map_err(|error| error.why)?;
 
         let running = Running { node: node.clone(), runtime };
         self.slots.lock().get_mut(&id).unwrap().running = Some(running);
@@ -293,17 +348,16 @@ impl Cluster {
         let running = self.take(id);
         running.node.cluster().hand_over().await;
         running.node.sessions().flush_heartbeats().await;
-        running.node.stop().await;
-        running.runtime.shutdown_background();
+        halt(&running.node).await;
     }
 
     /// Kills a node and simulates a power failure of its disks. See [`MemoryDisk::crash`].
     pub(crate) async fn crash(&self, id: NodeId, kept: usize) {
         let Running { node, runtime } = self.take(id);
-        runtime.shutdown_background();
-        // Only the log writer thread is left. Stop it, so that it cannot write to the disk after
-        // the node restarts.
-        node.stop().await;
+        drop(runtime);
+        // This leaves the log writer thread, or on the paused clock all tasks. They must not write
+        // to the disk after the node restarts.
+        halt(&node).await;
 
         let places = self.slots.lock();
         places[&id].disk.crash(kept);
@@ -421,17 +475,6 @@ impl Cluster {
             assert_eq!(tree.digest(), tree.recomputed_digest(), "at zxid {}", tree.zxid());
         }
         trees[0].clone()
-    }
-}
-
-impl Drop for Cluster {
-    /// Stops the nodes without waiting, so that a test that has panicked cannot hang.
-    fn drop(&mut self) {
-        for place in self.slots.get_mut().values_mut() {
-            if let Some(running) = place.running.take() {
-                running.runtime.shutdown_background();
-            }
-        }
     }
 }
 

@@ -76,7 +76,7 @@ async fn wait_for_health(cluster: &Cluster, last: u8, wanted: Health) -> Zxid {
     since.into_iter().next().unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     let prober_state = Arc::new(FakeProber::default());
     let shared_prober = prober_state.clone();
@@ -142,7 +142,7 @@ async fn probe_results_are_shown_by_every_node_and_survive_a_leader_change() {
     assert_eq!(records.count(), 0, "the records are removed with the instances");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn results_from_an_old_term_are_ignored_and_a_leader_without_a_prober_reverts_results() {
     let cluster = Cluster::start(1, Setup { seed: 97, ..Setup::default() }).await;
     let node = cluster.node(1);
@@ -163,7 +163,7 @@ async fn results_from_an_old_term_are_ignored_and_a_leader_without_a_prober_reve
     until("instances that are no longer probed are healthy", is_reverted).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn new_leader_immediately_detects_providers_that_died_with_the_old_one() {
     let probers: [Arc<FakeProber>; 3] = Default::default();
     let node_probers = probers.clone();

@@ -35,9 +35,6 @@ use crate::ops::{create, must_succeed, request, set};
 /// The bytes that a throttled connection lets through: enough for a handshake and many heartbeats.
 const BYTES_MAX: usize = 48 << 10;
 
-/// How often to set up the power failure before giving up.
-const ATTEMPTS_MAX: usize = 10;
-
 /// A network whose connections stall after [`BYTES_MAX`] bytes, unless `is_wide` is set.
 struct ThrottledNet {
     net: Arc<dyn Net>,
@@ -110,27 +107,11 @@ async fn read_after_restart(
     is_wide: &'static AtomicBool,
     wrap: fn(Arc<dyn Net>) -> Arc<dyn Net>,
 ) -> String {
-    for _ in 0..ATTEMPTS_MAX {
-        if let Some(value) = try_read_after_restart(restore_leader, is_wide, wrap).await {
-            return value;
-        }
-    }
-    panic!("no power failure lost the commit index");
-}
-
-/// Makes one attempt. Returns `None` if the commit index survived the power failure, which happens
-/// if the leader's disk thread is scheduled only after the followers have responded.
-async fn try_read_after_restart(
-    restore_leader: bool,
-    is_wide: &'static AtomicBool,
-    wrap: fn(Arc<dyn Net>) -> Arc<dyn Net>,
-) -> Option<String> {
     is_wide.store(true, Ordering::SeqCst);
 
     // Followers replace a leader whose port refuses connections as soon as one heartbeat is missed.
-    // To resume, the leader has to be back before then, even on a busy machine, and it then
-    // responds immediately. A leader that does not resume waits for an election and serves nothing
-    // until then.
+    // To resume, the leader has to be back before then, and it then responds immediately. A leader
+    // that does not resume waits for an election and serves nothing until then.
     let (heartbeat_ms, election_ms_min, early_ms) =
         if restore_leader { (3_000, 9_000, 30_000) } else { (100, 3_000, 1_000) };
     let raft = raft::Options {
@@ -165,10 +146,7 @@ async fn try_read_after_restart(
     cluster.crash(leader, 0).await;
     let node = cluster.boot(leader).await;
     let recovered = node.local().get("/register").map(|znode| znode.data().unwrap().to_vec());
-    if recovered.as_ref() == Some(&new) {
-        return None;
-    }
-    assert_eq!(recovered.as_deref(), Some(&b"old"[..]));
+    assert!(recovered.as_deref() == Some(b"old"), "the commit index survived the power failure");
 
     let mut reading =
         tokio::spawn(async move { node.read(Consistency::Linearizable, Zxid(0)).await });
@@ -179,20 +157,20 @@ async fn try_read_after_restart(
         Err(_) => in_time("the read", reading).await,
     };
     let data = view.unwrap().unwrap().tree.get("/register").unwrap().data().unwrap().to_vec();
-    Some(String::from_utf8(data[..3].to_vec()).unwrap())
+    String::from_utf8(data[..3].to_vec()).unwrap()
 }
 
 static WITH: AtomicBool = AtomicBool::new(true);
 static WITHOUT: AtomicBool = AtomicBool::new(true);
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_that_resumes_after_a_power_failure_would_serve_stale_linearizable_reads() {
     let read =
         read_after_restart(true, &WITH, |net| Arc::new(ThrottledNet { net, is_wide: &WITH }));
     assert_eq!(read.await, "old", "restoring leaders is now safe: remove the workaround");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn leader_that_restarts_after_a_power_failure_serves_current_linearizable_reads() {
     let read = read_after_restart(false, &WITHOUT, |net| {
         Arc::new(ThrottledNet { net, is_wide: &WITHOUT })

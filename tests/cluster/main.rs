@@ -1,9 +1,8 @@
 //! Tests of whole clusters in one process. Real nodes run on an in-memory network and disks, so
 //! tests can cut links, kill nodes and simulate power failures.
 //!
-//! Each node has its own runtime, which a crash drops. Tests wait for conditions rather than for
-//! fixed times. Where a scenario needs time to pass, it only checks what must *not* have happened
-//! earlier, so a slow machine cannot make a test fail.
+//! Tests that look for races run on the real clock, with many threads for each node. Tests in which
+//! time matters run on a paused clock, so that a slow machine cannot make them fail. See `harness`.
 
 mod backpressure;
 mod deregister;

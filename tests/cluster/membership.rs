@@ -1,5 +1,6 @@
 //! Tests how a cluster is bootstrapped, grows and shrinks, and which nodes it rejects.
 
+use roost::node::Node;
 use roost::peer::MemoryLinks;
 use roost::types::{Error, Member, NodeId};
 
@@ -29,21 +30,13 @@ async fn members(cluster: &Cluster) -> (Vec<NodeId>, Vec<NodeId>) {
     (ids(voters), ids(learners))
 }
 
-/// Requests a membership change through a follower, retrying while there is no leader.
-async fn change(cluster: &Cluster, change: impl AsyncFn(roost::node::Node) -> Result<(), Error>) {
-    eventually("the membership is changed", async || {
-        let leader = cluster.leader().await;
-        let through = cluster.reachable().into_iter().find(|node| node.id() != leader)?;
-        match change(through).await {
-            Ok(()) => Some(()),
-            Err(Error::NoLeader) => None,
-            Err(err) => panic!("{err}"),
-        }
-    })
-    .await;
+/// Returns a node that has to forward a membership change to the leader.
+async fn follower(cluster: &Cluster) -> Node {
+    let leader = cluster.leader().await;
+    cluster.reachable().into_iter().find(|node| node.id() != leader).expect("there is a follower")
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     let cluster = Cluster::start(3, setup(81)).await;
     must_succeed(&cluster.node(1), request(create("/before", b""))).await;
@@ -51,7 +44,7 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     assert_eq!(fourth.submit(request(create("/x", b""))).await, Err(Error::NotInitialized));
 
     let member = cluster.member(4);
-    change(&cluster, async |node| node.cluster().add_learner(member.clone()).await).await;
+    follower(&cluster).await.cluster().add_learner(member).await.unwrap();
     assert_eq!(members(&cluster).await, (vec![1, 2, 3], vec![4]));
     cluster
         .node(1)
@@ -65,21 +58,21 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     assert!(rejection_reason(elsewhere).contains("node 4 is already a member"));
     must_succeed(&fourth, request(create("/through-the-learner", b""))).await;
 
-    change(&cluster, async |node| node.cluster().promote(4).await).await;
+    follower(&cluster).await.cluster().promote(4).await.unwrap();
     assert_eq!(members(&cluster).await, (vec![1, 2, 3, 4], vec![]));
     assert!(
         rejection_reason(cluster.node(1).cluster().promote(9).await)
             .contains("add it as a learner first")
     );
 
-    change(&cluster, async |node| node.cluster().transfer(4).await).await;
+    follower(&cluster).await.cluster().transfer(4).await.unwrap();
     assert_eq!(cluster.leader().await, 4);
     assert!(rejection_reason(cluster.node(1).cluster().transfer(9).await).contains("not a voter"));
 
-    change(&cluster, async |node| node.cluster().remove(1).await).await;
+    follower(&cluster).await.cluster().remove(1).await.unwrap();
     cluster.stop(1).await;
     assert_eq!(members(&cluster).await, (vec![2, 3, 4], vec![]));
-    change(&cluster, async |node| node.cluster().remove(4).await).await;
+    follower(&cluster).await.cluster().remove(4).await.unwrap();
     cluster.stop(4).await;
     assert_eq!(members(&cluster).await, (vec![2, 3], vec![]));
 
@@ -90,7 +83,7 @@ async fn member_joins_as_a_learner_becomes_a_voter_leads_and_leaves() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     let links = MemoryLinks::default();
     let one = Cluster::empty(links.clone(), Setup { name: "one", ..setup(82) });
@@ -122,7 +115,7 @@ async fn cluster_is_initialized_once_and_rejects_members_of_another() {
     assert!(two.settled().await.get("/one").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn node_with_a_different_secret_is_rejected_with_the_reason() {
     let cluster = Cluster::start(1, setup(83)).await;
     let other = Setup { secret: b"a quite different secret", ..setup(83) };
@@ -146,7 +139,7 @@ async fn isolate_one_follower(cluster: &Cluster) -> (NodeId, NodeId, NodeId) {
     (leader, other, isolated)
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     let cluster = Cluster::start(3, setup(84)).await;
     let (leader, other, isolated) = isolate_one_follower(&cluster).await;
@@ -186,7 +179,7 @@ async fn change_that_would_lose_quorum_is_rejected_and_writes_continue() {
     assert_eq!(members(&cluster).await.0.len(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
     let cluster = Cluster::start(3, setup(85)).await;
     let (leader, other, isolated) = isolate_one_follower(&cluster).await;
@@ -208,7 +201,7 @@ async fn a_transfer_that_cannot_succeed_changes_nothing_and_names_the_leader() {
     assert_eq!((leadership.leader, leadership.term), (Some(leader), term), "there was no election");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn promotion_waits_for_catch_up_and_completes_without_its_caller() {
     let cluster = Cluster::start(3, setup(86)).await;
     cluster.boot(4).await;

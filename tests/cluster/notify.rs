@@ -15,7 +15,6 @@ use roost::node::{Channel, Delivery, Inbox, Node};
 use roost::tree::Tree;
 use roost::types::{CreateMode, Event, EventKind, Op, Reply, SessionId};
 use roost::watch::{Bounds, Filter, WatchKind, WatchMode, turn_of};
-use roost_net::testing::PollDeadline;
 
 use crate::harness::{Cluster, Setup, until};
 use crate::ops::{create, create_as, delete, must_succeed, path, request};
@@ -246,7 +245,7 @@ fn gauge(node: &Node, wanted: &str) -> f64 {
     found.expect("the gauge exists").1
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
     let mut fixture = Fixture::start().await;
     for _ in 0..5 {
@@ -269,22 +268,17 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
     let start_ms = fixture.node.local().cluster_ms();
 
     // A round has more changes than a mailbox can hold, and a client that has overflowed still
-    // waits for its wave. Make many changes concurrently, because on a busy machine a single change
-    // can take longer than a wave.
-    let deadline = PollDeadline::start();
+    // waits for its wave.
     while fixture.changes - changes < 200 {
-        deadline.check();
         fixture.flap_all().await;
     }
-    let deadline = PollDeadline::start();
-    let ran_ms = loop {
-        deadline.check();
+    // Keep the service flapping for two rounds, with several changes in each wave.
+    let mut flaps = tokio::time::interval(Duration::from_millis(INTERVAL_MS / 5));
+    for _ in 0..=2 * WAVES * 5 {
+        flaps.tick().await;
         fixture.flap().await;
-        let ran_ms = fixture.node.local().cluster_ms() - start_ms;
-        if ran_ms > 2 * WAVES * INTERVAL_MS {
-            break ran_ms;
-        }
-    };
+    }
+    let ran_ms = fixture.node.local().cluster_ms() - start_ms;
 
     let max_per_listener = fixture
         .listeners
@@ -312,7 +306,7 @@ async fn each_wave_notifies_a_tenth_of_the_clients_and_a_round_notifies_all() {
     assert_eq!(gauge(&fixture.node, "roost_notify_active"), 0.0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn urgent_changes_reach_everyone_and_the_policy_survives_a_failover_but_expires() {
     let mut fixture = Fixture::start().await;
     fixture.set_policy(LONG_INTERVAL_MS, 600_000).await;

@@ -36,7 +36,7 @@ fn configurator_count(tree: &Arc<Tree>) -> usize {
     tree.get("/dubbo/com.a.Demo/configurators").map_or(0, |znode| znode.num_children())
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn override_applies_and_expires_with_its_effects_across_a_leader_change() {
     let (cluster, node) = start_with_parents(73).await;
     let session = open_session(&node, 60_000).await;
@@ -46,7 +46,7 @@ async fn override_applies_and_expires_with_its_effects_across_a_leader_change() 
     let first = cluster.leader().await;
     let second = cluster.others(first)[0];
 
-    // The TTL is long enough to kill a leader in the meantime, even on a slow machine.
+    // The TTL is long enough to kill a leader in the meantime.
     let policy = "/roost/policies/overrides/slow";
     must_succeed(&node, request(create_as(policy, POLICY, CreateMode::Ttl(8_000)))).await;
     let other = cluster.node(second);
@@ -66,7 +66,7 @@ async fn override_applies_and_expires_with_its_effects_across_a_leader_change() 
     assert!(tree.get(&provider).is_some());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn dubbo_provider_with_weight_0_gets_no_traffic_after_a_restart() {
     let (_cluster, node) = start_with_parents(74).await;
     let provider = format!("/dubbo/com.a.Demo/providers/{PROVIDER}");

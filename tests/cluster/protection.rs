@@ -43,8 +43,7 @@ async fn create_parents(node: &Node) {
 
 /// Opens `count` sessions and registers one provider in each.
 async fn register(node: &Node, count: usize, timeout_ms: u32) -> Vec<SessionId> {
-    // Register concurrently. Otherwise, on a busy machine, the first sessions would expire before
-    // the last ones are opened.
+    // Register concurrently, so that the sessions also time out together.
     let registering = (0..count).map(|index| async move {
         let session = open_session(node, timeout_ms).await;
         let data = format!(r#"{{"host":"10.0.0.{index}","port":80}}"#);
@@ -125,7 +124,7 @@ async fn min_providers_seen(node: Node, stop: Arc<AtomicBool>) -> usize {
     fewest
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and_recover() {
     let cluster = Cluster::start(3, Setup { seed: 91, ..Setup::default() }).await;
     let node = cluster.node(1);
@@ -179,7 +178,7 @@ async fn sixteen_of_twenty_unresponsive_providers_are_held_across_a_failover_and
     assert_eq!(leader.local().suspect_count(), 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_expiry_of_providers_is_delayed_and_only_for_a_limited_time() {
     let cluster = Cluster::start(1, Setup { seed: 92, ..Setup::default() }).await;
     let node = cluster.node(1);
@@ -236,7 +235,7 @@ impl Prober for FixedProber {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn unresponsive_provider_is_held_while_probes_pass_and_removed_when_they_are_refused() {
     let prober =
         FixedProber { outcome: Mutex::new(ProbeOutcome::Answers), probed: Mutex::default() };

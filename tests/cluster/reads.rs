@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use roost::node::{Consistency, Node, View};
 use roost::types::{Error, NodeId, Zxid};
+use roost_net::testing::sample_or_full;
 
 use crate::harness::{Cluster, Setup, eventually, in_time, until};
 use crate::ops::{create, must_succeed, request, set};
@@ -54,7 +55,7 @@ async fn write_here_and_read_there(cluster: &Cluster, nodes: &[NodeId], from: u6
 async fn linearizable_read_sees_every_acknowledged_write_across_leader_changes() {
     let cluster = with_register(21).await;
     let mut number = 0;
-    for round in 0..8 {
+    for round in 0..sample_or_full(4, 8) {
         let leader = cluster.leader().await;
         let all = [1, 2, 3];
         let survivors = cluster.others(leader);
@@ -91,7 +92,7 @@ async fn linearizable_read_sees_every_acknowledged_write_across_leader_changes()
     cluster.settled().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_reads() {
     let cluster = with_register(22).await;
     let old = cluster.leader().await;
@@ -123,7 +124,7 @@ async fn isolated_leader_serves_stale_reads_with_their_age_but_no_linearizable_r
     assert_eq!(register_value(&view), 2, "the blocked read sees what was written in the meantime");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn follower_of_a_leader_without_quorum_does_not_claim_to_be_up_to_date() {
     let cluster = with_register_on(5, 26).await;
     let old = cluster.leader().await;
@@ -151,7 +152,7 @@ async fn follower_of_a_leader_without_quorum_does_not_claim_to_be_up_to_date() {
     eventually("the stale state is old", is_old).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_sequential_read_waits_until_its_node_has_applied_the_zxid_it_names() {
     let cluster = with_register(23).await;
     let leader = cluster.leader().await;

@@ -4,7 +4,7 @@
 use roost::node::OwningConnection;
 use roost::types::Feature;
 
-use crate::harness::{Cluster, Setup, eventually, until};
+use crate::harness::{Cluster, LONG_SESSION_MS, Setup, eventually, until};
 use crate::ops::{
     create, create_ephemeral, delete, must_succeed, open_session, path, request, session_request,
     set,
@@ -33,8 +33,8 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
         }
     }
 
-    let kept_session = open_session(&node, 60_000).await;
-    let closed_session = open_session(&node, 60_000).await;
+    let kept_session = open_session(&node, LONG_SESSION_MS).await;
+    let closed_session = open_session(&node, LONG_SESSION_MS).await;
     let entry = |n: usize| format!("{}/{n:03}", LISTS[n % LISTS.len()]);
     for n in 0..120 {
         let session = if n % 3 == 0 { closed_session } else { kept_session };
@@ -75,7 +75,7 @@ async fn every_node_has_the_same_lists_after_a_crash_and_from_a_snapshot() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn every_node_knows_whether_a_connection_on_another_node_owns_an_instance() {
     let cluster = Cluster::start(3, Setup { seed: 301, ..Setup::default() }).await;
     for id in 1..=3 {

@@ -1,7 +1,4 @@
 //! Tests when a session expires and when it must not, according to the rules in `roost::session`.
-//!
-//! Early expiry is checked against the clock, because a slow machine only makes things later. Late
-//! expiry is checked by order, relative to another session.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,9 +6,8 @@ use std::time::Duration;
 
 use roost::node::Node;
 use roost::types::{Code, Error, NodeId, Op, Owner, Reply, SessionId, Zxid};
-use roost_net::testing::PollDeadline;
 
-use crate::harness::{Cluster, Setup, TICK, eventually, in_time, until};
+use crate::harness::{Cluster, LONG_SESSION_MS, Setup, TICK, eventually, in_time, until};
 use crate::ops::{
     create_ephemeral, must_fail, must_succeed, open_session, request, session_request,
 };
@@ -27,7 +23,7 @@ async fn open_with_ephemeral(node: &Node, name: &str, timeout_ms: u32) -> Sessio
     session
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn restarted_node_reports_that_its_clients_are_unknown() {
     let cluster = cluster(61).await;
     let unknown = async |id: NodeId| {
@@ -54,41 +50,28 @@ async fn wait_until_gone(node: &Node, session: SessionId) {
 
 /// Keeps `session` alive through any node that responds, as a client would, until `stop` is set.
 /// Returns the number of renewals.
-async fn keep_alive(
-    cluster: Arc<Cluster>,
-    session: SessionId,
-    timeout_ms: u64,
-    stop: Arc<AtomicBool>,
-) -> u64 {
+async fn keep_alive(cluster: Arc<Cluster>, session: SessionId, stop: Arc<AtomicBool>) -> u64 {
     let mut renewed = 0;
-    let mut renewed_ms = cluster.clock.now_ms();
     let mut attempt = 0;
 
     while !stop.load(Ordering::Relaxed) {
         let nodes = cluster.reachable();
         attempt += 1;
         let node = nodes[attempt % nodes.len()].clone();
-        let sent_ms = cluster.clock.now_ms();
         match tokio::time::timeout(Duration::from_millis(400), node.sessions().renew(session)).await
         {
-            Ok(Ok(true)) => {
-                renewed += 1;
-                renewed_ms = sent_ms;
-                tokio::time::sleep(Duration::from_millis(40)).await;
-            }
-            Ok(Ok(false)) => {
-                let silent_ms = cluster.clock.now_ms() - renewed_ms;
-                assert!(silent_ms >= timeout_ms, "{session} ended {silent_ms} ms after a renewal");
-                panic!("this machine is too slow to keep a session of {timeout_ms} ms alive");
-            }
+            Ok(Ok(true)) => renewed += 1,
+            Ok(Ok(false)) => panic!("{session} expired although its client kept renewing it"),
             // The node is stopping or has no leader, so try the next one.
-            Ok(Err(_)) | Err(_) => {}
+            Ok(Err(Error::Stopping | Error::NoLeader)) | Err(_) => {}
+            Ok(Err(err)) => panic!("{session}: {err}"),
         }
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     renewed
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partition() {
     const TIMEOUT_MS: u32 = 4_000;
     let cluster = cluster(31).await;
@@ -97,7 +80,7 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
     for index in 0..12 {
         let node = cluster.node(index % 3 + 1);
         let session = open_with_ephemeral(&node, &format!("kept-{index}"), TIMEOUT_MS).await;
-        let keeping = keep_alive(cluster.clone(), session, TIMEOUT_MS.into(), stop.clone());
+        let keeping = keep_alive(cluster.clone(), session, stop.clone());
         keepers.push((session, tokio::spawn(keeping)));
     }
 
@@ -134,7 +117,7 @@ async fn rule_1_never_early_renewed_sessions_outlive_leader_changes_and_a_partit
     assert_eq!((tree.session_count(), tree.ephemeral_count()), (12, 12));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
     let cluster = cluster(39).await;
     let old = cluster.leader().await;
@@ -165,7 +148,7 @@ async fn rule_1_never_early_a_leader_without_quorum_confirms_no_renewal() {
     assert_eq!(in_time("the next renewal", renewing).await, Ok(false));
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rule_2_a_silent_session_ends_before_one_that_is_due_some_ticks_later_and_not_early() {
     let cluster = cluster(32).await;
     let node = cluster.node(1);
@@ -203,29 +186,20 @@ async fn assert_full_timeout_from(
     );
 }
 
-/// Opens a session and waits for half of its timeout. Starts over if the machine was so slow that
-/// much more time passed.
-async fn open_half_expired(cluster: &Cluster, node: &Node, timeout_ms: u32) -> SessionId {
-    let deadline = PollDeadline::start();
-    loop {
-        deadline.check();
-        let opened_ms = cluster.clock.now_ms();
-        let session = open_session(node, timeout_ms).await;
-        // The age of the session is what this function is for.
-        tokio::time::sleep(Duration::from_millis(u64::from(timeout_ms) / 2)).await;
-        if cluster.clock.now_ms() - opened_ms < u64::from(timeout_ms) * 3 / 4 {
-            return session;
-        }
-    }
+/// Opens a session and lets half of its timeout pass.
+async fn open_half_expired(node: &Node, timeout_ms: u32) -> SessionId {
+    let session = open_session(node, timeout_ms).await;
+    tokio::time::sleep(Duration::from_millis(u64::from(timeout_ms) / 2)).await;
+    session
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rule_3_after_a_leader_change_a_session_that_is_on_time_has_its_full_timeout_again() {
     const TIMEOUT_MS: u32 = 3_000;
     let cluster = cluster(33).await;
     let leader = cluster.leader().await;
     let node = cluster.node(cluster.others(leader)[0]);
-    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&node, TIMEOUT_MS).await;
     assert_eq!(node.sessions().renew(session).await, Ok(true));
 
     let changed_ms = cluster.clock.now_ms();
@@ -238,14 +212,14 @@ async fn rule_3_after_a_leader_change_a_session_that_is_on_time_has_its_full_tim
     assert!(restarts.is_some_and(|(.., times)| times >= 1.0), "{restarts:?}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_session_that_was_heard_from_by_a_stopping_node_has_its_full_timeout() {
     const TIMEOUT_MS: u32 = 3_000;
     let cluster = cluster(34).await;
     let leader = cluster.leader().await;
     let stopping = cluster.others(leader)[0];
     let node = cluster.node(stopping);
-    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&node, TIMEOUT_MS).await;
 
     let heard_ms = cluster.clock.now_ms();
     node.sessions().touch_soon(session, &[]);
@@ -254,13 +228,13 @@ async fn a_session_that_was_heard_from_by_a_stopping_node_has_its_full_timeout()
     assert_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, heard_ms).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn rule_5_without_a_quorum_nothing_expires_and_then_a_session_that_was_on_time_starts_over() {
     const TIMEOUT_MS: u32 = 2_000;
     let cluster = cluster(35).await;
     let leader = cluster.leader().await;
     let node = cluster.node(leader);
-    let session = open_half_expired(&cluster, &node, TIMEOUT_MS).await;
+    let session = open_half_expired(&node, TIMEOUT_MS).await;
     assert_eq!(node.sessions().renew(session).await, Ok(true));
 
     for id in 1..=3 {
@@ -277,7 +251,7 @@ async fn rule_5_without_a_quorum_nothing_expires_and_then_a_session_that_was_on_
     assert_full_timeout_from(&cluster, &node, session, TIMEOUT_MS, returned_ms).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn isolated_leader_expires_no_session() {
     const TIMEOUT_MS: u32 = 1_000;
     let cluster = cluster(36).await;
@@ -296,7 +270,7 @@ async fn isolated_leader_expires_no_session() {
     assert!(cluster.settled().await.get("/silent").is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_reports_the_end_of_a_session_only_after_it_has_deleted_the_znodes() {
     let cluster = cluster(37).await;
     let leader = cluster.leader().await;
@@ -328,11 +302,12 @@ async fn moved_session_cannot_be_closed_by_its_former_owner() {
     let owner = |node: NodeId| Some(Owner { node, generation: 1 });
     let node = cluster.node(1);
     let password = node.sessions().new_password();
-    let open = Op::OpenSession { timeout_ms: 30_000, password, owner: owner(1) };
+    let open = Op::OpenSession { timeout_ms: LONG_SESSION_MS, password, owner: owner(1) };
     let (_, Reply::Session { session, .. }) = must_succeed(&node, request(open)).await else {
         panic!()
     };
-    let attach = Op::AttachSession { session, password, owner: owner(2), timeout_ms: 30_000 };
+    let attach =
+        Op::AttachSession { session, password, owner: owner(2), timeout_ms: LONG_SESSION_MS };
     must_succeed(&cluster.node(2), request(attach)).await;
 
     let close = |seen| Op::CloseSession { session, unless_moved_from: Some(seen) };

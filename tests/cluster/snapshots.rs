@@ -42,6 +42,7 @@ async fn every_snapshot_lets_the_log_be_purged_even_if_it_has_few_entries() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes 12,000 changes while a node is replaced"]
 async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load() {
     let cluster = cluster(71).await;
     load::prepare(&cluster.node(1)).await;
@@ -63,7 +64,7 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
     assert_eq!(wiped.check_ready(), Err(roost::node::ReadinessError::NotInitialized));
 
     let result = cluster.node(1).cluster().add_learner(cluster.member(3)).await;
-    assert!(matches!(result, Err(Error::Refused(_) | Error::NoLeader)), "{result:?}");
+    assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
     let Err(Error::Refused(reason)) = cluster.init([3, 1, 2]).await else {
         panic!("a second cluster")
     };
@@ -81,10 +82,9 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
 
     let fresh = cluster.boot(4).await;
     let member = cluster.member(4);
-    change_membership(&cluster, async |node| node.cluster().add_learner(member.clone()).await)
-        .await;
-    change_membership(&cluster, async |node| node.cluster().promote(4).await).await;
-    change_membership(&cluster, async |node| node.cluster().remove(3).await).await;
+    cluster.node(1).cluster().add_learner(member).await.unwrap();
+    cluster.node(1).cluster().promote(4).await.unwrap();
+    cluster.node(1).cluster().remove(3).await.unwrap();
 
     let before = load.events.load(std::sync::atomic::Ordering::Relaxed);
     load.reach(before + 2_000).await;
@@ -103,18 +103,18 @@ async fn wiped_node_stays_out_and_its_replacement_joins_by_snapshot_under_load()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: runs under load until each node has purged its log"]
 async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
     let cluster = cluster(73).await;
     load::prepare(&cluster.node(1)).await;
-    let (load, writers) = load::start(&cluster, 1..=2, 73);
 
     // While node 3 is down, node 4 joins, and the others purge that change from their logs.
     cluster.crash(3, 0).await;
     cluster.boot(4).await;
     let member = cluster.member(4);
-    change_membership(&cluster, async |node| node.cluster().add_learner(member.clone()).await)
-        .await;
+    cluster.node(1).cluster().add_learner(member).await.unwrap();
     let joined = cluster.node(1).cluster().local_status().last_log;
+    let (load, writers) = load::start(&cluster, 1..=2, 73);
     for id in [1, 2] {
         let node = cluster.node(id);
         let is_gone = async || (node.cluster().local_status().purged > joined).then_some(());
@@ -142,25 +142,8 @@ async fn membership_received_in_a_snapshot_is_kept_in_later_snapshots() {
     assert_eq!(members, [(1, true), (2, true), (3, true), (4, false)]);
 }
 
-/// Requests a membership change, retrying while there is no leader.
-async fn change_membership(
-    cluster: &Cluster,
-    change: impl AsyncFn(roost::node::Node) -> Result<(), Error>,
-) {
-    eventually("the membership is changed", async || {
-        let leader = cluster.leader().await;
-        match change(cluster.node(leader)).await {
-            Ok(()) => Some(()),
-            Err(Error::NoLeader) => None,
-            // An earlier attempt succeeded, but its response was lost.
-            Err(Error::Refused(reason)) if reason.contains("already a member") => Some(()),
-            Err(err) => panic!("{err}"),
-        }
-    })
-    .await;
-}
-
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: writes 12,000 changes while nodes crash"]
 async fn nodes_that_are_killed_under_load_come_back_from_snapshots_and_agree() {
     let cluster = cluster(72).await;
     load::prepare(&cluster.node(1)).await;
@@ -207,7 +190,7 @@ enum Expected {
     CreatedOrUnknown,
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn writes_pending_during_a_snapshot_install_are_resolved_by_key_unknown_or_resent() {
     let mut setup = Setup { seed: 73, snapshot_log_bytes: 64 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 10;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use roost::node::{Addresses, Node};
 use roost::types::{Error, NodeId};
 
-use crate::harness::{Cluster, Setup, eventually, until};
+use crate::harness::{Cluster, Setup, until};
 use crate::ops::{create, must_succeed, request};
 
 /// Starts a cluster in which every node knows that it is a member.
@@ -15,19 +15,16 @@ async fn cluster(seed: u64) -> Arc<Cluster> {
     cluster
 }
 
-/// Runs `change` on the leader, retrying on the next leader if leadership is lost. Fails with the
-/// reason if the change is rejected.
+/// Runs `change` on the leader. Fails with the reason if the change is rejected.
 async fn run_on_leader(
     cluster: &Cluster,
     change: impl AsyncFn(Node) -> Result<(), Error>,
 ) -> Result<(), String> {
-    eventually("the leader decides", async || {
-        match change(cluster.node(cluster.leader().await)).await {
-            Err(Error::Refused(reason)) => Some(Err(reason)),
-            outcome => outcome.ok().map(Ok),
-        }
-    })
-    .await
+    match change(cluster.node(cluster.leader().await)).await {
+        Ok(()) => Ok(()),
+        Err(Error::Refused(reason)) => Err(reason),
+        Err(err) => panic!("{err}"),
+    }
 }
 
 /// Waits until the node knows that it must stop, and returns the reason.
@@ -42,7 +39,7 @@ async fn write(cluster: &Cluster, through: NodeId, path: &str) {
     cluster.settled().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn removed_members_stop_even_if_they_missed_their_removal() {
     let cluster = cluster(171).await;
     let leader = cluster.leader().await;
@@ -60,18 +57,14 @@ async fn removed_members_stop_even_if_they_missed_their_removal() {
     let reason = cluster.boot_expecting_failure(follower).await;
     assert!(reason.contains("was removed"), "{reason}");
 
-    if let Err(reason) =
-        run_on_leader(&cluster, async |node| node.cluster().remove(leader).await).await
-    {
-        assert!(reason.contains("is not a member"), "its successor is asked again: {reason}");
-    }
+    run_on_leader(&cluster, async |node| node.cluster().remove(leader).await).await.unwrap();
     assert!(wait_for_fatal(&cluster, leader).await.contains("was removed"));
     cluster.stop(leader).await;
     must_succeed(&cluster.node(last), request(create("/after", b""))).await;
     assert_eq!(cluster.node(last).fatal(), None);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_id_is_never_used_twice_even_if_nothing_was_written_through_its_node() {
     let cluster = cluster(172).await;
     cluster.boot(4).await;
@@ -87,7 +80,7 @@ async fn an_id_is_never_used_twice_even_if_nothing_was_written_through_its_node(
     assert!(reason.contains("was used in this cluster before"), "{reason}");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn disk_restored_from_an_old_copy_is_rejected() {
     let cluster = cluster(173).await;
     let leader = cluster.leader().await;
@@ -137,7 +130,7 @@ async fn disk_restored_from_an_old_copy_is_rejected() {
     write(&cluster, second, "/after").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
     let cluster = cluster(174).await;
     let moved =
@@ -166,7 +159,7 @@ async fn member_addresses_can_be_changed_and_invalid_ones_are_rejected() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn last_node_of_a_cluster_still_serves_its_state() {
     let cluster = cluster(174).await;
     let node = cluster.node(1);

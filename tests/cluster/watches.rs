@@ -283,6 +283,7 @@ async fn compare_digests(cluster: Arc<Cluster>, digests: Arc<Mutex<BTreeMap<Zxid
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: a subscriber must fall 15,000 changes behind"]
 async fn subscribers_that_move_between_nodes_miss_nothing_while_leaders_fail() {
     let events = std::env::var("ROOST_EVENTS").map_or(50_000, |text| text.parse().unwrap());
     let seed = 61;

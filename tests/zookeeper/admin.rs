@@ -5,9 +5,7 @@ use roost::jute::{Ops, Request};
 use roost::zk::Section;
 use serde_json::{Value, json};
 
-use crate::client::{
-    Client, children, cluster, cluster_without_elections, create, get, open_server, section, set,
-};
+use crate::client::{Client, children, cluster, create, get, open_server, section, set};
 use crate::words::send_word;
 
 /// Each command of ZooKeeper's AdminServer with its aliases, and the fields of its response in
@@ -100,7 +98,7 @@ fn keys(value: &Value) -> BTreeSet<&str> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_command_and_alias_responds_with_the_fields_of_zookeeper() {
-    let (cluster, _) = cluster_without_elections(3).await;
+    let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
     // The admin commands do not depend on which four-letter words the client port allows.
     let (_, server) = open_server(&cluster, leader, Section { words: vec![], ..section() }).await;
@@ -133,7 +131,7 @@ async fn every_command_and_alias_responds_with_the_fields_of_zookeeper() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_responses_reflect_the_server_state() {
-    let (cluster, _) = cluster_without_elections(3).await;
+    let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
     let mut client = Client::new(address).await;
@@ -264,7 +262,7 @@ const DASHBOARD_METRICS: [&str; 61] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn metrics_have_the_names_that_dashboards_and_alerts_use() {
-    let (cluster, _) = cluster_without_elections(3).await;
+    let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
     let (address, server) = open_server(&cluster, leader, section()).await;
     let mut client = Client::new(address).await;

@@ -6,7 +6,7 @@ use roost::node::AuditLine;
 use roost::types::Code;
 
 use crate::client::{Client, add_watch, children, cluster, create, delete, exists, get, set};
-use crate::harness::Cluster;
+use crate::harness::{Cluster, PATIENCE};
 
 /// Allows only providers whose host is the client's own address, which here is this machine.
 const POLICY: &str = r#"{"set_by":"a test","reason":"no strangers","pattern":"/dubbo/*/providers/*",
@@ -143,6 +143,7 @@ async fn policy_changes_through_either_api_are_audited_on_every_node_with_the_sa
         .await;
 
     let http = roost::client::Client::new(vec![format!("http://{http_address}")]).unwrap();
+    let http = http.with_timeout(PATIENCE);
     let policy: serde_json::Value = serde_json::from_str(POLICY).unwrap();
     let done = http.set_policy("admission", "over-http", &policy).await.unwrap();
     let mut client = Client::new(servers[0]).await;

@@ -18,7 +18,9 @@ use roost::zk_client::{Connection, ZkReply};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, Setup, eventually, in_time};
+use crate::harness::{
+    Cluster, LONG_SESSION_MS, SESSION_TIMEOUTS_MS, Setup, in_time, is_clock_paused,
+};
 
 pub(crate) use roost::zk_client::Message;
 
@@ -51,11 +53,11 @@ pub(crate) async fn open_server(
             let common = CommonSettings {
                 data_dir,
                 tick_ms: 50,
-                timeouts_ms: (500, 60_000),
+                timeouts_ms: SESSION_TIMEOUTS_MS,
                 ..CommonSettings::default()
             };
-            let server = zk::ZkServer::new(node, section, common, address);
-            tokio::spawn(zk::serve(listener, server.clone(), CancellationToken::new()));
+            let server = zk::ZkServer::new(node.clone(), section, common, address);
+            node.spawn(zk::serve(listener, server.clone(), CancellationToken::new()));
             (address, server)
         })
         .await
@@ -67,24 +69,26 @@ pub(crate) async fn cluster(count: NodeId) -> (Arc<Cluster>, Vec<SocketAddr>) {
     cluster_with(count, Setup::default()).await
 }
 
-/// Like [`cluster`], for tests that need the same leader from beginning to end, or a node that is
-/// cut off but has not yet given up its clients. With the usual election timeout, a busy machine
-/// can end either situation at any time.
-pub(crate) async fn cluster_without_elections(count: NodeId) -> (Arc<Cluster>, Vec<SocketAddr>) {
-    let mut setup = Setup::default();
-    setup.raft.election_ms_min = 10_000;
-    setup.raft.election_ms_max = 11_000;
-    cluster_with(count, setup).await
-}
-
 /// Like [`cluster`], with a custom setup.
 pub(crate) async fn cluster_with(count: NodeId, setup: Setup) -> (Arc<Cluster>, Vec<SocketAddr>) {
     let cluster = Cluster::start(count, setup).await;
+    if is_clock_paused() {
+        tokio::spawn(keep_clock_steps_small());
+    }
+
     let mut servers = Vec::new();
     for id in 1..=count {
         servers.push(open(&cluster, id, section()).await);
     }
     (cluster, servers)
+}
+
+/// The paused clock jumps to the next timer whenever all tasks are waiting, even if they wait for a
+/// socket. A timer that is always close limits how much time a message on a socket can take.
+async fn keep_clock_steps_small() {
+    loop {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
 }
 
 /// A client that panics if the server times out or violates the protocol.
@@ -98,35 +102,23 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Connects with a new session that has a 20 s timeout.
+    /// Connects with a new session that outlasts the test without heartbeats.
     pub(crate) async fn new(server: SocketAddr) -> Client {
-        Client::with_timeout(server, 20_000).await
+        Client::with_timeout(server, LONG_SESSION_MS as i32).await
     }
 
-    /// Connects with a new session. Like a real client, it tries again if the server closes the
-    /// connection, which a node does after a fraction of `timeout_ms` without its leader.
+    /// Connects with a new session. Unlike a real client, it does not try again if the server
+    /// closes the connection, because that would hide a fault.
     pub(crate) async fn with_timeout(server: SocketAddr, timeout_ms: i32) -> Client {
-        let connecting = async {
-            loop {
-                match Client::connect(server, ConnectRequest::new(timeout_ms)).await {
-                    Some(client) => return client,
-                    None => tokio::time::sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
-        in_time("a session is opened", connecting).await
+        let client = Client::connect(server, ConnectRequest::new(timeout_ms)).await;
+        client.expect("the server accepts a new session")
     }
 
-    /// Connects with a session that owns the ephemeral znode `path`. It starts over if the session
-    /// is so short that it expires before it has created the znode.
+    /// Connects with a new session that owns the ephemeral znode `path`.
     pub(crate) async fn owning(server: SocketAddr, timeout_ms: i32, path: &str) -> Client {
-        eventually("a session has created its znode", async || {
-            let mut client = Client::with_timeout(server, timeout_ms).await;
-            client.send(&[create(path, 1)]).await;
-            let reply = client.next().await;
-            matches!(reply, Some(Message::Reply { result: Ok(_), .. })).then_some(client)
-        })
-        .await
+        let mut client = Client::with_timeout(server, timeout_ms).await;
+        client.call(create(path, 1)).await.unwrap();
+        client
     }
 
     /// Connects with the given handshake. Returns `None` if the server closes the connection

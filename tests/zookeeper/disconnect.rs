@@ -1,7 +1,8 @@
 //! Tests that a session survives the loss of its connection, unless a policy shortens its timeout.
 
-use roost::jute::{ConnectRequest, Create, Request, WriteOp};
-use roost_net::testing::PollDeadline;
+use std::time::Duration;
+
+use roost::jute::{Create, Request, WriteOp};
 
 use crate::client::{Client, cluster, create, set};
 use crate::harness::until;
@@ -15,10 +16,15 @@ fn policy(data: &str) -> Request {
     Request::Write(WriteOp::Create(create_op))
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// A node ignores disconnects until it has been healthy for a full session timeout.
+async fn wait_until_disconnects_count() {
+    tokio::time::sleep(Duration::from_millis(TIMEOUT_MS as u64 + 1_000)).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
     let (cluster, servers) = cluster(3).await;
-    let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
+    let mut admin = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick", "/slow"] {
         admin.call(create(path, 0)).await.unwrap();
     }
@@ -28,54 +34,42 @@ async fn a_policy_expires_a_disconnected_session_after_its_grace_period() {
         "not a valid policy"
     );
     cluster.settled().await;
+    wait_until_disconnects_count().await;
 
-    // After a node has stalled for a second, it ignores disconnects for a while. Retry if that
-    // happens.
-    for round in 0.. {
-        assert!(round < 15, "the node was never healthy for a full session timeout");
-        let connect = async |server: usize, path: &str| {
-            let mut client =
-                Client::connect(servers[server], ConnectRequest::new(TIMEOUT_MS)).await.unwrap();
-            client.call(create(&format!("{path}-{round}-{server}"), 1)).await.unwrap();
-            client
-        };
-
-        let mut slow = connect(0, "/slow/one").await;
-        let mut quick = Vec::new();
-        for server in 0..3 {
-            quick.push(connect(server, "/quick/one").await);
-        }
-
-        // One client reconnects to another node within its grace period, and one stays connected.
-        let moved = connect(1, "/quick/back").await;
-        let sessions: Vec<_> = quick.iter().map(|client| client.session).collect();
-        let slow_session = slow.session;
-        let hello = moved.reconnect_request(0);
-        drop(quick);
-        drop(moved);
-        let mut moved = Client::connect(servers[2], hello).await.unwrap();
-
-        until("they have all ended", || {
-            let tree = cluster.node(1).local();
-            sessions.iter().all(|session| tree.session(*session).is_none()).then_some(())
-        })
-        .await;
-
-        // This session is still connected but sends nothing. If the others had got their full
-        // timeout, it would have expired before them.
-        let is_early = cluster.node(1).local().session(slow_session).is_some();
-        if is_early {
-            moved.call(set("/quick", "the one that came back lives")).await.unwrap();
-            slow.call(set("/slow", "and the one that stayed")).await.unwrap();
-            return;
-        }
+    let connect = async |server: usize, path: &str| {
+        Client::owning(servers[server], TIMEOUT_MS, &format!("{path}-{server}")).await
+    };
+    let mut slow = connect(0, "/slow/one").await;
+    let mut quick = Vec::new();
+    for server in 0..3 {
+        quick.push(connect(server, "/quick/one").await);
     }
+
+    // One client reconnects to another node within its grace period, and one stays connected.
+    let moved = connect(1, "/quick/back").await;
+    let sessions: Vec<_> = quick.iter().map(|client| client.session).collect();
+    let hello = moved.reconnect_request(0);
+    drop(quick);
+    drop(moved);
+    let mut moved = Client::connect(servers[2], hello).await.unwrap();
+
+    until("they have all ended", || {
+        let tree = cluster.node(1).local();
+        sessions.iter().all(|session| tree.session(*session).is_none()).then_some(())
+    })
+    .await;
+
+    // This session is still connected but sends nothing. If the others had got their full timeout,
+    // it would have expired before them.
+    assert!(cluster.node(1).local().session(slow.session).is_some());
+    moved.call(set("/quick", "the one that came back lives")).await.unwrap();
+    slow.call(set("/slow", "and the one that stayed")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
     let (cluster, servers) = cluster(1).await;
-    let mut admin = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
+    let mut admin = Client::new(servers[0]).await;
     for path in ["/roost", "/roost/policies", "/roost/policies/disconnect", "/quick"] {
         admin.call(create(path, 0)).await.unwrap();
     }
@@ -86,28 +80,15 @@ async fn an_observing_policy_audits_but_does_not_shorten_sessions() {
         lines.iter().find(|line| line.op == "disconnect").cloned()
     };
 
-    // Repeat until the node has been healthy for a full session timeout.
-    let mut sessions = Vec::new();
-    let mut attempt = 0;
-    let deadline = PollDeadline::start();
-    let line = loop {
-        deadline.check();
-        let mut client = Client::connect(servers[0], ConnectRequest::new(1_000)).await.unwrap();
-        client.call(create(&format!("/quick/{attempt}"), 1)).await.unwrap();
-        sessions.push(client.session.to_string());
-        let grace_ms = roost::node::grace_ms(&cluster.node(1).local(), client.session);
-        assert_eq!(grace_ms, None);
-        drop(client);
-        // Make another request, so that the server notices the disconnect in the meantime.
-        admin.call(set("/quick", "x")).await.unwrap();
-        if let Some(line) = audit_line() {
-            break line;
-        }
-        attempt += 1;
-    };
+    wait_until_disconnects_count().await;
+    let client = Client::owning(servers[0], TIMEOUT_MS, "/quick/one").await;
+    let session = client.session;
+    assert_eq!(roost::node::grace_ms(&cluster.node(1).local(), session), None);
+    drop(client);
 
+    let line = until("the disconnect is audited", audit_line).await;
     assert_eq!((line.result, line.rule.as_deref()), ("observed", Some("quick")));
-    assert!(sessions.contains(&line.session.clone().unwrap()) && line.path.starts_with("/quick/"));
+    assert_eq!((&line.session, &*line.path), (&Some(session.to_string()), "/quick/one"));
     assert!(line.why.as_ref().unwrap().contains("200 ms"), "{line:?}");
 }
 

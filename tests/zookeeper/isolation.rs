@@ -27,7 +27,7 @@ async fn open_http(cluster: &Cluster, id: NodeId) -> String {
     cluster.on(id, serving).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_time_out() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -46,16 +46,8 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
         let remaining = tokio::time::timeout(PATIENCE / 2, client.read_to_end()).await;
         assert_eq!(remaining.expect("the connection is closed"), []);
 
-        let mut resumed = in_time("another node accepts the session", async {
-            loop {
-                if let Some(resumed) =
-                    Client::connect(server_of(other), client.reconnect_request(0)).await
-                {
-                    break resumed;
-                }
-            }
-        })
-        .await;
+        let resumed = Client::connect(server_of(other), client.reconnect_request(0)).await;
+        let mut resumed = resumed.expect("another node accepts the session");
         assert_eq!(resumed.session, client.session);
         assert!(
             resumed.call(exists(&path, false)).await.is_ok(),
@@ -67,7 +59,7 @@ async fn an_isolated_node_disconnects_its_clients_long_before_their_sessions_tim
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_follower_that_only_hears_the_leader_lets_its_clients_go_before_their_sessions_expire() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -85,7 +77,7 @@ async fn a_follower_that_only_hears_the_leader_lets_its_clients_go_before_their_
     assert_eq!(resumed.expect("the leader accepts the client").session, client.session);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -140,7 +132,7 @@ async fn open_others(cluster: &Cluster, id: NodeId) -> [String; 2] {
     cluster.on(id, serving).await
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn consul_and_eureka_clients_are_sent_elsewhere_too() {
     let (cluster, _) = cluster(3).await;
     let cut_off = cluster.leader().await % 3 + 1;
@@ -172,7 +164,7 @@ async fn consul_and_eureka_clients_are_sent_elsewhere_too() {
     assert_eq!(stale.headers()["x-consul-knownleader"], "false");
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_lagging_node_catches_up_before_it_responds_to_consul_and_strict_eureka_clients() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -199,11 +191,8 @@ async fn a_lagging_node_catches_up_before_it_responds_to_consul_and_strict_eurek
         format!("http://{eureka}/eureka/apps"),
     ];
     for response in futures::future::join_all(urls.map(get)).await {
-        // On a busy machine, the node may give up and send the client elsewhere.
-        if response.status().as_u16() != 503 {
-            let url = response.url().clone();
-            let body = response.text().await.unwrap();
-            assert!(body.contains("newest"), "{url}: {body}");
-        }
+        let url = response.url().clone();
+        let body = response.text().await.unwrap();
+        assert!(body.contains("newest"), "{url}: {body}");
     }
 }

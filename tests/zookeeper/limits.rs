@@ -10,13 +10,11 @@ use roost::zk::Section;
 use roost::zk::limits::{
     ZK_IDENTITIES_MAX, ZK_OUTPUT_BYTES_MAX, ZK_PENDING_BYTES_MAX, ZK_READS_AT_ONCE,
 };
+use roost_net::testing::sample_or_full;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{
-    Client, add_watch, cluster, cluster_without_elections, create, delete, exists, open, section,
-    set,
-};
+use crate::client::{Client, add_watch, cluster, create, delete, exists, open, section, set};
 use crate::harness::{Cluster, Setup, in_time};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -104,6 +102,7 @@ async fn a_limit_of_0_allows_any_number_of_connections_per_address() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: creates 20,000 znodes"]
 async fn a_long_list_of_names_is_sent_and_its_size_is_measured() {
     const COUNT: usize = 20_000;
     const BATCH_SIZE: usize = 1_000;
@@ -160,7 +159,7 @@ async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
     const DATA_BYTES: usize = ZK_OUTPUT_BYTES_MAX / ZK_READS_AT_ONCE;
 
     let (_cluster, servers) = cluster(1).await;
-    let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
+    let mut client = Client::new(servers[0]).await;
     client.call(create("/some", 0)).await.unwrap();
     client.call(set("/some", &"x".repeat(DATA_BYTES))).await.unwrap();
 
@@ -178,14 +177,14 @@ async fn deferred_reads_resume_as_soon_as_the_output_buffer_has_capacity() {
     in_time("all requests get a response", requests).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
     let (_cluster, servers) = cluster(1).await;
     let mut other = Client::new(servers[0]).await;
     other.call(create("/large", 0)).await.unwrap();
     other.call(set("/large", &"x".repeat(100_000))).await.unwrap();
 
-    let mut stuck = Client::owning(servers[0], 500, "/lock").await;
+    let mut stuck = Client::owning(servers[0], 2_000, "/lock").await;
     // This produces 60 MB of replies, more than the socket and the server will buffer.
     stuck.send(&vec![crate::client::get("/large", false); 600]).await;
     crate::harness::eventually("its lock is released", async || {
@@ -196,6 +195,7 @@ async fn the_session_of_a_client_that_never_reads_its_replies_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: replicates 32 MB"]
 async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     const BYTES: usize = 1_000_000;
     const COUNT: usize = 32;
@@ -203,12 +203,12 @@ async fn pending_large_requests_are_bounded_and_all_get_a_response() {
     /// another client.
     const ROUNDS: usize = 200;
 
-    let (cluster, servers) = cluster_without_elections(3).await;
+    let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let cut_off = (1..=3).find(|id| *id != leader).unwrap();
     let server = servers[cut_off as usize - 1];
-    let mut client = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
-    let mut other = Client::connect(server, ConnectRequest::new(60_000)).await.unwrap();
+    let mut client = Client::new(server).await;
+    let mut other = Client::new(server).await;
     client.call(create("/large", 0)).await.unwrap();
 
     cluster.isolate(cut_off);
@@ -277,8 +277,9 @@ async fn hostile_bytes_are_rejected() {
     };
 
     let mut rejected = 0;
-    for _ in 0..300 {
-        // Other clients are still served. This also keeps the session from expiring.
+    let rounds = sample_or_full(60, 300);
+    for _ in 0..rounds {
+        // Other clients are still served.
         assert!(good.call(exists("/good", false)).await.is_ok());
 
         let mut bytes = vec![0; random.random_range(0..200)];
@@ -300,7 +301,7 @@ async fn hostile_bytes_are_rejected() {
         }
 
         // Send garbage as a request within a valid session.
-        let mut client = Client::connect(servers[0], ConnectRequest::new(60_000)).await.unwrap();
+        let mut client = Client::new(servers[0]).await;
         let opcode = if random.random_bool(0.5) {
             random.random_range(-20..110_i32)
         } else {
@@ -337,7 +338,7 @@ async fn hostile_bytes_are_rejected() {
         }
     }
 
-    assert!(rejected > 50, "only {rejected} were refused");
+    assert!(rejected > rounds / 6, "only {rejected} were refused");
     assert!(good.call(exists("/good", false)).await.is_ok());
     let tree = cluster.node(1).local();
     assert_eq!(tree.digest(), tree.recomputed_digest());

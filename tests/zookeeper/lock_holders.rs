@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use crate::client::{Client, cluster, create, exists};
 use crate::harness::in_time;
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn only_a_lock_holder_has_to_ping_before_it_gets_a_late_event() {
     const TIMEOUT_MS: i32 = 15_000;
 

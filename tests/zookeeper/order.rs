@@ -3,18 +3,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use roost::jute::{EventType, Request, Response};
+use roost_net::testing::sample_or_full;
 use tokio::task::JoinSet;
 
-use crate::client::{
-    Client, Message, children, cluster, cluster_without_elections, create, data, get, set, stat,
-};
+use crate::client::{Client, Message, children, cluster, create, data, get, set, stat};
 use crate::harness::Cluster;
 
 /// A cluster, and the addresses of its ZooKeeper listeners.
 type Servers = (Arc<Cluster>, Vec<SocketAddr>);
 
-/// The number of requests that a client has in flight.
-const PIPELINED: usize = 200;
+/// Returns how many groups of requests a client pipelines.
+fn pipelined() -> usize {
+    sample_or_full(10, 200)
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_read_sees_the_writes_before_it_and_not_those_after_it() {
@@ -24,12 +25,12 @@ async fn a_read_sees_the_writes_before_it_and_not_those_after_it() {
         let path = format!("/order-{}", client.session.0);
         client.call(create(&path, 0)).await.unwrap();
 
-        let requests: Vec<Request> = (0..PIPELINED)
+        let requests: Vec<Request> = (0..pipelined())
             .flat_map(|n| [set(&path, &n.to_string()), get(&path, false), get(&path, false)])
             .collect();
         client.send(&requests).await;
 
-        for n in 0..PIPELINED {
+        for n in 0..pipelined() {
             assert_eq!(stat(client.reply().await.1).version, n as i32 + 1);
             for _ in 0..2 {
                 assert_eq!(data(client.reply().await.1).0, n.to_string());
@@ -45,7 +46,7 @@ async fn the_zxids_of_replies_do_not_go_back_when_writes_follow_a_sync_without_w
     client.call(create("/z", 0)).await.unwrap();
 
     let mut last = 0;
-    for _ in 0..PIPELINED {
+    for _ in 0..pipelined() {
         client
             .send(&[set("/z", "a"), Request::Sync("/z".into()), set("/z", "b"), set("/z", "c")])
             .await;
@@ -67,7 +68,7 @@ pub(crate) async fn check_own_events((_cluster, servers): Servers) {
     let mut client = Client::new(servers[1]).await;
     client.call(create("/e", 0)).await.unwrap();
 
-    for n in 0..50 {
+    for n in 0..sample_or_full(5, 50) {
         client.call(get("/e", true)).await.unwrap();
         client.call(children("/e", true)).await.unwrap();
         let child = format!("/e/{n}");
@@ -103,7 +104,7 @@ async fn a_read_and_the_watch_that_it_sets_are_atomic() {
 }
 
 pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
-    const WRITES: usize = 600;
+    let writes: usize = sample_or_full(60, 600);
     let mut first = Client::new(servers[0]).await;
     first.call(create("/m", 0)).await.unwrap();
 
@@ -112,7 +113,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
         writers.spawn(async move {
             let mut writer = Client::new(server).await;
             let mut written = BTreeMap::new();
-            for _ in 0..WRITES / 20 {
+            for _ in 0..writes / 20 {
                 writer.send(&vec![set("/m", "x"); 20]).await;
                 for _ in 0..20 {
                     let (zxid, result) = writer.reply().await;
@@ -130,7 +131,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
             let mut seen = Vec::new();
             loop {
                 let (_, read) = data(watcher.call(get("/m", true)).await);
-                if read.version == 4 * WRITES as i32 {
+                if read.version == 4 * writes as i32 {
                     return seen;
                 }
                 let (zxid, kind, _) = watcher.event().await;
@@ -144,7 +145,7 @@ pub(crate) async fn check_reads_and_watches((_cluster, servers): Servers) {
     while let Some(part) = writers.join_next().await {
         written.extend(part.unwrap());
     }
-    assert_eq!(written.len(), 4 * WRITES, "each write created its own version");
+    assert_eq!(written.len(), 4 * writes, "each write created its own version");
 
     while let Some(seen) = watchers.join_next().await {
         for (version, zxid) in seen.unwrap() {
@@ -165,8 +166,9 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
     let mut client = Client::new(servers[0]).await;
     client.call(crate::client::add_watch("/z", 1)).await.unwrap();
 
+    let rounds = sample_or_full(4, 20);
     let writing = tokio::spawn(async move {
-        for _ in 0..20 {
+        for _ in 0..rounds {
             other.send(&vec![set("/z", "other"); 20]).await;
             for _ in 0..20 {
                 other.reply().await.1.unwrap();
@@ -176,7 +178,7 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
 
     let mut last = 0;
     let mut events = 0;
-    for _ in 0..20 {
+    for _ in 0..rounds {
         let invalid = || create("no path", 0);
         let requests = [
             invalid(),
@@ -207,7 +209,8 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
     }
 
     writing.await.unwrap();
-    while events < 420 {
+    // Each round has 20 writes by the other client, and one by this client.
+    while events < rounds * 21 {
         assert!(
             matches!(client.next().await.unwrap(), Message::Event { zxid, .. } if zxid >= last)
         );
@@ -217,7 +220,7 @@ pub(crate) async fn check_zxids((_cluster, servers): Servers) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_ping_is_answered_while_writes_wait_for_a_leader() {
-    let (cluster, servers) = cluster_without_elections(3).await;
+    let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let follower = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[follower as usize - 1]).await;

@@ -53,10 +53,12 @@ async fn remove(node: &Node, path: &str) {
     node.submit(request).await.unwrap().result.unwrap();
 }
 
-/// Creates one user per permission, granted on `/**`, and turns on required authentication. Each
-/// user's password is its name repeated twice.
-async fn require_auth(node: Node) {
-    for (name, right) in NAMES.into_iter().zip(Right::ALL) {
+/// Creates the users `names`, each with its permission on `/**`, and turns on required
+/// authentication. Each user's password is its name repeated twice. Hashing a password is slow, so
+/// a test lists only the users that it needs.
+async fn require_auth(node: Node, names: &[&str]) {
+    for (name, right) in NAMES.into_iter().zip(Right::ALL).filter(|(name, _)| names.contains(name))
+    {
         let password = format!("{name}{name}");
         let md5 = sasl_hash(name, &password);
         let hash = node.access().hash_password(password).await.unwrap();
@@ -84,7 +86,7 @@ async fn a_client_is_notified_of_missed_changes_when_it_regains_permission() {
     for round in 0..2 {
         client.call(children("/a", true)).await.unwrap();
         if round == 0 {
-            cluster.on(1, require_auth).await;
+            cluster.on(1, |node| require_auth(node, &["writer"])).await;
         } else {
             put(&cluster.node(1), access::LOGINS, json!({ "required": true })).await;
         }
@@ -109,7 +111,7 @@ async fn watches_that_are_set_again_without_the_permission_are_not_forgotten() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::new(servers[0]).await;
     client.call(create("/a", 0)).await.unwrap();
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["reader"])).await;
 
     let data = vec![];
     let exist = vec![];
@@ -223,7 +225,7 @@ async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
     let (cluster, servers) = cluster(1).await;
     let mut first = Client::new(servers[0]).await;
     first.call(create("/a", 0)).await.unwrap();
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &NAMES)).await;
     let section = roost::zk::Section { reconfig: true, ..section() };
     let server = open(&cluster, 1, section).await;
 
@@ -269,7 +271,7 @@ async fn each_request_is_allowed_exactly_for_clients_with_its_permission() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_wrong_password_closes_the_connection_and_four_letter_words_need_authentication() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["reader"])).await;
     for (name, password) in [("reader", "wrong"), ("nobody", "nobodynobody")] {
         let mut client = Client::new(servers[0]).await;
         assert_eq!(client.call(digest(name, password)).await, Err(AUTH_FAILED));
@@ -301,7 +303,7 @@ async fn a_watch_stops_firing_once_its_permission_is_lost() {
     first.call(create("/a", 0)).await.unwrap();
     first.call(get("/a", true)).await.unwrap();
 
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["writer"])).await;
     let mut writer = connect_as(servers[0], Some("writer")).await;
     writer.call(get("/a", true)).await.unwrap();
     writer.call(crate::client::set("/a", "x")).await.unwrap();
@@ -314,7 +316,7 @@ async fn a_watch_stops_firing_once_its_permission_is_lost() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_provider_creates_the_parents_of_its_registration_as_curator_does() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["provider"])).await;
     let mut provider = connect_as(servers[0], Some("provider")).await;
     let mut make = async |path: &str, data: &str, flags: i32| {
         let create = Create::open(path, data.as_bytes(), flags);
@@ -366,7 +368,7 @@ async fn connect_with_sasl(server: SocketAddr, name: &str, password: &str) -> (C
 #[tokio::test(flavor = "multi_thread")]
 async fn sasl_accepts_the_right_password_while_wrong_ones_wait() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["writer"])).await;
     let guesses =
         [(); 3].map(|()| tokio::spawn(connect_with_sasl(servers[0], "writer", "a guess")));
     let (mut client, is_authenticated) =
@@ -380,7 +382,7 @@ async fn sasl_accepts_the_right_password_while_wrong_ones_wait() {
 #[tokio::test(flavor = "multi_thread")]
 async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
     let (cluster, servers) = cluster(1).await;
-    cluster.on(1, require_auth).await;
+    cluster.on(1, |node| require_auth(node, &["writer", "administrator"])).await;
     for is_replaced in [true, false] {
         let mut other = connect_as(servers[0], Some("administrator")).await;
         let mut client = connect_as(servers[0], Some("writer")).await;

@@ -5,10 +5,9 @@ use roost::raft;
 use roost::types::{Data, SessionId};
 
 use crate::client::{
-    Client, Message, children, cluster, cluster_with, cluster_without_elections, create, data,
-    exists, get, open, section, set,
+    Client, Message, children, cluster, cluster_with, create, data, exists, get, open, section, set,
 };
-use crate::harness::{Setup, eventually, until};
+use crate::harness::{Setup, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_session_moves_to_another_node_and_its_old_connection_is_closed() {
@@ -28,7 +27,7 @@ async fn a_session_moves_to_another_node_and_its_old_connection_is_closed() {
     assert_eq!(cluster.settled().await.ephemerals(new.session).count(), 1);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_sessions() {
     /// How long a client with a 30 s session and three servers waits for each one.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +56,7 @@ async fn a_node_without_a_leader_turns_new_clients_away_without_queueing_their_s
     );
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_infrequent_leader_heartbeats_serves_new_clients() {
     let defaults = Setup::default();
     let raft = raft::Options {
@@ -109,7 +108,7 @@ async fn a_wrong_password_is_treated_like_an_expired_session() {
     assert!(Client::connect(servers[0], owner.reconnect_request(0)).await.unwrap().timeout_ms > 0);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
     let (cluster, servers) = cluster(3).await;
     for round in 0..3 {
@@ -127,8 +126,8 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
         assert_eq!(owner.read_to_end().await, [], "the connection of an expired session is closed");
 
         for (index, server) in servers.iter().enumerate() {
-            let resume = async || Client::connect(*server, hello.clone()).await;
-            let expired = eventually("the node responds to the handshake", resume).await;
+            let expired = Client::connect(*server, hello.clone()).await;
+            let expired = expired.expect("the node responds to the handshake");
             assert_eq!(expired.timeout_ms, 0);
             let tree = cluster.node(index as u64 + 1).local();
             assert!(tree.get(&path).is_none(), "node {} still has the znode", index + 1);
@@ -136,16 +135,15 @@ async fn a_node_reports_expiry_only_after_the_sessions_znodes_are_gone() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn pings_keep_a_session_alive_and_it_survives_a_lost_connection() {
     let (cluster, servers) = cluster(1).await;
     let mut client = Client::connect(servers[0], ConnectRequest::new(2_000)).await.unwrap();
     client.call(create("/alive", 1)).await.unwrap();
 
-    // Ping for three times the session timeout. With twenty pings per timeout, the test tolerates
-    // long delays.
-    for _ in 0..60 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
+    // Ping for three times the session timeout.
+    for _ in 0..12 {
+        tokio::time::sleep(Duration::from_millis(500)).await;
         client.send(&[Request::Ping]).await;
         assert!(matches!(client.next().await, Some(Message::Reply { .. })));
     }
@@ -187,7 +185,7 @@ async fn a_leader_crash_loses_neither_the_connection_nor_a_request() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_another_cluster() {
-    let (cluster, servers) = cluster_without_elections(3).await;
+    let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let lagging = (1..=3).find(|id| *id != leader).unwrap();
     let mut client = Client::new(servers[leader as usize - 1]).await;
@@ -209,7 +207,7 @@ async fn a_client_with_a_newer_zxid_waits_for_a_lagging_node_but_is_rejected_by_
     assert!(Client::connect(server, resumed.reconnect_request(seen + 1_000_000)).await.is_none());
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_node_without_a_leader_for_longer_than_the_timeout_disconnects_its_clients() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -220,7 +218,7 @@ async fn a_node_without_a_leader_for_longer_than_the_timeout_disconnects_its_cli
     assert_eq!(client.read_to_end().await, []);
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_read_after_a_sync_sees_all_acknowledged_writes() {
     let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
@@ -246,19 +244,17 @@ async fn a_restarted_node_resumes_the_sessions_of_its_clients() {
 
     cluster.crash(1, 0).await;
     assert_eq!(client.read_to_end().await, []);
-    cluster.boot(1).await;
+    let node = cluster.boot(1).await;
+    until("the node is ready", || node.check_ready().ok()).await;
     let server = open(&cluster, 1, section()).await;
 
-    let hello = client.reconnect_request(0);
-    let mut resumed = eventually("the node accepts the client again", async || {
-        Client::connect(server, hello.clone()).await
-    })
-    .await;
+    let resumed = Client::connect(server, client.reconnect_request(0)).await;
+    let mut resumed = resumed.expect("the node accepts the client again");
     assert_eq!(resumed.session, client.session);
     resumed.call(set("/kept", "still mine")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_held_session_resumes_unchanged() {
     let (cluster, servers) = cluster(1).await;
     let node = cluster.node(1);

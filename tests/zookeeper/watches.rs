@@ -143,6 +143,7 @@ async fn a_reconnecting_client_gets_missed_events_before_its_watches_are_set_aga
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: creates and deletes 5,000 znodes"]
 async fn thousands_of_watches_are_set_again_and_fire() {
     const COUNT: usize = 5_000;
     let (_cluster, servers) = cluster(1).await;

@@ -5,7 +5,7 @@ use roost::zk::Section;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use crate::client::{Client, cluster, cluster_without_elections, create, get, open, section};
+use crate::client::{Client, cluster, create, get, open, section};
 use crate::harness::in_time;
 
 /// Sends a four-letter word and returns the response.
@@ -21,7 +21,7 @@ pub(crate) async fn send_word(server: SocketAddr, word: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
-    let (cluster, servers) = cluster_without_elections(3).await;
+    let (cluster, servers) = cluster(3).await;
     let leader = cluster.leader().await;
     let mut client = Client::new(servers[leader as usize - 1]).await;
     client.call(create("/w", 1)).await.unwrap();
@@ -83,7 +83,7 @@ async fn four_letter_words_have_the_format_that_monitoring_tools_expect() {
     client.call(Request::CloseSession).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_disallowed_word_and_a_leaderless_node_respond_like_zookeeper() {
     let (cluster, servers) = cluster(3).await;
     let words = roost::zk::parse_words(&["ruok".to_owned()]).unwrap();
@@ -94,10 +94,9 @@ async fn a_disallowed_word_and_a_leaderless_node_respond_like_zookeeper() {
 
     cluster.crash(2, 0).await;
     cluster.crash(3, 0).await;
-    crate::harness::eventually("the node knows that it has no leader", async || {
-        let response = send_word(servers[0], "srvr").await;
-        (response == "This ZooKeeper instance is not currently serving requests\n").then_some(())
-    })
-    .await;
+    let node = cluster.node(1);
+    in_time("the node knows that it has no leader", node.cluster().wait_until_isolated()).await;
+    let not_serving = "This ZooKeeper instance is not currently serving requests\n";
+    assert_eq!(send_word(servers[0], "srvr").await, not_serving);
     assert_eq!(send_word(servers[0], "isro").await, "null");
 }
