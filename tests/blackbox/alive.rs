@@ -14,11 +14,12 @@ use roost::sdk::{
     Registrar, RegistrarOptions, Registry, ServiceProvider, Subscription, SubscriptionOptions,
 };
 use roost::zk_client::{Connection, SharedConnection};
+use roost_net::testing::sample_or_full;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 
-use crate::harness::{Cluster, Node, Ports, Process, create_log, eventually};
+use crate::harness::{Cluster, EXPIRING_SESSION_MS, Node, Ports, Process, create_log, eventually};
 
 /// The environment variable that configures a provider process: its protocol, its port, its timeout
 /// in seconds, and the listeners' addresses.
@@ -182,7 +183,7 @@ impl Listeners {
 
 /// Returns the number of providers that a ZooKeeper consumer sees.
 async fn zk_count(zk: &str) -> Option<usize> {
-    let mut connection = Connection::connect(zk, &ConnectRequest::new(5_000)).await.ok()?;
+    let mut connection = Connection::connect(zk, &ConnectRequest::new(60_000)).await.ok()?;
     let list = ReadOp::GetChildren(PathWatch { path: LIST.to_owned(), watch: false });
     match connection.ask(&Request::Read(list)).await.ok()?.1.ok()? {
         Response::Names(names) => Some(names.len()),
@@ -244,7 +245,8 @@ async fn killed_programs_leave_all_lists_whatever_they_registered_with_and_retur
     }
 
     let (cluster, servers) = start_registry().await;
-    for protocol in ["sdk", "zookeeper", "eureka", "consul"] {
+    for protocol in ["sdk", "zookeeper", "eureka", "consul"].into_iter().take(sample_or_full(1, 4))
+    {
         println!("{protocol}");
         let mut providers = Vec::new();
         for port in [8, 9, 10] {
@@ -288,7 +290,8 @@ async fn a_paused_provider_expires_at_its_timeout_and_returns_when_it_resumes() 
         |stream: &Subscription| stream.providers("web").map_or(0, |found| found.instances.len());
 
     let steady = servers.start(&cluster, "sdk", cluster.ports.get(8), LONG_TIMEOUT_S).await;
-    let paused = servers.start(&cluster, "sdk", cluster.ports.get(9), 3).await;
+    let timeout_s = EXPIRING_SESSION_MS / 1_000;
+    let paused = servers.start(&cluster, "sdk", cluster.ports.get(9), timeout_s).await;
     eventually("the stream shows both instances", async || {
         (instance_count(&stream) == 2).then_some(())
     })

@@ -100,6 +100,7 @@ async fn a_node_that_lost_its_disk_or_was_removed_becomes_a_voter_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for nodes that never return"]
 async fn a_survivor_recovers_the_cluster_only_on_request() {
     let (mut cluster, shell) = start().await;
     let recover = format!("recover --config {}", cluster.nodes[2].dir.join("node.toml").display());

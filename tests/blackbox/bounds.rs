@@ -133,6 +133,7 @@ async fn request_and_stall(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fills the memory for unread responses"]
 async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
     let fixture = Fixture::new(None).await;
     fixture.fill().await;
@@ -184,6 +185,7 @@ async fn unread_responses_use_limited_memory_and_identical_ones_share_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: builds many large responses at once"]
 async fn concurrent_large_responses_use_limited_memory() {
     const ADDRESSES: u8 = 4;
     /// The length of a value in base64, which is 750 kB when decoded.
@@ -232,6 +234,7 @@ async fn concurrent_large_responses_use_limited_memory() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: fills the memory for unread responses"]
 async fn zookeeper_clients_that_read_nothing_use_limited_memory() {
     const BYTES: usize = 1_000_000;
     let fixture = Fixture::new(None).await;

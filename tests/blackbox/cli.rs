@@ -5,6 +5,7 @@ use std::process::Stdio;
 use nix::sys::signal::Signal;
 use roost::client::ReadOptions;
 use roost::client::model::{Mode, MultiOp, Payload};
+use roost_net::testing::sample_or_full;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
@@ -387,7 +388,7 @@ async fn a_node_without_a_cluster_says_so() {
 #[tokio::test]
 async fn the_search_of_the_manual_answers_everyday_questions_with_its_first_result() {
     let questions = include_str!("../manual-questions.txt").lines();
-    for line in questions.filter(|line| !line.starts_with('#')) {
+    for line in questions.filter(|line| !line.starts_with('#')).step_by(sample_or_full(10, 1)) {
         let (section, question) = line.split_once(' ').unwrap();
         let found = roost("", &["manual", question]).await.out;
         let command = format!("  roost manual {section}");

@@ -11,6 +11,7 @@ use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use roost::client::model::Create;
 use roost::client::{Client, ReadOptions};
+use roost_net::testing::sample_or_full;
 
 use crate::harness::{Cluster, eventually, from_env, seed};
 use crate::ledger::{Ledger, LiveState};
@@ -20,7 +21,7 @@ const WORKERS: usize = 6;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_crash_loop_loses_no_acknowledged_write_and_orphans_no_ephemeral() {
-    let rounds = from_env("ROOST_CRASH_ROUNDS", 6);
+    let rounds = from_env("ROOST_CRASH_ROUNDS", sample_or_full(1, 6));
     let seed = seed();
     let mut cluster = Cluster::start(3).await;
     let load = Arc::new(Load::default());

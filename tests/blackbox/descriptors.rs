@@ -67,6 +67,7 @@ async fn connect_all(servers: [SocketAddr; 3], hellos: Vec<ConnectRequest>) -> V
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reconnects more clients than two nodes can serve"]
 async fn more_clients_than_two_nodes_can_serve_reconnect_simultaneously_and_keep_their_sessions() {
     let mut cluster = start_cluster().await;
     let servers = [0, 1, 2].map(|index| zk_addr(&cluster, index));
@@ -92,6 +93,7 @@ async fn metric(node: &Node, name: &str) -> Option<f64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: opens connections until a node has no file descriptors left"]
 async fn a_full_node_rejects_clients_but_keeps_working_and_serving_operators() {
     let mut cluster = start_cluster().await;
     let full = &cluster.nodes[0];

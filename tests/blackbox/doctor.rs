@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use crate::harness::{Cluster, Process, UNTIL_PARENT_EXITS, create_log, eventually, roost};
+use crate::harness::{
+    Cluster, EXPIRING_SESSION_MS, Process, UNTIL_PARENT_EXITS, create_log, eventually, roost,
+};
 
 /// Returns the findings with the given `code`, as `roost doctor --json` prints them.
 async fn findings(endpoints: &str, code: &str) -> Vec<Value> {
@@ -31,8 +33,9 @@ async fn problems_are_reported_with_their_nodes_and_services() {
     assert_eq!(settings[0]["message"], message);
 
     // One provider is killed, while the other deregisters cleanly.
+    let timeout_ms = EXPIRING_SESSION_MS.to_string();
     let start_provider = |name: &'static str, addr: &'static str| {
-        let args = ["run", "--service", name, "--timeout-ms", "1000", "--addr", addr];
+        let args = ["run", "--service", name, "--timeout-ms", &timeout_ms, "--addr", addr];
         let args = [&args[..], &["--"], &UNTIL_PARENT_EXITS].concat();
         let log = create_log(cluster.dir.path(), &format!("{name}.log"));
         Process::roost(&args, &cluster.endpoints(), &log)

@@ -59,7 +59,7 @@ impl Provider {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_call_fails_while_providers_are_drained_in_a_rolling_restart() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let registry = Registry::new("a", &cluster.endpoints_from(0)).unwrap();
     let ports = [(); 2 * PROVIDERS].map(|()| ReservedPort::reserve());
     let mut providers = Vec::new();

@@ -5,11 +5,11 @@ use std::process::{Command, Stdio};
 use roost::client::model::{Create, Mode};
 use serde_json::Value;
 
-use crate::harness::{Cluster, ROOST, eventually, roost};
+use crate::harness::{Cluster, ROOST, eventually, in_silent_session, roost};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let client = cluster.client_from(1);
     let path = "/a \u{e9}".to_owned();
     let data = b"\x00binary".to_vec();
@@ -22,9 +22,8 @@ async fn a_dump_of_a_stopped_node_has_the_zxid_and_the_digest_that_the_node_had(
     let session = client.open_session(600_000).await.unwrap();
     // Also let a session expire, because the leader's log entry for an expiry differs from what the
     // tree applies.
-    let short = client.open_session(1_000).await.unwrap();
     let gone = Create { path: "/gone".into(), mode: Mode::Ephemeral, ..Create::default() };
-    client.with_session(&short.token).create(&gone).await.unwrap();
+    let short = in_silent_session(&client, 1_000, async |owner| owner.create(&gone).await).await;
     eventually("a session ends", async || {
         client.get("/gone", Default::default()).await.is_err().then_some(())
     })

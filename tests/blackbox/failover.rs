@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use reqwest::{Response, StatusCode};
 use roost::client::ReadOptions;
 use roost::client::model::Create;
+use roost_net::testing::sample_or_full;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 
@@ -79,7 +80,7 @@ async fn expect_status(response: Response, status: StatusCode) -> Value {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_write_is_applied_once()
 {
-    let failovers = from_env("ROOST_FAILOVERS", 10);
+    let failovers = from_env("ROOST_FAILOVERS", sample_or_full(1, 10));
     let mut cluster = Cluster::start(3).await;
 
     let setup = cluster.client_from(0);
@@ -111,13 +112,26 @@ async fn killing_the_leader_under_load_is_a_pause_without_an_error_and_every_wri
 
 #[tokio::test]
 async fn a_leader_transfers_leadership_before_it_stops() {
-    let mut cluster = Cluster::start(3).await;
+    // With these timeouts, the followers do not campaign on their own while the leader is running,
+    // and the leader waits for its successor however slow the machine is.
+    let mut cluster = Cluster::start_with(1..=3, |node, _| {
+        node.more = "[raft]\nelection_ms_min = 30000\nelection_ms_max = 60000\n".to_owned();
+    })
+    .await;
     let leader = cluster.leader().await;
     let node = &mut cluster.nodes[leader];
+    let before = node.client().cluster().await.unwrap();
+
     node.stop().await;
     let log = std::fs::read_to_string(node.dir.join("log")).unwrap();
-    assert!(log.contains("transferring leadership before this node stops"), "{log}");
-    assert_ne!(cluster.leader().await, leader);
+    let transfer = log.lines().find(|line| line.contains("transferring leadership before"));
+    let transfer = transfer.unwrap_or_else(|| panic!("there was no transfer: {log}"));
+    assert!(!log.contains("was not transferred"), "the node stopped as the leader: {log}");
+
+    // The successor that it chose has won the only election.
+    let successor = &cluster.nodes[cluster.leader().await];
+    assert!(transfer.contains(&format!("to={}", successor.id)), "{transfer}");
+    assert_eq!(successor.client().cluster().await.unwrap().term, before.term + 1);
 }
 
 /// Kills the node `victim` while `counters` write to the other nodes. Returns whether it was still

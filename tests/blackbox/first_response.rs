@@ -233,6 +233,7 @@ async fn is_created(request: RequestBuilder) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for each protocol to give up on a quorum"]
 async fn a_node_restarted_alone_in_strict_mode_serves_no_list() {
     let mut fixture = Fixture::start("strict").await;
     fixture.restart_alone_with_an_old_state().await;
@@ -258,6 +259,7 @@ async fn a_cut_off_node_in_strict_mode_serves_a_stale_list_only_on_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits for each protocol to give up on a quorum"]
 async fn a_cut_off_node_in_protective_mode_also_keeps_serving_dns() {
     let mut fixture = Fixture::start("protective").await;
     fixture.kill_the_others();

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use roost::client::Client;
-use roost::client::model::DigestAnswer;
+use roost::client::model::{DigestAnswer, OpenedSession};
+use roost::client::{Client, Error};
 use roost::types::FEATURE_LEVEL_MAX;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -20,6 +20,12 @@ use tokio::time::{Instant, sleep};
 
 /// How long a test waits for anything that must eventually happen, before it fails.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The timeout of a session that has to stay alive at first, and whose expiry a test then waits
+/// for. Its client can be more than 5 s late with a heartbeat.
+pub(crate) const EXPIRING_SESSION_MS: u64 = 8_000;
+/// How long a node may be silent in a [stable](Cluster::start_stable) cluster before it counts as
+/// down.
+const STABLE_LEASE_MS: u64 = 15_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const SECRET: &str = "a secret of the tests";
 
@@ -40,6 +46,27 @@ pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Op
         // Poll again shortly. The loop ends as soon as the condition holds.
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Runs `request` in a new session that nobody renews, and returns that session.
+///
+/// It starts over only if the machine is so slow that the session has rightly expired first.
+pub(crate) async fn in_silent_session<T>(
+    client: &Client,
+    timeout_ms: u64,
+    request: impl AsyncFn(Client) -> Result<T, Error>,
+) -> OpenedSession {
+    eventually("a session lives long enough for one request", async || {
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+        let session = client.open_session(timeout_ms).await.unwrap();
+
+        match request(client.with_session(&session.token)).await {
+            Ok(_) => Some(session),
+            Err(error) if error.is("session_expired") && Instant::now() >= deadline => None,
+            Err(error) => panic!("{error}"),
+        }
+    })
+    .await
 }
 
 /// Parses the environment variable `name` as a number, or returns `default` if it is not set.
@@ -284,6 +311,8 @@ pub(crate) struct Node {
     pub(crate) http_keys: String,
     /// Additional keys for the `[peer]` section.
     pub(crate) peer_keys: String,
+    /// Replaces the default of `raft.election_ms_max`.
+    pub(crate) lease_ms: Option<u64>,
     /// Additional configuration sections.
     pub(crate) more: String,
     /// The hard limit on open files, if any. The soft limit is set to half of it.
@@ -307,6 +336,7 @@ impl Node {
             secret: SECRET.into(),
             http_keys: String::new(),
             peer_keys: String::new(),
+            lease_ms: None,
             more: String::new(),
             open_files: None,
             memory: None,
@@ -324,6 +354,8 @@ impl Node {
         let data_dir = self.data_dir();
         // A node with automatic membership has no id in its configuration.
         let id = if *id == 0 { String::new() } else { format!("id = {id}\n") };
+        let raft = self.lease_ms.map(|lease_ms| format!("[raft]\nelection_ms_max = {lease_ms}\n"));
+        let more = raft.unwrap_or_default() + more;
         format!(
             "[node]\n{id}data_dir = {data_dir:?}\n[http]\nlisten = \"127.0.0.1:{http}\"\n{http_keys}\
              [peer]\nlisten = \"127.0.0.1:{peer}\"\n{peer_keys}[cluster]\nsecret = {secret:?}\n{more}"
@@ -437,6 +469,12 @@ impl Cluster {
     /// Starts a new cluster of `count` voters, and waits until all are ready.
     pub(crate) async fn start(count: u64) -> Cluster {
         Cluster::start_with_ids(1..=count).await
+    }
+
+    /// Like `start`, for a test in which no node is cut off or paused. The nodes wait so long for
+    /// each other that a busy machine causes no election.
+    pub(crate) async fn start_stable(count: u64) -> Cluster {
+        Cluster::start_with(1..=count, |node, _| node.lease_ms = Some(STABLE_LEASE_MS)).await
     }
 
     /// Starts a new cluster of voters with the given `ids`.

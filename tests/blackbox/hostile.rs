@@ -162,7 +162,7 @@ async fn check_invalid_headers(cluster: &Cluster, server: &HttpApi) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_on_either_port_closes_the_connection_and_causes_no_damage() {
-    let mut cluster = Cluster::start(3).await;
+    let mut cluster = Cluster::start_stable(3).await;
     let mut random = StdRng::seed_from_u64(seed());
     let client = cluster.client_from(0);
     client.create(&Create { path: "/kept".into(), ..Create::default() }).await.unwrap();

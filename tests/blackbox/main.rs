@@ -1,8 +1,8 @@
 //! Black-box tests of the built binary, with real processes, sockets, disks and signals.
 //!
 //! Each file covers one topic. Random choices come from a seed that is printed, and `ROOST_SEED`
-//! reproduces a run. For longer runs, set `ROOST_CRASH_ROUNDS=50`, `ROOST_FAILOVERS=200` or
-//! `ROOST_DRILLS=20`.
+//! reproduces a run. `ROOST_FULL=1` runs as many rounds as CI does. For longer runs, set
+//! `ROOST_CRASH_ROUNDS=50`, `ROOST_FAILOVERS=200` or `ROOST_DRILLS=20`.
 
 mod agent;
 mod alive;

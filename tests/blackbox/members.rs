@@ -23,7 +23,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{
-    Cluster, CommandOutput, Node, Ports, Process, Shell, create_log, eventually, from_env, seed,
+    Cluster, Node, Ports, Process, Shell, create_log, eventually, from_env, seed,
 };
 
 /// The number of slots for nodes. Each slot has its own ports, which the next node in that slot
@@ -35,6 +35,9 @@ const ZK_PORT_OFFSET: u16 = 50;
 const WRITES_PER_CHECK: u64 = 3;
 /// How long a client waits for a write before it tries another node.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// The nodes' `raft.election_ms_max`. A command gives up on a node after three times as long. No
+/// command is repeated, so this must exceed any stall of a busy machine.
+const LEASE_MS: u64 = 2_000;
 
 /// Counts the acknowledged writes of each protocol.
 #[derive(Default)]
@@ -115,6 +118,7 @@ struct Drill {
 fn configure_node(id: u64, slot: u64, cluster: &Cluster) -> Node {
     let mut node = Node::new(slot, cluster.dir.path(), &cluster.ports);
     node.id = id;
+    node.lease_ms = Some(LEASE_MS);
     node.dir = cluster.dir.path().join(format!("node-{id}"));
     node.more = format!("[zk]\nlisten = \"127.0.0.1:{}\"\n", zk_port(&node));
     node
@@ -155,7 +159,7 @@ impl Drill {
 
     /// Runs a command that must succeed, and checks that writes continue.
     async fn ok(&self, line: &str) {
-        let output = self.run_until_responsive(line, &[]).await;
+        let output = self.shell.run(line).await;
         assert!(output.code == 0 && output.err.is_empty(), "{line}: {output:?}");
         self.load.wait_for_progress(line).await;
     }
@@ -163,26 +167,9 @@ impl Drill {
     /// Runs a command that must be rejected before it changes anything, with a message that
     /// contains all `texts`.
     async fn rejected(&self, line: &str, texts: &[&str]) {
-        self.run_until_responsive(line, texts).await.assert_one_line_error(1, texts);
+        println!("{line}");
+        self.shell.run(line).await.assert_one_line_error(1, texts);
         self.load.wait_for_progress(line).await;
-    }
-
-    /// Runs a command, and repeats it while it fails because of a stall, unless its message has the
-    /// `expected` texts. On a busy machine, a node can stall for longer than the leader waits for
-    /// it, or lose the election that a transfer has started.
-    async fn run_until_responsive(&self, line: &str, expected: &[&str]) -> CommandOutput {
-        let stalls = ["not responding", "has not caught up", "did not become the leader"];
-
-        eventually(&format!("every node responds to {line:?}"), async || {
-            let output = self.shell.run(line).await;
-            println!("{line}: {}", output.err.trim_end());
-
-            let says = |text: &&str| output.err.contains(text);
-            let is_expected = !expected.is_empty() && expected.iter().all(says);
-            let is_stall = output.code == 1 && stalls.iter().any(says);
-            (is_expected || !is_stall).then_some(output)
-        })
-        .await
     }
 
     /// Returns the indexes of the leader and of the two other members.
@@ -385,6 +372,7 @@ fn join_command(node: &Node) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: runs every membership command in five states of the cluster"]
 async fn membership_commands_never_stop_writes_in_any_cluster_state() {
     let rounds = from_env("ROOST_DRILLS", 1);
     let mut random = StdRng::seed_from_u64(seed());

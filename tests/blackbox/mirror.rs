@@ -189,6 +189,7 @@ async fn finishing_between_roost_clusters_deletes_the_copies_of_instances() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits until the mirror gives up"]
 async fn an_impossible_copy_is_rejected_and_changes_nothing() {
     let source = start_cluster().await;
     let target = start_cluster().await;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use roost::config::INTERFACES;
 
 use crate::harness::{
-    Cluster, Node, Ports, Process, Shell, UNTIL_PARENT_EXITS, create_log, eventually, roost_with,
+    Cluster, EXPIRING_SESSION_MS, Node, Ports, Process, Shell, UNTIL_PARENT_EXITS, create_log,
+    eventually, roost_with,
 };
 use crate::tls::{certificates, sections};
 
@@ -42,7 +43,9 @@ async fn scrape_metrics() -> String {
     let cluster = Cluster::start_with(1..=1, with_all).await;
     let endpoints = cluster.endpoints();
 
-    let run = ["run", "--service", "web", "--timeout-ms", "1000", "--addr", "127.0.0.1:9001", "--"];
+    let timeout_ms = EXPIRING_SESSION_MS.to_string();
+    let run =
+        ["run", "--service", "web", "--timeout-ms", &timeout_ms, "--addr", "127.0.0.1:9001", "--"];
     let log = create_log(cluster.dir.path(), "web.log");
     let mut provider = Process::roost(&[&run[..], &UNTIL_PARENT_EXITS].concat(), &endpoints, &log);
     let client = cluster.client_from(1);

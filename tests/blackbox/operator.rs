@@ -4,7 +4,7 @@
 use roost::client::model::Registration;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Shell, eventually};
+use crate::harness::{Cluster, EXPIRING_SESSION_MS, Shell, eventually};
 
 /// How many providers stop sending heartbeats, and how many of them removal protection holds.
 const UNRESPONSIVE: (u16, usize) = (5, 2);
@@ -17,7 +17,7 @@ async fn manual_overrides_drains_and_deregistrations_are_audited_with_their_reas
     // These sessions time out while the other commands are being tested.
     for port in 1..=UNRESPONSIVE.0 {
         let client = cluster.client_from(0);
-        let session = client.open_session(1_000).await.unwrap();
+        let session = client.open_session(EXPIRING_SESSION_MS).await.unwrap();
         let registration =
             Registration { host: "10.0.1.1".into(), port, ..Registration::default() };
         client.with_session(&session.token).register("frail", &registration).await.unwrap();

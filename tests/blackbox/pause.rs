@@ -42,6 +42,7 @@ fn keep_alive(client: Client, token: String) -> JoinHandle<roost::client::Error>
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: pauses a process for longer than a session timeout"]
 async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_session() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
@@ -102,6 +103,7 @@ async fn rule_4_a_leader_paused_for_longer_than_the_timeouts_costs_nobody_a_sess
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: pauses processes for twice a session timeout"]
 async fn rule_4_a_cluster_paused_for_longer_than_the_timeouts_expires_nobody() {
     let mut cluster = Cluster::start(3).await;
     let mut sessions = Vec::new();

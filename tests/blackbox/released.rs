@@ -8,6 +8,7 @@ use std::{env, fs};
 
 use reqwest::Url;
 use roost::client::model::Cluster as Status;
+use roost_net::testing::sample_or_full;
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
@@ -123,7 +124,8 @@ async fn assert_znodes_match(release: &str, node: &Node, except: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
-    for (release, state) in RELEASES {
+    // The sample consists of the first release and the latest.
+    for (release, state) in RELEASES.into_iter().step_by(sample_or_full(RELEASES.len() - 1, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
@@ -159,7 +161,8 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 async fn a_backup_of_a_released_version_is_restored_intact() {
     let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
-    for (release, encrypted) in backups {
+    // The sample consists of the first backup and the latest, which is encrypted.
+    for (release, encrypted) in backups.step_by(sample_or_full(2 * releases.len() - 1, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
@@ -182,7 +185,8 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
-    for release in ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"] {
+    let releases = ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
+    for release in releases.into_iter().step_by(sample_or_full(releases.len() - 1, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let (_node, [eureka, consul, nacos, etcd]) =

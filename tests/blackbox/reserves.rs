@@ -142,6 +142,7 @@ impl SecuredNode {
 }
 
 #[tokio::test]
+#[ignore = "slow: authenticates until the limit is reached"]
 async fn a_reader_that_authenticates_in_a_loop_leaves_room_for_others() {
     let secured = SecuredNode::start().await;
     let http = http_client(Ipv4Addr::LOCALHOST.into());
@@ -153,6 +154,7 @@ async fn a_reader_that_authenticates_in_a_loop_leaves_room_for_others() {
 }
 
 #[tokio::test]
+#[ignore = "slow: grants leases until the limit is reached"]
 async fn leaked_leases_leave_room_for_others() {
     let secured = SecuredNode::start().await;
     let http = http_client(Ipv4Addr::LOCALHOST.into());

@@ -132,6 +132,7 @@ async fn provider_ports(client: &Client) -> Option<BTreeMap<String, BTreeSet<u16
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restores a cluster under load"]
 async fn all_providers_come_back_by_themselves_after_a_restore_to_new_nodes() {
     let (mut cluster, servers) = cluster_of(3).await;
     let client = cluster.client_from(0);

@@ -7,7 +7,9 @@ use nix::sys::signal::Signal;
 use roost::client::Client;
 use roost::client::model::Provider;
 
-use crate::harness::{Cluster, Process, create_log, eventually, is_running, roost, send};
+use crate::harness::{
+    Cluster, EXPIRING_SESSION_MS, Process, create_log, eventually, is_running, roost, send,
+};
 
 /// A process that is not a child of the test. It is killed on drop.
 struct OrphanProcess(u32);
@@ -22,7 +24,8 @@ impl Drop for OrphanProcess {
 
 /// Starts `roost run` with a shell script, which writes its process id to `NAME.pid`.
 fn run(cluster: &Cluster, name: &str, args: &[&str], script: &str) -> Process {
-    let args = [&["--timeout-ms", "2000"], args].concat();
+    let timeout_ms = EXPIRING_SESSION_MS.to_string();
+    let args = [&["--timeout-ms", &timeout_ms], args].concat();
     run_with(cluster, name, &args, script)
 }
 
@@ -52,7 +55,7 @@ async fn provider(client: &Client, id: &str) -> Option<Provider> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let client = cluster.client_from(0);
 
     let log = create_log(cluster.dir.path(), "watch.log");
@@ -219,15 +222,15 @@ async fn exit_if_cannot_register_terminates_the_command() {
     let dir = tempfile::tempdir().unwrap();
     let script = "trap 'echo told to end; exit 0' TERM; while kill -0 $PPID; do sleep 0.1; done";
     let args = ["run", "--service", "web", "--addr", "127.0.0.1:9001"];
-    let args =
-        [&args[..], &["--exit-if-cannot-register", "300ms", "--", "sh", "-c", script]].concat();
+    // The shell has to set its trap before the limit is reached.
+    let args = [&args[..], &["--exit-if-cannot-register", "8s", "--", "sh", "-c", script]].concat();
 
     // Nothing listens on port 1 of this loopback address.
     let mut wrapper =
         Process::roost(&args, "127.255.255.254:1", &create_log(dir.path(), "keeper.log"));
     assert_eq!(wrapper.wait_for_exit().await.code(), Some(1), "{}", wrapper.output());
     let expected =
-        "terminated the command because it could not be registered within 300 ms: unreachable";
+        "terminated the command because it could not be registered within 8000 ms: unreachable";
     assert!(wrapper.output().contains(expected), "{}", wrapper.output());
     assert!(wrapper.output().contains("told to end"), "{}", wrapper.output());
 }

@@ -15,7 +15,7 @@ use roost_net::testing::PollDeadline;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::{Cluster, Process, create_log, eventually};
+use crate::harness::{Cluster, EXPIRING_SESSION_MS, Process, create_log, eventually};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -30,7 +30,8 @@ fn service(name: &str, port: u16) -> ServiceProvider {
 }
 
 fn short_ttl() -> RegistrarOptions {
-    RegistrarOptions { ttl: Duration::from_secs(1), ..RegistrarOptions::default() }
+    let ttl = Duration::from_millis(EXPIRING_SESSION_MS);
+    RegistrarOptions { ttl, ..RegistrarOptions::default() }
 }
 
 fn ids(subscription: &Subscription, service: &str) -> Vec<String> {

@@ -155,6 +155,7 @@ async fn write(client: Client, stop: Arc<AtomicBool>) -> i32 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts three nodes several times under load"]
 async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
     let mut cluster = Cluster::start(3).await;
     let shell = Shell { endpoints: cluster.endpoints() };

@@ -14,7 +14,7 @@ use roost::types::{Code, FEATURE_LEVEL_MAX};
 use roost::zk_client::Connection;
 use serde_json::{Value, json};
 
-use crate::harness::{Cluster, Ports, Process, create_log, eventually};
+use crate::harness::{Cluster, Ports, Process, create_log, eventually, in_silent_session};
 use crate::zookeeper::EPHEMERAL;
 
 /// The offset of the ZooKeeper port from the base port of `roost dev`.
@@ -52,15 +52,8 @@ impl Session {
 /// Registers an instance of `web` in a session of 2 s that nobody renews.
 async fn register_silent(client: &Client, port: u16) {
     let registration = Registration { host: "127.0.0.1".into(), port, ..Registration::default() };
-
-    eventually("a session lives long enough to register", async || {
-        let session = client.open_session(2_000).await.unwrap();
-        match client.with_session(&session.token).register("web", &registration).await {
-            Err(error) if error.is("session_expired") => None,
-            registered => Some(registered.unwrap()),
-        }
-    })
-    .await;
+    in_silent_session(client, 2_000, async |owner| owner.register("web", &registration).await)
+        .await;
 }
 
 #[tokio::test]

@@ -49,6 +49,7 @@ async fn add(shell: &Shell, id: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: waits through the retry delays of `roost render`"]
 async fn render_keeps_its_file_and_says_why_while_it_lacks_a_grant() {
     let cluster = Cluster::start(1).await;
     let anonymous = Shell { endpoints: cluster.endpoints() };

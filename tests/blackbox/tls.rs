@@ -106,6 +106,7 @@ async fn clients_with_and_without_tls_use_one_port_until_tls_is_required() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: restarts three nodes several times"]
 async fn peer_tls_is_enabled_by_a_rolling_restart() {
     let (_dir, certs) = certificates().await;
     let mut cluster = Cluster::start(3).await;

@@ -20,7 +20,7 @@ fn has_path(client: &Value, path: &str) -> bool {
 
 #[tokio::test]
 async fn a_user_is_found_through_another_node() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::start_stable(3).await;
     let http = reqwest::Client::builder().no_proxy().local_address(IpAddr::from([127, 0, 0, 2]));
     let http = http.build().unwrap();
 

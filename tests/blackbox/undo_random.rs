@@ -9,6 +9,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use rand::{Rng, SeedableRng};
+use roost_net::testing::sample_or_full;
 use serde_json::{Value, json};
 
 use crate::etcd::{NO_LEASE, encode};
@@ -277,7 +278,7 @@ async fn random_undos_and_restores_keep_to_their_path_and_leave_locks_and_secret
 
     let mut before = run.observe().await;
     let mut repairs = 0;
-    for step in 0..from_env("ROOST_OPS", 100) {
+    for step in 0..from_env("ROOST_OPS", sample_or_full(30, 100)) {
         // The path that the step names, and the command that undoes or restores it.
         let mut named = None;
         let mut command = None;

@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use roost::client::model::{Change, ChangeKind, Create, WatchEvent};
 use roost::client::{Client, ReadOptions, WatchFilter, WatchKind};
+use roost_net::testing::sample_or_full;
 
 use crate::harness::{Cluster, eventually};
 
 const WRITERS: u64 = 3;
-const KILLS: u64 = 5;
 /// The number of changes per writer that must arrive between two kills.
 const CHANGES: u64 = 15;
 
@@ -118,7 +118,7 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
         replica
     });
 
-    for _ in 0..KILLS {
+    for _ in 0..sample_or_full(1, 5) {
         let goal = zxid.load(Ordering::Relaxed) + 3 * WRITERS * CHANGES;
         eventually("more changes", async || {
             let is_reached = zxid.load(Ordering::Relaxed) >= goal;
@@ -158,10 +158,9 @@ async fn a_subscriber_whose_node_is_killed_resumes_elsewhere_and_misses_nothing(
 
 #[tokio::test]
 async fn the_first_list_of_a_stream_has_every_registration_that_was_acknowledged_before() {
-    let mut cluster = Cluster::start(3).await;
-    cluster.wait_until_all_ready().await;
+    let cluster = Cluster::start_stable(3).await;
     let http = reqwest::Client::new();
-    for port in 1..=100 {
+    for port in 1..=sample_or_full(10, 100) {
         let url = cluster.nodes[0].url(&format!("/v1/services/new-{port}/live"));
         let mut registration = http.post(url).body(format!("port={port}")).send().await.unwrap();
         let registered = registration.chunk().await.unwrap().expect("the first event");

@@ -25,8 +25,12 @@ pub(crate) struct ZooKeeper {
 }
 
 impl ZooKeeper {
-    pub(crate) async fn connect(mut servers: Vec<u16>, timeout_ms: i32) -> ZooKeeper {
-        let connection = attach(&mut servers, ConnectRequest::new(timeout_ms), false).await;
+    /// Opens a session on the first of `servers`, which must be ready. The others are for resuming
+    /// the session after the test has stopped that node.
+    pub(crate) async fn connect(servers: Vec<u16>, timeout_ms: i32) -> ZooKeeper {
+        let hello = ConnectRequest::new(timeout_ms);
+        let connection = Connection::connect(("127.0.0.1", servers[0]), &hello).await;
+        let connection = connection.expect("the server accepts a new session");
         ZooKeeper { servers, connection, last_zxid: 0, may_expire: false }
     }
 
@@ -106,8 +110,7 @@ impl ZooKeeper {
     }
 }
 
-/// Connects to the first server that accepts the session. Retries forever, because the test has its
-/// own timeout.
+/// Resumes a session on the first server that accepts it. The servers may be restarting.
 async fn attach(servers: &mut [u16], mut hello: ConnectRequest, may_expire: bool) -> Connection {
     let deadline = PollDeadline::start();
     loop {
