@@ -31,6 +31,7 @@ use roost::types::{
     Acl, AclId, CreateMode, Data, FEATURE_LEVEL_MAX, Op, Origin, Outcome, Owner, Password, Perms,
     Reply, Requirement, SessionId, Silence, Stat, Txn, TxnTime, ZnodePath, Zxid,
 };
+use roost_net::testing::sample_or_full;
 
 /// The observable state of one znode.
 type ZnodeDump = (String, Option<Vec<u8>>, Stat, Vec<Acl>, Lifetime, Vec<String>);
@@ -467,8 +468,8 @@ fn check_invariants(tree: &Tree) -> Result<(), TestCaseError> {
 }
 
 fn config() -> ProptestConfig {
-    let cases =
-        std::env::var("ROOST_CASES").ok().and_then(|cases| cases.parse().ok()).unwrap_or(100);
+    let cases = std::env::var("ROOST_CASES").ok().and_then(|cases| cases.parse().ok());
+    let cases = cases.unwrap_or(sample_or_full(15, 100));
     ProptestConfig { cases, failure_persistence: None, ..ProptestConfig::default() }
 }
 

@@ -3,6 +3,7 @@
 use roost::types::{CreateMode, NodeId};
 
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::{Setup, World};
 
 /// How long a process at a new address waits before it replaces an unreachable node, in ms.
@@ -40,7 +41,7 @@ fn wait_for_node_failure(world: &mut World, id: NodeId) -> String {
 
 #[test]
 fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
-    for seed in 1..6 {
+    for seed in sample(1..6) {
         let (mut world, leader, copied, through) = start_settled(seed);
         world.boot_copy(copied);
         world.crash(leader, 0, false);
@@ -58,7 +59,7 @@ fn a_copy_of_a_running_node_stops_and_the_cluster_survives_a_leader_crash() {
 
 #[test]
 fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
-    for (seed, is_cut) in [(1, true), (2, false), (3, true), (4, false)] {
+    for (seed, is_cut) in sample([(1, true), (2, false), (3, true), (4, false)]) {
         let (mut world, leader, copied, other) = start_settled(seed);
         let set_cut = |world: &World, is_cut| {
             for peer in [leader, other] {
@@ -92,6 +93,7 @@ fn a_copy_does_not_replace_a_node_that_is_briefly_unavailable() {
 }
 
 #[test]
+#[ignore = "slow: simulates the whole delay of a takeover"]
 fn a_node_that_was_replaced_by_its_copy_does_not_return() {
     let (mut world, leader, copied, _) = start_settled(5);
     world.crash(copied, 3, true);

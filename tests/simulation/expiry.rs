@@ -11,9 +11,9 @@ use roost::node::{Node, Request};
 use roost::raft;
 use roost::types::{ClusterMode, CreateMode, Error, NodeId, Op, Reply, SessionId, Zxid};
 
-use crate::choose_seeds;
 use crate::clients::{create_op, submit_ok};
 use crate::world::{Setup, Slot, World};
+use crate::{choose_seeds, sample};
 
 const STEP_MS: u64 = 5;
 /// The time after a disturbance that does not count towards the bound.
@@ -309,7 +309,7 @@ fn a_lock_holder_gets_no_reply_while_the_leader_does_not_confirm_its_heartbeats(
 
 #[test]
 fn a_transfer_hands_over_the_deadlines() {
-    for (seed, interval_ms) in [(1, 4_000), (2, 1_000)] {
+    for (seed, interval_ms) in sample([(1, 4_000), (2, 1_000)]) {
         let mut cluster = Cluster::start(seed, 3);
         cluster.open(8_000, 0);
 
@@ -321,7 +321,9 @@ fn a_transfer_hands_over_the_deadlines() {
 
 #[test]
 fn a_session_that_is_on_time_gets_its_full_timeout_after_a_failure() {
-    for (seed, fault) in (1..).zip([Fault::CrashLeader, Fault::IsolateLeader, Fault::LoseQuorum]) {
+    for (seed, fault) in
+        sample((1..).zip([Fault::CrashLeader, Fault::IsolateLeader, Fault::LoseQuorum]))
+    {
         let mut cluster = Cluster::start(seed, 3);
         cluster.open(12_000, 0);
         cluster.pass(5_000);
@@ -332,7 +334,7 @@ fn a_session_that_is_on_time_gets_its_full_timeout_after_a_failure() {
 
 #[test]
 fn failures_that_repeat_within_the_timeout_do_not_keep_a_dead_session_alive() {
-    for (seed, fault) in (1..).zip(FAULTS) {
+    for (seed, fault) in sample((1..).zip(FAULTS)) {
         let mut cluster = Cluster::start(seed, 3);
         cluster.open(12_000, 0);
 

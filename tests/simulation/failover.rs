@@ -4,6 +4,7 @@
 use roost::types::{CreateMode, NodeId};
 
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::{Setup, World};
 
 /// Tests run with several seeds, because a single election can succeed by luck.
@@ -34,7 +35,7 @@ fn max_term(world: &World) -> u64 {
 
 #[test]
 fn a_leader_that_died_is_replaced_before_its_lease_is_over() {
-    for (seed, nodes) in SEEDS.flat_map(|seed| [(seed, 3), (seed, 5)]) {
+    for (seed, nodes) in sample(SEEDS.flat_map(|seed| [(seed, 3), (seed, 5)])) {
         let setup = Setup { nodes, ..Setup::default() };
         let lease_ms = setup.raft.election_ms_max;
         let (mut world, leader) = start_settled(seed, setup);
@@ -47,7 +48,7 @@ fn a_leader_that_died_is_replaced_before_its_lease_is_over() {
 
 #[test]
 fn a_leader_that_was_restarted_immediately_is_replaced_before_its_lease_is_over() {
-    for seed in SEEDS {
+    for seed in sample(SEEDS) {
         // A starting node accepts connections but does not respond until it has read its disk. A
         // slow start would therefore look like an unresponsive leader, which is replaced only after
         // its lease. Setting `work_us` to 0 avoids that.
@@ -68,7 +69,7 @@ fn a_leader_that_was_restarted_immediately_is_replaced_before_its_lease_is_over(
 
 #[test]
 fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_timeout() {
-    for seed in SEEDS {
+    for seed in sample(SEEDS) {
         let setup = Setup::default();
         let lease_ms = setup.raft.election_ms_max;
         let timeout_ms = setup.raft.election_ms_min;
@@ -85,7 +86,7 @@ fn an_unresponsive_leader_is_replaced_after_its_lease_but_before_an_election_tim
 
 #[test]
 fn a_leader_hands_over_before_it_stops() {
-    for seed in SEEDS {
+    for seed in sample(SEEDS) {
         let (mut world, leader) = start_settled(seed, Setup::default());
         let before = max_term(&world);
 
@@ -137,7 +138,7 @@ fn a_leader_that_refuses_connections_but_sends_heartbeats_keeps_leading() {
 
 #[test]
 fn a_leader_that_refuses_connections_and_is_late_costs_one_election_at_most() {
-    for seed in SEEDS {
+    for seed in sample(SEEDS) {
         let (mut world, leader) = start_settled(seed, Setup::default());
         let before = max_term(&world);
         for other in world.ids().into_iter().filter(|other| *other != leader) {

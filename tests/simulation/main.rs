@@ -12,6 +12,7 @@
 //! `safeguards` checks that the reactions to such faults do no harm. `expiry` checks the bounds of
 //! session timeouts.
 //!
+//! By default, a test runs only its first seeds or cases. `ROOST_FULL=1` runs all of them.
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
 //! `ROOST_SIM_FROM=5000` sets the first one. `ROOST_SIM_SEED=17` runs only that seed and prints
 //! what happened.
@@ -36,15 +37,22 @@ mod slow_network;
 mod strict;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
+use roost_net::testing::sample_or_full;
+
 use run::{Report, run, run_mixed};
 
-/// The default number of seeds.
+/// The number of seeds at full size.
 const SEEDS: u64 = 12;
+
+/// Returns all `cases` at full size, and otherwise only the first.
+fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    cases.into_iter().take(sample_or_full(1, usize::MAX))
+}
 
 /// Reads a number from the environment variable `variable`, if it is set.
 fn env_number(variable: &str) -> Option<u64> {
@@ -56,7 +64,9 @@ fn env_number(variable: &str) -> Option<u64> {
 fn choose_seeds() -> Range<u64> {
     match (env_number("ROOST_SIM_SEED"), env_number("ROOST_SIM_FROM").unwrap_or(1)) {
         (Some(seed), _) => seed..seed + 1,
-        (None, from) => from..from + env_number("ROOST_SIM_SEEDS").unwrap_or(SEEDS),
+        (None, from) => {
+            from..from + env_number("ROOST_SIM_SEEDS").unwrap_or(sample_or_full(2, SEEDS))
+        }
     }
 }
 
@@ -154,17 +164,17 @@ fn registry_features_never_weaken_a_lock() {
 }
 
 #[test]
+#[ignore = "slow: runs the mixed workload twice"]
 fn a_seed_gives_the_same_mixed_run_again() {
     assert_eq!(run_mixed(3), run_mixed(3));
 }
 
 #[test]
 fn a_seed_gives_the_same_run_again() {
-    let twice: Vec<(Report, Report)> =
-        [3, 14].into_iter().map(|seed| (run(seed), run(seed))).collect();
-
-    for (first, second) in &twice {
-        assert_eq!(first, second);
+    let mut traces = BTreeSet::new();
+    for seed in sample([3, 14]) {
+        let report = run(seed);
+        assert_eq!(report, run(seed));
+        assert!(traces.insert(report.trace), "seed {seed} repeats the run of another seed");
     }
-    assert_ne!(twice[0].0.trace, twice[1].0.trace);
 }

@@ -7,6 +7,7 @@ use roost::raft;
 use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, Zxid};
 
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::{Setup, World};
 
 const ROUND_TRIP_MS: u64 = 300;
@@ -81,7 +82,7 @@ fn only_the_silent_session_expires() {
 
 #[test]
 fn a_distant_leader_is_replaced_and_rejoins() {
-    for seed in 1..4 {
+    for seed in sample(1..4) {
         let (mut world, leader, follower) = start_distant(seed);
 
         world.crash(leader, 0, false);

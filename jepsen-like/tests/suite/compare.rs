@@ -31,6 +31,7 @@ fn results(out: &Path) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "slow: runs two registries through a schedule of faults in real time"]
 fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("schedule");

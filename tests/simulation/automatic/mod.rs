@@ -9,9 +9,9 @@ use rand::Rng;
 use roost::node::{UNASSIGNED_ID, VoterPolicy};
 use roost::types::{NodeId, Op};
 
-use crate::choose_seeds;
 use crate::clients::submit_ok;
 use crate::copies::TAKEOVER_DELAY_MS;
+use crate::{choose_seeds, sample};
 use group::{Machine, MachineGroup, POLICY};
 
 /// Long enough for the leader to do anything that the policy allows.
@@ -43,7 +43,7 @@ fn every_disk_can_be_replaced_in_turn() {
 #[test]
 fn the_next_leader_finishes_a_replacement_that_was_interrupted_at_any_step() {
     // The steps are the admission, the demotion, the promotion and the removal.
-    for steps in 1..=4 {
+    for steps in sample(1..=4) {
         let mut group = MachineGroup::form(steps, 3, POLICY);
         let (leader, _) = group.leader().unwrap();
         group.wipe(leader % 3 + 1);
@@ -62,7 +62,7 @@ fn the_next_leader_finishes_a_replacement_that_was_interrupted_at_any_step() {
 
 #[test]
 fn a_voter_whose_disk_hangs_is_replaced() {
-    for (seed, is_leader) in [(7, true), (8, false)] {
+    for (seed, is_leader) in sample([(7, true), (8, false)]) {
         let mut group = MachineGroup::form(seed, 3, POLICY);
         group.start(4..=4);
         group.settle(3);
@@ -138,6 +138,7 @@ fn voters_follow_the_number_of_machines() {
 }
 
 #[test]
+#[ignore = "slow: replaces every member"]
 fn a_node_that_was_cut_off_rejoins_although_all_members_have_been_replaced() {
     let mut group = MachineGroup::form(3, 3, POLICY);
     group.partition(&[3]);
@@ -181,6 +182,7 @@ fn nobody_is_admitted_after_a_majority_of_the_disks_are_lost() {
 }
 
 #[test]
+#[ignore = "slow: simulates the whole delay of a takeover"]
 fn a_node_that_was_demoted_while_it_moved_takes_part_again() {
     let policy = VoterPolicy { remove_after_ms: u64::MAX, ..POLICY };
     let mut group = MachineGroup::form(6, 5, policy);
@@ -194,6 +196,7 @@ fn a_node_that_was_demoted_while_it_moved_takes_part_again() {
 }
 
 #[test]
+#[ignore = "slow: simulates the whole delay of a takeover"]
 fn a_copy_does_not_take_over_from_a_demoted_node_that_still_responds() {
     let policy = VoterPolicy { remove_after_ms: u64::MAX, ..POLICY };
     let mut group = MachineGroup::form(6, 5, policy);

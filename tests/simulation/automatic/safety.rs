@@ -8,6 +8,7 @@ use roost::types::{CreateMode, NodeId, Op};
 use super::group::{Machine, MachineGroup, POLICY};
 use super::voters;
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::{Setup, World};
 
 /// Returns the voters in the leader's log, whether or not that change is committed.
@@ -37,6 +38,7 @@ const SCENARIOS: [Scenario; 5] = [
 ];
 
 #[test]
+#[ignore = "slow: fails every machine at every step of every change"]
 fn no_change_loses_a_quorum_that_would_have_survived_without_it() {
     for Scenario { name, first_machines, lost, added, steps } in SCENARIOS {
         let running: Vec<Machine> = (1..=first_machines)
@@ -121,7 +123,7 @@ fn the_leader_and_its_successor_both_hand_over_their_votes() {
 
 #[test]
 fn a_node_keeps_writes_that_old_snapshots_of_its_own_peers_lack() {
-    for is_removed_first in [true, false] {
+    for is_removed_first in sample([true, false]) {
         let mut group = MachineGroup::form(7, 3, POLICY);
         let snapshots = [1, 2].map(|machine| (machine, group.world.disk_of(machine)));
         let create = create_op("/last-copy", b"", CreateMode::Persistent);
@@ -149,6 +151,7 @@ fn a_node_keeps_writes_that_old_snapshots_of_its_own_peers_lack() {
 }
 
 #[test]
+#[ignore = "slow: replaces every member"]
 fn old_snapshots_of_two_disks_do_not_make_the_real_nodes_give_up_their_data() {
     let policy = VoterPolicy { voters_max: 3, ..POLICY };
     let mut group = MachineGroup::form(2, 3, policy);

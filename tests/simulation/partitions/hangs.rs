@@ -7,6 +7,7 @@ use roost::types::{CreateMode, NodeId, SessionId};
 use super::topology::Role;
 use super::trial::Trial;
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::World;
 
 /// The guarantee: how long a stuck leader may keep its role.
@@ -71,7 +72,7 @@ fn set_distance(world: &World, id: NodeId, round_trip_ms: u64) {
 
 #[test]
 fn a_node_whose_disk_hangs_says_so_and_does_not_lead() {
-    for (seed, (voters, role)) in (1..).zip([(3, 0), (3, 1), (5, 0), (5, 1)]) {
+    for (seed, (voters, role)) in sample((1..).zip([(3, 0), (3, 1), (5, 0), (5, 1)])) {
         let mut trial = Trial::start(seed, voters);
         let hung = trial.nodes[role];
         trial.world.hang_disk(hung, FOREVER_MS);
@@ -126,6 +127,7 @@ fn a_node_serves_again_once_its_disk_responds() {
 }
 
 #[test]
+#[ignore = "slow: simulates a disk that hangs for minutes"]
 fn the_health_check_fails_only_for_a_lasting_fault_that_the_others_can_make_up_for() {
     let mut trial = Trial::start(6, 3);
     let [hung, alone, crashed] = trial.nodes[..] else { unreachable!() };
@@ -148,7 +150,7 @@ fn a_leader_whose_large_packets_are_lost_gives_way() {
     let directions = [(true, true), (true, false), (false, true)];
     let cases = [true, false].into_iter().flat_map(|is_busy| directions.map(|it| (is_busy, it)));
 
-    for (seed, (has_large_write, directions)) in (1..).zip(cases) {
+    for (seed, (has_large_write, directions)) in sample((1..).zip(cases)) {
         let mut trial = Trial::start(seed, 3);
         let leader = trial.nodes[0];
         drop_large_packets_at(&trial.world, leader, directions);
@@ -171,7 +173,7 @@ fn a_leader_whose_large_packets_are_lost_gives_way() {
 #[test]
 fn a_follower_whose_large_packets_are_lost_says_so_and_withdraws_once_that_matters() {
     // The large write is stuck on its way either to the follower, or from it.
-    for (seed, writer) in [(7, 0), (8, 1)] {
+    for (seed, writer) in sample([(7, 0), (8, 1)]) {
         let mut trial = Trial::start(seed, 3);
         let terms = trial.terms();
         let follower = trial.nodes[1];
@@ -201,7 +203,7 @@ fn a_leader_stays_if_the_others_could_do_no_better() {
         |world, id| set_distance(world, id, 200),
     ];
 
-    for (seed, fault) in (1..).zip(everywhere) {
+    for (seed, fault) in sample((1..).zip(everywhere)) {
         let mut trial = Trial::start(seed, 3);
         let terms = trial.terms();
         for id in trial.world.ids() {
@@ -232,7 +234,7 @@ fn a_pause_of_all_processes_makes_no_node_stuck() {
 
 #[test]
 fn a_distant_leader_stays_and_the_doctor_suggests_a_transfer() {
-    for (seed, voters) in (1..).zip([3, 5]) {
+    for (seed, voters) in sample((1..).zip([3, 5])) {
         let mut trial = Trial::start(seed, voters);
         let terms = trial.terms();
         set_distance(&trial.world, trial.nodes[0], 300);

@@ -1,9 +1,10 @@
 //! Checks that a cluster works whenever its working links connect a majority, by trying every way
 //! in which the links can break.
 //!
-//! By default, three voters get every topology with a stale log, and five voters get a fixed
-//! sample. `ROOST_SIM_TOPOLOGIES=all` runs all topologies, with and without a stale log. A failure
-//! prints the seed with which `ROOST_SIM_SEED` repeats that one topology.
+//! By default, each test runs one topology. With `ROOST_FULL=1`, three voters get every topology
+//! with a stale log, and five voters get a fixed sample. Adding `ROOST_SIM_TOPOLOGIES=all` runs all
+//! topologies, with and without a stale log. A failure prints the seed with which `ROOST_SIM_SEED`
+//! repeats that one topology.
 
 mod hangs;
 mod scenarios;
@@ -13,6 +14,7 @@ mod trial;
 use std::collections::BTreeMap;
 
 use roost::types::NodeId;
+use roost_net::testing::sample_or_full;
 
 use topology::{LinkFault, Topology};
 use trial::{RECOVERY_MS, Trial};
@@ -73,10 +75,15 @@ fn check_reported_links(trial: &mut Trial, topology: &Topology) -> Vec<String> {
 
 /// Runs each of `topologies` in a new cluster, and panics with all violations.
 fn check_all(topologies: Vec<Topology>) {
-    let only_seed = crate::env_number("ROOST_SIM_SEED");
     let first_seed = crate::env_number("ROOST_SIM_FROM").unwrap_or(1);
     let mut failures = Vec::new();
     let mut slowest = (0, 0);
+
+    // The sample is the topology in the middle, because the first ones have few broken links.
+    let count = topologies.len();
+    let sampled_seed = first_seed + count as u64 / 2;
+    let only_seed =
+        crate::env_number("ROOST_SIM_SEED").or(sample_or_full(Some(sampled_seed), None));
 
     for (seed, topology) in (first_seed..).zip(&topologies) {
         if only_seed.is_some_and(|only| only != seed) {
@@ -94,7 +101,6 @@ fn check_all(topologies: Vec<Topology>) {
         slowest = connected.map(|role| (trial.write_gap_ms(role), seed)).fold(slowest, Ord::max);
     }
 
-    let count = topologies.len();
     let (gap_ms, seed) = slowest;
     println!("{count} topologies; seed {seed} had the longest gap between writes, {gap_ms} ms");
     assert!(failures.is_empty(), "{} of {count} failed:\n{}", failures.len(), failures.join("\n"));

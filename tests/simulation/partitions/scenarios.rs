@@ -8,6 +8,7 @@ use super::check_progress;
 use super::topology::{LinkFault, Role, Topology};
 use super::trial::{RECOVERY_MS, Trial};
 use crate::clients::{create_op, set_data_op, submit_ok};
+use crate::sample;
 use crate::world::{Setup, World};
 
 fn topology(voters: usize, fault: LinkFault, broken: &[(Role, Role)]) -> Topology {
@@ -42,7 +43,7 @@ fn relays(trial: &mut Trial, from: Role, to: Role) -> Option<Vec<NodeId>> {
 fn nodes_return_to_a_repaired_link_without_an_election() {
     use LinkFault::{Cut, DropsConnections, RefusesConnections};
 
-    for (seed, fault) in (1..).zip([Cut, RefusesConnections, DropsConnections]) {
+    for (seed, fault) in sample((1..).zip([Cut, RefusesConnections, DropsConnections])) {
         let broken = topology(3, fault, &[(0, 1)]);
         let mut trial = start_broken(seed, &broken);
         assert!(relays(&mut trial, 0, 1).is_some(), "{fault:?}");
@@ -62,7 +63,7 @@ fn nodes_return_to_a_repaired_link_without_an_election() {
 
 #[test]
 fn another_member_takes_over_from_a_relay_that_fails() {
-    for (seed, is_power_failure) in [(1, false), (2, true)] {
+    for (seed, is_power_failure) in sample([(1, false), (2, true)]) {
         let mut trial = start_broken(seed, &topology(5, LinkFault::Cut, &[(0, 1)]));
         let relay = relays(&mut trial, 1, 0).expect("there is a detour")[0];
 
@@ -78,7 +79,7 @@ fn the_cluster_follows_links_that_break_and_heal_in_turn() {
     let connected = topologies.iter().filter(|it| it.connected_with(0).len() == 3);
     let mut trial = Trial::start(1, 3);
 
-    for topology in connected.filter(|it| !it.has_stale_log).step_by(4) {
+    for topology in sample(connected.filter(|it| !it.has_stale_log).step_by(4)) {
         trial.break_links(topology);
         trial.pass(RECOVERY_MS);
         assert_eq!(check_progress(&mut trial, topology), [""; 0], "{topology:?}");
@@ -88,7 +89,7 @@ fn the_cluster_follows_links_that_break_and_heal_in_turn() {
 
 #[test]
 fn a_firewall_that_spares_open_connections_is_found_and_survives_a_leader_change() {
-    for (seed, should_wait) in [(1, false), (2, true)] {
+    for (seed, should_wait) in sample([(1, false), (2, true)]) {
         let mut trial = Trial::start(seed, 3);
         let [leader, first, second] = trial.nodes[..] else { panic!("there are three nodes") };
         trial.world.links.set_blocked(first, second, true);
@@ -129,7 +130,7 @@ fn a_restarted_node_catches_up_from_a_snapshot_through_a_relay() {
 
 #[test]
 fn a_link_that_drops_large_packets_gets_a_detour() {
-    for (seed, (from, to)) in [(1, (0, 1)), (2, (1, 0))] {
+    for (seed, (from, to)) in sample([(1, (0, 1)), (2, (1, 0))]) {
         let mut trial = Trial::start(seed, 3);
         trial.world.links.drop_large_packets(trial.nodes[from], trial.nodes[to]);
 

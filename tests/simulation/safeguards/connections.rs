@@ -10,6 +10,7 @@ use roost::types::{CreateMode, NodeId};
 use super::clients::{SESSION_TIMEOUT_MS, open_session};
 use super::{links_of, pass, start_cluster};
 use crate::clients::create_op;
+use crate::sample;
 use crate::world::World;
 
 const TIMEOUT_MS: u64 = SESSION_TIMEOUT_MS as u64;
@@ -98,7 +99,7 @@ fn a_pause_of_all_links_closes_no_connection_and_delays_only_lock_holders() {
 
 #[test]
 fn a_node_that_is_cut_off_lets_its_clients_go_late_but_in_time() {
-    for holds_lock in [false, true] {
+    for holds_lock in sample([false, true]) {
         let (mut world, [_, follower, _]) = start_cluster(1);
         let connection = connect(&mut world, follower, holds_lock);
         pass(&mut world, PING_INTERVAL_MS + 500);

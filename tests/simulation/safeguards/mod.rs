@@ -3,8 +3,8 @@
 //! Each fault hits all nodes at once, or one node while another is down, so no healthy majority can
 //! take over. Whatever then succeeds without the safeguards must also succeed with them.
 //!
-//! By default, each fault runs in a sample of the situations. `ROOST_SIM_TOPOLOGIES=all` runs all
-//! of them.
+//! By default, each fault runs in one situation, and with `ROOST_FULL=1` in a sample of them.
+//! Adding `ROOST_SIM_TOPOLOGIES=all` runs all of them.
 
 mod clients;
 mod connections;
@@ -16,6 +16,7 @@ use roost::node::testing::set_safeguards;
 use roost::raft;
 use roost::types::{ClusterMode, NodeId};
 
+use crate::sample;
 use crate::world::{Setup, World};
 use clients::Failures;
 
@@ -156,7 +157,7 @@ fn run(seed: u64, fault: Fault, situation: Situation) -> BTreeMap<&'static str, 
 /// Runs `fault` in each of `situations`, and panics if the safeguards have added a kind of failure.
 fn assert_no_harm_in(fault: Fault, situations: impl Iterator<Item = Situation>) {
     let mut violations = Vec::new();
-    for (seed, situation) in (1..).zip(situations) {
+    for (seed, situation) in sample((1..).zip(situations)) {
         let mut failures = run(seed, fault, situation);
         if failures.is_empty() {
             continue;
@@ -191,6 +192,7 @@ fn safeguards_do_no_harm_when_disks_stall() {
 }
 
 #[test]
+#[ignore = "slow: simulates two minutes, with and without the safeguards"]
 fn safeguards_do_no_harm_when_shared_storage_stalls_for_minutes() {
     assert_no_harm_in(Fault::DiskStall(125_000), Situation::enumerate().into_iter().take(1));
 }

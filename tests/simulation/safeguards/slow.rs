@@ -10,6 +10,7 @@ use roost::types::{CreateMode, Error, NodeId, Op};
 use super::clients::{self, Failures};
 use super::{Fault, Situation, links_of, pass, run, start_cluster};
 use crate::clients::{create_op, submit_ok};
+use crate::sample;
 use crate::world::World;
 
 /// Runs the cluster until `condition` holds, and panics if that takes more than `limit_ms`.
@@ -37,7 +38,7 @@ fn term(world: &World, id: NodeId) -> u64 {
 
 #[test]
 fn no_request_fails_because_all_syncs_are_slow() {
-    for (seed, sync_ms) in [(1, 400), (2, 1_000)] {
+    for (seed, sync_ms) in sample([(1, 400), (2, 1_000)]) {
         let failures = run(seed, Fault::SlowSyncs(sync_ms), Situation::enumerate()[0]);
         assert!(failures.is_empty(), "{sync_ms} ms: {failures:?}");
     }
@@ -62,7 +63,7 @@ fn the_last_node_to_recover_from_a_common_stall_does_not_withdraw() {
 #[test]
 fn a_leader_is_elected_although_a_vote_takes_long_to_sync() {
     let syncs_ms = [(400, 400), (1_000, 1_000), (2_000, 2_000), (0, 1_000), (1_000, 0)];
-    for (seed, (first_ms, second_ms)) in (1..).zip(syncs_ms) {
+    for (seed, (first_ms, second_ms)) in sample((1..).zip(syncs_ms)) {
         let (mut world, [leader, first, second]) = start_cluster(seed);
         world.slow_down_disk(first, first_ms);
         world.slow_down_disk(second, second_ms);
@@ -85,7 +86,7 @@ fn a_leader_is_elected_although_a_vote_takes_long_to_sync() {
 
 #[test]
 fn the_target_of_a_transfer_stays_the_leader_on_slow_disks() {
-    for seed in 1..=2 {
+    for seed in sample(1..=2) {
         let (mut world, nodes @ [leader, target, _]) = start_cluster(seed);
         for id in nodes {
             world.slow_down_disk(id, 1_800);
@@ -204,7 +205,7 @@ fn a_link_that_keeps_flapping_stops_interrupting_writes() {
 
 #[test]
 fn the_only_relay_cannot_be_removed() {
-    for relay_leads in [false, true] {
+    for relay_leads in sample([false, true]) {
         let (mut world, [leader, first, second]) = start_cluster(1);
         let (relay, a, b) =
             if relay_leads { (leader, first, second) } else { (first, leader, second) };

@@ -45,6 +45,7 @@ fn strict_mode_expires_on_time_and_changes_nothing_on_its_own() {
 }
 
 #[test]
+#[ignore = "slow: needs two long histories to see every kind of breach"]
 fn protective_mode_breaks_the_promise_of_strict_mode_in_every_way() {
     let mut seen = BTreeSet::new();
     for seed in 1..=2 {

@@ -204,7 +204,7 @@ mod tests {
     async fn address_cannot_exceed_its_share_of_sessions() {
         let node = Node::with_session_limit(4).await;
         let open = async |address: [u8; 4]| {
-            let op = Op::OpenSession { timeout_ms: 5_000, password: [0; 16], owner: None };
+            let op = Op::OpenSession { timeout_ms: 60_000, password: [0; 16], owner: None };
             let authority = vec![address_identity(address.into())];
             node.submit(Txn::new(SessionId::NONE, authority, op)).await
         };

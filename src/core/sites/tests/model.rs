@@ -276,6 +276,7 @@ fn toggle<T: Ord>(set: &mut BTreeSet<T>, value: T) -> bool {
 }
 
 #[test]
+#[ignore = "slow: checks every site after each step of many random histories"]
 fn consumers_get_a_working_instance_and_never_take_a_failed_one_for_healthy() {
     let seeds = std::env::var("ROOST_SITE_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
 

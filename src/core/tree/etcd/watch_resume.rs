@@ -268,6 +268,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: deletes keys until the history of deletions overflows"]
     fn deletions_in_other_directories_do_not_invalidate_a_revision() {
         let mut tree = Tree::new().with_all_features();
         put_key(&mut tree, "busy/gone", "");

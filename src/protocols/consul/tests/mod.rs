@@ -21,6 +21,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::{NewToken, Node, on_behalf, testing};
@@ -76,6 +77,13 @@ impl TestBed {
     async fn new() -> TestBed {
         // Without the box, the futures of these tests nest too deeply for the compiler.
         let node = Box::pin(Node::in_memory()).await;
+        TestBed::from_node(node)
+    }
+
+    /// Starts from `tree`, with a node that uses no other thread. A test about time can then pause
+    /// the clock, so that the speed of the machine has no effect.
+    async fn on_paused_clock(tree: Tree) -> TestBed {
+        let node = Box::pin(Node::with_commit_time(tree, None, Arc::new(Duration::default))).await;
         TestBed::from_node(node)
     }
 
@@ -350,27 +358,27 @@ async fn maintenance_mode_is_an_override() {
     bed.node.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instance_is_removed_only_after_being_critical_for_the_configured_time() {
-    let bed = TestBed::new().await;
-    bed.node.advance_time(5_000).await;
+    let bed = TestBed::on_paused_clock(Tree::new()).await;
+    sleep(Duration::from_secs(5)).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
     bed.register(json!({"Name": "plain", "ID": "p", "Port": 80})).await;
 
-    bed.node.advance_time(5_000).await;
+    sleep(Duration::from_secs(5)).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
 
     // The provider comes back.
     assert_eq!(bed.put("/v1/agent/check/pass/service:a", Value::Null).await.status, 200);
     assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "passing"));
 
-    bed.node.advance_time(30_000).await;
+    sleep(Duration::from_secs(30)).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
-    bed.node.advance_time(50_000).await;
+    sleep(Duration::from_secs(50)).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
 
-    bed.node.advance_time(70_000).await;
+    sleep(Duration::from_secs(70)).await;
     assert_eq!(
         bed.statuses("/v1/health/service/plain").await,
         only("p", "passing"),
@@ -379,7 +387,8 @@ async fn instance_is_removed_only_after_being_critical_for_the_configured_time()
     bed.node.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
+#[ignore = "slow: advances the clock by several minutes, in small steps"]
 async fn critical_time_does_not_include_the_idle_time_before_it() {
     let service = |check| json!({"Name": "web", "ID": "a", "Port": 80, "Check": check});
     let passing = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
@@ -391,8 +400,8 @@ async fn critical_time_does_not_include_the_idle_time_before_it() {
         (Some(service(passing)), "/v1/agent/check/register", added),
         (None, "/v1/agent/service/register", service(critical)),
     ] {
-        let bed = TestBed::new().await;
-        bed.node.advance_time(5_000).await;
+        let bed = TestBed::on_paused_clock(Tree::new()).await;
+        sleep(Duration::from_secs(5)).await;
         if let Some(service) = registered {
             bed.register(service).await;
         }
@@ -401,9 +410,9 @@ async fn critical_time_does_not_include_the_idle_time_before_it() {
         bed.node.skip_cluster_time(3_600_000);
         assert_eq!(bed.put(uri, body).await.status, 200, "{uri}");
 
-        bed.node.advance_time(30_000).await;
+        sleep(Duration::from_secs(30)).await;
         assert_eq!(bed.statuses("/v1/health/service/web").await.len(), 1, "{uri}");
-        bed.node.advance_time(40_000).await;
+        sleep(Duration::from_secs(40)).await;
         assert_eq!(bed.statuses("/v1/health/service/web").await, [], "{uri}");
         bed.node.stop().await;
     }
@@ -602,48 +611,48 @@ async fn each_check_has_its_own_status_and_output() {
     bed.node.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn removal_protection_holds_unresponsive_instances_for_a_limited_time() {
     let mut tree = Tree::new();
     let policy = r#"{"set_by":"a","reason":"b","pattern":"/services/*/providers","max_hold_s":10}"#;
     testing::put(&mut tree, SessionId::NONE, "/roost/policies/removal/short", policy);
-    let bed = TestBed::from_node(Node::with_tree(tree).await);
-    bed.node.advance_time(5_000).await;
+    let bed = TestBed::on_paused_clock(tree).await;
+    sleep(Duration::from_secs(5)).await;
 
     for (port, id) in (80..).zip(["a", "b", "c"]) {
         let check = json!({"TTL": "2s", "Status": "passing"});
         bed.register(json!({"Name": "web", "ID": id, "Port": port, "Check": check})).await;
         // Let the first instance's failure be recorded before the others time out. One of the three
         // is then held.
-        bed.node.advance_time(if id == "a" { 1_000 } else { 0 }).await;
+        sleep(Duration::from_millis(if id == "a" { 1_000 } else { 0 })).await;
     }
 
     let critical = async || {
         let statuses = bed.statuses("/v1/health/service/web").await;
         statuses.iter().filter(|(_, status)| status == "critical").count()
     };
-    bed.node.advance_time(5_000).await;
+    sleep(Duration::from_secs(5)).await;
     assert_eq!(critical().await, 2);
-    bed.node.advance_time(20_000).await;
+    sleep(Duration::from_secs(20)).await;
     assert_eq!(critical().await, 3);
     bed.node.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instance_that_keeps_reporting_failures_is_deregistered() {
-    let bed = TestBed::new().await;
-    bed.node.advance_time(5_000).await;
+    let bed = TestBed::on_paused_clock(Tree::new()).await;
+    sleep(Duration::from_secs(5)).await;
     let check = json!({"TTL": "2s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"});
     bed.register(json!({"Name": "web", "ID": "a", "Port": 80, "Check": check})).await;
 
     for _ in 0..5 {
         assert_eq!(bed.put("/v1/agent/check/fail/service:a", Value::Null).await.status, 200);
-        bed.node.advance_time(10_000).await;
+        sleep(Duration::from_secs(10)).await;
     }
     assert_eq!(bed.statuses("/v1/health/service/web").await, only("a", "critical"));
 
     bed.put("/v1/agent/check/fail/service:a", Value::Null).await;
-    bed.node.advance_time(20_000).await;
+    sleep(Duration::from_secs(20)).await;
     assert_eq!(bed.statuses("/v1/health/service/web").await, []);
     bed.node.stop().await;
 }

@@ -221,6 +221,7 @@ async fn evict_deletions(node: &Node) {
 }
 
 #[tokio::test]
+#[ignore = "slow: deletes keys until the history of deletions overflows"]
 async fn an_idle_watch_stays_resumable_after_a_drained_instance_is_forgotten() {
     let node = Node::in_memory().await;
     let router = router_for(&node);

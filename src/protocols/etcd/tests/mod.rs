@@ -70,8 +70,11 @@ async fn put(router: &Router, key: &str, value: &str) -> i64 {
 #[tokio::test]
 async fn keys_are_deleted_with_their_lease() {
     let router = router_for(&Node::in_memory().await);
-    let granted = post_ok(&router, "lease/grant", json!({"TTL": 1, "ID": "77"})).await;
-    assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("77"), &json!("2")));
+    let shortest = post_ok(&router, "lease/grant", json!({"TTL": 1})).await;
+    assert_eq!(shortest["TTL"], "2");
+
+    let granted = post_ok(&router, "lease/grant", json!({"TTL": 600, "ID": "77"})).await;
+    assert_eq!((&granted["ID"], &granted["TTL"]), (&json!("77"), &json!("600")));
 
     let key = base64("service/shop/1");
     let absent = json!({"key": key, "target": "CREATE", "result": "EQUAL"});
@@ -88,7 +91,7 @@ async fn keys_are_deleted_with_their_lease() {
         "create_revision": revision, "mod_revision": revision});
     assert_eq!(second["responses"][0]["response_range"]["kvs"], json!([stored]));
     let ttl = post_ok(&router, "lease/timetolive", json!({"ID": 77, "keys": true})).await;
-    assert_eq!((&ttl["keys"], &ttl["grantedTTL"]), (&json!([key]), &json!("2")));
+    assert_eq!((&ttl["keys"], &ttl["grantedTTL"]), (&json!([key]), &json!("600")));
 
     post_ok(&router, "lease/revoke", json!({"ID": 77})).await;
     let remaining =

@@ -22,13 +22,13 @@ use roost_cluster::node::Node;
 use roost_cluster::peer::MemoryLinks;
 use roost_core::sites::Invitation;
 use roost_core::tree::Tree;
-use roost_net::testing::PollDeadline;
+use roost_net::testing::{PollDeadline, sample_or_full};
 
 use super::hostile::make_hostile;
 use crate::http::serve;
 use crate::http::tests::requests::{Request, lines, operations};
 
-/// The default number of fuzzed requests per run. Set `ROOST_API_CASES` for more.
+/// The number of fuzzed requests at full size. Set `ROOST_API_CASES` for more.
 const HOSTILE_CASES: u64 = 1_500;
 /// The status codes that `docs/HTTP.md` lists for client errors.
 const CLIENT_ERRORS: [u16; 10] = [400, 401, 403, 404, 405, 409, 410, 412, 413, 429];
@@ -258,7 +258,7 @@ async fn fuzzed_requests_get_documented_responses() {
         std::env::var(name).ok().map_or(default, |text| text.parse().expect(name))
     };
     let seed = env_number("ROOST_SEED", 1);
-    let cases = env_number("ROOST_API_CASES", HOSTILE_CASES);
+    let cases = env_number("ROOST_API_CASES", sample_or_full(HOSTILE_CASES / 5, HOSTILE_CASES));
     eprintln!("ROOST_SEED={seed} ROOST_API_CASES={cases}");
     let mut rng = StdRng::seed_from_u64(seed);
 

@@ -39,11 +39,11 @@ fn session_id(registered: &Value) -> SessionId {
 async fn a_registration_lasts_while_the_request_is_open_plus_the_timeout() {
     let api = TestApi::new().await;
     let mut live =
-        LiveStream::open(&api, "/v1/services/web/live?timeout_ms=4000", &[], "port=9001").await;
+        LiveStream::open(&api, "/v1/services/web/live?timeout_ms=15000", &[], "port=9001").await;
     let registered = live.expect_registered().await;
     assert_eq!(
         (&registered["id"], &registered["timeout_ms"]),
-        (&json!("127.0.0.1:9001"), &json!(4_000))
+        (&json!("127.0.0.1:9001"), &json!(15_000))
     );
     let provider = api.get("/v1/services/web").await.json()["providers"][0].clone();
     assert_eq!((&provider["host"], &provider["port"]), (&json!("127.0.0.1"), &json!(9001)));
@@ -106,7 +106,7 @@ async fn a_request_with_the_token_resumes_without_a_write() {
 #[tokio::test]
 async fn a_request_with_the_same_key_resumes_without_a_write() {
     let api = TestApi::new().await;
-    let uri = "/v1/services/web/live?timeout_ms=4000";
+    let uri = "/v1/services/web/live?timeout_ms=15000";
     let body = "port=9001";
     let keyed = [("idempotency-key", "a random text")];
     let first = LiveStream::open(&api, uri, &keyed, body).await.expect_registered().await;
@@ -133,7 +133,7 @@ async fn a_request_with_the_same_key_resumes_without_a_write() {
 #[tokio::test]
 async fn a_request_waits_until_the_previous_runs_session_expires() {
     let api = TestApi::new().await;
-    let uri = "/v1/services/web/live?timeout_ms=4000";
+    let uri = "/v1/services/web/live?timeout_ms=15000";
     let mut dead = LiveStream::open(&api, uri, &[], "port=9001").await;
     let before = session_id(&dead.expect_registered().await);
 
@@ -189,7 +189,7 @@ async fn a_request_stops_waiting_once_the_previous_run_is_marked_dead() {
 async fn a_request_registers_again_if_its_session_has_expired() {
     let api = TestApi::new().await;
     for (service, headers) in [("web", &[][..]), ("api", &[("idempotency-key", "k")][..])] {
-        let uri = format!("/v1/services/{service}/live?timeout_ms=4000");
+        let uri = format!("/v1/services/{service}/live?timeout_ms=15000");
         let mut live = LiveStream::open(&api, &uri, headers, "port=9001").await;
         let first = session_id(&live.expect_registered().await);
 

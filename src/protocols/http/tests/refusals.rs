@@ -54,7 +54,7 @@ async fn a_renewal_is_not_delayed_by_password_throttling() {
         assert_eq!(response.status, 401);
     }
 
-    let opened = write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
+    let opened = write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 60_000})).await;
     let text = |name: &str| opened[name].as_str().unwrap();
     let renewal = format!("PUT /v1/sessions/{}", text("session"));
     let first_guess = guess(4);
@@ -93,7 +93,7 @@ async fn a_dry_run_reveals_nothing_about_unreadable_services() {
 
     let (session, token) = {
         let opened =
-            write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 5000})).await;
+            write_as_superuser(&api, "POST /v1/sessions", json!({"timeout_ms": 60_000})).await;
         let text = |name: &str| opened[name].as_str().unwrap().to_owned();
         (text("session"), text("token"))
     };

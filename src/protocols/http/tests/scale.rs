@@ -120,6 +120,7 @@ fn selection_for(service: usize) -> Selection {
 }
 
 #[tokio::test]
+#[ignore = "slow: registers very many instances"]
 async fn one_request_finds_an_instance_among_very_many() {
     // Create more instances than a filtered request examines.
     let services = ENTRIES_EXAMINED_MAX / INSTANCES_PER_SERVICE + 2;

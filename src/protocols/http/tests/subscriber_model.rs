@@ -18,7 +18,7 @@ use roost_core::access::{GRANTS, LOGINS};
 use roost_core::identity::superuser;
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, ClusterMode, CreateMode, Data, Op, Perms, SessionId, Txn};
-use roost_net::testing::PollDeadline;
+use roost_net::testing::{PollDeadline, sample_or_full};
 
 use super::TestApi;
 
@@ -328,7 +328,7 @@ async fn run(seed: u64) -> usize {
 async fn every_subscriber_equals_a_fresh_read_or_is_stale() {
     let seeds = match std::env::var("ROOST_SEED") {
         Ok(seed) => vec![seed.parse().expect("ROOST_SEED is a number")],
-        Err(_) => Vec::from_iter(1..=8),
+        Err(_) => Vec::from_iter(1..=sample_or_full(1, 8)),
     };
 
     let mut current = 0;

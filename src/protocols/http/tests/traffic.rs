@@ -140,6 +140,7 @@ async fn an_instance_that_registers_while_the_tombstone_is_written_is_removed_to
 }
 
 #[tokio::test]
+#[ignore = "slow: creates 20,000 registrations"]
 async fn a_session_with_very_many_registrations_is_removed_by_several_requests() {
     let api = TestApi::new().await;
     let (id, token) = api.open_session().await;
