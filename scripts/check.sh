@@ -42,7 +42,7 @@ if [ "$long" ]; then
     export ROOST_SIM_SEEDS="${ROOST_SIM_SEEDS:-1000}" ROOST_CASES="${ROOST_CASES:-5000}" PROPTEST_CASES="${PROPTEST_CASES:-2000}"
     export ROOST_FAILOVERS="${ROOST_FAILOVERS:-200}" ROOST_CRASH_ROUNDS="${ROOST_CRASH_ROUNDS:-50}" ROOST_DRILLS="${ROOST_DRILLS:-20}"
     export ROOST_POWER_STORES="${ROOST_POWER_STORES:-40}" ROOST_EVENTS="${ROOST_EVENTS:-1000000}"
-    export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}" ROOST_SIM_TOPOLOGIES=all
+    export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}" ROOST_SIM_TOPOLOGIES=all ROOST_FULL=1
 fi
 
 # The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.
@@ -98,15 +98,21 @@ await_all() {
     while [ ${#running[@]} -gt 0 ]; do await_one; done
 }
 
-# The process that runs `static_checks`, which no other step waits for.
-static_checks_pid=
+# Runs a function whose steps only compute and have no deadline. They use the CPU time that the other steps leave over, and only
+# the final report waits for them.
+declare -A idle_jobs=()
+when_idle() {
+    (trap - EXIT && renice --priority 19 --pid $BASHPID >/dev/null && "$1") >"$scratch/$1" 2>&1 &
+    idle_jobs[$1]=$!
+}
 
 report() {
     await_all
-    if [ "$static_checks_pid" ]; then
-        wait "$static_checks_pid"
-        cat "$scratch/static"
-    fi
+    local job
+    for job in "${!idle_jobs[@]}"; do
+        wait "${idle_jobs[$job]}"
+        cat "$scratch/$job"
+    done
 
     if [ -z "${ROOST_STEPS:-}" ]; then
         printf '\nSteps (only those of format and compile run alone):\n'
@@ -127,9 +133,44 @@ tests() {
     step cargo test --workspace --no-fail-fast
 }
 
-# The tests that the README's command reports as ignored, because they need root, the Git history or other programs.
+# Prints the names of the tests that run only a sample by default, except in the binaries that run again as a whole.
+sampled_tests() {
+    grep --recursive --files-with-matches --include='*.rs' 'sample_or_full(' src tests jepsen-like |
+        grep --invert-match --extended-regexp '^tests/(model|simulation|zookeeper)' |
+        xargs awk '
+            /#\[(tokio::)?test/ { is_test_next = 1 }
+            match($0, /^ *(pub[a-z()]* )?(async )?fn [a-z0-9_]+/) {
+                name = substr($0, RSTART, RLENGTH)
+                sub(/.* /, "", name)
+                is_test = is_test_next
+                is_test_next = 0
+            }
+            /sample_or_full\(/ && is_test { print name }
+            /sample_or_full\(/ && !is_test {
+                print "check: only a test itself may call sample_or_full: " FILENAME ":" FNR >"/dev/stderr"
+                exit 1
+            }
+        ' | sort --unique
+}
+
+sampled_tests_at_full_size() {
+    local names
+    names=$(sampled_tests) || return 1
+    # shellcheck disable=SC2086 # Each name is an argument.
+    ROOST_FULL=1 cargo test --workspace --no-fail-fast --lib --bins --tests -- $names
+}
+
+# Neither the simulation nor the model of the tree depends on the real clock.
+simulations_at_full_size() {
+    ROOST_FULL=1 RUST_TEST_THREADS=$(nproc) step cargo test --workspace --no-fail-fast --test model --test simulation -- --include-ignored
+}
+
+# What the README's command leaves out: the full size of the tests that it samples, and the tests that it reports as ignored,
+# because they are slow, or need root, the Git history or other programs.
 external() {
-    local -x RUST_TEST_THREADS=2
+    when_idle simulations_at_full_size
+
+    local -x RUST_TEST_THREADS=2 ROOST_FULL=1
 
     # Building a release takes minutes, so only the long run tests the ones before the latest. The comparisons with ZooKeeper
     # are at full length only there, too. Filling a node with labels keeps a core busy for minutes, which starves the suites
@@ -138,41 +179,43 @@ external() {
     [ -z "$long" ] || skipped=() requests=10000
 
     beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"
-    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!b]*' -- --ignored
+    # The patterns select every integration test but blackbox, model, simulation and zookeeper.
+    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!bmsz]*' --test 's[!i]*' -- --ignored
+    beside cargo test --workspace --no-fail-fast --test zookeeper -- --include-ignored
+    # In a long run, the README's command has run them at full size.
+    [ "$long" ] || beside sampled_tests_at_full_size
 }
 
-# These steps only compute and have no deadline, so they use the CPU time that the tests leave over.
 static_checks() {
-    local idle=(nice --adjustment=19)
-    step "${idle[@]}" scripts/lint.sh
-    step "${idle[@]}" scripts/deny.sh
+    step scripts/lint.sh
+    step scripts/deny.sh
+    command -v promtool >/dev/null && step promtool test rules tests/monitoring/*.yml
     # The fuzz targets, without the engine that they are linked with when they run.
-    step "${idle[@]}" env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
+    step env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
         cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
 
-    # These lock the target directory. They come last, so that the ignored tests have started by then.
+    # Cargo locks its target directory. With one of their own, these steps cannot make the others wait.
+    local -x CARGO_TARGET_DIR=$target/static
     # The binary compiles as users install it. Every other build here has the features that only the tests enable.
-    step "${idle[@]}" cargo check --locked --package roost --bin roost
+    step cargo check --locked --package roost --bin roost
     # The client compiles without the server, and its documentation has no broken links.
-    step "${idle[@]}" cargo check --package roost --lib --no-default-features --features client
-    step "${idle[@]}" cargo doc --package roost-core --package roost-client --no-deps
+    step cargo check --package roost --lib --no-default-features --features client
+    step cargo doc --package roost-core --package roost-client --no-deps
 
     # Each of these checks the dependencies once more, with other features.
     if [ "$long" ]; then
-        step "${idle[@]}" cargo check --package roost --lib --no-default-features
-        step "${idle[@]}" cargo doc --workspace --no-deps --lib --examples
+        step cargo check --package roost --lib --no-default-features
+        step cargo doc --workspace --no-deps --lib --examples
     fi
 }
 
 documents() {
-    (trap - EXIT && static_checks) >"$scratch/static" 2>&1 &
-    static_checks_pid=$!
+    when_idle static_checks
 
     # A cluster from the Debian package.
     beside scripts/package-test.sh
     # The examples of the SDK, with the programs that the tests have built.
     beside scripts/examples.sh
-    command -v promtool >/dev/null && beside promtool test rules tests/monitoring/*.yml
     # scripts/clients/install.sh installs it.
     [ -x "$target/clients/go/bin/actionlint" ] && beside "$target/clients/go/bin/actionlint" .github/workflows/*.yml
 }

@@ -67,7 +67,7 @@ repository=$(git rev-parse --absolute-git-dir) || exit 1
 state=$(git stash create)
 cd "$work/source" || exit 1
 in_copy() { GIT_INDEX_FILE=$work/index git --git-dir="$repository" --work-tree=. "$@"; }
-export CARGO_TARGET_DIR=$work/target RUST_MIN_STACK=8388608
+export CARGO_TARGET_DIR=$work/target RUST_MIN_STACK=8388608 ROOST_FULL=1
 log=$work/log
 
 # Leaves this bug in the copy, and no other.
@@ -94,7 +94,7 @@ try_process() {
 try() { # FILTER CARGO_ARGUMENTS...
     local code found
     # shellcheck disable=SC2086
-    timeout 600 cargo test "${@:2}" -- ${1#-} >"$log" 2>&1
+    timeout 600 cargo test "${@:2}" -- --include-ignored ${1#-} >"$log" 2>&1
     code=$?
     grep -q '^running 0 tests' "$log" && { echo "no tests are named $1"; return 2; }
     [ $code = 124 ] && { echo "hang"; return 2; }
