@@ -54,8 +54,17 @@ async fn wait_for_instances(client: &Client, expected: &[&str]) {
     eventually(&what, async || (instances(client).await == expected).then_some(())).await;
 }
 
-async fn zxid(client: &Client) -> u64 {
-    client.get("/", ReadOptions::Linearizable).await.unwrap().zxid
+/// Returns the zxids of the last change to the list of `web`, and to each of its instances. The
+/// zxid of the whole tree would also count the leader's own writes, such as those about incidents.
+async fn last_changes(client: &Client) -> Vec<u64> {
+    let list = "/services/web/providers";
+    let stat = async |path: &str| client.get(path, ReadOptions::Linearizable).await.unwrap().stat;
+
+    let mut zxids = vec![stat(list).await.pzxid];
+    for provider in client.service("web").await.unwrap().providers {
+        zxids.push(stat(&format!("{list}/{}", provider.id)).await.mzxid);
+    }
+    zxids
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -93,10 +102,10 @@ async fn copies_follow_the_pods_outlive_the_mirror_and_leave_other_instances_alo
     // A restart writes only what has changed in the meantime, even in a service that is gone.
     mirror.kill9();
     api.state().delete("c");
-    let before = zxid(&client).await;
+    let before = last_changes(&client).await;
     let mut mirror = start_mirror(&cluster, &api, "second", &[]);
     mirror.wait_for_output("current: 2 instances ").await;
-    assert_eq!(zxid(&client).await, before + 1);
+    assert_eq!(last_changes(&client).await, before);
     assert!(instances(&client.in_namespace("prod")).await.is_empty());
 
     mirror.kill9();
