@@ -74,7 +74,11 @@ const RETRY_AFTER_MS: u64 = 200;
 
 pub(crate) fn not_found(path: &str) -> Response {
     let path: String = path.chars().take(200).collect();
-    let hint = if path.ends_with('/') { "remove the trailing slash, or see" } else { "see" };
+    let hint = match path.as_str() {
+        "/" => "open /ui/ in a browser, or see",
+        _ if path.ends_with('/') => "remove the trailing slash, or see",
+        _ => "see",
+    };
     let message = format!("unknown route {path}: {hint} /openapi.json for a list of all routes");
     answer::json(StatusCode::NOT_FOUND, &ErrorBody::new("not_found", message))
 }
