@@ -7,7 +7,7 @@
 //!
 //! A quiet node would take days to reach those thresholds. It therefore also takes a snapshot a
 //! minute after the last one if the tree has changed, so that sled holds a recent tree. The
-//! interval grows with the state, which keeps the cost of these snapshots bounded.
+//! interval grows with the state, so that these snapshots stay within a budget of bytes per second.
 //!
 //! A node takes no snapshot when it stops. That would delay the shutdown, and it would not help
 //! after a crash.
@@ -39,12 +39,14 @@ const RECORDS_PER_CHANGE: u64 = 8;
 /// A node that takes snapshots early, to shorten its next start, writes at most this many records
 /// per millisecond on average. That costs a few percent of a core.
 const EARLY_RECORDS_PER_MS_MAX: u64 = 20;
-/// Like [`EARLY_RECORDS_PER_MS_MAX`], for a state that consists of few but large values. This is
-/// about 2 MB per second, the size of that many typical records.
-const EARLY_BYTES_PER_MS_MAX: u64 = 2_000;
 /// The time after the last snapshot at which any change to the tree triggers the next one, in
 /// milliseconds.
 const PERIODIC_INTERVAL_MS: u64 = 60_000;
+/// Those snapshots write at most this many bytes per millisecond on average, which is under 1 GB a
+/// day.
+const PERIODIC_BYTES_PER_MS_MAX: u64 = 10;
+/// The approximate size of a compressed record without its data, in bytes.
+const RECORD_BYTES: u64 = 50;
 
 /// An amount of log, or the size of a state in the same units.
 #[derive(Clone, Copy, Debug, Default)]
@@ -96,8 +98,7 @@ impl SnapshotSchedule {
         let is_large = applied.bytes - self.covered.bytes >= bytes_max;
         let is_long = applied.changes - self.covered.changes >= changes_max;
 
-        let budget_ms =
-            (state.changes / EARLY_RECORDS_PER_MS_MAX).max(state.bytes / EARLY_BYTES_PER_MS_MAX);
+        let budget_ms = (state.bytes + state.changes * RECORD_BYTES) / PERIODIC_BYTES_PER_MS_MAX;
         let is_old = applied.changes > self.covered.changes
             && elapsed_ms >= stagger(PERIODIC_INTERVAL_MS.max(budget_ms));
 
@@ -194,15 +195,26 @@ mod tests {
 
         assert_eq!(simulate(100, 1, HOUR_S), (60, 60));
         assert_eq!(simulate(100, 0, HOUR_S), (0, 0));
+    }
 
-        // A large state is rewritten less often.
-        assert_eq!(simulate(6_000_000, 1, HOUR_S), (12, 300));
+    #[test]
+    fn periodic_snapshots_write_less_than_a_gigabyte_a_day() {
+        const DAY_S: u64 = 86_400;
 
-        let change = LogAmount { bytes: 100, changes: 1 };
-        let large_values = LogAmount { bytes: 600_000_000, changes: 600 };
-        let schedule = SnapshotSchedule::new(4, 64 << 20);
-        assert!(!schedule.is_due(change, large_values, 299_000));
-        assert!(schedule.is_due(change, large_values, 300_000));
+        let large_values = LogAmount { bytes: 40_000_000, changes: 40 };
+        let empty_znodes = LogAmount { bytes: 0, changes: 800_000 };
+        for state in [large_values, empty_znodes] {
+            let mut schedule = SnapshotSchedule::new(4, 64 << 20);
+            let mut snapshots = 0;
+            for second in 1..=DAY_S {
+                let applied = LogAmount { bytes: second * 10, changes: second / 10 };
+                if schedule.is_due(applied, state, second * 1_000) {
+                    schedule.record_attempt(applied, state, second * 1_000);
+                    snapshots += 1;
+                }
+            }
+            assert_eq!(snapshots, 21, "each one writes about 40 MB");
+        }
     }
 
     #[test]

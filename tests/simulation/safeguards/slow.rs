@@ -147,7 +147,7 @@ fn start_with_lagging_follower() -> (World, [NodeId; 3]) {
     }
 
     let has_purged = |node: Node| node.cluster().local_status().purged.is_some();
-    within(&mut world, 70_000, "the log is compacted", |it| has_purged(it.node(leader).unwrap()));
+    within(&mut world, 150_000, "the log is compacted", |it| has_purged(it.node(leader).unwrap()));
     (world, nodes)
 }
 
