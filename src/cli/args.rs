@@ -361,12 +361,11 @@ pub enum Verb {
     Rm(RmArgs),
     /// List recent deletions, overwritten values and policy changes, or undo one.
     ///
-    /// The cluster remembers deletions and policy changes for 12 hours, up to 32 MiB, as long as at
-    /// least one node keeps running. The list says how far back it goes. A + after the number of
-    /// znodes means that only part of that deletion is remembered. A persistent sequential
-    /// znode that is deleted on its own or within a session counts as a consumed queue message and
-    /// is not remembered, unless it is a service instance. Sequential znodes that `roost rm -r`
-    /// deletes in a batch are remembered.
+    /// The cluster remembers deletions and policy changes for 12 hours, up to 32 MiB. The list says
+    /// how far back it goes. A + after the number of znodes means that only part of that deletion
+    /// is remembered. A persistent sequential znode that is deleted on its own or within a session
+    /// counts as a consumed queue message and is not remembered, unless it is a service instance.
+    /// Sequential znodes that `roost rm -r` deletes in a batch are remembered.
     ///
     /// Znodes are restored with their data, lifetimes and ACLs, but their versions and zxids start
     /// over. A znode that has been recreated is left unchanged, whereas policies and overrides

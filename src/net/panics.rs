@@ -4,7 +4,7 @@
 //! thread or a consensus task, the node would keep responding without making progress, and no other
 //! node would take over. A panic therefore exits the process, so that a supervisor can restart it.
 //! Work on behalf of a single client is exempt. Otherwise, one request that triggers a panic could
-//! take down every node in turn.
+//! take down every node in turn. So is work on files that the node can do without.
 
 use std::any::Any;
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -15,18 +15,23 @@ use std::thread;
 use crate::log_queue::{self, QueuedStderr};
 
 tokio::task_local! {
-    /// Set in tasks where a panic should only close one client's connection.
-    static ONE_CLIENT: ();
+    /// Set where a panic should not end the process.
+    static CONTAINED: ();
 }
 
 /// Runs `work` on behalf of a single client. A panic in `work` only closes that client's
 /// connection.
 pub fn for_one_client<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
-    ONE_CLIENT.scope((), work)
+    CONTAINED.scope((), work)
+}
+
+/// Runs `work` on this thread. Returns `None` if it panics, which does not end the process.
+pub fn contain<T>(work: impl FnOnce() -> T) -> Option<T> {
+    CONTAINED.sync_scope((), || panic::catch_unwind(panic::AssertUnwindSafe(work)).ok())
 }
 
 /// Installs a panic hook that prints the cause and exits the process, except for panics inside
-/// [`for_one_client`].
+/// [`for_one_client`] and [`contain`].
 pub fn exit_on_panic() {
     panic::set_hook(Box::new(move |panic| {
         let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
@@ -40,7 +45,7 @@ pub fn exit_on_panic() {
             report += &format!("{trace}\n");
         }
 
-        if ONE_CLIENT.try_with(|()| ()).is_ok() {
+        if CONTAINED.try_with(|()| ()).is_ok() {
             let _ = QueuedStderr.write_all(report.as_bytes());
             return;
         }

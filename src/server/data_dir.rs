@@ -14,6 +14,8 @@ use super::MEMBER_FILE;
 
 /// The entries of the data directory that belong to one node id.
 const STATE: [&str; 4] = ["raft", "snap", "acknowledged", MEMBER_FILE];
+/// The node's histories. They are not set aside, because no later purge would reach them there.
+const HISTORY: &str = "history";
 /// The directory with the state that was last set aside.
 const PREVIOUS: &str = "previous";
 /// Exists while the state is being set aside, and then becomes [`PREVIOUS`].
@@ -111,6 +113,8 @@ impl DataDir<'_> {
     }
 
     fn set_aside(self) -> io::Result<()> {
+        self.remove(HISTORY)?;
+
         let target = self.0.join(NEXT_PREVIOUS);
         for name in STATE {
             ignore_missing(fs::rename(self.0.join(name), target.join(name)))?;

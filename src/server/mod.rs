@@ -455,10 +455,11 @@ fn write_credentials(node: &Node, dir: &Path) {
 /// Restricts the node's files to their owner. The data directory itself may predate the node.
 fn restrict_data(dir: &Path, audit: Option<&AuditFile>) -> io::Result<()> {
     let audits = audit.map_or(Vec::new(), AuditFile::existing);
-    let files = [dir.join("raft"), dir.join("snap")].into_iter().chain(audits.iter().cloned());
+    let stores = ["raft", "snap", "history"].map(|name| dir.join(name));
+    let files = stores.into_iter().chain(audits.iter().cloned());
     let outcome = files.map(|path| file_access::restrict(&path)).fold(Ok(()), io::Result::and);
     outcome.and(file_access::restrict_own(dir, |name| {
-        ["raft", "snap", "acknowledged", ADDRESS_FILE, MEMBER_FILE].contains(&name)
+        ["raft", "snap", "history", "acknowledged", ADDRESS_FILE, MEMBER_FILE].contains(&name)
             || CREDENTIALS.iter().any(|(_, credential)| *credential == name)
             || audits.contains(&dir.join(name))
     }))

@@ -15,7 +15,7 @@ use roost_core::types::SessionId;
 
 use super::Node;
 use super::capacity::voters;
-use super::journal::{deletions, edits};
+use super::journal::sharing;
 use super::membership::{automatic, claim, level, members, newer_members};
 use super::monitoring::{checkup, heaviest};
 use super::progress::reports;
@@ -205,11 +205,12 @@ impl Handler for PeerDispatcher {
                 node.access().local_client_report(change.as_ref())
             }),
             CallKind::Capacity => respond_now(member, &payload, voters::serve),
-            CallKind::Deletions => respond_now(member, &payload, deletions::serve),
+            CallKind::History => async move { sharing::serve(member?, &payload).await }.boxed(),
+            CallKind::Deletions => respond_now(member, &payload, sharing::legacy::serve_deletions),
             CallKind::DetailedDeletions => {
-                respond_now(member, &payload, deletions::serve_with_details)
+                respond_now(member, &payload, sharing::legacy::serve_detailed_deletions)
             }
-            CallKind::Edits => respond_now(member, &payload, edits::serve),
+            CallKind::Edits => respond_now(member, &payload, sharing::legacy::serve_edits),
             CallKind::Standing => {
                 let caller = caller.clone();
                 async move { claim::serve(member?, caller, payload).await }.boxed()

@@ -33,7 +33,7 @@ use super::barrier::Barrier;
 use super::capacity::{self, CapacityState};
 use super::instances::InstancesState;
 use super::journal::audit_file::{AuditFile, Writer};
-use super::journal::{Journal, sharing};
+use super::journal::{Journal, persistence, sharing};
 use super::membership::ClusterState;
 use super::membership::identity::Identity;
 use super::membership::own::Membership;
@@ -60,6 +60,8 @@ use crate::watchdog::{Trackers, Watchdog};
 pub(super) const LOG_STORE: &str = "raft";
 /// The folder of the snapshots in the data directory.
 pub(super) const SNAPSHOT_STORE: &str = "snap";
+/// The folder of the histories in the data directory.
+const HISTORY_STORE: &str = "history";
 
 /// The maximum size of the metadata records that this module decodes from the log store.
 const RECORD_BYTES_MAX: usize = 1024;
@@ -216,11 +218,12 @@ impl Node {
         let peers = Arc::new(Peers::new(net, peer_identity.clone(), stop.clone(), router));
 
         let audit_writer = options.audit.map(Writer::start).transpose()?;
+        let history_dir = options.storage.directory().map(|dir| dir.join(HISTORY_STORE));
         let applier = Applier::new(
             id,
             current_start.incarnation,
             clock.clone(),
-            Journal::new(peer_identity.clone(), audit_writer),
+            Journal::new(peer_identity.clone(), audit_writer).with_store(history_dir),
             options.watch_bounds,
             Pacer::new(options.window_ms),
             // If a session close is lost in a leader change, it is proposed again after a second.
@@ -288,6 +291,7 @@ impl Node {
 
         // Start the background tasks.
         capacity::start(&node).await;
+        node.spawn(persistence::run(node.clone()));
         let dispatch = Arc::new(PeerDispatcher { node: node.clone(), batcher: batcher.clone() });
         let serving = peer::serve(acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their
@@ -318,7 +322,7 @@ impl Node {
             node.stop().await;
             return Err(StartError::permanent(reason));
         }
-        node.spawn(sharing::fetch_missed(node.clone()));
+        node.spawn(sharing::fill_gaps(node.clone()));
         Ok(node)
     }
 }

@@ -100,6 +100,8 @@ table! {
         Overdue = 42,
         /// Exchanges the latest membership with a node that is starting.
         MemberList = 43,
+        /// Asks for a page of one of a node's histories.
+        History = 44,
     }
 
     /// Returns the byte that identifies this kind on the wire.

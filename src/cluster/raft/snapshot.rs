@@ -241,8 +241,9 @@ impl Snapshots {
         SnapshotData { owner: self.clone(), stored, tree }
     }
 
-    /// Writes a snapshot of `tree` and publishes it. Returns the current snapshot, which is a
-    /// different one if the write failed or a newer snapshot arrived in the meantime.
+    /// Writes a snapshot of `tree` and publishes it once `may_publish` has completed. Returns the
+    /// current snapshot, which is a different one if the write failed or a newer snapshot arrived
+    /// in the meantime.
     ///
     /// A failed write is not fatal, because the log still has every entry. This only fails if
     /// publishing does, for example because the log has failed.
@@ -250,6 +251,7 @@ impl Snapshots {
         self: &Arc<Self>,
         tree: Tree,
         meta: SnapshotMeta,
+        may_publish: impl Future<Output = ()>,
     ) -> io::Result<Snapshot> {
         self.stats.lock().is_building = true;
         let start_us = self.clock.now_micros();
@@ -266,7 +268,10 @@ impl Snapshots {
 
             let written = blocking::run(move || snapshots.write(tree, &meta));
             match written.await.map_err(io::Error::other)? {
-                Ok(stored) => self.publish(stored).await.map(Ok),
+                Ok(stored) => {
+                    may_publish.await;
+                    self.publish(stored).await.map(Ok)
+                }
                 Err(err) => Ok(Err(err)),
             }
         };

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use futures::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::entry::EntryPayload;
@@ -13,7 +14,7 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use roost_core::batch::{self, BatchError};
 use roost_core::tree::Tree;
-use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime};
+use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime, Zxid};
 
 use super::snapshot::{SnapshotData, Snapshots};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
@@ -46,6 +47,12 @@ pub trait ApplySink: Send + Sync + 'static {
     /// Called after the entry at `index`, which is `bytes` long, was applied. `txns` are its
     /// transactions with their outcomes, and `tree` is the resulting state.
     fn applied(&self, index: u64, bytes: u64, tree: &Tree, txns: Vec<(Txn, Outcome)>);
+
+    /// Called before this node writes a snapshot of the state at `zxid`. The snapshot replaces the
+    /// log up to there only after the returned future has completed.
+    fn will_snapshot(&self, _zxid: Zxid) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
 
     /// Called after a snapshot that covers the log up to `index` has replaced the state.
     fn restored(&self, index: Option<u64>, tree: &Tree);
@@ -227,6 +234,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 last_membership: self.membership.clone(),
             },
             snapshots: self.snapshots.clone(),
+            sink: self.sink.clone(),
         }
     }
 
@@ -258,6 +266,7 @@ pub struct Builder {
     tree: Tree,
     meta: SnapshotMeta,
     snapshots: Arc<Snapshots>,
+    sink: Arc<dyn ApplySink>,
 }
 
 impl RaftSnapshotBuilder<TypeConfig> for Builder {
@@ -265,6 +274,7 @@ impl RaftSnapshotBuilder<TypeConfig> for Builder {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let tree = std::mem::take(&mut self.tree);
-        self.snapshots.build(tree, self.meta.clone()).await
+        let may_publish = self.sink.will_snapshot(tree.zxid());
+        self.snapshots.build(tree, self.meta.clone(), may_publish).await
     }
 }

@@ -1,5 +1,5 @@
-//! A node's persistent storage: the Raft log, a few records, and snapshots. This is the only module
-//! that uses sled.
+//! A node's persistent storage: the Raft log, a few records, snapshots and histories. This is the
+//! only module that uses sled.
 //!
 //! ```text
 //! WalHandle::submit ─▶ queue ─▶ WalWriter::step ─▶ Log ─▶ one frame ─▶ Disk::write ─▶ callbacks, in order
@@ -15,9 +15,9 @@
 //! lost. Each file starts with a copy of all records and the position of the end of the log. A
 //! purge can therefore delete whole files, and the loss of any other file is detected.
 //!
-//! **sled** stores snapshots of the tree. It is not used for the log, where it writes several times
-//! as much data and adds its own threads. Versions 0.1 and 0.2 did keep the log in sled, and
-//! `legacy` migrates it.
+//! **sled** stores snapshots of the tree, and the node's histories (see `history`). It is not used
+//! for the log, where it writes several times as much data and adds its own threads. Versions 0.1
+//! and 0.2 did keep the log in sled, and `legacy` migrates it.
 //!
 //! Rules:
 //!
@@ -47,14 +47,15 @@
 //! 4. It mistakes a partially written index for a valid one, so such files are deleted before sled
 //!    opens the store.
 //!
-//! This module never repairs anything. It reports damage, and the node stops. The node must then
-//! rejoin with an empty disk and a new id, because a node that guesses what it has acknowledged can
-//! undo committed writes.
+//! This module never repairs anything. If the log or a snapshot is damaged, the node stops. It must
+//! then rejoin with an empty disk and a new id, because a node that guesses what it has
+//! acknowledged can undo committed writes.
 
 mod entries;
 mod error;
 mod files;
 mod frame;
+mod history;
 mod legacy;
 mod log;
 mod reader;
@@ -71,6 +72,7 @@ mod wal;
 mod tests;
 
 pub use files::{Disk, LogFiles};
+pub(crate) use history::HistoryStore;
 pub use legacy::inspect_log;
 pub use log::{Log, LogEntry, LogRecord, Recovered, Write};
 pub use reader::LogReader;

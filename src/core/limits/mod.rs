@@ -468,6 +468,14 @@ pub const LOG_FILE_BYTES: u64 = 8 << 20;
 /// Disk space that is reserved for the log when writing a snapshot, in bytes, or half of the free
 /// space if that is less. A node without space for a new snapshot keeps using the previous one.
 pub const LOG_ROOM_BYTES: u64 = 2 * LOG_FILE_BYTES;
+/// Disk space that must be left beyond what the log and the next snapshot need, in bytes, for a
+/// node to store its histories. With less, it deletes them from the disk and keeps them in memory.
+pub const HISTORY_ROOM_BYTES: u64 = 256 << 20;
+/// Maximum number of gaps that a node tracks in each of its histories. It gives up on the oldest.
+pub const HISTORY_GAPS_MAX: usize = 16;
+/// Maximum number of distinct actions and results in the audit lines that a node restores. Further
+/// ones are shown as `unknown`.
+pub const AUDIT_NAMES_MAX: usize = 1_000;
 /// Disk space that a node holds in a file, in bytes. When the disk is full, the node releases it,
 /// so that it can still start and delete data.
 pub const DISK_RESERVE_BYTES: u64 = 2 * LOG_FILE_BYTES;

@@ -114,7 +114,7 @@ pub enum EventKind {
 
 /// An applied change to a single znode. There is no separate event for the parent's list of
 /// children, because `Created` and `Deleted` imply that change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The kind of change.
     pub kind: EventKind,

@@ -40,7 +40,7 @@ pub struct Reappearance {
 }
 
 /// The state of a key before and after an [`Event`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyTransition {
     /// The state before the event.
     pub before: KeyState,

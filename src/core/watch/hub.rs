@@ -44,6 +44,20 @@ impl Hub {
         &self.ring
     }
 
+    /// Extends the ring backwards, as far as its bounds allow, with changes from before the node's
+    /// snapshot. Does nothing if that would leave a gap.
+    ///
+    /// `changes` must be all changes after the first zxid of `span` and up to the second, oldest
+    /// first. Permissions must not have changed in that span after `last_permission_change`.
+    pub fn prepend(
+        &mut self,
+        span: (Zxid, Zxid),
+        changes: Vec<Change>,
+        last_permission_change: Zxid,
+    ) {
+        self.ring.prepend(span, changes, last_permission_change);
+    }
+
     /// Returns the hub's current metrics.
     pub fn counters(&self) -> HubMetrics {
         HubMetrics {
@@ -397,7 +411,7 @@ impl Hub {
     /// Returns the message source and the kind of start for a subscriber that has received
     /// everything up to `upto`.
     fn starting_point(&self, upto: Zxid) -> (MessageSource, Start) {
-        if upto < self.ring.floor() {
+        if upto < self.ring.floor().max(self.ring.restored_permission_change()) {
             (MessageSource::Lost, Start::Reset)
         } else if upto < self.ring.last() {
             (MessageSource::Behind, Start::Resumed)

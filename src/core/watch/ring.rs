@@ -17,6 +17,10 @@ pub struct Ring {
     bytes: usize,
     floor: Zxid,
     last: Zxid,
+    /// See [`Ring::is_full`].
+    is_full: bool,
+    /// See [`Ring::restored_permission_change`].
+    restored_permission_change: Zxid,
     txns_max: usize,
     bytes_max: usize,
 }
@@ -25,7 +29,16 @@ impl Ring {
     /// Creates an empty ring that starts after `floor` and keeps at most `txns_max` changes and
     /// about `bytes_max` bytes.
     pub(super) fn new(floor: Zxid, txns_max: usize, bytes_max: usize) -> Ring {
-        Ring { changes: VecDeque::new(), bytes: 0, floor, last: floor, txns_max, bytes_max }
+        Ring {
+            changes: VecDeque::new(),
+            bytes: 0,
+            floor,
+            last: floor,
+            is_full: false,
+            restored_permission_change: Zxid(0),
+            txns_max,
+            bytes_max,
+        }
     }
 
     /// Returns the zxid after which the ring has all changes.
@@ -38,6 +51,18 @@ impl Ring {
         self.last
     }
 
+    /// Returns whether a bound has been reached, so that earlier changes would not fit.
+    pub fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns the zxid of the last change to permissions among the
+    /// [restored](super::Hub::prepend) transactions. The tree has no record of what that change
+    /// has hidden or revealed, so a subscriber cannot resume from an earlier position.
+    pub fn restored_permission_change(&self) -> Zxid {
+        self.restored_permission_change
+    }
+
     /// Returns the approximate memory usage of the changes in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -45,7 +70,7 @@ impl Ring {
 
     /// Iterates over the changes after `zxid`, oldest first. Returns `None` if some of them have
     /// been evicted. Finding the first one takes O(log changes).
-    pub fn since(&self, zxid: Zxid) -> Option<impl Iterator<Item = &Arc<Change>>> {
+    pub fn since(&self, zxid: Zxid) -> Option<impl DoubleEndedIterator<Item = &Arc<Change>>> {
         if zxid < self.floor {
             return None;
         }
@@ -78,8 +103,37 @@ impl Ring {
             let Some(oldest) = self.changes.pop_front() else { break };
             self.bytes -= oldest.bytes();
             self.floor = oldest.zxid();
+            self.is_full = true;
         }
         debug_assert!(self.floor < self.last, "the newest change must never be evicted");
+    }
+
+    /// See [`Hub::prepend`](super::Hub::prepend).
+    pub(super) fn prepend(
+        &mut self,
+        (after, upto): (Zxid, Zxid),
+        changes: Vec<Change>,
+        last_permission_change: Zxid,
+    ) {
+        let old_floor = self.floor;
+        if self.is_full || after >= old_floor || upto < old_floor {
+            return;
+        }
+
+        self.floor = after;
+        self.restored_permission_change =
+            self.restored_permission_change.max(last_permission_change.min(old_floor));
+
+        for change in changes.into_iter().rev().filter(|change| change.zxid() <= old_floor) {
+            let bytes = self.bytes + change.bytes();
+            if self.changes.len() >= self.txns_max || bytes > self.bytes_max {
+                self.floor = change.zxid();
+                self.is_full = true;
+                return;
+            }
+            self.bytes = bytes;
+            self.changes.push_front(Arc::new(change));
+        }
     }
 
     /// Clears the ring after the node has installed a snapshot of the state at `floor`, because the

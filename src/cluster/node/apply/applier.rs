@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -573,8 +574,12 @@ impl ApplySink for Applier {
         self.work.set_pending(false);
     }
 
+    fn will_snapshot(&self, zxid: Zxid) -> BoxFuture<'static, ()> {
+        self.journal.save(zxid)
+    }
+
     fn restored(&self, index: Option<u64>, tree: &Tree) {
-        self.journal.on_snapshot(tree.zxid(), tree.wall_ms());
+        self.journal.on_snapshot(self.root().zxid(), tree);
 
         self.with_subscribers(|subscribers| {
             self.root.store(Arc::new(tree.clone()));

@@ -143,7 +143,7 @@ pub(super) fn changes_policy(events: &[Event], kind: Kind) -> bool {
 
 /// Builds a change, annotated with the service that each event affects. This is computed once per
 /// node and shared by all service subscribers.
-fn annotate_with_services(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
+pub(crate) fn annotate_with_services(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
     let concerned = events.iter().map(|event| affected_service(layouts, event)).collect();
     Change::new(zxid, events).with_services(concerned)
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use roost_core::limits::{LOG_FILE_BYTES, LOG_ROOM_BYTES};
+use roost_core::limits::{HISTORY_ROOM_BYTES, LOG_FILE_BYTES, LOG_ROOM_BYTES};
 
 use crate::blocking;
 use crate::node::Node;
@@ -128,6 +128,15 @@ impl DiskMonitor {
     /// Returns whether the log should be compacted as far as possible.
     pub(crate) fn needs_compaction(&self) -> bool {
         self.condition().is_some_and(|condition| condition.needs_compaction())
+    }
+
+    /// Returns whether the histories can be stored without taking space from the log or the next
+    /// snapshot.
+    pub(crate) fn has_room_for_histories(&self) -> bool {
+        self.condition().is_none_or(|condition| {
+            condition.room_bytes()
+                >= condition.usage.log_files * LOG_FILE_BYTES + HISTORY_ROOM_BYTES
+        })
     }
 
     /// Returns whether appends are waiting for a compaction.

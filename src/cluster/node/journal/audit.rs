@@ -11,14 +11,14 @@
 //! - A request that a policy denies before it reaches the log gets a line, naming the rule, on the
 //!   node that denied it.
 //!
-//! The most recent lines are kept in memory. If a file is configured, all lines are written to it
-//! as well ([`audit_file`](super::audit_file)). The applier never waits for either: lines that do
-//! not fit are dropped and counted.
+//! The most recent lines are kept in memory ([`recent_lines`](super::recent_lines)). If a file is
+//! configured, all lines are written to it as well ([`audit_file`](super::audit_file)). The applier
+//! never waits for either: lines that do not fit are dropped and counted.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Serialize, Serializer};
 
 use roost_core::access;
 use roost_core::identity::{client_display_name, request_reason};
@@ -33,6 +33,7 @@ use super::Journal;
 use super::audit_file::Writer;
 use super::change::{AppliedChange, Author, author_from_data, is_audited_system_znode, on_behalf};
 use super::member_lines::{is_member_record, member_line};
+use super::recent_lines::LineSource;
 use crate::node::NodeAccess;
 use crate::node::access::{Actor, AuditedAction};
 
@@ -44,7 +45,7 @@ pub(super) const BULK: &str = "bulk";
 /// One line of the audit log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct AuditLine {
-    /// The line's sequence number on this node, counting from 1 since the node started.
+    /// The line's sequence number on this node. It grows when the node restores earlier lines.
     #[serde(skip)]
     pub seq: u64,
     /// The cluster id, serialized as 32 hex digits. Zxids are only meaningful within one cluster,
@@ -76,8 +77,8 @@ pub struct AuditLine {
     /// - `purge`, for a purge of past values,
     /// - `write` or `subscribe`, for a denial,
     /// - `disconnect` or `override`, for what a policy in `observe` mode would have done,
-    /// - `restore`, when this node installed a snapshot at this zxid. Earlier lines may be missing
-    ///   on this node.
+    /// - `restore`, only in the file, when this node caught up from a snapshot at this zxid. The
+    ///   lines that it missed follow once it has fetched them.
     pub op: &'static str,
     /// The path of the znode.
     pub path: String,
@@ -139,7 +140,7 @@ fn as_hex<S: Serializer>(cluster: &ClusterId, serializer: S) -> Result<S::Ok, S:
 }
 
 /// The category of an audit line. Each category has its own limits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum LineKind {
     /// An operator's change to policies, users, drains or members.
     Administration,
@@ -372,7 +373,7 @@ impl Journal {
             why: Some(denial.why.clone()),
             ..self.local_line(zxid, wall_ms, op, path)
         };
-        self.add_line(&mut records, LineKind::Denied, line);
+        self.keep_line(&mut records, LineKind::Denied, LineSource::Local, line);
     }
 
     /// Builds a line for something that happened on this node rather than in a transaction.
@@ -389,22 +390,13 @@ impl Journal {
     }
 
     pub(super) fn lines_after(&self, seq: u64, limit: usize) -> Vec<Arc<AuditLine>> {
-        let records = self.records.lock();
-        let candidates = records.lines.iter().flat_map(|ring| {
-            let from = ring.entries.partition_point(|(.., line)| line.seq <= seq);
-            ring.entries.range(from..).take(limit).map(|(.., line)| line.clone())
-        });
-
-        let mut lines: Vec<_> = candidates.collect();
-        lines.sort_unstable_by_key(|line| line.seq);
-        lines.truncate(limit);
-        lines
+        self.records.lock().lines.after(seq, limit)
     }
 
     pub(crate) fn line_counts(&self) -> AuditLineCounts {
         let unwritten = self.file.as_ref().map_or(0, Writer::unwritten);
         AuditLineCounts {
-            total: self.records.lock().seq,
+            total: self.records.lock().lines.added,
             dropped: self.dropped.load(Ordering::Relaxed) + unwritten,
         }
     }

@@ -3,7 +3,8 @@
 //! A dedicated thread writes it from a bounded queue, so neither the applier nor any client waits
 //! for the disk. If the process is killed, the queued lines are lost, but their transactions are
 //! still in the Raft log. After a restart, the node replays the log from its snapshot and writes
-//! the lines that the file lacks.
+//! the lines that the file lacks. The lines that a node skips with a snapshot are written when it
+//! has fetched them, and so can follow later ones.
 //!
 //! In a large fleet, registrations fill the file within weeks. A second file therefore repeats all
 //! lines that are not routine. It is rotated separately, and so reaches back much further.
@@ -22,7 +23,8 @@ use parking_lot::Mutex;
 use roost_core::limits::AUDIT_QUEUE_MAX;
 use roost_core::types::ClusterId;
 
-use super::audit::{AuditLine, LineKind, RESTORE};
+use super::audit::{AuditLine, RESTORE};
+use super::recent_lines::KindedLine;
 
 /// How many bytes at the end of a file are searched for its last transaction.
 const TAIL_BYTES: u64 = 256 << 10;
@@ -62,10 +64,8 @@ impl AuditFile {
     }
 }
 
-type QueuedLine = (LineKind, Arc<AuditLine>);
-
 struct OpenAuditFile {
-    queue: SyncSender<QueuedLine>,
+    queue: SyncSender<Vec<KindedLine>>,
     thread: JoinHandle<()>,
 }
 
@@ -92,9 +92,9 @@ impl Writer {
         Ok(Writer { open: Mutex::new(Some(OpenAuditFile { queue, thread: writing })), unwritten })
     }
 
-    /// Queues a line. Returns `false` if the queue is full or closed.
-    pub(super) fn push(&self, kind: LineKind, line: Arc<AuditLine>) -> bool {
-        self.open.lock().as_ref().is_some_and(|open| open.queue.try_send((kind, line)).is_ok())
+    /// Queues lines as one item. Returns `false` if the queue is full or closed.
+    pub(super) fn push(&self, lines: Vec<KindedLine>) -> bool {
+        self.open.lock().as_ref().is_some_and(|open| open.queue.try_send(lines).is_ok())
     }
 
     pub(super) fn unwritten(&self) -> u64 {
@@ -129,7 +129,11 @@ fn open_changes_file(file: &AuditFile) -> Option<FileWriter> {
 }
 
 /// Writes lines until the queue closes, flushing whenever it is empty.
-fn write_lines(lines: &Receiver<QueuedLine>, mut all: FileWriter, mut changes: Option<FileWriter>) {
+fn write_lines(
+    lines: &Receiver<Vec<KindedLine>>,
+    mut all: FileWriter,
+    mut changes: Option<FileWriter>,
+) {
     loop {
         let next = lines.try_recv();
         if next.is_err() {
@@ -138,10 +142,12 @@ fn write_lines(lines: &Receiver<QueuedLine>, mut all: FileWriter, mut changes: O
             }
         }
 
-        let Ok((kind, line)) = next.or_else(|_| lines.recv()) else { return };
-        all.append(&line);
-        if let Some(changes) = changes.as_mut().filter(|_| !kind.is_routine()) {
-            changes.append(&line);
+        let Ok(next) = next.or_else(|_| lines.recv()) else { return };
+        for (kind, line) in next {
+            all.append(&line);
+            if let Some(changes) = changes.as_mut().filter(|_| !kind.is_routine()) {
+                changes.append(&line);
+            }
         }
     }
 }
@@ -289,6 +295,8 @@ impl LastTxn {
             Some(last) if (last.cluster, last.zxid) == (cluster, zxid) => {
                 Some(LastTxn { lines: last.lines + 1, ..last })
             }
+            // This line was fetched late.
+            Some(last) if last.cluster == cluster && last.zxid > zxid => Some(last),
             _ => Some(LastTxn { cluster, zxid, lines: 1 }),
         })
     }
@@ -296,10 +304,6 @@ impl LastTxn {
     /// Returns whether the file already contains `line`. This relies on the log being replayed in
     /// the same order after a restart.
     fn should_skip(&mut self, line: &AuditLine) -> bool {
-        // A new node starts from an empty state, which is not worth a line.
-        if line.op == RESTORE && line.zxid == 0 {
-            return true;
-        }
         if line.rule.is_some() || line.cluster != self.cluster || line.zxid > self.zxid {
             return false;
         }

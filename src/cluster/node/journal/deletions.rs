@@ -4,6 +4,8 @@
 //! replaced policies. It excludes messages that consumers take from queues, and everything that
 //! only the registry writes.
 
+pub(super) mod legacy;
+
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -15,15 +17,13 @@ use roost_core::identity::{client_display_name, request_reason};
 use roost_core::registry::CheckedService;
 use roost_core::tree::{Lifetime, PastValue, Tree, Znode};
 use roost_core::types::{
-    Acl, AclId, AclList, CreateMode, Data, Event, EventKind, Feature, NodeId, Op, Perms, SessionId,
-    ZnodePath, Zxid,
+    Acl, AclId, AclList, CreateMode, Data, Event, EventKind, Op, Perms, SessionId, ZnodePath, Zxid,
 };
 
 use super::change::AppliedChange;
-use super::sharing::{QUERY_TIMEOUT, RESPONSE_BYTES_MAX, RecordPage, SharedRecord};
+use super::purge::PastValues;
 use super::{Journal, TxnPosition};
-use crate::node::{Node, NodeMonitoring};
-use crate::peer::CallKind;
+use crate::node::NodeMonitoring;
 
 /// How long deletions are remembered, in milliseconds.
 pub(super) const RETENTION_MS: u64 = 12 * 3_600_000;
@@ -71,14 +71,12 @@ impl DeletedZnode {
 /// Information that cannot be added to [`DeletedZnode`], because released versions exchange that
 /// type in a fixed format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct DeletionDetails {
+struct DeletionDetails {
     /// The sequence counters of the deleted znodes that have had children.
     counters: BTreeMap<ZnodePath, u32>,
     /// The deleted etcd keys that were created by a conditional transaction.
     conditional_keys: BTreeSet<ZnodePath>,
-    /// The owners of deleted znodes whose providers were dead. Empty if the record came from
-    /// another node.
-    #[serde(skip)]
+    /// The owners of deleted znodes whose providers were dead.
     dead_sessions: BTreeSet<SessionId>,
 }
 
@@ -104,12 +102,8 @@ pub(crate) struct TxnDeletions {
     session: SessionId,
     znodes: Vec<DeletedZnode>,
     pub(super) bytes: usize,
-    /// Empty if the record came from a node before [`Feature::RestoredCounters`].
-    #[serde(skip)]
     details: DeletionDetails,
-    /// Whether an etcd or Consul request deleted the znodes. False if the record came from another
-    /// node.
-    #[serde(skip)]
+    /// Whether an etcd or Consul request deleted the znodes.
     is_key_request: bool,
 }
 
@@ -246,8 +240,6 @@ impl Deletion {
     }
 }
 
-pub(crate) type DeletionPage = RecordPage<TxnDeletions>;
-
 /// Returns the restorable znodes that a transaction deleted, if any.
 ///
 /// `before` returns an earlier tree that still contains them, except for those that the transaction
@@ -299,7 +291,7 @@ pub(super) fn restorable_deletions(
     Some(TxnDeletions { at, authority, session, znodes, bytes, details, is_key_request })
 }
 
-impl SharedRecord for TxnDeletions {
+impl PastValues for TxnDeletions {
     fn position(&self) -> TxnPosition {
         self.at
     }
@@ -325,46 +317,6 @@ impl SharedRecord for TxnDeletions {
             }
         }
     }
-}
-
-/// Fetches the next page of deletions that this node lacks from `other`. Returns whether there may
-/// be more, or `None` if nothing could be fetched.
-pub(super) async fn fetch_page(node: &Node, other: NodeId) -> Option<bool> {
-    let journal = &node.inner.applier.journal;
-    let before = journal.records.lock().deletions.complete_since?.zxid;
-
-    let peers = &node.inner.peers;
-    let (parts, since): DeletionPage = if node.local().has(Feature::RestoredCounters) {
-        let response = peers.query(other, CallKind::DetailedDeletions, &before, QUERY_TIMEOUT);
-        let (page, details) = response.await.ok()?;
-        attach_details(page, details)
-    } else {
-        peers.query(other, CallKind::Deletions, &before, QUERY_TIMEOUT).await.ok()?
-    };
-
-    Some(journal.records.lock().deletions.merge_older(parts, since?, node.wall_ms()))
-}
-
-/// Serves a page of the deletions before the zxid `before` to another node.
-pub(crate) fn serve(node: &Node, before: u64) -> DeletionPage {
-    node.inner.applier.journal.records.lock().deletions.page_before(before, RESPONSE_BYTES_MAX)
-}
-
-/// Like `serve`, with the details of each transaction in the same order.
-pub(crate) fn serve_with_details(node: &Node, before: u64) -> (DeletionPage, Vec<DeletionDetails>) {
-    let page = serve(node, before);
-    let details = page.0.iter().map(|part| part.details.clone()).collect();
-    (page, details)
-}
-
-/// Joins the two halves of a freshly decoded response from `serve_with_details`.
-fn attach_details((mut parts, since): DeletionPage, details: Vec<DeletionDetails>) -> DeletionPage {
-    for (part, details) in parts.iter_mut().zip(details) {
-        if let Some(part) = Arc::get_mut(part) {
-            part.details = details;
-        }
-    }
-    (parts, since)
 }
 
 /// Captures what is needed to undo `event`, from the tree `before` the transaction.
@@ -465,9 +417,9 @@ type DeletionVisitor<'a> = dyn FnMut(Deletion) -> ControlFlow<()> + 'a;
 impl Journal {
     fn visit_deletions(&self, now_ms: u64, visit: &mut DeletionVisitor<'_>) -> u64 {
         let records = self.records.lock();
-        let parts: Vec<_> = records.deletions.latest_first().cloned().collect();
-        let last_evicted = records.deletions.last_evicted.clone();
-        let since = records.deletions.complete_since;
+        let parts: Vec<_> = records.deletions.complete_latest_first().cloned().collect();
+        let last_evicted = records.deletions.last_incomplete().cloned();
+        let since = records.deletions.coverage.complete_since();
         drop(records);
 
         let _ = group_deletions(parts.iter(), last_evicted.as_ref(), visit);
@@ -527,6 +479,8 @@ mod tests {
     use roost_core::types::{Outcome, Txn, TxnTime};
 
     use super::*;
+    use crate::node::journal::coverage::TxnSpan;
+    use crate::node::journal::ring::RecordPage;
     use crate::node::testing::{create, path, put, with_session};
 
     /// A tree with a journal that records its transactions.
@@ -644,59 +598,28 @@ mod tests {
     }
 
     #[test]
-    fn restarted_node_fetches_the_deletions_that_it_missed() {
-        let (mut complete, _) = fixture();
-        for n in 0..6 {
-            put(&mut complete.tree, SessionId::NONE, &format!("/a/{n}"), &"x".repeat(1_000));
+    fn deletions_before_a_gap_are_ignored_until_it_is_filled() {
+        let (mut bed, _) = fixture();
+        for at in ["/before", "/missed", "/after"] {
+            put(&mut bed.tree, SessionId::NONE, at, "data");
         }
+        bed.delete("10.0.0.1", &["/before"]);
 
-        let restarted = Journal::in_memory();
-        let since = |journal: &Journal| journal.records.lock().deletions.complete_since.unwrap();
-        for n in 0..6 {
-            if n == 4 {
-                restarted.on_snapshot(complete.tree.zxid(), complete.now_ms);
-                let since = since(&restarted);
-                assert!(!restarted.records.lock().deletions.merge_older(
-                    Vec::new(),
-                    since,
-                    complete.now_ms
-                ));
-            }
-            complete.delete("10.0.0.1", &[&format!("/a/{n}")]);
-        }
+        // Another node applies a deletion, and this one skips it with a snapshot.
+        let skipped_after = bed.tree.zxid();
+        let own = std::mem::replace(&mut bed.journal, Journal::in_memory());
+        bed.delete("10.0.0.1", &["/missed"]);
+        let other = std::mem::replace(&mut bed.journal, own);
+        bed.journal.on_snapshot(skipped_after, &bed.tree);
 
-        let initial_since = since(&restarted);
-        let mut pages = 0;
-        loop {
-            pages += 1;
-            let (parts, since) = complete
-                .journal
-                .records
-                .lock()
-                .deletions
-                .page_before(since(&restarted).zxid, 2_500);
-            if !restarted.records.lock().deletions.merge_older(
-                parts,
-                since.unwrap(),
-                complete.now_ms,
-            ) {
-                break;
-            }
-        }
+        let until = bed.tree.zxid().next().0;
+        bed.delete("10.0.0.1", &["/after"]);
+        assert_eq!(bed.summaries(), [("/after".to_owned(), 1)]);
 
-        assert_eq!((pages, since(&restarted)), (3, since(&complete.journal)));
-        assert!(since(&restarted).zxid < initial_since.zxid);
-
-        let zxids = |journal: &Journal| -> Vec<u64> {
-            let records = journal.records.lock();
-            records
-                .deletions
-                .latest_first()
-                .map(|part| part.at.zxid)
-                .filter(|zxid| *zxid < initial_since.zxid)
-                .collect()
-        };
-        assert_eq!((zxids(&restarted), zxids(&restarted).len()), (zxids(&complete.journal), 4));
+        let span = TxnSpan { since: TxnPosition { zxid: skipped_after.next().0, at_ms: 0 }, until };
+        let page = other.records.lock().deletions.page(span, usize::MAX).unwrap();
+        bed.journal.records.lock().deletions.merge(RecordPage { floor: None, ..page });
+        assert_eq!(bed.summaries(), ["/after", "/missed", "/before"].map(|at| (at.to_owned(), 1)));
     }
 
     #[test]

@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
+
 use roost_core::checkup::{LostProviders, service_at};
 use roost_core::registry::{Absence, HealthRecord, health_record_target};
 use roost_core::system::{RETIRED, Remark};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
 
-use super::TxnPosition;
 use super::change::Author;
 use super::history::{ChangeCause, Happened, attribute};
+use super::{Journal, TxnPosition};
 use crate::node::{Node, NodeMonitoring};
 
 /// How long a missing instance is reported, in milliseconds.
@@ -32,7 +34,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const PAUSE_FACTOR: u32 = 20;
 
 /// An instance that is no longer registered.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Departure {
     /// The transaction that removed the instance.
     pub zxid: u64,
@@ -169,6 +171,20 @@ pub struct ServiceLoss {
     pub left: u64,
 }
 
+impl Journal {
+    /// Returns the departures after the newest gap, newest first. An instance that left before a
+    /// gap may have returned in it.
+    fn departures_after_gap(&self) -> Vec<Arc<Departure>> {
+        let records = self.records.lock();
+
+        // Include what is left of a transaction whose first departures have been evicted.
+        let since = records.departures.coverage.complete_since();
+        let oldest_zxid = since.map_or(0, |since| since.zxid.saturating_sub(1));
+        let departures = records.departures.latest_first();
+        departures.take_while(|departure| departure.zxid >= oldest_zxid).cloned().collect()
+    }
+}
+
 impl NodeMonitoring<'_> {
     /// Returns the instances that left within the last hour and have not returned, newest first.
     /// For a service that has no instances left, the window is a day. Cost: O(departures within a
@@ -176,7 +192,7 @@ impl NodeMonitoring<'_> {
     pub fn departures(self) -> Vec<Arc<Departure>> {
         let now_ms = self.node.wall_ms();
         let journal = &self.node.inner.applier.journal;
-        let departures = journal.records.lock().departures.latest_first().cloned().collect();
+        let departures = journal.departures_after_gap();
         // Read the tree last, because an instance may return in the meantime.
         let mut departures = still_missing(departures, &self.node.local(), now_ms);
 
@@ -190,6 +206,30 @@ impl NodeMonitoring<'_> {
             }
         }
         departures
+    }
+
+    /// Returns the Unix time in milliseconds from which this node knows all departures.
+    pub fn departures_since_ms(self) -> u64 {
+        let records = self.node.inner.applier.journal.records.lock();
+        records.departures.coverage.complete_since().map_or(0, |since| since.at_ms)
+    }
+
+    /// Returns the age in milliseconds beyond which [`NodeMonitoring::departures`] would not report
+    /// any departure. Cost: O(services).
+    pub fn departure_age_ms_max(self) -> u64 {
+        let tree = self.node.local();
+        let is_empty = |path: &ZnodePath| {
+            let list = tree.layouts().list_at(path.as_str());
+            list.is_some_and(|list| list.category.is_instances())
+                && tree.services().list(path.as_str()).is_some_and(|list| list.entries == 0)
+        };
+
+        let mut services = tree.services().all_after(None);
+        if services.any(|(.., lists)| lists.iter().any(is_empty)) {
+            RETENTION_IF_EMPTY_MS
+        } else {
+            RETENTION_MS
+        }
     }
 
     /// Returns how many providers have expired and are still missing, keyed by the path of their

@@ -14,14 +14,13 @@ use serde::{Deserialize, Serialize};
 
 use roost_core::identity::{client_display_name, request_reason};
 use roost_core::tree::Tree;
-use roost_core::types::{AclList, Data, Event, EventKind, Feature, NodeId, Op, ZnodePath};
+use roost_core::types::{AclList, Data, Event, EventKind, Op, ZnodePath};
 
 use super::change::AppliedChange;
-use super::sharing::{QUERY_TIMEOUT, RESPONSE_BYTES_MAX, RecordPage, SharedRecord};
+use super::purge::PastValues;
 use super::{Journal, Records, TxnPosition};
+use crate::node::NodeMonitoring;
 use crate::node::access::permit::{is_folder, is_provider_metadata};
-use crate::node::{Node, NodeMonitoring};
-use crate::peer::CallKind;
 
 /// How long edits are remembered, in milliseconds.
 pub(super) const RETENTION_MS: u64 = 7 * 24 * 3_600_000;
@@ -74,7 +73,7 @@ pub(crate) struct TxnEdits {
     edits: Vec<Edit>,
 }
 
-impl SharedRecord for TxnEdits {
+impl PastValues for TxnEdits {
     fn position(&self) -> TxnPosition {
         self.at
     }
@@ -276,9 +275,10 @@ impl Journal {
     ) -> (Vec<Edit>, u64) {
         // Search without the lock, which the applier needs.
         let records = self.records.lock();
-        let both_rings = records.edits.latest_first().chain(records.bulk_edits.latest_first());
+        let both_rings =
+            records.edits.complete_latest_first().chain(records.bulk_edits.complete_latest_first());
         let mut txns: Vec<Arc<TxnEdits>> = both_rings.cloned().collect();
-        let since = records.edits.complete_since;
+        let since = records.edits.coverage.complete_since();
         drop(records);
 
         let oldest_ms = now_ms.saturating_sub(RETENTION_MS);
@@ -305,26 +305,6 @@ impl NodeMonitoring<'_> {
     pub fn find_edits(self, is_wanted: impl Fn(&Edit) -> bool, limit: usize) -> (Vec<Edit>, u64) {
         self.node.inner.applier.journal.edits(is_wanted, limit, self.node.wall_ms())
     }
-}
-
-/// Fetches the next page of edits that this node lacks from `other`. Returns whether there may be
-/// more, or `None` if nothing could be fetched.
-pub(super) async fn fetch_page(node: &Node, other: NodeId) -> Option<bool> {
-    if !node.local().has(Feature::SharedEdits) {
-        return None;
-    }
-
-    let journal = &node.inner.applier.journal;
-    let before = journal.records.lock().edits.complete_since?.zxid;
-    let response = node.inner.peers.query(other, CallKind::Edits, &before, QUERY_TIMEOUT);
-    let (records, since): RecordPage<TxnEdits> = response.await.ok()?;
-
-    Some(journal.records.lock().edits.merge_older(records, since?, node.wall_ms()))
-}
-
-/// Serves a page of the edits before the zxid `before` to another node.
-pub(crate) fn serve(node: &Node, before: u64) -> RecordPage<TxnEdits> {
-    node.inner.applier.journal.records.lock().edits.page_before(before, RESPONSE_BYTES_MAX)
 }
 
 #[cfg(test)]

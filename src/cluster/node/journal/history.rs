@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use roost_core::registry::{
     Absence, CheckedService, Health, HealthRecord, health_record_target, is_health_path,
 };
@@ -20,7 +22,7 @@ const IDS_MAX: usize = 5;
 
 table! {
     /// The kind of a change to instances.
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
     pub enum Happened {
         /// The instances registered.
         Registered = "registered",
@@ -128,7 +130,7 @@ pub(super) fn attribute((kind, reason): ChangeCause, author: &Author) -> Author 
 }
 
 /// What one transaction did to the instances of one list.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HistoryEntry {
     /// The zxid of the transaction.
     pub zxid: u64,
@@ -230,8 +232,8 @@ impl NodeMonitoring<'_> {
         let from_ms = now_ms.saturating_sub(RETENTION_MS);
 
         let records = self.node.inner.applier.journal.records.lock();
-        let since_ms =
-            records.history.complete_since.map_or(now_ms, |since| since.at_ms).max(from_ms);
+        let since = records.history.coverage.complete_since();
+        let since_ms = since.map_or(now_ms, |since| since.at_ms).max(from_ms);
         let entries = records.history.latest_first().take_while(|entry| entry.at_ms >= from_ms);
         (entries.cloned().collect(), since_ms)
     }

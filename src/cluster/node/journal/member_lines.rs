@@ -14,6 +14,7 @@ use roost_core::types::{AclId, NodeId, Op, SessionId, Txn, Zxid};
 use super::Journal;
 use super::audit::{AuditLine, LineKind, identity_names, txn_line};
 use super::change::AppliedChange;
+use super::recent_lines::LineSource;
 
 /// The pseudo-scheme that carries a [`MemberRecord`]. No client can authenticate with it.
 const SCHEME: &str = "membership";
@@ -115,6 +116,6 @@ impl Journal {
         };
 
         let kind = if failure.is_some() { LineKind::Denied } else { LineKind::Administration };
-        self.add_line(&mut self.records.lock(), kind, line);
+        self.keep_line(&mut self.records.lock(), kind, LineSource::Local, line);
     }
 }

@@ -10,6 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use serde::{Deserialize, Serialize};
+
 use roost_core::types::{Code, EventKind, Op, SessionId, ZnodePath};
 
 use super::change::AppliedChange;
@@ -18,6 +20,7 @@ use crate::node::NodeMonitoring;
 /// The memory that a record needs besides its path, in bytes.
 const RECORD_BYTES: usize = 100;
 
+#[derive(Debug, Serialize, Deserialize)]
 pub(super) struct MissedWrite {
     session: SessionId,
     /// The missing znode. For a creation, this is the parent.
@@ -81,7 +84,7 @@ impl NodeMonitoring<'_> {
     /// if this node does not know all of them.
     pub fn missed_writes(self, zxids: Range<u64>) -> Option<MissedWrites> {
         let records = self.node.inner.applier.journal.records.lock();
-        if records.missed_writes.complete_since?.zxid > zxids.start {
+        if records.missed_writes.coverage.complete_since()?.zxid > zxids.start {
             return None;
         }
 

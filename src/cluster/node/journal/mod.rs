@@ -4,7 +4,7 @@
 //! | file | task |
 //! |---|---|
 //! | `change` | examines a transaction while it is applied |
-//! | `audit`, `audit_file` | who changed what, and which requests were denied |
+//! | `audit`, `recent_lines`, `audit_file` | who changed what, and which requests were denied |
 //! | `edit_lines`, `budget` | the audit lines for changed values, and their limits |
 //! | `member_lines` | the audit lines for changes to the cluster's members |
 //! | `history`, `totals` | the changes to services in the last hour, and their counts for the last week |
@@ -12,8 +12,11 @@
 //! | `deletions` | what clients have deleted in the last few hours, so that it can be restored |
 //! | `edits` | the recent versions of values, with their authors |
 //! | `purge` | drops the deletions and edits that were purged, or that a policy forbids keeping |
-//! | `sharing` | fetches deletions and edits from other nodes after a restart |
 //! | `missed_writes` | writes to missing znodes, which show that a deleted lock was released |
+//! | `ring`, `coverage` | the records of one history, and the gaps in it |
+//! | `pages` | reads and merges a part of any history, including the watch hub's recent changes |
+//! | `persistence` | keeps the histories in sled |
+//! | `sharing` | fills the remaining gaps from the other members |
 //!
 //! Applying an entry must not block, and most transactions are of no interest to the journal. Of
 //! the rest, it keeps only what its queries need. Each kind of record has its own limits, so that a
@@ -23,6 +26,7 @@ pub(super) mod audit;
 pub(super) mod audit_file;
 mod budget;
 pub(super) mod change;
+mod coverage;
 pub(super) mod deletions;
 pub(super) mod departures;
 mod edit_lines;
@@ -30,31 +34,34 @@ pub(super) mod edits;
 pub(super) mod history;
 pub(super) mod member_lines;
 pub(super) mod missed_writes;
+mod pages;
+pub(super) mod persistence;
 mod purge;
+mod recent_lines;
+mod ring;
 pub(super) mod sharing;
 #[cfg(any(test, feature = "testing"))]
 mod testing;
 pub(super) mod totals;
 
 use std::cell::LazyCell;
-use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Once};
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 use roost_core::limits::{
-    AUDIT_BYTES_MAX, AUDIT_DELETIONS_PER_S_MAX, AUDIT_EDITS_BURST_MAX, AUDIT_LINES_MAX,
-    AUDIT_PROVIDER_ACTIONS_PER_S_MAX, BULK_EDITS_BYTES_MAX, DELETED_BYTES_MAX,
-    DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX, EDITS_BYTES_MAX, EDITS_TXNS_MAX, HISTORY_KEPT_MAX,
-    MISSED_WRITES_BYTES_MAX,
+    AUDIT_DELETIONS_PER_S_MAX, AUDIT_EDITS_BURST_MAX, AUDIT_PROVIDER_ACTIONS_PER_S_MAX,
+    BULK_EDITS_BYTES_MAX, DELETED_BYTES_MAX, DEPARTURES_BYTES_MAX, DEPARTURES_KEPT_MAX,
+    EDITS_BYTES_MAX, EDITS_TXNS_MAX, HISTORY_KEPT_MAX, MISSED_WRITES_BYTES_MAX,
 };
 use roost_core::tree::Tree;
 use roost_core::types::{Op, Zxid};
 
 use crate::peer::NodeIdentity;
-use audit::{AuditLine, LINE_KINDS, LineKind, RateLimiter};
+use audit::{AuditLine, LineKind, RateLimiter};
 use audit_file::Writer;
 use budget::Budgets;
 use change::AppliedChange;
@@ -63,88 +70,36 @@ use departures::Departure;
 use edits::TxnEdits;
 use history::HistoryEntry;
 use missed_writes::MissedWrite;
+use pages::History;
+use persistence::Persistence;
+use recent_lines::{KindedLine, LineSource, RecentLines};
+use ring::Ring;
 use totals::Totals;
 
 /// The position of a transaction: its zxid, and the leader's wall-clock time in milliseconds since
 /// the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct TxnPosition {
     zxid: u64,
     at_ms: u64,
 }
 
 impl TxnPosition {
+    /// No transaction comes before this position.
+    const FIRST: TxnPosition = TxnPosition { zxid: 1, at_ms: 0 };
+
+    /// Returns the position of the last transaction in `tree`.
+    fn from_tree(tree: &Tree) -> TxnPosition {
+        TxnPosition { zxid: tree.zxid().0, at_ms: tree.wall_ms() }
+    }
+
     fn next(self) -> TxnPosition {
         TxnPosition { zxid: self.zxid.saturating_add(1), at_ms: self.at_ms.saturating_add(1) }
     }
 }
 
-/// The most recent records of one kind, oldest first, bounded by count, size and age.
-struct Ring<T> {
-    /// Each record with its position and its size in bytes.
-    entries: VecDeque<(TxnPosition, usize, Arc<T>)>,
-    bytes: usize,
-    count_max: usize,
-    bytes_max: usize,
-    age_ms_max: u64,
-    /// The position from which the ring is complete.
-    complete_since: Option<TxnPosition>,
-    /// The most recently evicted record.
-    last_evicted: Option<Arc<T>>,
-}
-
-impl<T> Ring<T> {
-    fn new(count_max: usize, bytes_max: usize, age_ms_max: u64) -> Ring<T> {
-        Ring {
-            entries: VecDeque::new(),
-            bytes: 0,
-            count_max,
-            bytes_max,
-            age_ms_max,
-            complete_since: None,
-            last_evicted: None,
-        }
-    }
-
-    fn push(&mut self, at: TxnPosition, bytes: usize, record: Arc<T>) {
-        self.insert(self.entries.len(), (at, bytes, record));
-        self.evict(at.at_ms);
-    }
-
-    fn insert(&mut self, index: usize, record: (TxnPosition, usize, Arc<T>)) {
-        self.bytes += record.1;
-        self.entries.insert(index, record);
-    }
-
-    /// Evicts the oldest records until the ring is within all of its limits.
-    fn evict(&mut self, now_ms: u64) {
-        while let Some((at, bytes)) = self.entries.front().map(|(at, bytes, _)| (*at, *bytes))
-            && (self.entries.len() > self.count_max
-                || self.bytes > self.bytes_max
-                || at.at_ms.saturating_add(self.age_ms_max) < now_ms)
-        {
-            self.bytes -= bytes;
-            // Evicting a record from before a snapshot install must not move the start of the
-            // complete range backwards.
-            if self.complete_since.is_none_or(|since| since.zxid <= at.zxid) {
-                self.complete_since = Some(at.next());
-            }
-            self.last_evicted = self.entries.pop_front().map(|(.., record)| record);
-        }
-    }
-
-    fn latest_first(&self) -> impl Iterator<Item = &Arc<T>> {
-        self.entries.iter().rev().map(|(.., record)| record)
-    }
-}
-
 struct Records {
-    /// One ring per kind of audit line, so that changes to policies and users are never evicted by
-    /// the registry's own records after a mass failure, by their removal, or by a client that keeps
-    /// repeating a denied request.
-    lines: [Ring<AuditLine>; LINE_KINDS],
-    /// The number of audit lines since the node started.
-    seq: u64,
+    lines: RecentLines,
 
     /// Per-second rate limits for the noisy kinds of audit lines.
     denials: RateLimiter,
@@ -172,9 +127,13 @@ pub(crate) struct Journal {
     /// need to be built during that second.
     full_second: AtomicU64,
 
-    /// Marks the rings as complete from the first applied transaction on.
+    /// Marks the histories as complete from the first transaction on, unless a snapshot came first.
     first_txn: Once,
     records: Mutex<Records>,
+    /// Notified when a snapshot has left a gap.
+    gap_opened: Notify,
+    /// `None` if the node has no data directory.
+    persistence: Option<Persistence>,
 }
 
 impl Journal {
@@ -186,8 +145,7 @@ impl Journal {
 
     pub(crate) fn new(identity: NodeIdentity, file: Option<Writer>) -> Journal {
         let records = Records {
-            lines: [(); LINE_KINDS].map(|()| Ring::new(AUDIT_LINES_MAX, AUDIT_BYTES_MAX, u64::MAX)),
-            seq: 0,
+            lines: RecentLines::default(),
             denials: RateLimiter::default(),
             losses: RateLimiter::default(),
             provider_actions: RateLimiter::default(),
@@ -214,6 +172,8 @@ impl Journal {
             full_second,
             first_txn: Once::new(),
             records: Mutex::new(records),
+            gap_opened: Notify::new(),
+            persistence: None,
         }
     }
 
@@ -231,6 +191,7 @@ impl Journal {
         }
         if purge::forgets_history(change) {
             self.records.lock().drop_forgotten(change.tree);
+            self.rewrite_store(change.applied.zxid);
         }
         for write in MissedWrite::from_change(change) {
             self.records.lock().missed_writes.push(at, write.bytes(), Arc::new(write));
@@ -280,29 +241,52 @@ impl Journal {
 
     fn mark_complete_since(&self, at: TxnPosition) {
         let mut records = self.records.lock();
-        records.totals.since_ms = records.history.complete_since.get_or_insert(at).at_ms;
-        records.deletions.complete_since.get_or_insert(at);
-        records.missed_writes.complete_since.get_or_insert(at);
-        records.edits.complete_since.get_or_insert(at);
+        for history in History::ALL {
+            if let Some(coverage) = records.coverage(history)
+                && coverage.complete_since().is_none()
+            {
+                coverage.raise_floor(at);
+            }
+        }
     }
 
-    /// Records that this node has installed a snapshot, and so has not seen the transactions that
-    /// led up to it.
-    pub(crate) fn on_snapshot(&self, zxid: Zxid, at_ms: u64) {
-        let line = self.local_line(zxid, at_ms, audit::RESTORE, "/");
+    /// Records that a snapshot has taken this node from the zxid `previous` to `tree`, so that it
+    /// has not seen the transactions in between.
+    pub(crate) fn on_snapshot(&self, previous: Zxid, tree: &Tree) {
+        if tree.zxid() <= previous {
+            return;
+        }
+
+        // The first transaction after the snapshot is not where the histories begin, even if the
+        // gap has been filled by then.
+        self.first_txn.call_once(|| {});
+
         let mut records = self.records.lock();
-        self.add_line(&mut records, LineKind::Administration, line);
+        for history in History::ALL {
+            if let Some(coverage) = records.coverage(history) {
+                coverage.open_gap(previous.next().0, TxnPosition::from_tree(tree).next());
+            }
+        }
+        self.gap_opened.notify_one();
 
-        records.history.complete_since = Some(TxnPosition { zxid: zxid.0, at_ms }.next());
-        records.deletions.complete_since = records.history.complete_since;
-        records.missed_writes.complete_since = records.history.complete_since;
-        records.edits.complete_since = records.history.complete_since;
-        records.totals.since_ms = at_ms;
+        // The rest does not apply to a node that is starting or joining.
+        if previous == Zxid(0) {
+            return;
+        }
+
+        let line = self.local_line(tree.zxid(), tree.wall_ms(), audit::RESTORE, "/");
+        let line = AuditLine { cluster: self.identity.cluster(), ..line };
+        self.write_to_file(vec![(LineKind::Administration, Arc::new(line))]);
+
+        // One of the skipped transactions may have been a purge.
+        if tree.restricts_history() {
+            records.drop_forgotten(tree);
+            self.rewrite_store(tree.zxid());
+        }
     }
 
-    /// Numbers an audit line and appends it to its ring and to the file, unless its kind is over
-    /// the rate limit.
-    fn add_line(&self, records: &mut Records, kind: LineKind, mut line: AuditLine) {
+    /// Keeps a transaction's audit line, unless its kind is over the rate limit.
+    fn add_line(&self, records: &mut Records, kind: LineKind, line: AuditLine) {
         let is_within_limit = match kind {
             LineKind::Deletion => records.losses.try_acquire(line.at_ms, AUDIT_DELETIONS_PER_S_MAX),
             LineKind::Provider => {
@@ -317,24 +301,37 @@ impl Journal {
             return;
         }
 
-        records.seq += 1;
-        line.seq = records.seq;
-        line.cluster = self.identity.cluster();
+        self.keep_line(records, kind, LineSource::Txn, line);
+    }
 
-        let at = TxnPosition { zxid: line.zxid, at_ms: line.at_ms };
-        let line = Arc::new(line);
-        records.lines[kind as usize].push(at, line.bytes(), line.clone());
+    /// Keeps an audit line in memory, and appends it to the file.
+    fn keep_line(
+        &self,
+        records: &mut Records,
+        kind: LineKind,
+        source: LineSource,
+        line: AuditLine,
+    ) {
+        let line = AuditLine { cluster: self.identity.cluster(), ..line };
+        let line = records.lines.add(kind, source, line);
+        self.write_to_file(vec![(kind, line)]);
+    }
+
+    fn write_to_file(&self, lines: Vec<KindedLine>) {
+        let count = lines.len() as u64;
         if let Some(file) = &self.file
-            && !file.push(kind, line)
+            && !file.push(lines)
         {
-            self.dropped.fetch_add(1, Ordering::Relaxed);
+            self.dropped.fetch_add(count, Ordering::Relaxed);
         }
     }
 
-    /// Blocks until all queued audit lines are in the file. Later lines are not written.
+    /// Blocks until all queued audit lines are in the file, and the store is no longer in use.
+    /// Later lines are not written.
     pub(crate) fn close(&self) {
         if let Some(file) = &self.file {
             file.close();
         }
+        self.close_store();
     }
 }

@@ -1,104 +1,212 @@
-//! Shares deletions and edits between nodes.
+//! Fills the gaps in this node's histories from the other members.
 //!
-//! These records are kept in memory, so a restarted node has lost those from before its snapshot.
-//! It fetches them from the other members. Changes can thus be undone for equally long on every
-//! node, even after a rolling upgrade.
+//! A node has gaps after it has installed a snapshot, or if it has started without a usable store.
+//! It asks each member in turn, and retries until no gap is left or every member has given what it
+//! has. A node without gaps sends nothing.
 
-use std::sync::Arc;
+pub(crate) mod legacy;
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
-use roost_core::types::ZnodePath;
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{Ring, TxnPosition, deletions, edits};
+use roost_core::codec;
+use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::types::{Member, NodeId, Zxid};
+
+use super::TxnPosition;
+use super::coverage::TxnSpan;
+use super::pages::{self, History, HistoryPage, PAGE_FORMAT};
+use super::recent_lines::KindedLine;
+use crate::blocking;
 use crate::node::Node;
+use crate::peer::{CallKind, Peer, PeerError};
 
-pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum size of a response in bytes, unless a single transaction's record is larger.
-pub(super) const RESPONSE_BYTES_MAX: usize = 4 << 20;
-/// How often a starting node checks whether it has caught up with the cluster.
-const READINESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The estimated size of a page, in bytes. It is small, so that a page does not occupy a slow link
+/// for long.
+const PAGE_BYTES: usize = 256 << 10;
+/// How long a page may take. A single transaction can make it several megabytes large.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// The pause before the first retry. It doubles up to [`RETRY_PAUSE_MAX`].
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(250);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// How often a node with gaps checks whether it has caught up with the cluster.
+const READINESS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// A record of one transaction that nodes exchange.
-pub(super) trait SharedRecord: Clone {
-    fn position(&self) -> TxnPosition;
-
-    /// Returns the estimated memory that the record uses.
-    fn bytes(&self) -> usize;
-
-    /// Iterates over the znodes whose values the record holds.
-    fn paths(&self) -> impl Iterator<Item = &ZnodePath>;
-
-    /// Returns whether the record has nothing left that is worth keeping.
-    fn is_empty(&self) -> bool {
-        self.paths().next().is_none()
-    }
-
-    /// Removes the values of the znodes that `is_kept` rejects.
-    fn retain(&mut self, is_kept: impl Fn(&ZnodePath) -> bool);
+#[derive(Debug, Serialize, Deserialize)]
+struct PageRequest {
+    format: u32,
+    history: History,
+    zxids: Range<u64>,
 }
 
-/// A list of records, newest first, and the position from which it is complete.
-pub(crate) type RecordPage<T> = (Vec<Arc<T>>, Option<TxnPosition>);
-
-impl<T: SharedRecord> Ring<T> {
-    /// Returns a page of the records before `zxid`. The page holds at most `bytes_max`, but always
-    /// at least one transaction.
-    pub(super) fn page_before(&self, zxid: u64, bytes_max: usize) -> RecordPage<T> {
-        let mut page = Vec::new();
-        let mut bytes = 0;
-        for record in self.latest_first().filter(|record| record.position().zxid < zxid) {
-            bytes += record.bytes();
-            let last = page.last().map(|newer: &Arc<T>| newer.position());
-            if bytes > bytes_max && last.is_some() {
-                return (page, last);
-            }
-            page.push(record.clone());
-        }
-        (page, self.complete_since)
+/// Responds to a [`PageRequest`] with the newest page that this node has in the range, if any.
+pub(crate) async fn serve(node: Node, payload: &[u8]) -> Result<Bytes, String> {
+    let PageRequest { format, history, zxids } = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
+    let applier = node.inner.applier.clone();
+    if applier.journal.is_loading() || applier.root().zxid().next().0 < zxids.end {
+        return Err("this node is still catching up".to_owned());
     }
 
-    /// Merges older records from another node, which are complete from `since` on. Returns whether
-    /// it is worth requesting more: there may be older ones, and the ring has capacity for them.
-    pub(super) fn merge_older(
-        &mut self,
-        records: Vec<Arc<T>>,
-        since: TxnPosition,
-        now_ms: u64,
-    ) -> bool {
-        if self.complete_since.is_none_or(|own| own.zxid <= since.zxid) {
-            return false;
+    let reading = blocking::run(move || {
+        let span = TxnSpan { since: TxnPosition { zxid: zxids.start, at_ms: 0 }, until: zxids.end };
+        let page = pages::read(&applier, history, span, PAGE_BYTES);
+        let response = codec::encode(&page);
+
+        // Asking again would not help, so the caller must not get an error.
+        if format != PAGE_FORMAT || response.len() > PEER_PAYLOAD_BYTES_MAX {
+            return codec::encode(&None::<HistoryPage>);
+        }
+        response
+    });
+    Ok(reading.await.map_err(|err| err.to_string())?.into())
+}
+
+/// Fills the gaps that this node starts with, and those that snapshots leave later. Never returns.
+pub(crate) async fn fill_gaps(node: Node) {
+    let gap_opened = &node.inner.applier.journal.gap_opened;
+    let mut exhausted = BTreeSet::new();
+    let mut pause = RETRY_PAUSE_MIN;
+
+    loop {
+        if ask_members(&node, &mut exhausted).await {
+            gap_opened.notified().await;
+        } else if timeout(pause, gap_opened.notified()).await.is_err() {
+            pause = RETRY_PAUSE_MAX.min(pause * 2);
+            continue;
         }
 
-        for record in records {
-            let position = record.position();
-            if let Err(index) =
-                self.entries.binary_search_by_key(&position.zxid, |(at, ..)| at.zxid)
-            {
-                self.insert(index, (position, record.bytes(), record));
-            }
-        }
-
-        self.complete_since = Some(since);
-        self.evict(now_ms);
-        self.complete_since == Some(since)
+        exhausted.clear();
+        pause = RETRY_PAUSE_MIN;
     }
 }
 
-/// Waits until this node is ready, and then fetches older records from each of the other members in
-/// turn.
-pub(crate) async fn fetch_missed(node: Node) {
-    while node.check_ready().is_err() {
-        tokio::time::sleep(READINESS_POLL_INTERVAL).await;
+/// Returns the newest gap of each history.
+fn gaps(node: &Node) -> [Option<Range<u64>>; History::ALL.len()] {
+    History::ALL.map(|history| pages::newest_gap(&node.inner.applier, history, u64::MAX))
+}
+
+fn has_gaps(node: &Node) -> bool {
+    gaps(node).iter().any(Option::is_some)
+}
+
+/// Asks the members that are not `exhausted` yet, and adds those that have nothing more to give.
+/// Returns `false` if that has to be repeated.
+async fn ask_members(node: &Node, exhausted: &mut BTreeSet<NodeId>) -> bool {
+    let applier = &node.inner.applier;
+    while has_gaps(node) && (applier.journal.is_loading() || node.check_ready().is_err()) {
+        sleep(READINESS_POLL_INTERVAL).await;
     }
 
-    for status in node.consensus().status().members {
-        let other = status.member.node;
-        if other != node.id() {
-            while deletions::fetch_page(&node, other).await == Some(true) {}
-            while edits::fetch_page(&node, other).await == Some(true) {}
+    // Start with the leader, which is known to be reachable and up to date.
+    let leader = node.leadership().leader;
+    let members = node.consensus().status().members.into_iter().map(|status| status.member);
+    let mut members: Vec<Member> = members.filter(|member| member.node != node.id()).collect();
+    members.sort_by_key(|member| Some(member.node) != leader);
 
-            // The other node may not have applied a purge yet.
-            node.inner.applier.journal.records.lock().drop_forgotten(&node.local());
+    let mut is_done = true;
+    for member in members {
+        if exhausted.contains(&member.node) || !has_gaps(node) {
+            continue;
         }
+
+        // Use a connection of its own, so that pages do not delay heartbeats and reads.
+        let peer = node.inner.peers.router.peer(member.node, &member.peer_addr, None);
+        let mut fetch = HistoryFetch { node, peer, has_merged: false, lines: Vec::new() };
+        let outcome = fetch.run().await;
+        if outcome.is_ok() && fetch.has_merged {
+            tracing::info!(from = member.node, "fetched the missing histories");
+        }
+        match outcome {
+            Ok(()) => {
+                exhausted.insert(member.node);
+            }
+            Err(_) => is_done = false,
+        }
+        fetch.finish();
+    }
+    is_done || !has_gaps(node)
+}
+
+/// Fetches what one member has for this node's gaps.
+struct HistoryFetch<'a> {
+    node: &'a Node,
+    peer: Peer,
+    /// Whether a gap has become smaller.
+    has_merged: bool,
+    /// The audit lines that were added, page by page. The member's own limits bound them.
+    lines: Vec<Vec<KindedLine>>,
+}
+
+impl HistoryFetch<'_> {
+    async fn run(&mut self) -> Result<(), PeerError> {
+        for history in History::ALL {
+            match self.fetch_history(history).await {
+                Ok(()) => {}
+                Err(err) if err.is_unknown_kind() => return legacy::fetch(self).await,
+                Err(err) => {
+                    tracing::debug!(history = history.name(), %err, "cannot fetch a history");
+                    return Err(err);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    async fn fetch_history(&mut self, history: History) -> Result<(), PeerError> {
+        let mut before = u64::MAX;
+        while let Some(zxids) = pages::newest_gap(&self.node.inner.applier, history, before) {
+            let request = PageRequest { format: PAGE_FORMAT, history, zxids: zxids.clone() };
+            let page: Option<HistoryPage> = self.query(CallKind::History, &request).await?;
+
+            before = zxids.start;
+            if let Some(page) = page.filter(|page| zxids.contains(&page.extent().0.since.zxid)) {
+                before = page.extent().0.since.zxid;
+                self.merge(page);
+            }
+        }
+        Ok(())
+    }
+
+    /// Calls the member, and then pauses for as long as that took, to leave half of a slow link to
+    /// the log.
+    async fn query<A: DeserializeOwned>(
+        &self,
+        kind: CallKind,
+        request: &(impl Serialize + Sync),
+    ) -> Result<A, PeerError> {
+        let started = Instant::now();
+        let response = self.peer.call(kind, codec::encode(request).into(), QUERY_TIMEOUT).await?;
+        sleep(started.elapsed()).await;
+
+        codec::decode(&response, PEER_PAYLOAD_BYTES_MAX)
+            .map_err(|err| PeerError::Failed(err.to_string()))
+    }
+
+    fn merge(&mut self, mut page: HistoryPage) {
+        let applier = &self.node.inner.applier;
+        let lines = blocking::in_place(|| {
+            page.drop_forgotten(&applier.root());
+            pages::merge(applier, page)
+        });
+        self.lines.push(lines);
+        self.has_merged = true;
+    }
+
+    /// Passes what was fetched on to the audit file and to the store.
+    fn finish(self) {
+        if !self.has_merged {
+            return;
+        }
+
+        let applier = &self.node.inner.applier;
+        blocking::in_place(|| pages::finish_merging(applier));
+        applier.journal.write_to_file(self.lines.into_iter().rev().flatten().collect());
+        applier.journal.rewrite_store(Zxid(0));
     }
 }

@@ -1,9 +1,17 @@
-//! Lets tests measure the journal's memory.
+//! Lets tests measure the journal's memory, and leave gaps in it.
 
-use super::Ring;
+use super::TxnPosition;
+use super::ring::Ring;
 use crate::node::NodeMonitoring;
 
 impl NodeMonitoring<'_> {
+    /// Leaves a gap in the departures, as if this node had skipped the last transaction.
+    pub fn skip_departures(self) {
+        let until = TxnPosition::from_tree(&self.node.local()).next();
+        let mut records = self.node.inner.applier.journal.records.lock();
+        records.departures.coverage.open_gap(until.zxid - 1, until);
+    }
+
     /// Returns the name, the number of records and the accounted bytes of each part of the journal
     /// that evicts records by age.
     pub fn journal_sizes(self) -> Vec<(&'static str, usize, usize)> {

@@ -35,7 +35,11 @@ impl NodeWatching<'_> {
     ) -> Option<Vec<RecentChange>> {
         let changes: Vec<Arc<Change>> = {
             let subscribers = self.node.inner.applier.subscribers.lock();
-            let changes = subscribers.hub.ring().since(since)?;
+            let ring = subscribers.hub.ring();
+            if since < ring.restored_permission_change() {
+                return None;
+            }
+            let changes = ring.since(since)?;
             changes.take(DELTA_CHANGES_MAX + 1).cloned().collect()
         };
         if changes.len() > DELTA_CHANGES_MAX {

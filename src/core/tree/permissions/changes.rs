@@ -5,7 +5,7 @@
 //!
 //! This record is not replicated. It is in no snapshot or digest, and no transaction depends on it.
 //! A tree that was loaded from a snapshot starts without one, which is safe because subscriptions
-//! cannot resume from before that snapshot either.
+//! cannot resume from before the last change to permissions in that snapshot either.
 
 use imbl::OrdMap;
 

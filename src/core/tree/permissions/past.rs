@@ -141,6 +141,11 @@ impl Tree {
         forgotten < Some(zxid) && self.keeps_history(path)
     }
 
+    /// Returns whether there is a purge or a `history` policy, for any path.
+    pub fn restricts_history(&self) -> bool {
+        !self.watch_history.is_empty(Purges) || !self.policies.has_none(Kind::History)
+    }
+
     /// Decides whether a client gets an `event` of the earlier transaction `zxid`. `with_previous`
     /// is whether it would also get the value that the event replaced or deleted.
     pub fn replay(

@@ -51,7 +51,7 @@ pub(crate) struct Audit {
 #[derive(Debug, Serialize, ToSchema)]
 #[schema(as = AuditLine)]
 pub(crate) struct LineBody {
-    /// The entry's sequence number, counted from the start of this node's process.
+    /// The entry's sequence number on this node. It changes when the node restarts or catches up.
     seq: u64,
     /// The zxid of the transaction. For a denial, the zxid of the state against which the request
     /// was checked.
@@ -69,8 +69,7 @@ pub(crate) struct LineBody {
     /// `deregister` (of another client's instance). Providers acting on instances that may be their
     /// own are logged as `register`, `update` and `leave`. Denials are `login`, `write`,
     /// `subscribe`, or the name of the missing permission. `disconnect` and `override` show what a
-    /// policy with `mode: observe` would have done. `restore` means that the node loaded a complete
-    /// state, so earlier entries may be missing. `bulk` summarizes the changes of a high-volume
+    /// policy with `mode: observe` would have done. `bulk` summarizes the changes of a high-volume
     /// writer. Membership changes are `init`, `init_from_backup`, `add_member`, `promote_member`,
     /// `demote_member`, `set_addresses`, `remove_member` and `transfer_leadership`. `set_mode` is a
     /// change of the cluster's mode, and `purge` is a purge of past values.
@@ -100,7 +99,7 @@ pub(crate) struct LineBody {
     more: Option<u64>,
 }
 
-/// Returns this node's in-memory audit log.
+/// Returns the recent entries of this node's audit log.
 ///
 /// The log records changes to values, policies, users and members, registrations, changes to what
 /// other clients own, and denied requests.

@@ -398,6 +398,19 @@ impl Receiver {
 }
 
 #[tokio::test]
+async fn a_leader_does_not_resolve_an_incident_from_before_a_gap() {
+    let api = TestApi::new().await;
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
+    let receiver = Arc::new(Receiver::default());
+    assert_eq!(receiver.scan(&api, &mut Reporter::default(), 4).await, json!(["critical"]));
+
+    api.node.monitoring().skip_departures();
+    assert_eq!(api.node.monitoring().departures(), [], "the instance may have returned since");
+    assert_eq!(receiver.scan(&api, &mut Reporter::default(), 6).await, json!(["critical"]));
+    assert_eq!(recorded_incidents(&api.node.local()).len(), 1);
+}
+
+#[tokio::test]
 async fn a_warning_that_grows_into_an_outage_is_sent_again_as_critical() {
     let api = TestApi::new().await;
     register(&api, 4_000, &[("db", "10.0.3.1")]).await;

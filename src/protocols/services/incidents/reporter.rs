@@ -5,10 +5,13 @@
 //! when it is resolved. The records are replicated, so a new leader continues where the previous
 //! one stopped, and does not report an incident again.
 //!
+//! A leader may lack the departures that an incident consists of. It then leaves the incident open
+//! until it has fetched them, or until they would be too old to count.
+//!
 //! In strict mode, an incident only gets a record if an operator has asked for something that needs
 //! one, by configuring a webhook or by acknowledging the incident.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -81,14 +84,16 @@ pub(crate) struct Reporter {
     lacks_webhook: bool,
     /// When each recorded incident was first seen to be resolved, in ms since the Unix epoch.
     resolved_at_ms: BTreeMap<String, u64>,
+    /// The recorded incidents that this leader has seen while they were ongoing.
+    witnessed: BTreeSet<String>,
     /// The failed webhook calls, by incident ID.
     retries: HashMap<String, Retry>,
     /// When the pause that the receiver asked for ends, in ms since the Unix epoch. A rate limit
     /// applies to the whole webhook, so no incident is reported before then.
     paused_until_ms: u64,
-    /// The zxid of the last scan, if it found nothing to do. Scans are skipped until the tree
-    /// changes.
-    idle_at: Option<Zxid>,
+    /// If the last scan found nothing to do, its zxid and the time from which it knew the
+    /// departures. Scans are skipped until either changes.
+    idle_at: Option<(Zxid, u64)>,
     /// How long to wait before the next scan.
     pause: Duration,
 }
@@ -180,7 +185,8 @@ impl Reporter {
         send: &WebhookSender,
     ) -> Result<(), ServiceError> {
         let tree = task.node.local();
-        if self.idle_at == Some(tree.zxid()) {
+        let known_since_ms = task.node.monitoring().departures_since_ms();
+        if self.idle_at == Some((tree.zxid(), known_since_ms)) {
             return Ok(());
         }
 
@@ -192,7 +198,10 @@ impl Reporter {
         let now_ms = task.node.wall_ms();
         let mut records = recorded_incidents(&tree);
         let is_idle = ongoing.is_empty() && records.is_empty();
-        self.idle_at = if is_idle { Some(tree.zxid()) } else { None };
+        self.idle_at = if is_idle { Some((tree.zxid(), known_since_ms)) } else { None };
+
+        self.witnessed.extend(ongoing.iter().map(|(id, _)| id.clone()));
+        self.witnessed.retain(|id| records.contains_key(id));
 
         // Record new incidents, and report those that have settled or turned critical.
         let mut free_slots = INCIDENTS_NOTED_MAX.saturating_sub(records.len());
@@ -219,7 +228,15 @@ impl Reporter {
             }
         }
 
-        // The remaining records belong to incidents that are resolved.
+        // The remaining records belong to incidents that are resolved, unless this node merely does
+        // not know them.
+        let mut age_ms_max = None;
+        records.retain(|id, record| {
+            let find_age = || task.node.monitoring().departure_age_ms_max();
+            known_since_ms <= IncidentRecord::start_ms(id)
+                || self.witnessed.contains(id)
+                || now_ms.saturating_sub(record.to_ms) > *age_ms_max.get_or_insert_with(find_age)
+        });
         self.resolved_at_ms.retain(|id, _| records.contains_key(id));
         for (id, record) in records {
             // Wait before closing the incident, so that a crash loop counts as one.

@@ -195,7 +195,7 @@ fn replaying_the_log_continues_the_file_without_duplicates() {
     for starts in 1..=3 {
         let audit = open();
         let mut fixture = Fixture::new();
-        audit.on_snapshot(Zxid(0), 0);
+        audit.on_snapshot(Zxid(0), &fixture.tree);
         fixture.apply(&[&audit, &in_memory], create("/roost", ""));
         for round in 0..starts {
             let a = format!("/roost/a{round}");
