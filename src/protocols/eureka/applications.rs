@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use roost_core::registry::{EUREKA, Health, LayoutKind, StatusSource};
+use roost_core::registry::{EUREKA, Health, Instance, LayoutKind, StatusSource};
 use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 
 use super::instance::{EurekaMetadata, InstanceFacts, app_name};
@@ -192,6 +192,20 @@ fn visible_keys(members: &Members) -> BTreeSet<&Key> {
     members.keys().filter(is_latest).collect()
 }
 
+/// Returns the ID under which Eureka clients see the registration at `path`.
+pub(super) fn instance_id(
+    kind: LayoutKind<'_>,
+    path: &ZnodePath,
+    service: &str,
+    instance: &Instance,
+) -> String {
+    match kind {
+        LayoutKind::Roost => path.name().to_owned(),
+        // The znode names of other layouts can be whole URLs, so they do not make good IDs.
+        _ => format!("{}:{service}:{}", instance.host, instance.port),
+    }
+}
+
 /// The projection of all instances to Eureka applications.
 #[derive(Default)]
 pub(super) struct Applications {
@@ -213,6 +227,8 @@ pub(super) struct Applications {
     incomplete_until: Option<Instant>,
     /// When to prune old changes. This is later than necessary, so that they are pruned in batches.
     prune_at: Option<Instant>,
+    /// The time from which the node knew the departures when they were last added to the delta.
+    pub(super) departures_since_ms: Option<u64>,
 }
 
 impl Projection for Applications {
@@ -223,11 +239,7 @@ impl Projection for Applications {
 
     fn instance(service: &str, registered: &Registered<'_>) -> EurekaRegistration {
         let instance = &registered.instance;
-        let id = match registered.kind {
-            LayoutKind::Roost => registered.path.name().to_owned(),
-            // The znode names of other layouts can be whole URLs, so they do not make good IDs.
-            _ => format!("{}:{service}:{}", instance.host, instance.port),
-        };
+        let id = instance_id(registered.kind, registered.path, service, instance);
 
         let is_overridden = registered.status_by == StatusSource::Operator;
         let render = |is_unhealthy| {
@@ -366,6 +378,31 @@ impl Applications {
 
         let reads = self.reads;
         self.changes.insert(key, DeltaChange { at, action, instance, is_new, reads });
+    }
+
+    /// Adds a deletion from `age` ago to the delta, unless something has superseded it.
+    pub(super) fn add_past_deletion(
+        &mut self,
+        key: DeltaKey,
+        instance: EurekaInstance,
+        age: Duration,
+    ) {
+        let is_listed = self.apps.get(&key.0).is_some_and(|app| app.get(&key.1, true).is_some());
+        if is_listed || self.changes.by_instance().contains_key(&key) {
+            return;
+        }
+
+        let now = Instant::now();
+        let change = DeltaChange {
+            at: now.checked_sub(age).unwrap_or(now),
+            action: Action::Deleted,
+            instance: Arc::new(instance),
+            is_new: false,
+            reads: self.reads,
+        };
+        self.changes.insert(key, change);
+        self.prune_at = Some(now);
+        self.generation += 1;
     }
 
     /// Drops expired changes from the delta. New instances expire sooner if there are many.

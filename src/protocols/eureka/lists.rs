@@ -12,7 +12,7 @@ use super::format::Format;
 use super::instance::service_name;
 use super::page::{self, ListedApplications};
 use super::request::Query;
-use super::{EurekaServer, accepted_format, increment};
+use super::{EurekaServer, accepted_format, increment, past_deletions};
 use crate::http_server::{
     BuildCost, CachedResponse, EncodedBody, accepts_gzip, check_readiness, work_turn,
 };
@@ -80,6 +80,9 @@ pub(super) async fn read(
 
     let (key, version, listed, _index) = {
         let mut view = server.catalogue.all(&caller.authority, "").await?;
+        if matches!(query, Query::Delta) {
+            past_deletions::add_to_delta(&mut view.projection, &server.node, &caller.authority);
+        }
         view.projection.prune_delta();
         let version = view.projection.version();
         let generation = view.projection.generation;

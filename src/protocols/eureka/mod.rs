@@ -35,6 +35,7 @@ mod interface;
 pub mod limits;
 mod lists;
 mod page;
+mod past_deletions;
 mod recent_changes;
 mod request;
 #[cfg(test)]
