@@ -26,6 +26,7 @@ mod failover;
 mod fields;
 mod first_response;
 mod harness;
+mod histories;
 mod hostile;
 mod kv;
 mod ledger;
