@@ -86,6 +86,7 @@ mod tests {
         ("subscriptions", Ok("RoostNearLimit")),
         ("suspects", Ok("RoostProvidersSilent")),
         ("unhealthy", Ok("RoostInstancesUnhealthy")),
+        ("unknown_incidents", Err("their notifications have been sent, and remain open")),
         ("versions", Err("every upgrade causes it, and `roost status` shows its end")),
         ("voters", Err("it is a decision, and nothing has changed")),
         ("watched_paths", Ok("RoostNearLimit")),

@@ -390,6 +390,7 @@ impl HttpServer {
 
             merge_incidents(&mut checkup, &mut outages, node, &fleet, &unresponsive);
             checkup.findings.extend(incidents::outage_finding(outages));
+            checkup.findings.extend(incidents::unknown_incidents_finding(node, &tree, overviews));
             checkup.findings.sort_by_key(|finding| finding.urgency);
             checkup
         };

@@ -404,7 +404,15 @@ async fn a_leader_does_not_resolve_an_incident_from_before_a_gap() {
     let receiver = Arc::new(Receiver::default());
     assert_eq!(receiver.scan(&api, &mut Reporter::default(), 4).await, json!(["critical"]));
 
+    let has_warning = async || {
+        let checkup = api.get("/v1/cluster/checkup").await.json();
+        let mut findings = checkup["findings"].as_array().unwrap().iter();
+        findings.any(|finding| finding["code"] == "unknown_incidents")
+    };
+    assert!(!has_warning().await);
+
     api.node.monitoring().skip_departures();
+    assert!(has_warning().await, "the doctor must not call the services healthy");
     assert_eq!(api.node.monitoring().departures(), [], "the instance may have returned since");
     assert_eq!(receiver.scan(&api, &mut Reporter::default(), 6).await, json!(["critical"]));
     assert_eq!(recorded_incidents(&api.node.local()).len(), 1);

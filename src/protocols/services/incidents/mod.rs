@@ -28,7 +28,7 @@ pub(crate) use condition::{Fleet, ServiceCondition};
 pub(crate) use grouping::{
     INCIDENT_GAP_MS_MAX, Incident, LABELS, effect_reason, recorded_incidents,
 };
-pub(crate) use outage::{Outages, find_outages, outage_finding};
+pub(crate) use outage::{Outages, find_outages, outage_finding, unknown_incidents_finding};
 pub(crate) use overview::OverviewCache;
 pub(crate) use prior_change::{PriorChange, changes_before, prior_change};
 pub(crate) use reporter::IncidentTask;
