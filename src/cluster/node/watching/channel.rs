@@ -50,14 +50,17 @@ pub struct Channel {
 pub struct ChannelWatches<'a> {
     watches: &'a mut Watches,
     id: WatcherId,
-    /// Whether the clients at this address have used up their share of the memory for watches.
-    is_full: bool,
+    /// The channel's part of the memory for watches.
+    memory: &'a mut Permit,
 }
 
 impl ChannelWatches<'_> {
     /// Sets a watch. Fails if the node or the client's address has reached its limit.
     pub fn add(&mut self, path: &ZnodePath, mode: WatchMode) -> Result<(), WatchesFull> {
-        if self.is_full && !self.has(path.as_str(), mode) {
+        // One poll can set thousands of watches. If they were charged only afterwards, each leaking
+        // client would take that many from the reserve of the others.
+        self.memory.set(self.watches.path_bytes(self.id));
+        if !self.memory.has_capacity() && !self.has(path.as_str(), mode) {
             return Err(WatchesFull);
         }
         self.watches.add(self.id, path, mode)
@@ -319,11 +322,10 @@ impl Channel {
         channels.poll(self.id, inbox);
 
         let mut watched = self.watch_memory.lock();
-        let is_full = !watched.has_capacity();
         let (result, reveals_state) = f(
             &root,
             inbox,
-            ChannelWatches { watches: &mut channels.watches, id: self.id, is_full },
+            ChannelWatches { watches: &mut channels.watches, id: self.id, memory: &mut watched },
         );
         watched.set(channels.watches.path_bytes(self.id));
         self.watch_count.lock().set(channels.watches.len_of(self.id));
@@ -377,6 +379,34 @@ mod tests {
         // Nothing is applied meanwhile, because the test does not yield.
         let accepted = ["10.0.0.1", "10.0.0.1", "10.0.0.2"].map(fill);
         assert_eq!(accepted, [WRITE_WINDOW_MAX, 1, WRITE_WINDOW_MAX / 2]);
+        node.stop().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replicas_that_leak_watches_in_batches_leave_room_for_a_client_without_any() {
+        let node = Node::with_commit_time(Tree::new(), None, Arc::new(Default::default)).await;
+        node.inner.watching.watched.resize(4 << 20);
+
+        // Sets up to `wanted` watches in one poll, and returns how many were accepted.
+        let watch = |address: &str, wanted: usize| {
+            let channel = node.open_channel(vec![AclId::new("ip", address)]).unwrap();
+            let (accepted, _) = channel.poll(&mut Inbox::default(), false, |_, _, mut watches| {
+                let accepted = (0..wanted)
+                    .map(|number| path(&format!("/{number:0200}")))
+                    .take_while(|path| watches.add(path, WatchMode::Data).is_ok());
+                (accepted.count(), false)
+            });
+            (channel, accepted)
+        };
+
+        let mut replicas = Vec::new();
+        for number in 1..=20 {
+            let (channel, accepted) = watch(&format!("10.0.0.{number}"), 30_000);
+            assert!(accepted < 30_000, "replica {number} was never refused");
+            replicas.push(channel);
+
+            assert_eq!(watch("10.0.1.1", 1).1, 1, "after {number} replicas");
+        }
         node.stop().await;
     }
 
