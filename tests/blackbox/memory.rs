@@ -14,6 +14,8 @@ use roost::client::model::{Mode, MultiOp, Payload};
 use roost::jute::{PathWatch, Request};
 use roost::zk_client::Message;
 use serde_json::{Map, Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use crate::capacity::fill;
 use crate::etcd::encode;
@@ -22,7 +24,7 @@ use crate::reserves::{BYSTANDER_IP, exhaust, http_client, keep_connection, open_
 
 const MEMORY_BYTES: u64 = 512 << 20;
 /// The listeners other than HTTP. Their ports follow the node's own two.
-const LISTENERS: [&str; 6] = ["zk", "etcd", "consul", "eureka", "nacos", "xds"];
+const LISTENERS: [&str; 7] = ["zk", "etcd", "consul", "eureka", "nacos", "xds", "dns"];
 /// The address of the client that misbehaves.
 const CULPRIT_IP: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -332,6 +334,74 @@ async fn no_size_and_no_number_of_reads_exhausts_the_memory_or_stops_heartbeats(
     flood_each_protocol(&[5, 480, 520, 4_000], &[1, 30, 1_000]).await;
 }
 
+/// A way to read the instances of the service `big`.
+#[derive(Debug)]
+enum Read {
+    /// A request over HTTP/1.1, with its listener, path and body.
+    Http(&'static str, &'static str, Value),
+    EtcdGrpc,
+    ZooKeeper,
+    /// An SRV query over TCP, whose response can be much larger than a datagram.
+    Dns,
+}
+
+impl Read {
+    fn client(&self) -> Client {
+        // Binding each of so many sockets to an address would block this thread for seconds.
+        let builder = Client::builder().no_proxy();
+        match self {
+            Read::EtcdGrpc => builder.http2_prior_knowledge().build().unwrap(),
+            _ => builder.build().unwrap(),
+        }
+    }
+
+    /// Sends `count` concurrent requests, and waits for their responses.
+    async fn send(&self, node: &SmallNode, http: &Client, count: usize) {
+        match self {
+            Read::Http(listener, path, body) => {
+                let read = async || drop(node.send(http, listener, path, body).await.bytes().await);
+                join_all((0..count).map(|_| read())).await;
+            }
+
+            Read::EtcdGrpc => {
+                // A gRPC message with a `RangeRequest`, which has a `key` and a `range_end`.
+                const RANGE: &[u8] = b"\0\0\0\0\x18\x0a\x0aroost/big/\x12\x0aroost/big0";
+                let url = format!("http://127.0.0.1:{}/etcdserverpb.KV/Range", node.port("etcd"));
+                let read = async || {
+                    let request = http.post(&url).header("content-type", "application/grpc");
+                    request.body(RANGE).send().await.ok()?.bytes().await.ok()
+                };
+                let responses = join_all((0..count).map(|_| read())).await;
+                assert!(responses.iter().flatten().any(|body| body.len() > 1_000));
+            }
+
+            Read::ZooKeeper => {
+                let mut connection = open_session(CULPRIT_IP, node.port("zk")).await.unwrap();
+                for _ in 0..count {
+                    let path = "/services/big/providers".to_owned();
+                    connection.push(&Request::GetChildren2(PathWatch { path, watch: false }));
+                }
+                for _ in 0..count {
+                    connection.next().await.unwrap();
+                }
+            }
+
+            Read::Dns => {
+                // The query's length, its header, and a question for `big.service.consul`.
+                const QUERY: &[u8] = b"\0\x24\0\x01\0\0\0\x01\0\0\0\0\0\0\
+                    \x03big\x07service\x06consul\0\0\x21\0\x01";
+                let mut stream = TcpStream::connect((CULPRIT_IP, node.port("dns"))).await.unwrap();
+                stream.write_all(&QUERY.repeat(count)).await.unwrap();
+                for _ in 0..count {
+                    let mut response = vec![0; stream.read_u16().await.unwrap().into()];
+                    stream.read_exact(&mut response).await.unwrap();
+                    assert_ne!(response[6..8], [0, 0], "the response has no records");
+                }
+            }
+        }
+    }
+}
+
 /// Reads a service of each of the ascending `sizes` in every protocol, with each of the `counts` of
 /// concurrent requests. Another client's session must survive all of that, and so must the node.
 async fn flood_each_protocol(sizes: &[usize], counts: &[usize]) {
@@ -354,31 +424,17 @@ async fn flood_each_protocol(sizes: &[usize], counts: &[usize]) {
 
     let range = json!({ "key": encode("roost/big/"), "range_end": encode("roost/big0") });
     let reads = [
-        ("http", "/v1/services/big", Value::Null),
-        ("http", "/v1/children/services/big/providers", Value::Null),
-        ("consul", "/v1/health/service/big", Value::Null),
-        ("eureka", "/eureka/apps/BIG", Value::Null),
-        ("nacos", "/nacos/v1/ns/instance/list?serviceName=big", Value::Null),
-        ("etcd", "/v3/kv/range", range),
-        ("xds", "/v3/discovery:endpoints", json!({ "resource_names": ["big"] })),
-        ("zk", "/services/big/providers", Value::Null),
+        Read::Http("http", "/v1/services/big", Value::Null),
+        Read::Http("http", "/v1/children/services/big/providers", Value::Null),
+        Read::Http("consul", "/v1/health/service/big", Value::Null),
+        Read::Http("eureka", "/eureka/apps/BIG", Value::Null),
+        Read::Http("nacos", "/nacos/v1/ns/instance/list?serviceName=big", Value::Null),
+        Read::Http("etcd", "/v3/kv/range", range),
+        Read::Http("xds", "/v3/discovery:endpoints", json!({ "resource_names": ["big"] })),
+        Read::EtcdGrpc,
+        Read::ZooKeeper,
+        Read::Dns,
     ];
-    let read = async |http: &Client, (listener, path, body): &(&str, &str, Value), count: usize| {
-        if *listener != "zk" {
-            let request = async || drop(node.send(http, listener, path, body).await.bytes().await);
-            join_all((0..count).map(|_| request())).await;
-            return;
-        }
-
-        let mut connection = open_session(CULPRIT_IP, node.port("zk")).await.unwrap();
-        for _ in 0..count {
-            let path = (*path).to_owned();
-            connection.push(&Request::GetChildren2(PathWatch { path, watch: false }));
-        }
-        for _ in 0..count {
-            connection.next().await.unwrap();
-        }
-    };
 
     let mut registered = 0;
     for &instances in sizes {
@@ -397,11 +453,10 @@ async fn flood_each_protocol(sizes: &[usize], counts: &[usize]) {
 
         for (request, count) in reads.iter().flat_map(|read| counts.iter().map(move |n| (read, *n)))
         {
-            // Binding each of so many sockets to an address would block this thread for seconds.
-            let http = Client::builder().no_proxy().build().unwrap();
+            let http = request.client();
             let flooding = async {
                 loop {
-                    read(&http, request, count).await;
+                    request.send(&node, &http, count).await;
                 }
             };
             let renewing = async {
