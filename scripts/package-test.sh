@@ -63,16 +63,18 @@ install scripts/package-test/systemctl "$base/usr/local/sbin/systemctl"
 cp "$dir"/packages/*.deb "$base/opt"
 printf '127.0.0.1 localhost\n10.77.0.1 roost-1\n10.77.0.2 roost-2\n10.77.0.3 roost-3\n10.77.0.4 roost-4\n' >"$base/etc/hosts"
 
-# The blocks of shell in four parts of the manual: install, prepare, copy, start, initialise; configure and initialise an open cluster;
-# Kubernetes; grant, provide, look up, check.
+# The blocks of shell in four parts of the manual: install, prepare, copy, start, initialise; grant, provide, look up, check;
+# configure and initialise an open cluster; Kubernetes.
 awk -v into="$machines/block" '
-    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster" || $0 == "## Kubernetes" || /^## Connect /) }
-    inside && /^```sh$/ { count++; block = into count; next }
+    /^## / { inside = ($0 == "## Debian and Ubuntu" || $0 == "## An open cluster" || /^## Connect /); language = "sh" }
+    /^## The Kubernetes manifest / { inside = 1; language = "bash" }
+    /^### Upgrade from / { inside = 0 }
+    inside && $0 == "```" language { count++; block = into count; next }
     /^```/ { block = ""; next }
     block { print >block }
-' docs/INSTALL.md
+' docs/INSTALL.md docs/OPERATIONS_REFERENCE.md
 is() { [ "$2" = "$3" ] || failed "$1: '$2' instead of '$3'"; }
-is "blocks of shell in docs/INSTALL.md" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 12
+is "blocks of shell in the manual" "$(find "$machines" -maxdepth 1 -name 'block*' | wc -l)" 12
 # block N MACHINE: runs one as a reader would who has chosen a number and a secret.
 secret=0123456789abcdef0123456789abcdef
 block() {
@@ -134,10 +136,10 @@ grep -q '^accepts writes' "$machines/status" || failed "no secured cluster: $(ca
 
 # Its first applications. Like a reader, the shell waits until the provider has registered.
 {
-    cat "$machines/block9" "$machines/block10"
+    cat "$machines/block6" "$machines/block7"
     echo "trap 'kill %1; wait' EXIT"
     echo 'until roost service get web 2>/dev/null | grep -q :9001; do jobs -r | grep -q .; sleep 0.1; done'
-    cat "$machines/block11" "$machines/block12"
+    cat "$machines/block8" "$machines/block9"
 } >"$machines/blockfirst"
 block first 9 >"$machines/first" 2>&1 || failed "the first applications do not work: $(cat "$machines/first")"
 grep -q '^10.77.0.9:9001 .* up ' "$machines/first" || failed "the consumer finds no provider: $(cat "$machines/first")"
@@ -151,10 +153,10 @@ done
 
 # An open one, which the guides for operators secure.
 for n in 1 2 3; do
-    block 6 "$n"
+    block 10 "$n"
     control "$n" start roost
 done
-block 7 1 >"$machines/status" || failed "the cluster is not created: $(cat "$machines/status")"
+block 11 1 >"$machines/status" || failed "the cluster is not created: $(cat "$machines/status")"
 grep -q '^accepts writes' "$machines/status" || failed "no cluster: $(cat "$machines/status")"
 
 roost 1 create /written 'on machine 1'
@@ -239,7 +241,7 @@ kubectl() {
     cd "$machines/9/system/opt"
     rm -rf cluster
     roost() { ip netns exec roost-9 chroot "$machines/9/system" sh -c 'cd /opt; exec roost "$@"' - "$@"; }
-    . "$machines/block8" >"$machines/created"
+    . "$machines/block12" >"$machines/created"
     pod 2 roost status >"$machines/status" || failed "the pods are no cluster: $(cat "$machines/status")"
     grep -q '^accepts writes' "$machines/status" || failed "the pods accept no writes: $(cat "$machines/status")"
     ! pod 1 roost create /open 2>/dev/null || failed "the cluster of the pods requires no login"

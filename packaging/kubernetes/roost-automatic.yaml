@@ -1,5 +1,5 @@
 # A secured cluster of three nodes, for any namespace. Replace the image roost:latest with yours before you apply it.
-# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/KUBERNETES.md.
+# If you run the manifest of version 0.6 or earlier, first follow the steps in docs/OPERATIONS_REFERENCE.md.
 # scripts/manifest.sh generates this file from the Helm chart.
 ---
 apiVersion: policy/v1

@@ -165,6 +165,7 @@ async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
 
     // Run the manual's commands for the first applications.
     let (_, section) = include_str!("../../docs/INSTALL.md").split_once("## Connect ").unwrap();
+    let (section, _) = section.split_once("\n## ").unwrap();
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let [grant, provide, look_up, _doctor] = blocks.collect::<Vec<_>>()[..] else {
         panic!("the steps in docs/INSTALL.md have changed");

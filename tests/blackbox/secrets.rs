@@ -102,7 +102,7 @@ async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() 
 /// Parses the rotation steps from the manual. Each step is the value of `cluster.secret`, and of
 /// `cluster.other_secret` if it is set.
 fn rotation_steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
-    let (_, section) = MANUAL.split_once("**The cluster's secret.**").unwrap();
+    let (_, section) = MANUAL.split_once("### Rotate the cluster's secret").unwrap();
     assert!(
         section.contains("Before step 3, copy `metrics-credential` and `backup-credential` again")
     );

@@ -19,6 +19,7 @@ Scenario = Callable[[Release], None]
 MANIFEST = Path("packaging/kubernetes/roost-automatic.yaml")
 RELEASED_MANIFEST = Path("packaging/kubernetes/roost.yaml")
 MIRROR_MANUAL = "docs/KUBERNETES_MIRROR.md"
+UPGRADE_NOTES = "docs/OPERATIONS_REFERENCE.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
 # The commit of each released version that has a chart.
@@ -732,7 +733,7 @@ def the_released_manifest_upgrades_in_place(release: Release) -> None:
     initialize = "export ROOST_AUTH=$(cat); until roost init; do sleep 1; done"
     release.kubectl("exec", "-i", "roost-0", "--", "sh", "-c", initialize, stdin=(files / "login").read_text())
 
-    add_keys, apply, adopt = commands_in_manual("Upgrade from the manifest of version 0.6")
+    add_keys, apply, adopt = commands_in_manual("Upgrade from the manifest of version 0.6", UPGRADE_NOTES)
     run("bash", "-ec", f"cd {WORK}\n{add_keys}")
     wait_for_rollout(release)
     release.wait_for_voters(3)

@@ -84,7 +84,7 @@ const PAGE_OF = {
   lag: 'MONITORING.md#alerts-and-graphs',
   large_znode: 'LIMITS.md#znodes-and-requests',
   many_children: 'TROUBLESHOOTING.md#clients',
-  memory: 'PERFORMANCE.md#memory',
+  memory: 'CAPACITY.md#how-much-memory-a-node-needs',
   published_addresses: 'ZOOKEEPER.md#members',
   quota: 'OPERATIONS.md#quotas',
   slow_network: 'OPERATIONS.md#slow-networks',
