@@ -9,11 +9,13 @@
 //! that text after the line, which `tests/blackbox/reference_pages.rs` keeps up to date.
 //!
 //! `html` converts Markdown to HTML, and escapes raw HTML. `search` builds the index that both the
-//! site and `roost manual` use. The stylesheet and the site's search script are in `web/`.
+//! site and `roost manual` use, and `terms` has its vocabulary. The stylesheet and the site's
+//! search script are in `web/`.
 
 mod html;
 mod reference;
 mod search;
+mod terms;
 #[cfg(test)]
 pub(crate) mod tests;
 
@@ -313,24 +315,30 @@ impl Page {
     fn search_weight(&self) -> f64 {
         match self.part {
             _ if self.name == "CHANGELOG" => 0.3,
-            // This guide repeats the tasks of the others for one platform.
-            _ if self.name == "KUBERNETES" => 0.8,
             "Contribute" => 0.3,
             "Operate" | "Develop" => 1.0,
             "" | "Move" | "Interfaces" => 0.85,
+            "Reference" => 0.8,
             _ => 0.6,
         }
     }
 }
 
 fn build_index(sections: &[(&Page, Section)]) -> Index {
-    let documents = sections.iter().map(|(page, section)| Document {
-        title: page.title(),
-        heading: &section.heading,
-        text: &section.text,
-        weight: page.search_weight(),
-    });
-    Index::new(&documents.collect::<Vec<_>>())
+    let mut documents = Vec::new();
+    // The sections that contain the current one. Each page starts with a heading of level 1.
+    let mut parents: Vec<&Section> = Vec::new();
+    for (page, section) in sections {
+        parents.retain(|parent| parent.level < section.level);
+        documents.push(Document {
+            context: parents.iter().map(|parent| parent.heading.as_str()).collect(),
+            heading: &section.heading,
+            text: &section.text,
+            weight: page.search_weight(),
+        });
+        parents.push(section);
+    }
+    Index::new(&documents)
 }
 
 /// Returns a section's entry in the site's list of sections: URL, page title, heading and text.

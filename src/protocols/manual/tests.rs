@@ -186,3 +186,38 @@ fn the_search_index_contains_each_section_with_its_text() {
     assert!(text.contains("roost backup key"), "{text}");
     assert_eq!(find_section("COMMANDS.html#roost-x")[3].trim(), "Does <x>.");
 }
+
+/// The share of `questions.txt` for which the first result must be one of the listed sections.
+const USEFUL_PERCENT_MIN: usize = 70;
+
+#[test]
+#[ignore = "slow: indexes the whole manual, which takes about a second"]
+fn most_questions_get_a_useful_first_result() {
+    // The files have a copy of the generated text, for which `manual` has only stand-ins.
+    let mut sections = Vec::new();
+    for page in PAGES {
+        let (_, page_sections) = html::render(page.text, |_| None);
+        sections.extend(page_sections.into_iter().map(|section| (page, section)));
+    }
+    let names: Vec<_> = sections
+        .iter()
+        .map(|(page, section)| format!("{}#{}", page.name, section.anchor))
+        .collect();
+    let index = build_index(&sections);
+
+    let lines = include_str!("questions.txt").lines().filter(|line| !line.starts_with('#'));
+    let questions: Vec<_> = lines.map(|line| line.split_once(" | ").unwrap()).collect();
+    let mut missed = Vec::new();
+    for (question, useful) in &questions {
+        let useful: Vec<_> = useful.split(' ').map(str::to_owned).collect();
+        assert!(useful.iter().all(|name| names.contains(name)), "a section is gone: {useful:?}");
+
+        let first = &names[index.search(question)[0]];
+        if !useful.contains(first) {
+            missed.push(format!("{question} -> {first}"));
+        }
+    }
+
+    let percent = 100 * (questions.len() - missed.len()) / questions.len();
+    assert!(percent >= USEFUL_PERCENT_MIN, "only {percent}% are useful: {missed:#?}");
+}

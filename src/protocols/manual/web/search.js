@@ -1,18 +1,25 @@
-// The search of the manual. search.rs has scored each term in each section. The first three functions add up those scores exactly as it
+// The search of the manual. search.rs has scored each term in each section. The first four functions add up those scores exactly as it
 // does for `roost manual`.
 "use strict";
 
 const input = document.querySelector("search input");
 const list = document.querySelector("search ol");
 
-/** Returns the terms to look up for a query. */
+/** Reduces a lowercase word to the form that it shares with its relatives. */
+function stem(word) {
+  for (const rules of INDEX.rules.stemmingSteps) {
+    const rule = rules.find(([ending, replacement]) =>
+      word.endsWith(ending) && word.length - ending.length + replacement.length >= INDEX.rules.stemCharsMin);
+    if (rule) word = word.slice(0, -rule[0].length) + rule[1];
+  }
+  return word;
+}
+
+/** Returns the terms to look up for a query, each once. */
 function queryTerms(query) {
   const words = (query.match(/\w+/g) ?? []).map(word => word.toLowerCase());
-  const topic = words.filter(word => !INDEX.ignored.includes(word));
-  return (topic.length ? topic : words).map(word => {
-    const ending = INDEX.endings.find(ending => word.endsWith(ending) && word.length >= ending.length + INDEX.stemCharsMin);
-    return ending ? word.slice(0, -ending.length) : word;
-  });
+  const topic = words.filter(word => !INDEX.rules.ignored.includes(word));
+  return [...new Set((topic.length ? topic : words).map(stem))];
 }
 
 /** Returns the score of a term in each section. An unknown term stands for all terms that start with it. */
@@ -29,8 +36,8 @@ function search(terms) {
   for (const [at, score] of terms.flatMap(term => [...scores(term)])) {
     const { sum, count } = totals.get(at) ?? { sum: 0, count: 0 };
     totals.set(at, { sum: sum + score, count: count + 1 });
-  }
-  const rank = at => totals.get(at).sum * totals.get(at).count;
+  }  const isWanted = at => !INDEX.subjects[at].length || terms.some(term => INDEX.subjects[at].includes(term));
+  const rank = at => totals.get(at).sum * totals.get(at).count * (isWanted(at) ? 100 : INDEX.otherSubjectPercent);
   return [...totals.keys()].sort((a, b) => rank(b) - rank(a) || a - b);
 }
 
