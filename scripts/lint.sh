@@ -43,7 +43,7 @@ files_with 'js|mjs|cjs' | xargs --no-run-if-empty "$tools/node_modules/.bin/esli
 files_with sh | xargs --no-run-if-empty shellcheck || status=1
 
 # Tests need no type annotations.
-files_with py | sed -E '\,^(scripts/clients|tests)/,d' |
+files_with py | sed -E '\,^(scripts/clients/|scripts/bench/test_|tests/),d' |
     xargs --no-run-if-empty "$tools/venv/bin/mypy" --strict --follow-imports=silent --cache-dir "$tools/mypy" || status=1
 
 exit "$status"

@@ -121,12 +121,17 @@ def measure(servers, kind, args, has_subscribers):
     figures = {"machine": machine_speed(args.dir)}
     figures |= {name: run(servers, args.load, "mixed", *mix, SECONDS) for name, mix in MIXES.items()}
     if has_subscribers:
-        changes = (args.load, "watch", args.subscribers, SECONDS)
-        if kind == HTTP:
-            endpoints = ",".join(f"http://{address}" for address in servers.env["ROOST_HTTP"].split(","))
-            changes = (args.binary, "--json", f"--endpoint={endpoints}", "bench", "fanout", f"--watchers={args.subscribers}", "--changes=1")
-        figures["changes"] = run(servers, *changes)
+        figures["changes"] = notify(servers, kind, args)
     return figures
+
+
+def notify(servers, kind, args):
+    """Returns the figures of a change that is delivered to many subscribers."""
+    changes = (args.load, "watch", args.subscribers, SECONDS)
+    if kind == HTTP:
+        endpoints = ",".join(f"http://{address}" for address in servers.env["ROOST_HTTP"].split(","))
+        changes = (args.binary, "--json", f"--endpoint={endpoints}", "bench", "fanout", f"--watchers={args.subscribers}", "--changes=1")
+    return run(servers, *changes)
 
 
 def memory(kind, args):

@@ -117,14 +117,14 @@ def longest_pause(client, since, is_over):
     return longest
 
 
-def measure(servers, how):
+def measure(servers, how, client_type=Client):
     """Returns the pause, s, when the leader gets this signal."""
     ends = time.monotonic() + ensemble.SERVE_S
     while not (leader := servers.leader()):
         if time.monotonic() > ends:
             raise SystemExit("failover: there is no leader")
         time.sleep(0.05)
-    client = Client([servers.client_ports[n] for n in ensemble.SERVERS if n != leader])
+    client = client_type([servers.client_ports[n] for n in ensemble.SERVERS if n != leader])
     client.connect()
     client.create()
     longest_pause(client, time.monotonic(), lambda: True)

@@ -197,7 +197,8 @@ def draw(curves, path, cpus):
         points = [at(f["clients"], f["came_per_s"]) for f in curve]
         line = " ".join(f"{x},{y}" for x, y in points)
         colour = COLOURS[kind.split()[0]]
-        dashes = ' stroke-dasharray="6 4"' if " " in kind else ""
+        pattern = "2 3" if kind.endswith("TLS") else "6 4"
+        dashes = f' stroke-dasharray="{pattern}"' if " " in kind else ""
         parts.append(f'<polyline points="{line}" fill="none" stroke="{colour}" stroke-width="2.5"{dashes}/>')
         parts.extend(f'<circle cx="{x}" cy="{y}" r="3.5" fill="{colour}"/>' for x, y in points)
         x, y = width - right + 12, top + 20 * row

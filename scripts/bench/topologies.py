@@ -75,22 +75,26 @@ def run_trial(args: argparse.Namespace) -> None:
     os._exit(0)
 
 
+def launch_trial(topology: Topology, arguments: list[str]) -> Result:
+    """Runs this script with `arguments` in a new sandbox. The result has an `error` if that fails."""
+    command = [*SANDBOX, sys.executable, __file__, *arguments, "--trial", topology.name]
+    try:
+        trial = subprocess.run(command, capture_output=True, text=True, timeout=TRIAL_TIMEOUT_S, check=True)
+        return dict(json.loads(trial.stdout))
+    except subprocess.TimeoutExpired:
+        return {"error": f"no result after {TRIAL_TIMEOUT_S} s"}
+    except subprocess.CalledProcessError as err:
+        return {"error": err.stderr.strip().rpartition("\n")[2] or f"exit status {err.returncode}"}
+
+
 def measure(topology: Topology) -> Result:
-    """Runs a trial in a new sandbox. The result has an `error` if that fails."""
-    command = [*SANDBOX, sys.executable, *sys.argv, "--trial", topology.name]
-
-    error = ""
+    """Runs trials until one has a result. The result has an `error` if none does."""
     for _ in range(ATTEMPTS):
-        try:
-            trial = subprocess.run(command, capture_output=True, text=True, timeout=TRIAL_TIMEOUT_S, check=True)
-            return dict(json.loads(trial.stdout))
-        except subprocess.TimeoutExpired:
-            error = f"no result after {TRIAL_TIMEOUT_S} s"
-        except subprocess.CalledProcessError as err:
-            error = err.stderr.strip().rpartition("\n")[2] or f"exit status {err.returncode}"
-        print(f"topologies: {topology.name}: {error}", file=sys.stderr)
-
-    return {"error": error}
+        result = launch_trial(topology, sys.argv[1:])
+        if "error" not in result:
+            break
+        print(f"topologies: {topology.name}: {result['error']}", file=sys.stderr)
+    return result
 
 
 def describe(result: Result) -> str:

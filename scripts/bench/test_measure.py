@@ -1,0 +1,171 @@
+#!/usr/bin/env python3
+"""Tests how measure.py resumes, repeats and compares runs. No test starts a server."""
+
+import contextlib
+import io
+import json
+import pathlib
+import tempfile
+import unittest
+
+from measurement import page
+from measurement.failovers import Failovers
+from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
+from measurement.running import run_in_sequence
+from measurement.storms import Storms
+from measurement.tables import Comparison
+
+SETUP = {
+    "commit": "c" * 40,
+    "current": {"version": "0.9.0", "sha256": "9"},
+    "previous": {"version": "0.8.0", "sha256": "8", "commit": "bbbbbbb"},
+    "older": {"version": "0.7.0", "sha256": "7", "commit": "aaaaaaa"},
+    "zookeeper": "3.8.0",
+    "etcd": "3.7.2",
+    "machine": {"cores": 2, "cpu": "A CPU", "memory_gib": 8, "kernel": "Linux 6.1"},
+}
+OTHER_BINARY = {"current": {"version": "0.9.0", "sha256": "another"}}
+RUN = Run("killed", "current")
+
+
+class WithResults(unittest.TestCase):
+    def setUp(self):
+        directory = tempfile.TemporaryDirectory()
+        self.addCleanup(directory.cleanup)
+        self.out = pathlib.Path(directory.name)
+
+    def start(self, section=Failovers, **changes):
+        """Opens the section's file, as a new invocation would."""
+        results = Results(page.results_path(self.out, section))
+        results.begin({**SETUP, "sizes": section.FULL, **changes}, cpu_load=0.01)
+        return section(results)
+
+    def finish_failovers(self, **pauses_ms):
+        section = self.start()
+        for run in section.plan():
+            section.results.record(run, Status.OK, {"pause_ms": pauses_ms.get(run.system, 100) + run.round})
+        return section
+
+    def rendered_page(self):
+        return page.render(self.out)[self.out / page.PAGE]
+
+
+class Resuming(WithResults):
+    def test_finished_runs_are_not_repeated(self):
+        section = self.start()
+        first, *others = section.plan()
+        section.results.record(first, Status.OK, {"pause_ms": 1})
+
+        self.assertEqual(self.start().due_runs(), others)
+
+    def test_results_of_another_binary_are_not_added(self):
+        self.start()
+
+        with self.assertRaisesRegex(OtherSetupError, "current"):
+            self.start(**OTHER_BINARY)
+
+    def test_a_line_that_was_cut_short_is_dropped(self):
+        path = self.start().results.path
+        with path.open("a") as file:
+            file.write('{"test":"kil')
+
+        self.start().results.record(RUN, Status.OK, {"pause_ms": 1})
+
+        self.assertEqual(Results(path).figures(RUN), {"pause_ms": 1})
+
+    def test_a_storm_series_ends_when_its_system_collapses(self):
+        section = self.start(Storms)
+        section.results.record(Run("5000", "etcd"), Status.OK, {"clients": 5000, "came": 2499})
+
+        sizes = [run.test for run in self.start(Storms).plan() if run.system == "etcd"]
+
+        self.assertEqual(sizes, ["2000", "5000"])
+
+
+class Repeating(WithResults):
+    def test_an_overloaded_attempt_is_kept_but_does_not_count(self):
+        results = self.start().results
+        results.record(RUN, Status.OVERLOADED, {"pause_ms": 900})
+        self.assertTrue(results.is_due(RUN))
+
+        results.record(RUN, Status.OK, {"pause_ms": 100})
+
+        _header, *lines = map(json.loads, results.path.read_text().splitlines())
+        self.assertEqual([(line["attempt"], line["status"]) for line in lines], [(1, "overloaded"), (2, "ok")])
+        self.assertEqual(results.rounds(RUN.test, RUN.system), [{"pause_ms": 100}])
+
+    def test_repeats_are_bounded(self):
+        results = self.start().results
+        for _ in range(ATTEMPTS_MAX):
+            results.record(RUN, Status.OVERLOADED, {"pause_ms": 900})
+
+        self.assertFalse(results.is_due(RUN))
+
+    def test_a_failure_is_recorded_without_paths_and_the_next_run_follows(self):
+        def measure(run, _clusters):
+            if run == RUN:
+                raise SystemExit("see /home/someone/servers/log")
+            return {"pause_ms": 1}
+
+        results = self.start().results
+        other = Run("silent", "current")
+        with contextlib.redirect_stdout(io.StringIO()):
+            run_in_sequence(results, [RUN, other], measure)
+
+        self.assertEqual(results.attempts[RUN][0]["figures"], {"error": "see log"})
+        self.assertEqual([results.is_due(RUN), results.is_due(other)], [True, False])
+
+
+class Comparing(WithResults):
+    def test_overlapping_rounds_are_not_slower(self):
+        rounds = {"current": [12, 14, 15], "previous": [10, 11, 12], "older": [20, 21, 22]}
+        self.assertFalse(Comparison("pause", rounds).is_slower())
+
+    def test_the_better_release_counts_even_if_it_is_the_older_one(self):
+        rounds = {"current": [13, 14, 15], "previous": [20, 21, 22], "older": [10, 11, 12]}
+        self.assertTrue(Comparison("pause", rounds).is_slower())
+
+    def test_a_lower_rate_is_slower(self):
+        rounds = {"current": [13, 14, 15], "previous": [20, 21, 22], "older": [10, 11, 12]}
+        self.assertTrue(Comparison("rate", rounds, is_higher_better=True).is_slower())
+
+        rounds["current"] = [23, 24, 25]
+        self.assertFalse(Comparison("rate", rounds, is_higher_better=True).is_slower())
+
+    def test_a_slower_version_is_reported_and_shown(self):
+        section = self.finish_failovers(current=200)
+
+        self.assertIn("slower than a release: Pause when the leader hangs (ms)", section.problems())
+        self.assertIn(
+            "| 203 (201 to 205) | 103 (101 to 105) | 103 (101 to 105) | 1.97 | **yes** |", self.rendered_page()
+        )
+
+
+class Rendering(WithResults):
+    NOT_MEASURED = f"| {Failovers.TITLE} |\n|---|\n| {page.NOT_MEASURED} |\n"
+
+    def test_only_the_table_is_replaced(self):
+        self.finish_failovers()
+        (self.out / page.PAGE).write_text(f"Before.\n\n| {Failovers.TITLE} | old |\n|---|---|\n| a | b |\n\nAfter.\n")
+
+        text = self.rendered_page()
+
+        self.assertTrue(text.startswith(f"Before.\n\n| {Failovers.TITLE} | roost 0.9.0 |"), text)
+        self.assertIn("| hangs | 103 (101 to 105) | 102 (101 to 103) | 102 (101 to 103) |\n\nAfter.\n", text)
+        (self.out / page.PAGE).write_text(text)
+        self.assertEqual(self.rendered_page(), text)
+
+    def test_an_incomplete_section_has_not_been_measured(self):
+        self.start().results.record(RUN, Status.OK, {"pause_ms": 1})
+
+        self.assertIn(self.NOT_MEASURED, self.rendered_page())
+
+    def test_a_section_of_an_earlier_binary_has_not_been_measured(self):
+        self.finish_failovers()
+        self.start(Storms, **OTHER_BINARY)
+
+        self.assertIn(self.NOT_MEASURED, self.rendered_page())
+
+
+if __name__ == "__main__":
+    unittest.main()
