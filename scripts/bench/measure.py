@@ -5,7 +5,7 @@
     scripts/bench/measure.py --only storms,links  only these sections
     scripts/bench/measure.py --restart            replace the results of another commit or machine
     scripts/bench/measure.py --quick              tiny sizes, which only show that everything works
-    scripts/bench/measure.py render               regenerate the tables and the chart from docs/results
+    scripts/bench/measure.py render               regenerate the tables and the chart from the raw results
 
 Requires an otherwise idle machine, root, ZooKeeper, etcd 3.7, kazoo, `ip`, `nft`, util-linux and a
 C compiler. On two cores, the builds take about two hours, and the sections about 75 minutes:
@@ -20,8 +20,8 @@ C compiler. On two cores, the builds take about two hours, and the sections abou
 In the first three, the last two releases take turns with the current version. That version counts
 as slower if each of its rounds is worse than each round of the release with the better median.
 
-Every run is appended to docs/results as soon as it ends. A run that fails or is overloaded stays
-there, and is repeated after the last section, at most twice.
+Every run is appended to benchmarks/SECTION.jsonl as soon as it ends. A run that fails or is
+overloaded stays there, and is repeated after the last section, at most twice.
 
 Exits with status 1 if roost is slower or worse than a release, or if a run has no result, and with
 status 2 if it cannot start.
@@ -188,6 +188,7 @@ def measure(args: argparse.Namespace, scratch: pathlib.Path) -> int:
 
 def write_pages(out: pathlib.Path) -> None:
     for path, content in page.render(out).items():
+        path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content)
 
 
@@ -216,8 +217,8 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--check", action="store_true", help="with render: write nothing, and fail if they are stale")
     parser.add_argument("--only", type=parse_sections, default=page.SECTIONS, metavar="NAME,...", help="the sections")
     parser.add_argument("--restart", action="store_true", help="delete the raw results of these sections first")
-    parser.add_argument("--quick", action="store_true", help="use tiny sizes, and accept unoptimized binaries")
-    parser.add_argument("--out", type=parse_path, metavar="DIR", help="default: docs, or target/measure with --quick")
+    parser.add_argument("--quick", action="store_true", help="use tiny sizes, and write to target/measure")
+    parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")
     parser.add_argument("--dir", type=parse_path, help="where the servers' files go: its disk is what is measured")
     parser.add_argument("--jobs", type=int, default=6 * cores, help="faults: clusters at once (default: 6 per core)")
     parser.add_argument("--link-jobs", type=int, default=4 * cores, help="links: the same (default: 4 per core)")
@@ -243,7 +244,7 @@ def parse_args() -> argparse.Namespace:
         parser.error("--jobs and --link-jobs must be at least 1")
 
     args.commit = args.commit or "HEAD"
-    args.out = args.out or programs.ROOT / ("target/measure" if args.quick else "docs")
+    args.out = args.out or (programs.ROOT / "target/measure" if args.quick else programs.ROOT)
     return args
 
 

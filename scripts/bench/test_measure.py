@@ -33,6 +33,7 @@ class WithResults(unittest.TestCase):
         directory = tempfile.TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.out = pathlib.Path(directory.name)
+        (self.out / "docs").mkdir()
 
     def start(self, section=Failovers, **changes):
         """Opens the section's file, as a new invocation would."""

@@ -141,7 +141,8 @@ class Faults(Section):
                     fields["failed"] = [DIRECTORIES.sub("", reason) for reason in fields["failed"]]
                 lines.append(json.dumps(fields, separators=(",", ":"), ensure_ascii=False) + "\n")
 
-        path = bench.out / "FAULTS.jsonl"
+        path = bench.out / "docs/FAULTS.jsonl"
+        path.parent.mkdir(exist_ok=True)
         path.write_text("".join(lines))
         subprocess.run([str(bench.suite), "render", path], check=True)
         return {"lines": len(lines)}

@@ -24,9 +24,10 @@ from .throughput import Throughput
 SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, Faults, Links, Conditions)
 COMPARED_WITH_RELEASES = (Throughput, Failovers, Storms)
 
-PAGE = "PERFORMANCE.md"
-CHART = "storm.svg"
-RESULTS = "results"
+# Paths in the repository. The raw results are not in docs, because roost embeds every file there.
+PAGE = "docs/PERFORMANCE.md"
+CHART = "docs/storm.svg"
+RESULTS = "benchmarks"
 
 SETUP_TITLE = "Measured with"
 RUNS_TITLE = "Section of the benchmark"

@@ -30,7 +30,7 @@ class Bench:
     # The roost binaries, by the names in `programs.VERSIONS`.
     binaries: dict[str, pathlib.Path]
     suite: pathlib.Path | None
-    # The directory of the generated page, which contains that of the raw results.
+    # The root of the repository, or the directory that receives the results in its place.
     out: pathlib.Path
     # A directory on the disk that is measured. It is removed at the end.
     scratch: pathlib.Path
