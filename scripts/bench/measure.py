@@ -8,7 +8,7 @@
     scripts/bench/measure.py render               regenerate the tables and the chart from the raw results
 
 Requires an otherwise idle machine, root, ZooKeeper, etcd 3.7, kazoo, `ip`, `nft`, util-linux and a
-C compiler. On two cores, the builds take about two hours, and the sections about 75 minutes:
+C compiler. On two cores, the builds take about two hours, and the sections a little over an hour:
 
     throughput   Reads, writes, notifications and memory, beside ZooKeeper and etcd.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
@@ -134,9 +134,8 @@ def open_section(section: type[Section], setup: dict[str, Any], args: argparse.N
     try:
         results.check_setup(setup)
     except OtherSetupError as err:
-        raise SetupError(
-            f"{err}. To replace them, pass --restart. To resume them, pass --commit {results.setup['commit'][:8]}."
-        ) from err
+        advice = f"To resume them, use the same binaries, with --commit {results.setup['commit'][:8]}."
+        raise SetupError(f"{err}. To replace them, pass --restart. {advice}") from err
     return section(results)
 
 
@@ -221,7 +220,7 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")
     parser.add_argument("--dir", type=parse_path, help="where the servers' files go: its disk is what is measured")
     parser.add_argument("--jobs", type=int, default=6 * cores, help="faults: clusters at once (default: 6 per core)")
-    parser.add_argument("--link-jobs", type=int, default=4 * cores, help="links: the same (default: 4 per core)")
+    parser.add_argument("--link-jobs", type=int, default=5 * cores, help="links: the same (default: 5 per core)")
 
     group = parser.add_argument_group("programs", "By default, they are built from Git into the user's cache.")
     group.add_argument("--commit", help="the commit to build (default: HEAD), or that --binary was built from")
