@@ -1,6 +1,8 @@
 //! The `roost-jepsen` command line interface.
 
+mod baseline;
 mod demo;
+mod planned;
 mod publish;
 
 use std::collections::BTreeSet;
@@ -24,6 +26,7 @@ use crate::schedule::{Family, Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
+use baseline::{BaselineArgs, baseline};
 use demo::demo;
 use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
@@ -81,7 +84,14 @@ enum Verb {
         /// mostly waits, but too many of them distort the results.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
         jobs: u8,
+        /// Continue a published comparison that was interrupted: keep the runs that have finished
+        /// in the output directory with the same schedule, versions and settings.
+        #[arg(long, requires = "publish")]
+        resume: bool,
     },
+    /// Run every workload that each target supports without faults. All checks must pass, even
+    /// those that a target does not guarantee under faults.
+    Baseline(BaselineArgs),
     /// Run two linked roost clusters with faults within and between them, and write `sites.html`.
     /// A published comparison in the same directory gets the results as a section.
     Sites(SitesArgs),
@@ -125,17 +135,39 @@ enum Verb {
         /// The address of a peer. Repeat the option for each peer.
         #[arg(long)]
         peer: Vec<String>,
+        /// The address of the message bus, for the form `described`. By default, node 1 serves it
+        /// from memory.
+        #[arg(long)]
+        bus: Option<String>,
     },
 }
 
 #[derive(Args)]
-struct RunArgs {
+struct TargetArgs {
     /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, roost-consul,
     /// roost-automatic, roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict,
     /// roost-automatic-strict, ap-described, ap-careful, rnacos, zookeeper, etcd. Defaults to every
     /// installed target that supports the workload, except the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
+    /// Session timeout.
+    #[arg(long, default_value = "3s", value_parser = parse_ms)]
+    timeout: u64,
+    /// ZooKeeper's tickTime. Its servers consider a peer dead after four ticks.
+    #[arg(long, default_value = "500ms", value_parser = parse_ms)]
+    zk_tick: u64,
+    /// Path to the roost binary. Defaults to the one next to this binary.
+    #[arg(long)]
+    roost: Option<PathBuf>,
+    /// Path to the r-nacos binary. Defaults to `rnacos` on the PATH.
+    #[arg(long)]
+    rnacos: Option<PathBuf>,
+}
+
+#[derive(Args)]
+struct RunArgs {
+    #[command(flatten)]
+    targets: TargetArgs,
     /// Comma-separated workloads, which run in sequence.
     #[arg(long, value_enum, default_value = "registry", value_delimiter = ',')]
     workload: Vec<Workload>,
@@ -143,7 +175,8 @@ struct RunArgs {
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// The scenario: zone-cut, broken-link, quorum-loss, registry-unreachable, host-hang,
-    /// mass-reconnect or random. A published comparison accepts a comma-separated list, or all.
+    /// mass-reconnect, random or no-faults. A published comparison accepts a comma-separated list,
+    /// or all, which leaves out no-faults.
     #[arg(long, default_value = "random", conflicts_with = "schedule")]
     scenario: String,
     /// Duration of each run. Default: 60s, or 100s for a named scenario, whose outage takes 60% of
@@ -153,12 +186,6 @@ struct RunArgs {
     /// Number of nodes in each cluster.
     #[arg(long, default_value_t = 3)]
     nodes: u8,
-    /// Session timeout.
-    #[arg(long, default_value = "3s", value_parser = parse_ms)]
-    timeout: u64,
-    /// ZooKeeper's tickTime. Its servers consider a peer dead after four ticks.
-    #[arg(long, default_value = "500ms", value_parser = parse_ms)]
-    zk_tick: u64,
     /// Comma-separated fault families to generate the schedule from: network, slow, packet,
     /// process, clock, rate, fsync, full, power, damage, member; or all. Families that this machine
     /// does not support are skipped with a warning. Default: network,process, plus clock for a
@@ -174,12 +201,6 @@ struct RunArgs {
     /// Output directory for the histories, the summary and the report. Created if missing.
     #[arg(long, default_value = "target/jepsen")]
     out: PathBuf,
-    /// Path to the roost binary. Defaults to the one next to this binary.
-    #[arg(long)]
-    roost: Option<PathBuf>,
-    /// Path to the r-nacos binary. Defaults to `rnacos` on the PATH.
-    #[arg(long)]
-    rnacos: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -247,8 +268,11 @@ async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Demo { out, roost } => demo(roost.as_deref(), &out).await,
         Verb::Run(args) => run_all(&args, &args.workload).await,
-        Verb::Compare { run, publish: true, seeds, jobs } => publish(&run, seeds, jobs).await,
+        Verb::Compare { run, publish: true, seeds, jobs, resume } => {
+            publish(&run, seeds, jobs, resume).await
+        }
         Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
+        Verb::Baseline(args) => baseline(&args).await,
         Verb::Sites(args) => run_sites(&args).await,
         Verb::Schedule { scenario, seed, nodes, duration, faults, net } => {
             let families = select_families(&faults, seed, net)?;
@@ -265,8 +289,9 @@ async fn execute(command: Command) -> Result<bool, String> {
             Ok(results.iter().all(RunResult::is_success))
         }
         Verb::Render { file } => render(&file).map(|()| true),
-        Verb::ApServe { node, form, listen, peer } => {
-            ap::serve(ap::Options { node, form, listen, peers: peer }).await.map(|()| true)
+        Verb::ApServe { node, form, listen, peer, bus } => {
+            let options = ap::Options { node, form, listen, peers: peer };
+            ap::serve_with_bus(options, bus).await.map(|()| true)
         }
     }
 }
@@ -362,7 +387,7 @@ fn profile_flag(binary: &Path) -> String {
 }
 
 /// Returns the target called `name`. Fails if it is unknown or not installed.
-fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
+fn find_system(name: &str, args: &TargetArgs) -> Result<Arc<dyn System>, String> {
     let current_exe = current_exe()?;
     let ap =
         |form| Ok(Arc::new(ApRegistry { program: current_exe.clone(), form }) as Arc<dyn System>);
@@ -400,7 +425,7 @@ fn find_system(name: &str, args: &RunArgs) -> Result<Arc<dyn System>, String> {
 }
 
 /// Returns the targets given by `--target`, or by default all installed ones.
-fn select_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
+fn select_systems(args: &TargetArgs) -> Result<Vec<Arc<dyn System>>, String> {
     if !args.target.is_empty() {
         return args.target.iter().map(|name| find_system(name, args)).collect();
     }
@@ -422,7 +447,7 @@ fn select_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
 /// guarantees held.
 async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String> {
     let schedule = load_schedule(args)?;
-    let systems = select_systems(args)?;
+    let systems = select_systems(&args.targets)?;
 
     let with_path = |err: std::io::Error| format!("{}: {err}", args.out.display());
     std::fs::create_dir_all(&args.out).map_err(with_path)?;
@@ -434,14 +459,20 @@ async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String>
         for system in &systems {
             // Skip unsupported combinations, unless the user asked for exactly this workload on
             // these targets. In that case `run` reports the error.
-            if (workloads.len() > 1 || args.target.is_empty()) && !system.runs(*workload) {
+            if (workloads.len() > 1 || args.targets.target.is_empty()) && !system.runs(*workload) {
                 continue;
             }
 
             println!("{} with the workload {} …", system.name(), workload.name());
-            let result =
-                run(Arc::clone(system), &schedule, *workload, args.timeout, args.net, &args.out)
-                    .await?;
+            let result = run(
+                Arc::clone(system),
+                &schedule,
+                *workload,
+                args.targets.timeout,
+                args.net,
+                &args.out,
+            )
+            .await?;
             print_result(&result);
             results.push(result);
         }

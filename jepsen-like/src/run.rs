@@ -244,8 +244,16 @@ async fn run_workload(
             let (events, faults) = tokio::join!(clients, nemesis);
             let events = events?;
             judge::faults(faults?, result);
-            save(history, &events).map_err(with_path)?;
-            judge::registry(&events, result);
+
+            // This takes long enough to make the timers of overlapping runs late.
+            let (path, mut judged) = (history.to_owned(), result.clone());
+            let judging = tokio::task::spawn_blocking(move || {
+                save(&path, &events)?;
+                judge::registry(&events, &mut judged);
+                Ok(judged)
+            });
+            let judged = judging.await.map_err(|err| format!("a task failed: {err}"))?;
+            *result = judged.map_err(with_path)?;
         }
         Workload::Coordination => {
             let workload = Coordination::set_up(world).await?;

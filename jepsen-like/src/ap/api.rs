@@ -1,7 +1,7 @@
 //! The HTTP API: the subset of roost's API that all registries have in common, plus the two
-//! replication endpoints.
+//! replication endpoints and a list with the versions of the replication variant.
 //!
-//! Versions take the place of roost's zxids. They are local to each node, so a subscription that
+//! Elsewhere, a counter of each node takes the place of roost's zxids, so a subscription that
 //! moves to another node always starts with a snapshot. Any well-formed token is accepted.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,6 +58,7 @@ pub(super) fn router(node: Arc<Node>) -> Router {
         .route("/v1/watch", get(watch_path))
         .route("/healthz", get(health))
         .route("/readyz", get(health))
+        .route("/ap/services/{name}", get(versioned_list))
         .route("/ap/push", post(push))
         .route("/ap/pull", post(pull))
         .with_state(node)
@@ -68,7 +69,7 @@ async fn health(State(node): State<Arc<Node>>) -> Response {
 }
 
 async fn push(State(node): State<Arc<Node>>, Json(pushes): Json<Vec<Push>>) -> StatusCode {
-    node.with_replica(|replica, now| {
+    node.update(|replica, now| {
         for push in pushes {
             replica.receive(push, now);
         }
@@ -142,17 +143,17 @@ async fn renew_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> Api
 async fn close_session(State(node): State<Arc<Node>>, headers: HeaderMap) -> ApiResult<Response> {
     let (session, _) = touch_session(&node, &headers)?;
 
-    let pushes = node.with_replica(|replica, now| {
+    let pushes = node.update(|replica, now| {
         let keys = replica.keys_of_session(&session);
         replica.leases.remove(&session);
         let removals = keys.into_iter().map(|key| Change { key, instance: None });
-        removals.map(|change| replica.publish(change, now)).collect::<Vec<_>>()
+        removals.map(|change| replica.write(change, now)).collect::<Vec<_>>()
     });
-    for push in &pushes {
-        node.bus.push(push);
+    let removed = pushes.len() as u64;
+    for push in pushes {
+        node.outbox.send(push);
     }
 
-    let removed = pushes.len() as u64;
     Ok(Json(ClosedSession { removed, zxid: version(&node) }).into_response())
 }
 
@@ -178,8 +179,8 @@ async fn register(
 
     let key: Key = (name.clone(), id.clone());
     let change = Change { key, instance: Some(instance) };
-    let push = node.with_replica(|replica, now| replica.publish(change, now));
-    node.bus.push(&push);
+    let push = node.update(|replica, now| replica.write(change, now));
+    node.outbox.send(push);
 
     let path = format!("/services/{name}/providers/{id}");
     let registered = Registered { name, id, path, incarnation: 0, zxid: version(&node) };
@@ -200,7 +201,7 @@ async fn deregister(
 ) -> ApiResult<Response> {
     let session = if force { None } else { Some(touch_session(&node, &headers)?.0) };
 
-    let push = node.with_replica(|replica, now| {
+    let push = node.update(|replica, now| {
         let Some(instance) = replica.get(&key) else {
             let reason = format!("{} has no provider {}", key.0, key.1);
             return Err(ApiError(StatusCode::NOT_FOUND, "no_node", reason));
@@ -209,10 +210,10 @@ async fn deregister(
             let reason = format!("it belongs to session {}", instance.session);
             return Err(ApiError(StatusCode::FORBIDDEN, "no_auth", reason));
         }
-        Ok(replica.publish(Change { key, instance: None }, now))
+        Ok(replica.write(Change { key, instance: None }, now))
     })?;
 
-    node.bus.push(&push);
+    node.outbox.send(push);
     Ok(Json(Done { zxid: version(&node) }).into_response())
 }
 
@@ -250,6 +251,10 @@ async fn service(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Res
     let unparsable = Vec::new();
     Json(Service { name, providers, gone: Vec::new(), consumers, unparsable, zxid: shown.version })
         .into_response()
+}
+
+async fn versioned_list(State(node): State<Arc<Node>>, Path(name): Path<String>) -> Response {
+    Json(node.with_replica(|replica, now| replica.versioned_list(&name, now))).into_response()
 }
 
 /// Iterates over the ids and instances of the service `name`.

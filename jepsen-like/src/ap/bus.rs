@@ -1,118 +1,164 @@
-//! Replication between nodes. Changes are pushed immediately and at most once, and also pulled
-//! periodically. Requests never wait for a peer.
+//! The state of the message bus in the `described` variant: one log of changes, whose versions
+//! increase across the whole bus. This module is pure: the caller supplies the time.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use tokio::sync::mpsc;
-use tokio::time::{MissedTickBehavior, interval};
+use serde::{Deserialize, Serialize};
 
-use super::replica::{PullResponse, Push};
-use super::serve::Node;
+use super::lease::{Heartbeat, Leases};
+use super::record::{Change, Instance, Key, RETENTION_MS};
 
-/// The maximum number of queued pushes per peer. Further pushes are dropped, and the next pull
-/// makes up for them.
-const PUSHES_MAX: usize = 1_024;
-/// The maximum number of pushes in one request.
-const BATCH_MAX: usize = 256;
-const PULL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node forwards the heartbeats that it has received to its peers. This is several
-/// times per minimum session timeout.
-const HEARTBEAT_FORWARD_INTERVAL: Duration = Duration::from_millis(250);
-const EXPIRE_INTERVAL: Duration = Duration::from_millis(100);
-const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// How many messages are retained for nodes that need to catch up. A node that is further behind
+/// gets the whole list.
+const MESSAGES_MAX: usize = 4_096;
 
-/// The outgoing queues to the peers.
+/// A change with the version that the bus has given it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Message {
+    pub(super) version: u64,
+    pub(super) change: Change,
+}
+
+/// What a node sends to the bus. It publishes the node's changes, and pulls those of the others.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) node: u8,
+    /// Identifies the node's process, because its sequence numbers start over after a restart.
+    pub(super) publisher: u64,
+    /// The changes to publish, with their sequence numbers, in ascending order.
+    pub(super) changes: Vec<(u64, Change)>,
+    pub(super) heartbeats: Vec<Heartbeat>,
+    /// The version of the last message that the node has replayed.
+    pub(super) version: u64,
+}
+
+/// What the bus sends to a node, as a push or in response to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Delivery {
+    pub(super) catch_up: CatchUp,
+    pub(super) heartbeats: Vec<Heartbeat>,
+}
+
+/// Everything that is newer than some version.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum CatchUp {
+    /// The newer messages, in order.
+    Messages(Vec<Message>),
+    /// The whole list, because the newer messages are no longer retained.
+    All { version: u64, list: Vec<(Key, Instance)> },
+}
+
+/// The log, and the list that results from it.
 #[derive(Debug, Default)]
 pub(super) struct Bus {
-    peers: Vec<mpsc::Sender<Push>>,
+    version: u64,
+    messages: VecDeque<Message>,
+    list: BTreeMap<Key, Instance>,
+    /// The last sequence number of each publisher, so that a retry does not publish a change twice.
+    sequences: BTreeMap<u64, u64>,
+    leases: Leases,
 }
 
 impl Bus {
-    /// Sends `push` to all peers, on a best-effort basis.
-    pub(super) fn push(&self, push: &Push) {
-        for peer in &self.peers {
-            // A full queue means that the peer is unreachable, so drop the push.
-            let _ = peer.try_send(push.clone());
+    /// Publishes the changes of `request`. Returns the response, and the push for all nodes if
+    /// there are new messages.
+    pub(super) fn handle(&mut self, request: Request, now_ms: u64) -> (Delivery, Option<Delivery>) {
+        let Request { publisher, changes, heartbeats, version, .. } = request;
+        let version_before = self.version;
+
+        self.leases.record_remote_heartbeats(&heartbeats, now_ms);
+        for (sequence, change) in changes {
+            let last = self.sequences.entry(publisher).or_default();
+            if sequence > *last {
+                *last = sequence;
+                self.append(change);
+            }
+        }
+        self.collect_garbage(now_ms);
+
+        let push = (self.version > version_before)
+            .then(|| Delivery { catch_up: self.newer_than(version_before), heartbeats });
+        let heartbeats = self.leases.all_heartbeats(now_ms);
+        (Delivery { catch_up: self.newer_than(version), heartbeats }, push)
+    }
+
+    fn append(&mut self, change: Change) {
+        self.version += 1;
+        change.clone().apply_to(&mut self.list);
+
+        self.messages.push_back(Message { version: self.version, change });
+        if self.messages.len() > MESSAGES_MAX {
+            self.messages.pop_front();
+        }
+    }
+
+    /// Removes the instances whose sessions expired long ago. Until then, the nodes only hide them.
+    fn collect_garbage(&mut self, now_ms: u64) {
+        let is_abandoned = |instance: &Instance| {
+            let age_ms = self.leases.heartbeat_age_ms(&instance.session, now_ms);
+            age_ms > instance.timeout_ms + RETENTION_MS
+        };
+        let abandoned = self.list.iter().filter(|(_, instance)| is_abandoned(instance));
+        let abandoned: Vec<Key> = abandoned.map(|(key, _)| key.clone()).collect();
+        for key in abandoned {
+            self.append(Change { key, instance: None });
+        }
+
+        let needed: BTreeSet<&str> = self.list.values().map(|it| it.session.as_str()).collect();
+        self.leases.collect_garbage(now_ms, |session| needed.contains(session));
+    }
+
+    fn newer_than(&self, version: u64) -> CatchUp {
+        let missing = usize::try_from(self.version.saturating_sub(version)).unwrap_or(usize::MAX);
+        match self.messages.len().checked_sub(missing) {
+            Some(first) => CatchUp::Messages(self.messages.range(first..).cloned().collect()),
+            None => {
+                let list = self.list.clone().into_iter().collect();
+                CatchUp::All { version: self.version, list }
+            }
         }
     }
 }
 
-/// Each peer's address and the receiving end of its queue, which [`start`] drains.
-pub(super) type PeerQueues = Vec<(String, mpsc::Receiver<Push>)>;
+#[cfg(test)]
+mod tests {
+    use super::super::replica::tests::change;
+    use super::{Bus, CatchUp, MESSAGES_MAX, RETENTION_MS, Request};
 
-/// Creates a bus to `peers`, and the queues to pass to [`start`].
-pub(super) fn new_bus(peers: &[String]) -> (Bus, PeerQueues) {
-    let (senders, queues) = peers
-        .iter()
-        .map(|peer| {
-            let (sender, receiver) = mpsc::channel(PUSHES_MAX);
-            (sender, (peer.clone(), receiver))
-        })
-        .unzip();
-    (Bus { peers: senders }, queues)
-}
-
-/// Spawns the tasks that push, pull and expire sessions. They run until the process exits.
-pub(super) fn start(node: &Arc<Node>, queues: PeerQueues) -> Result<(), String> {
-    let http = reqwest::Client::builder().timeout(REQUEST_TIMEOUT).no_proxy().build();
-    let http = http.map_err(|err| format!("cannot create an HTTP client: {err}"))?;
-
-    for (peer, pushes) in queues {
-        tokio::spawn(push_loop(http.clone(), format!("http://{peer}/ap/push"), pushes));
-        tokio::spawn(pull_loop(Arc::clone(node), http.clone(), format!("http://{peer}")));
+    /// Returns a request that publishes the instance `1` once for each of the sequence numbers.
+    fn request(publisher: u64, sequences: impl IntoIterator<Item = u64>) -> Request {
+        let changes = sequences.into_iter().map(|sequence| (sequence, change("1", true))).collect();
+        let heartbeats = vec![("s1".into(), 1_000, 0)];
+        Request { node: 1, publisher, changes, heartbeats, version: 0 }
     }
-    tokio::spawn(forward_heartbeats(Arc::clone(node)));
-    tokio::spawn(expire_loop(Arc::clone(node)));
-    Ok(())
-}
 
-async fn push_loop(http: reqwest::Client, url: String, mut pushes: mpsc::Receiver<Push>) {
-    let mut batch = Vec::new();
-    while pushes.recv_many(&mut batch, BATCH_MAX).await > 0 {
-        // Failed pushes are not retried, as on any bus without persistence.
-        let _ = http.post(&url).json(&batch).send().await;
-        batch.clear();
-    }
-}
-
-async fn pull_loop(node: Arc<Node>, http: reqwest::Client, peer: String) {
-    let mut ticks = interval(PULL_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-
-    loop {
-        ticks.tick().await;
-
-        let pull = node.with_replica(|replica, _| replica.pull());
-        let response = http.post(format!("{peer}/ap/pull")).json(&pull).send().await;
-        let Ok(response) = response else { continue };
-        let Ok(pulled) = response.json::<PullResponse>().await else { continue };
-
-        // Apply what the peer sent, and push back whatever it lacks.
-        let missing = node.with_replica(|replica, now| replica.apply_pull(pulled, now));
-        if !missing.is_empty() {
-            let _ = http.post(format!("{peer}/ap/push")).json(&missing).send().await;
+    #[test]
+    fn versions_increase_across_publishers_and_a_retry_gets_none() {
+        let mut bus = Bus::default();
+        for (publisher, expected) in [(7, 1), (8, 2), (7, 2)] {
+            bus.handle(request(publisher, [1]), 0);
+            assert_eq!(bus.version, expected);
         }
     }
-}
 
-async fn forward_heartbeats(node: Arc<Node>) {
-    let mut ticks = interval(HEARTBEAT_FORWARD_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        let heartbeats = node.with_replica(|replica, _| replica.leases.take_direct());
-        if !heartbeats.is_empty() {
-            node.bus.push(&Push::Heard(heartbeats));
-        }
+    #[test]
+    fn a_node_that_is_too_far_behind_gets_the_whole_list() {
+        let mut bus = Bus::default();
+        bus.handle(request(7, 1..=MESSAGES_MAX as u64 + 1), 0);
+
+        assert!(matches!(bus.newer_than(1), CatchUp::Messages(all) if all[0].version == 2));
+        assert!(matches!(bus.newer_than(0), CatchUp::All { list, .. } if list.len() == 1));
     }
-}
 
-async fn expire_loop(node: Arc<Node>) {
-    let mut ticks = interval(EXPIRE_INTERVAL);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        node.with_replica(|replica, now| replica.expire(now));
+    #[test]
+    fn an_instance_is_removed_long_after_its_session_has_expired() {
+        let mut bus = Bus::default();
+        bus.handle(request(7, [1]), 0);
+
+        for (now_ms, expected) in [(1_000 + RETENTION_MS, 1), (1_001 + RETENTION_MS, 0)] {
+            bus.handle(Request { heartbeats: Vec::new(), ..request(7, []) }, now_ms);
+            assert_eq!(bus.list.len(), expected);
+        }
     }
 }

@@ -6,11 +6,9 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 
 use serde::{Deserialize, Serialize};
 
-use super::record::{Change, Instance, Key};
+use super::record::{Change, Instance, Key, RETENTION_MS};
+use crate::client::Timestamp;
 
-/// How long a tombstone is kept. A node that was partitioned for longer may resurrect a removed
-/// instance, but the instance stays hidden because its lease has expired.
-const TOMBSTONE_MS: u64 = 10 * 60 * 1_000;
 /// Timestamps further in the future than this are rejected, so that a node with a wrong clock
 /// cannot win forever.
 const CLOCK_SKEW_MS_MAX: u64 = 60 * 1_000;
@@ -63,6 +61,13 @@ impl Careful {
     /// Iterates over the instances, skipping tombstones.
     pub(super) fn list(&self) -> impl Iterator<Item = (&Key, &Instance)> {
         self.records.iter().filter_map(|(key, (_, instance))| Some((key, instance.as_ref()?)))
+    }
+
+    /// Iterates over all records, including tombstones.
+    pub(super) fn stamped(&self) -> impl Iterator<Item = (&Key, Timestamp, Option<&Instance>)> {
+        self.records.iter().map(|(key, (Stamp { wall_ms, count, node }, instance))| {
+            (key, (*wall_ms, *count, *node), instance.as_ref())
+        })
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<&Instance> {
@@ -148,7 +153,7 @@ impl Careful {
     /// Drops old tombstones, and old instances that are no longer visible.
     pub(super) fn collect_garbage(&mut self, wall_ms: u64, is_visible: impl Fn(&Instance) -> bool) {
         self.records.retain(|_, (stamp, instance)| {
-            let is_old = stamp.wall_ms.saturating_add(TOMBSTONE_MS) < wall_ms;
+            let is_old = stamp.wall_ms.saturating_add(RETENTION_MS) < wall_ms;
             !is_old || instance.as_ref().is_some_and(&is_visible)
         });
     }
@@ -161,13 +166,13 @@ mod tests {
     use rand::{Rng, SeedableRng};
 
     use super::super::replica::tests::change;
-    use super::{CLOCK_SKEW_MS_MAX, Careful, Record, TOMBSTONE_MS};
+    use super::{CLOCK_SKEW_MS_MAX, Careful, RETENTION_MS, Record};
 
     fn ids(node: &Careful) -> Vec<String> {
         node.list().map(|((_, id), _)| id.clone()).collect()
     }
 
-    /// Runs one round of anti-entropy, like the bus does.
+    /// Runs one round of anti-entropy, like a running node does.
     fn exchange(a: &mut Careful, b: &mut Careful, wall_ms: u64) {
         if a.digest() == b.digest() {
             return;
@@ -222,13 +227,13 @@ mod tests {
         a.publish(change("2", true), 100);
         a.publish(change("2", false), 100);
 
-        a.collect_garbage(100 + TOMBSTONE_MS, |_| false);
+        a.collect_garbage(100 + RETENTION_MS, |_| false);
         assert_eq!(a.summary().len(), 2);
 
-        a.collect_garbage(101 + TOMBSTONE_MS, |_| true);
+        a.collect_garbage(101 + RETENTION_MS, |_| true);
         assert_eq!(a.summary().len(), 1);
 
-        a.collect_garbage(101 + TOMBSTONE_MS, |_| false);
+        a.collect_garbage(101 + RETENTION_MS, |_| false);
         assert!(a.summary().is_empty());
     }
 

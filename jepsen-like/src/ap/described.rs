@@ -1,38 +1,26 @@
-//! Replication as the articles describe it, with a single version counter for all changes.
+//! A node's side of the message-bus design: it replays the messages of the bus in the order of
+//! their versions, and serves its own changes until the bus has them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
+use super::bus::{CatchUp, Message};
 use super::record::{Change, Instance, Key};
 
-/// How many messages are retained for nodes that need to catch up. A node that is further behind
-/// gets the whole list.
-const MESSAGES_MAX: usize = 4_096;
-
-/// A versioned change.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Message {
-    pub(super) version: u64,
-    pub(super) change: Change,
-}
-
-/// The response to a request for everything newer than a given version.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum CatchUp {
-    /// The missing messages, in order.
-    Messages(Vec<Message>),
-    /// The whole list, because the missing messages are no longer retained.
-    All { version: u64, list: Vec<Change> },
-}
+/// The maximum number of instances with unpublished changes. Beyond that, the oldest is dropped.
+const UNPUBLISHED_MAX: usize = 4_096;
 
 /// One node's replica of the instance list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Described {
+    /// The version of the last message that was replayed.
     version: u64,
-    list: BTreeMap<Key, Instance>,
-    messages: VecDeque<Message>,
+    /// The list as of `version`.
+    replayed: BTreeMap<Key, Instance>,
+
+    /// The latest local change to each instance that the bus has not acknowledged, with its
+    /// sequence number. `None` is a removal.
+    unpublished: BTreeMap<Key, (u64, Option<Instance>)>,
+    last_sequence: u64,
 }
 
 impl Described {
@@ -40,142 +28,101 @@ impl Described {
         self.version
     }
 
-    pub(super) fn list(&self) -> &BTreeMap<Key, Instance> {
-        &self.list
+    /// Iterates over the instances, including the unpublished changes.
+    pub(super) fn list(&self) -> impl Iterator<Item = (&Key, &Instance)> {
+        let replayed = self.replayed.iter().filter(|(key, _)| !self.unpublished.contains_key(key));
+        let local = self.unpublished.iter();
+        replayed.chain(local.filter_map(|(key, (_, instance))| Some((key, instance.as_ref()?))))
     }
 
-    /// Applies a local change and returns the message to send to the peers.
-    pub(super) fn publish(&mut self, change: Change) -> Message {
-        let message = Message { version: self.version + 1, change };
-        self.apply(message.clone());
-        message
-    }
-
-    /// Applies a peer's message if it is newer than the local version, and drops it otherwise.
-    /// Returns whether it was applied.
-    pub(super) fn receive(&mut self, message: Message) -> bool {
-        let is_newer = message.version > self.version;
-        if is_newer {
-            self.apply(message);
-        }
-        is_newer
-    }
-
-    fn apply(&mut self, message: Message) {
-        self.version = message.version;
-        let Change { key, instance } = message.change.clone();
-        match instance {
-            Some(instance) => drop(self.list.insert(key, instance)),
-            None => drop(self.list.remove(&key)),
-        }
-
-        self.messages.push_back(message);
-        if self.messages.len() > MESSAGES_MAX {
-            self.messages.pop_front();
+    pub(super) fn get(&self, key: &Key) -> Option<&Instance> {
+        match self.unpublished.get(key) {
+            Some((_, instance)) => instance.as_ref(),
+            None => self.replayed.get(key),
         }
     }
 
-    /// Returns what a node at `version` is missing, judging by version numbers alone.
-    pub(super) fn newer_than(&self, version: u64) -> CatchUp {
-        let is_retained = match self.messages.front() {
-            Some(oldest) => oldest.version <= version + 1,
-            None => self.version <= version,
-        };
-        if is_retained {
-            let newer = self.messages.iter().filter(|message| message.version > version);
-            return CatchUp::Messages(newer.cloned().collect());
-        }
+    /// Applies a local change, and keeps it until the bus acknowledges it.
+    pub(super) fn write(&mut self, change: Change) {
+        self.last_sequence += 1;
+        self.unpublished.insert(change.key, (self.last_sequence, change.instance));
 
-        let list = self
-            .list
-            .iter()
-            .map(|(key, instance)| Change { key: key.clone(), instance: Some(instance.clone()) });
-        CatchUp::All { version: self.version, list: list.collect() }
+        if self.unpublished.len() > UNPUBLISHED_MAX {
+            let oldest = self.unpublished.values().map(|(sequence, _)| *sequence).min();
+            self.forget_up_to(oldest.unwrap_or_default());
+        }
     }
 
-    /// Applies a peer's response from [`newer_than`](Described::newer_than).
-    pub(super) fn catch_up(&mut self, newer: CatchUp) {
-        match newer {
+    /// Returns the changes to publish, with their sequence numbers, oldest first.
+    pub(super) fn unpublished(&self) -> Vec<(u64, Change)> {
+        let changes = self.unpublished.clone().into_iter();
+        let changes = changes.map(|(key, (number, instance))| (number, Change { key, instance }));
+        let mut changes: Vec<_> = changes.collect();
+        changes.sort_by_key(|(sequence, _)| *sequence);
+        changes
+    }
+
+    /// Forgets the local changes up to the sequence number `last`.
+    pub(super) fn forget_up_to(&mut self, last: u64) {
+        self.unpublished.retain(|_, (sequence, _)| *sequence > last);
+    }
+
+    /// Replays what is newer than the local version. It never skips a version: the messages after a
+    /// lost push are left to the next pull.
+    pub(super) fn replay(&mut self, catch_up: CatchUp) {
+        match catch_up {
             CatchUp::Messages(messages) => {
-                for message in messages {
-                    self.receive(message);
+                for Message { version, change } in messages {
+                    if version == self.version + 1 {
+                        self.version = version;
+                        change.apply_to(&mut self.replayed);
+                    }
                 }
             }
             CatchUp::All { version, list } if version > self.version => {
                 self.version = version;
-                self.messages.clear();
-                self.list = list
-                    .into_iter()
-                    .filter_map(|change| Some((change.key, change.instance?)))
-                    .collect();
+                self.replayed = list.into_iter().collect();
             }
             CatchUp::All { .. } => {}
         }
-    }
-
-    /// Removes an instance whose lease has expired on this node. Expiry is local to each node and
-    /// is not replicated.
-    pub(super) fn evict(&mut self, key: &Key) {
-        self.list.remove(key);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::replica::tests::change;
-    use super::{CatchUp, Described, MESSAGES_MAX};
+    use super::{CatchUp, Described, Message};
 
-    #[test]
-    fn with_one_publisher_a_node_that_missed_messages_catches_up() {
-        let mut a = Described::default();
-        let mut b = Described::default();
-        for id in ["1", "2", "3"] {
-            let message = a.publish(change(id, true));
-            if id != "2" {
-                b.receive(message);
-            }
-        }
-        assert_ne!(a.list(), b.list(), "a push was lost, and a later one hides it");
+    fn ids(node: &Described) -> Vec<&str> {
+        node.list().map(|((_, id), _)| id.as_str()).collect()
+    }
 
-        let mut late = Described::default();
-        late.catch_up(a.newer_than(late.version()));
-        assert_eq!(a.list(), late.list());
+    /// Returns messages that each add an instance, whose id is the version.
+    fn messages(versions: &[u64]) -> CatchUp {
+        let message =
+            |&version: &u64| Message { version, change: change(&version.to_string(), true) };
+        CatchUp::Messages(versions.iter().map(message).collect())
     }
 
     #[test]
-    fn partitioned_publishers_lose_registrations_permanently() {
-        let mut a = Described::default();
-        let mut b = Described::default();
-        a.publish(change("1", true));
-        b.publish(change("2", true));
-        a.publish(change("3", true));
+    fn a_push_cannot_hide_an_earlier_one_that_was_lost() {
+        let mut node = Described::default();
+        node.replay(messages(&[1, 3]));
+        assert_eq!((node.version(), ids(&node)), (1, vec!["1"]));
 
-        // The partition heals, and both nodes pull.
-        let for_a = b.newer_than(a.version());
-        let for_b = a.newer_than(b.version());
-        a.catch_up(for_a);
-        b.catch_up(for_b);
-
-        let ids =
-            |node: &Described| node.list().keys().map(|(_, id)| id.clone()).collect::<Vec<_>>();
-        assert_eq!(
-            (ids(&a), ids(&b)),
-            (vec!["1".into(), "3".into()], vec!["2".into(), "3".into()])
-        );
+        node.replay(messages(&[1, 2, 3]));
+        assert_eq!((node.version(), ids(&node)), (3, vec!["1", "2", "3"]));
     }
 
     #[test]
-    fn a_node_that_is_too_far_behind_gets_the_whole_list() {
-        let mut a = Described::default();
-        for n in 0..=MESSAGES_MAX {
-            a.publish(change(&(n % 10).to_string(), true));
-        }
-        assert!(matches!(a.newer_than(1), CatchUp::Messages(_)));
-        let all = a.newer_than(0);
-        assert!(matches!(all, CatchUp::All { .. }));
+    fn local_changes_are_served_until_the_bus_has_them() {
+        let mut node = Described::default();
+        node.replay(messages(&[1]));
+        node.write(change("1", false));
+        node.write(change("a", true));
+        assert_eq!((node.version(), ids(&node)), (1, vec!["a"]));
 
-        let mut b = Described::default();
-        b.catch_up(all);
-        assert_eq!((a.list(), a.version()), (b.list(), b.version()));
+        node.forget_up_to(1);
+        assert_eq!(node.unpublished(), [(2, change("a", true))]);
     }
 }

@@ -2,6 +2,9 @@
 
 use std::collections::BTreeMap;
 
+/// A session, its timeout, and the age of its last heartbeat, both in milliseconds.
+pub(super) type Heartbeat = (String, u64, u64);
+
 /// One node's view of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Lease {
@@ -9,6 +12,12 @@ struct Lease {
     last_heartbeat_ms: u64,
     /// Whether the client sent a heartbeat to this node since the last [`Leases::take_direct`].
     is_direct: bool,
+}
+
+impl Lease {
+    fn heartbeat(&self, session: &str, now_ms: u64) -> Heartbeat {
+        (session.to_owned(), self.timeout_ms, now_ms.saturating_sub(self.last_heartbeat_ms))
+    }
 }
 
 /// All sessions that a node knows about.
@@ -40,6 +49,18 @@ impl Leases {
         lease.last_heartbeat_ms = lease.last_heartbeat_ms.max(heard_ms);
     }
 
+    /// Records the heartbeats that a peer or the message bus has forwarded.
+    pub(super) fn record_remote_heartbeats(&mut self, heartbeats: &[Heartbeat], now_ms: u64) {
+        for (session, timeout_ms, ago_ms) in heartbeats {
+            self.record_remote_heartbeat(session, *timeout_ms, *ago_ms, now_ms);
+        }
+    }
+
+    /// Returns the last heartbeat of every session.
+    pub(super) fn all_heartbeats(&self, now_ms: u64) -> Vec<Heartbeat> {
+        self.leases.iter().map(|(session, lease)| lease.heartbeat(session, now_ms)).collect()
+    }
+
     /// Returns the timeout of `session`, or `None` if it is unknown or has expired.
     pub(super) fn timeout_ms(&self, session: &str, now_ms: u64) -> Option<u64> {
         let lease = self.leases.get(session)?;
@@ -59,13 +80,13 @@ impl Leases {
             .map_or(u64::MAX, |lease| now_ms.saturating_sub(lease.last_heartbeat_ms))
     }
 
-    /// Returns the sessions, with their timeouts, that sent a heartbeat to this node since the last
-    /// call. The caller forwards these to the peers.
-    pub(super) fn take_direct(&mut self) -> Vec<(String, u64)> {
+    /// Returns the heartbeats that clients have sent to this node since the last call. The caller
+    /// forwards them.
+    pub(super) fn take_direct(&mut self, now_ms: u64) -> Vec<Heartbeat> {
         let mut direct = Vec::new();
         for (session, lease) in &mut self.leases {
             if std::mem::take(&mut lease.is_direct) {
-                direct.push((session.clone(), lease.timeout_ms));
+                direct.push(lease.heartbeat(session, now_ms));
             }
         }
         direct
@@ -104,8 +125,8 @@ mod tests {
         let mut leases = Leases::default();
         leases.record_heartbeat("a", 100, 1_000);
         leases.record_remote_heartbeat("b", 100, 0, 1_000);
-        assert_eq!(leases.take_direct(), [("a".to_owned(), 100)]);
-        assert!(leases.take_direct().is_empty());
+        assert_eq!(leases.take_direct(1_010), [("a".to_owned(), 100, 10)]);
+        assert!(leases.take_direct(1_010).is_empty());
 
         leases.collect_garbage(1_100, |session| session == "b");
         assert_eq!(

@@ -4,6 +4,10 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+/// How long tombstones and the instances of expired sessions are kept. A node that was partitioned
+/// for longer may resurrect a removed instance, but it stays hidden because its lease has expired.
+pub(super) const RETENTION_MS: u64 = 10 * 60 * 1_000;
+
 /// Identifies an instance by service name and instance id.
 pub(super) type Key = (String, String);
 
@@ -26,4 +30,13 @@ pub(super) struct Instance {
 pub(super) struct Change {
     pub(super) key: Key,
     pub(super) instance: Option<Instance>,
+}
+
+impl Change {
+    pub(super) fn apply_to(self, list: &mut BTreeMap<Key, Instance>) {
+        match self.instance {
+            Some(instance) => drop(list.insert(self.key, instance)),
+            None => drop(list.remove(&self.key)),
+        }
+    }
 }

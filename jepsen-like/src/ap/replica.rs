@@ -1,19 +1,21 @@
 //! The state of one node: either replication variant, plus the leases. This module is pure: the
 //! caller supplies the time and delivers the messages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::bus::{Delivery, Request};
 use super::careful::{Careful, Difference, Record, Summary};
-use super::described::{CatchUp, Described, Message};
-use super::lease::Leases;
+use super::described::Described;
+use super::lease::{Heartbeat, Leases};
 use super::record::{Change, Instance, Key};
+use crate::client::VersionedList;
 
 /// The replication variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Form {
-    /// A single increasing version, as the articles describe it.
+    /// A message bus with one increasing version, as the articles describe it.
     Described,
     /// A timestamp per instance, with tombstones and anti-entropy.
     Careful,
@@ -28,49 +30,47 @@ pub(super) struct Now {
     pub(super) wall_ms: u64,
 }
 
-/// A message that a node pushes to its peers.
+/// A message that is pushed to a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Push {
-    /// A change in the `described` variant.
-    Message(Message),
-    /// A change in the `careful` variant.
+    /// New messages from the bus, in the `described` variant.
+    Delivery(Delivery),
+    /// A peer's change, in the `careful` variant.
     Record(Record),
-    /// Sessions that recently sent a heartbeat, with their timeouts in milliseconds.
-    Heard(Vec<(String, u64)>),
+    /// The heartbeats that a peer has recently received, in the `careful` variant.
+    Heard(Vec<Heartbeat>),
 }
 
-/// A request that a node periodically sends to each peer.
+/// Requests the differences from `summary`, unless the peer has the same `digest`. A node of the
+/// `careful` variant periodically sends this to each peer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(super) enum Pull {
-    /// Requests everything newer than the given version.
-    Newer(u64),
-    /// Requests the differences from `summary`, unless the peer has the same `digest`.
-    Compare { digest: u64, summary: Summary },
+pub(super) struct Pull {
+    digest: u64,
+    summary: Summary,
 }
 
 /// The response to a [`Pull`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PullResponse {
-    answer: PullResult,
-    /// For each returned instance: its session, the session's timeout, and the age of its last
-    /// heartbeat, both in milliseconds.
-    heard: Vec<(String, u64, u64)>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum PullResult {
-    Newer(CatchUp),
-    Difference(Difference),
-    Same,
+    difference: Difference,
+    /// The heartbeats of the returned instances, so that the peer can tell which are alive.
+    heartbeats: Vec<Heartbeat>,
 }
 
 #[derive(Clone, Debug)]
 enum Replication {
     Described(Described),
     Careful(Careful),
+}
+
+impl Replication {
+    fn list(&self) -> Box<dyn Iterator<Item = (&Key, &Instance)> + '_> {
+        match self {
+            Replication::Described(described) => Box::new(described.list()),
+            Replication::Careful(careful) => Box::new(careful.list()),
+        }
+    }
 }
 
 /// The state of one node.
@@ -91,176 +91,157 @@ impl Replica {
 
     /// Returns the instances that clients can see, which are those whose sessions have not expired
     /// on this node.
-    pub(super) fn visible_instances(&self, now: Now) -> BTreeMap<Key, Instance> {
-        let is_alive = |instance: &Instance| self.leases.is_alive(&instance.session, now.ms);
+    pub(super) fn visible_instances(&self, now: Now) -> BTreeMap<&Key, &Instance> {
+        let list = self.replication.list();
+        list.filter(|(_, instance)| self.leases.is_alive(&instance.session, now.ms)).collect()
+    }
+
+    /// Returns the weights of the instances of `service`, with the versions that all nodes share.
+    pub(super) fn versioned_list(&self, service: &str, now: Now) -> VersionedList {
+        let weight = |instance: &Instance| {
+            self.leases.is_alive(&instance.session, now.ms).then_some(u64::from(instance.weight))
+        };
+
         match &self.replication {
             Replication::Described(described) => {
-                let list = described.list().iter().filter(|(_, instance)| is_alive(instance));
-                list.map(|(key, instance)| (key.clone(), instance.clone())).collect()
+                let list = described.list().filter(|(key, _)| key.0 == service);
+                let weights = list.filter_map(|(key, it)| Some((key.1.clone(), weight(it)?)));
+                VersionedList::Whole { version: described.version(), weights: weights.collect() }
             }
             Replication::Careful(careful) => {
-                let list = careful.list().filter(|(_, instance)| is_alive(instance));
-                list.map(|(key, instance)| (key.clone(), instance.clone())).collect()
+                let records = careful.stamped().filter(|(key, ..)| key.0 == service);
+                let entries =
+                    records.map(|(key, stamp, it)| (key.1.clone(), (stamp, it.and_then(weight))));
+                VersionedList::PerInstance(entries.collect())
             }
         }
     }
 
     pub(super) fn get(&self, key: &Key) -> Option<&Instance> {
         match &self.replication {
-            Replication::Described(described) => described.list().get(key),
+            Replication::Described(described) => described.get(key),
             Replication::Careful(careful) => careful.get(key),
         }
     }
 
     /// Returns the keys of the instances that belong to `session`.
     pub(super) fn keys_of_session(&self, session: &str) -> Vec<Key> {
-        let in_session = |instance: &Instance| instance.session == session;
-        match &self.replication {
+        let list = self.replication.list().filter(|(_, instance)| instance.session == session);
+        list.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Applies a local change. Returns the message to push to the peers, or `None` if the change
+    /// goes into the next [`bus_request`](Replica::bus_request).
+    pub(super) fn write(&mut self, change: Change, now: Now) -> Option<Push> {
+        match &mut self.replication {
             Replication::Described(described) => {
-                let list = described.list().iter().filter(|(_, instance)| in_session(instance));
-                list.map(|(key, _)| key.clone()).collect()
+                described.write(change);
+                None
             }
             Replication::Careful(careful) => {
-                let list = careful.list().filter(|(_, instance)| in_session(instance));
-                list.map(|(key, _)| key.clone()).collect()
+                Some(Push::Record(careful.publish(change, now.wall_ms)))
             }
         }
     }
 
-    /// Applies a local change and returns the message to push to the peers.
-    pub(super) fn publish(&mut self, change: Change, now: Now) -> Push {
-        match &mut self.replication {
-            Replication::Described(described) => Push::Message(described.publish(change)),
-            Replication::Careful(careful) => Push::Record(careful.publish(change, now.wall_ms)),
-        }
-    }
-
-    /// Applies a peer's push. Changes from the other variant are ignored.
+    /// Applies a push. Those of the other variant are ignored.
     pub(super) fn receive(&mut self, push: Push, now: Now) {
-        match (&mut self.replication, push) {
-            (_, Push::Heard(sessions)) => {
-                for (session, timeout_ms) in sessions {
-                    self.leases.record_remote_heartbeat(&session, timeout_ms, 0, now.ms);
-                }
+        let Replica { replication, leases } = self;
+        match (replication, push) {
+            (Replication::Described(described), Push::Delivery(delivery)) => {
+                leases.record_remote_heartbeats(&delivery.heartbeats, now.ms);
+                described.replay(delivery.catch_up);
             }
-            (Replication::Described(described), Push::Message(message)) => {
-                let instance = message.change.instance.clone();
-                if described.receive(message) {
-                    self.record_registration(instance, now);
-                }
+            (Replication::Careful(_), Push::Heard(heartbeats)) => {
+                leases.record_remote_heartbeats(&heartbeats, now.ms);
             }
             (Replication::Careful(careful), Push::Record(record)) => {
+                // A registration counts as a heartbeat of its session.
                 let instance = record.change.instance.clone();
-                if careful.merge(record, now.wall_ms) {
-                    self.record_registration(instance, now);
+                if careful.merge(record, now.wall_ms)
+                    && let Some(Instance { session, timeout_ms, .. }) = instance
+                {
+                    leases.record_remote_heartbeat(&session, timeout_ms, 0, now.ms);
                 }
             }
             _ => {}
         }
     }
 
-    /// Treats a registration as a heartbeat of its session.
-    fn record_registration(&mut self, instance: Option<Instance>, now: Now) {
-        if let Some(instance) = instance {
-            self.leases.record_remote_heartbeat(&instance.session, instance.timeout_ms, 0, now.ms);
+    /// Returns the last heartbeat of each instance that `changes` register.
+    fn heartbeats_of<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a Change>,
+        now: Now,
+    ) -> Vec<Heartbeat> {
+        let heartbeat = |Instance { session, timeout_ms, .. }: &Instance| {
+            (session.clone(), *timeout_ms, self.leases.heartbeat_age_ms(session, now.ms))
+        };
+        changes.filter_map(|change| change.instance.as_ref()).map(heartbeat).collect()
+    }
+
+    /// Builds the next request to the message bus. Returns `None` in the `careful` variant.
+    pub(super) fn bus_request(&mut self, node: u8, publisher: u64, now: Now) -> Option<Request> {
+        let Replication::Described(described) = &self.replication else { return None };
+        let changes = described.unpublished();
+        let version = described.version();
+
+        // The heartbeat of an unpublished instance may have been in a request that failed.
+        let mut heartbeats = self.leases.take_direct(now.ms);
+        heartbeats.extend(self.heartbeats_of(changes.iter().map(|(_, change)| change), now));
+        Some(Request { node, publisher, changes, heartbeats, version })
+    }
+
+    /// Applies the response of the message bus, which includes the changes of `request`.
+    pub(super) fn apply_bus_response(&mut self, request: &Request, response: Delivery, now: Now) {
+        self.receive(Push::Delivery(response), now);
+        if let Replication::Described(described) = &mut self.replication
+            && let Some((last, _)) = request.changes.last()
+        {
+            described.forget_up_to(*last);
         }
     }
 
-    /// Builds the next pull request for a peer.
-    pub(super) fn pull(&self) -> Pull {
-        match &self.replication {
-            Replication::Described(described) => Pull::Newer(described.version()),
-            Replication::Careful(careful) => {
-                Pull::Compare { digest: careful.digest(), summary: careful.summary() }
-            }
-        }
+    /// Builds the next pull request for a peer. Returns `None` in the `described` variant.
+    pub(super) fn pull(&self) -> Option<Pull> {
+        let Replication::Careful(careful) = &self.replication else { return None };
+        Some(Pull { digest: careful.digest(), summary: careful.summary() })
     }
 
-    /// Responds to a peer's pull. Returns `None` if the peer runs the other variant.
+    /// Responds to a peer's pull. Returns `None` in the `described` variant.
     pub(super) fn handle_pull(&self, pull: &Pull, now: Now) -> Option<PullResponse> {
-        let answer = match (&self.replication, pull) {
-            (Replication::Described(described), Pull::Newer(version)) => {
-                PullResult::Newer(described.newer_than(*version))
-            }
-            (Replication::Careful(careful), Pull::Compare { digest, summary }) => {
-                if careful.digest() == *digest {
-                    PullResult::Same
-                } else {
-                    PullResult::Difference(careful.difference(summary))
-                }
-            }
-            _ => return None,
-        };
+        let Replication::Careful(careful) = &self.replication else { return None };
+        if careful.digest() == pull.digest {
+            return Some(PullResponse::default());
+        }
 
-        // Attach the heartbeats of the returned instances, so that the peer can tell which are
-        // alive.
-        let changes: Vec<&Change> = match &answer {
-            PullResult::Newer(CatchUp::Messages(messages)) => {
-                messages.iter().map(|message| &message.change).collect()
-            }
-            PullResult::Newer(CatchUp::All { list, .. }) => list.iter().collect(),
-            PullResult::Difference(difference) => {
-                difference.give.iter().map(|record| &record.change).collect()
-            }
-            PullResult::Same => Vec::new(),
-        };
-        let heard = changes
-            .into_iter()
-            .filter_map(|change| change.instance.as_ref())
-            .map(|instance| {
-                let ago_ms = self.leases.heartbeat_age_ms(&instance.session, now.ms);
-                (instance.session.clone(), instance.timeout_ms, ago_ms)
-            })
-            .collect();
-
-        Some(PullResponse { answer, heard })
+        let difference = careful.difference(&pull.summary);
+        let heartbeats = self.heartbeats_of(difference.give.iter().map(|it| &it.change), now);
+        Some(PullResponse { difference, heartbeats })
     }
 
     /// Applies the response to a pull, and returns the changes that the peer lacks.
     pub(super) fn apply_pull(&mut self, pulled: PullResponse, now: Now) -> Vec<Push> {
-        for (session, timeout_ms, ago_ms) in &pulled.heard {
-            self.leases.record_remote_heartbeat(session, *timeout_ms, *ago_ms, now.ms);
-        }
+        let Replication::Careful(careful) = &mut self.replication else { return Vec::new() };
+        self.leases.record_remote_heartbeats(&pulled.heartbeats, now.ms);
 
-        match (&mut self.replication, pulled.answer) {
-            (Replication::Described(described), PullResult::Newer(newer)) => {
-                described.catch_up(newer);
-                Vec::new()
-            }
-            (Replication::Careful(careful), PullResult::Difference(difference)) => {
-                for record in difference.give {
-                    careful.merge(record, now.wall_ms);
-                }
-                careful.records(&difference.want).into_iter().map(Push::Record).collect()
-            }
-            _ => Vec::new(),
+        for record in pulled.difference.give {
+            careful.merge(record, now.wall_ms);
         }
+        careful.records(&pulled.difference.want).into_iter().map(Push::Record).collect()
     }
 
-    /// Handles expired sessions. The `described` variant deletes their instances. The `careful`
-    /// variant only hides them, so that they reappear when heartbeats resume, and deletes them once
-    /// they are old.
-    pub(super) fn expire(&mut self, now: Now) {
+    /// Drops what is no longer needed. The instances of an expired session are only hidden for a
+    /// long time, so that they reappear when heartbeats arrive again after a partition.
+    pub(super) fn collect_garbage(&mut self, now: Now) {
         let Replica { replication, leases } = self;
-        match replication {
-            Replication::Described(described) => {
-                let is_expired = |instance: &Instance| !leases.is_alive(&instance.session, now.ms);
-                let list = described.list().iter().filter(|(_, instance)| is_expired(instance));
-                let expired: Vec<Key> = list.map(|(key, _)| key.clone()).collect();
-                for key in &expired {
-                    described.evict(key);
-                }
-                leases.collect_garbage(now.ms, |_| false);
-            }
-            Replication::Careful(careful) => {
-                careful.collect_garbage(now.wall_ms, |instance| {
-                    leases.is_alive(&instance.session, now.ms)
-                });
-                let needed: std::collections::BTreeSet<&str> =
-                    careful.list().map(|(_, instance)| instance.session.as_str()).collect();
-                leases.collect_garbage(now.ms, |session| needed.contains(session));
-            }
+        if let Replication::Careful(careful) = replication {
+            careful.collect_garbage(now.wall_ms, |it| leases.is_alive(&it.session, now.ms));
         }
+
+        let needed: BTreeSet<&str> =
+            replication.list().map(|(_, it)| it.session.as_str()).collect();
+        leases.collect_garbage(now.ms, |session| needed.contains(session));
     }
 }
 
@@ -268,7 +249,8 @@ impl Replica {
 pub(super) mod tests {
     use std::collections::BTreeMap;
 
-    use super::{Change, Form, Instance, Key, Now, Pull, Replica};
+    use super::super::bus::Bus;
+    use super::{Change, Form, Instance, Key, Now, Push, Replica};
 
     /// Returns a change that adds or removes the instance `id`. Each instance has its own session.
     pub(in super::super) fn change(id: &str, is_present: bool) -> Change {
@@ -292,66 +274,88 @@ pub(super) mod tests {
         Now { ms, wall_ms: 1_000_000 + ms }
     }
 
-    fn pair(form: Form) -> (Replica, Replica) {
-        let mut a = Replica::new(form, 1);
-        let b = Replica::new(form, 2);
-        a.leases.record_heartbeat("s1", 1_000, 0);
-        (a, b)
+    /// Two nodes, with the message bus that the `described` variant needs.
+    struct Pair {
+        nodes: [Replica; 2],
+        bus: Bus,
     }
 
-    fn pull(to: &mut Replica, from: &mut Replica, time: Now) {
-        let pulled = from.handle_pull(&to.pull(), time).unwrap();
-        for push in to.apply_pull(pulled, time) {
-            from.receive(push, time);
+    impl Pair {
+        fn new(form: Form) -> Pair {
+            Pair { nodes: [1, 2].map(|node| Replica::new(form, node)), bus: Bus::default() }
+        }
+
+        /// Registers the instance `id` at one node. Its push is lost.
+        fn register(&mut self, index: usize, id: &str, time: Now) {
+            self.nodes[index].leases.record_heartbeat(&format!("s{id}"), 1_000, time.ms);
+            self.nodes[index].write(change(id, true), time);
+        }
+
+        /// Lets the nodes do what they do on their timers.
+        fn synchronize(&mut self, time: Now) {
+            for index in [0, 1, 0] {
+                let [node, peer] = self.nodes.get_disjoint_mut([index, 1 - index]).unwrap();
+                node.collect_garbage(time);
+
+                if let Some(request) = node.bus_request(0, index as u64, time) {
+                    let (response, _) = self.bus.handle(request.clone(), time.ms);
+                    node.apply_bus_response(&request, response, time);
+                } else {
+                    peer.receive(Push::Heard(node.leases.take_direct(time.ms)), time);
+                    let pulled = peer.handle_pull(&node.pull().unwrap(), time).unwrap();
+                    node.apply_pull(pulled, time);
+                }
+            }
+        }
+
+        /// Returns the ids that each node lists, joined together.
+        fn lists(&self, time: Now) -> [String; 2] {
+            let ids = |node: &Replica| {
+                node.visible_instances(time).keys().map(|(_, id)| id.as_str()).collect()
+            };
+            self.nodes.each_ref().map(ids)
         }
     }
 
     #[test]
-    fn the_next_pull_recovers_a_lost_push() {
+    fn concurrent_registrations_reach_all_nodes_even_if_their_pushes_are_lost() {
         for form in [Form::Described, Form::Careful] {
-            let (mut a, mut b) = pair(form);
-            a.publish(change("1", true), now(0));
-            pull(&mut b, &mut a, now(500));
-            assert_eq!(b.visible_instances(now(999)), a.visible_instances(now(999)), "{form:?}");
-            assert!(
-                b.visible_instances(now(1_000)).is_empty(),
-                "the lease starts when the heartbeat was received"
-            );
+            let mut pair = Pair::new(form);
+            pair.register(0, "a", now(0));
+            pair.register(1, "b", now(0));
+            assert_eq!(pair.lists(now(0)), ["a", "b"], "{form:?}");
 
-            b.receive(super::Push::Heard(vec![("s1".into(), 1_000)]), now(900));
-            assert_eq!(b.visible_instances(now(1_899)).len(), 1);
+            pair.synchronize(now(500));
+            assert_eq!(pair.lists(now(999)), ["ab", "ab"], "{form:?}");
+            assert_eq!(pair.lists(now(1_000)), ["", ""], "a lease starts with its heartbeat");
         }
     }
 
     #[test]
-    fn instances_that_expired_in_a_partition_return_only_in_the_careful_variant() {
-        for (form, expected) in [(Form::Described, 0), (Form::Careful, 1)] {
-            let (mut a, mut b) = pair(form);
-            let push = a.publish(change("1", true), now(0));
-            b.receive(push, now(0));
+    fn instances_that_expired_in_a_partition_return_with_their_heartbeats() {
+        for form in [Form::Described, Form::Careful] {
+            let mut pair = Pair::new(form);
+            pair.register(0, "a", now(0));
+            pair.synchronize(now(0));
 
-            // `b` is partitioned, while the provider keeps sending heartbeats to `a`.
-            b.expire(now(2_000));
-            assert!(b.visible_instances(now(2_000)).is_empty());
+            // The provider keeps sending heartbeats to the first node, which is cut off.
+            pair.nodes[0].leases.record_heartbeat("sa", 1_000, 2_000);
+            pair.nodes[1].collect_garbage(now(2_000));
+            assert_eq!(pair.lists(now(2_000)), ["a", ""], "{form:?}");
 
-            a.leases.record_heartbeat("s1", 1_000, 2_500);
-            let heartbeats = super::Push::Heard(a.leases.take_direct());
-            b.receive(heartbeats, now(2_500));
-            pull(&mut b, &mut a, now(2_600));
-            assert_eq!(b.visible_instances(now(2_600)).len(), expected, "{form:?}");
-            assert_eq!(a.visible_instances(now(2_600)).len(), 1);
+            pair.synchronize(now(2_500));
+            assert_eq!(pair.lists(now(2_500)), ["a", "a"], "{form:?}");
         }
     }
 
     #[test]
     fn messages_from_the_other_variant_are_ignored() {
-        let (mut a, _) = pair(Form::Careful);
-        let push = a.publish(change("1", true), now(0));
+        let mut careful = Replica::new(Form::Careful, 1);
+        let push = careful.write(change("1", true), now(0)).unwrap();
 
-        let mut other = Replica::new(Form::Described, 2);
-        other.receive(push, now(0));
-        assert!(other.visible_instances(now(0)).is_empty());
-        assert_eq!(other.handle_pull(&a.pull(), now(0)), None);
-        assert!(matches!(other.pull(), Pull::Newer(0)));
+        let mut described = Replica::new(Form::Described, 2);
+        described.receive(push, now(0));
+        assert!(described.visible_instances(now(0)).is_empty());
+        assert_eq!(described.handle_pull(&careful.pull().unwrap(), now(0)), None);
     }
 }

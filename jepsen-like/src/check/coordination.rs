@@ -1,8 +1,8 @@
 //! Checks what applications that coordinate through a registry rely on: a shard has one primary at
 //! a time, an acknowledged change stays in effect, and a consumer's list only moves forward.
 //!
-//! The same rules apply to CP and AP registries. They use no zxids, because an AP registry has
-//! none.
+//! The same rules apply to CP and AP registries. They use no versions, because each registry has
+//! its own kind.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-use super::publish::PlannedRun;
+use super::planned::PlannedRun;
 use super::{current_exe, find_roost, to_json, write_file, write_report};
 use crate::ap::Form;
 use crate::fault::Net;
@@ -28,7 +28,7 @@ const TIMEOUT_MS: u64 = 3_000;
 
 const INTRODUCTION: &str = "\
 Comparing roost in strict mode (CP) with two models of an AP registry:
-  ap-described  replicates over a message bus, with one version number for all changes
+  ap-described  replicates over a durable message bus, which gives every change a version
   ap-careful    has a timestamp for each instance, and repairs differences between nodes
 
 Each registry has three nodes in three zones, and goes through three outages of 12 s:

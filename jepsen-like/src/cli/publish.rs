@@ -1,29 +1,25 @@
 //! Runs a comparison over several scenarios and seeds, and writes the files that publish it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use tokio::sync::Mutex;
 
+use super::planned::{Attempts, PlannedRun, complete_all};
 use super::{
     RunArgs, SITES_FILE, current_exe, load_results, make_schedule, print_result, profile_flag,
     select_families, select_systems, to_json, write_file,
 };
-use crate::fault::Net;
 use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo};
-use crate::run::{RunResult, Testbed};
-use crate::schedule::{Family, Scenario, Schedule};
+use crate::run::RunResult;
+use crate::schedule::{Scenario, Schedule};
 use crate::sites::SitesResult;
 use crate::target::System;
-use crate::workload::Workload;
 
 /// The default fault families of `compare --publish`.
 const DEFAULT_PUBLISH_FAMILIES: &str = "network,process,clock";
-
-/// How many times `compare --publish` attempts a run before it gives up.
-const PUBLISH_ATTEMPTS: usize = 3;
 
 /// The metadata file in the directory of a published comparison.
 pub(super) const COMPARISON_FILE: &str = "comparison.json";
@@ -31,8 +27,13 @@ pub(super) const COMPARISON_FILE: &str = "comparison.json";
 const RESULTS_FILE: &str = "results.jsonl";
 
 /// Runs the workloads in each scenario with `seeds` consecutive seeds, and writes the
-/// comparison page. Up to `jobs` runs overlap.
-pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool, String> {
+/// comparison page. Up to `jobs` runs overlap. If `is_resumed`, finished runs are not made again.
+pub(super) async fn publish(
+    args: &RunArgs,
+    seeds: u64,
+    jobs: u8,
+    is_resumed: bool,
+) -> Result<bool, String> {
     if !(1..=9).contains(&args.nodes) {
         return Err("--nodes: expected 1 to 9".into());
     }
@@ -67,34 +68,49 @@ pub(super) async fn publish(args: &RunArgs, seeds: u64, jobs: u8) -> Result<bool
         write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
 
         for &workload in &args.workload {
-            planned.extend(systems.iter().map(|system| PlannedRun {
-                workload,
-                system: Arc::clone(system),
-                schedule: schedule.clone(),
-                timeout_ms: args.timeout,
-                net: args.net,
-                dir: dir.clone(),
-                starting: Arc::clone(&starting),
-            }));
+            for (system, info) in systems.iter().zip(&about.systems) {
+                let run = PlannedRun {
+                    workload,
+                    system: Arc::clone(system),
+                    schedule: schedule.clone(),
+                    timeout_ms: args.targets.timeout,
+                    net: args.net,
+                    dir: dir.clone(),
+                    starting: Arc::clone(&starting),
+                };
+                let attempts = run.earlier_attempts(&info.version, is_resumed);
+                planned.push((run, attempts));
+            }
         }
     }
 
-    // The outcomes arrive in the order of the plan, even if the runs overlap.
-    let tasks = stream::iter(planned).map(|run| tokio::spawn(run.execute()));
-    let mut outcomes = tasks.buffered(jobs.into()).chunks(systems.len() * args.workload.len());
+    // The runs end in any order, but the results are in the order of the plan.
+    let labels: Vec<String> = planned.iter().map(|(run, _)| run.label()).collect();
+    let mut outcomes = complete_all(planned, jobs);
+    let mut ended: BTreeMap<usize, Attempts> = BTreeMap::new();
+    let runs_per_schedule = systems.len() * args.workload.len();
 
     let mut all_results = Vec::new();
-    for schedule in &schedules {
+    for (number, schedule) in schedules.iter().enumerate() {
         let mut results = Vec::new();
-        for outcome in outcomes.next().await.unwrap_or_default() {
-            let outcome = outcome.map_err(|err| format!("a task failed: {err}"))?;
-            results.extend(outcome.result);
-            about.failed.extend(outcome.failures);
+        for index in number * runs_per_schedule..(number + 1) * runs_per_schedule {
+            while !ended.contains_key(&index) {
+                let (index, attempts) = outcomes.next().await.ok_or("a run is missing")??;
+                if let Some(result) = &attempts.result {
+                    println!("{}:", labels[index]);
+                    print_result(result);
+                }
+                ended.insert(index, attempts);
+            }
+
+            let attempts = ended.remove(&index).unwrap_or_default();
+            results.extend(attempts.result);
+            about.repeated.extend(attempts.repeated);
+            about.failed.extend(attempts.failures);
         }
 
-        let dir = runs_dir(&args.out, schedule);
-        write_file(&dir.join("summary.json"), &to_json(&results)?)?;
-        all_results.extend(load_results(&dir)?);
+        write_file(&runs_dir(&args.out, schedule).join("summary.json"), &to_json(&results)?)?;
+        all_results.extend(results);
         about.schedules.push(schedule.to_string());
 
         // Update the page after every schedule, so that an interrupted comparison still has one.
@@ -111,91 +127,19 @@ fn select_compared_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, Strin
     }
 
     let mut systems = Vec::new();
-    for system in select_systems(args)? {
+    for system in select_systems(&args.targets)? {
         let Some(workload) = args.workload.iter().find(|workload| !system.runs(**workload)) else {
             systems.push(system);
             continue;
         };
 
         let reason = format!("{} lacks features that {} requires", system.name(), workload.name());
-        if !args.target.is_empty() {
+        if !args.targets.target.is_empty() {
             return Err(reason);
         }
         println!("skipping a target: {reason}");
     }
     Ok(systems)
-}
-
-/// One system with one workload under one schedule.
-pub(super) struct PlannedRun {
-    pub(super) system: Arc<dyn System>,
-    pub(super) schedule: Schedule,
-    pub(super) workload: Workload,
-    pub(super) timeout_ms: u64,
-    pub(super) net: Net,
-    pub(super) dir: PathBuf,
-    /// Held while a cluster starts. That takes far more CPU time than the run itself, so clusters
-    /// that started together would disturb the runs in progress.
-    pub(super) starting: Arc<Mutex<()>>,
-}
-
-struct RunOutcome {
-    /// `None` if every attempt failed.
-    result: Option<RunResult>,
-    /// Why the failed attempts failed.
-    failures: Vec<String>,
-}
-
-impl PlannedRun {
-    /// Some systems occasionally fail to start, so this retries. If every attempt fails, the runs
-    /// of the other systems are still valid.
-    async fn execute(self) -> RunOutcome {
-        let Schedule { seed, scenario, .. } = self.schedule;
-        let (name, workload) = (self.system.name(), self.workload.name());
-        let label = format!("{name} ({workload}) with seed {seed} in the scenario {scenario}");
-
-        let mut failures = Vec::new();
-        for _ in 0..PUBLISH_ATTEMPTS {
-            println!("starting {label} …");
-            match self.attempt().await {
-                Ok(result) => {
-                    println!("{label}:");
-                    print_result(&result);
-                    return RunOutcome { result: Some(result), failures };
-                }
-                Err(reason) => {
-                    println!("{label} failed: {reason}");
-                    failures.push(format!("{label}: {reason}"));
-                }
-            }
-        }
-        RunOutcome { result: None, failures }
-    }
-
-    async fn attempt(&self) -> Result<RunResult, String> {
-        let testbed = self.start().await?;
-        self.run_on(testbed).await
-    }
-
-    /// Starts a fresh cluster for this run.
-    pub(super) async fn start(&self) -> Result<Testbed, String> {
-        let system = Arc::clone(&self.system);
-        let schedule = if system.heeds_clocks() {
-            self.schedule.clone()
-        } else {
-            self.schedule.without(&[Family::Clock, Family::Rate])
-        };
-
-        let _starting = self.starting.lock().await;
-        Testbed::start(system, &schedule, self.workload, self.net).await
-    }
-
-    /// Runs the workload and the faults on the cluster that [`Self::start`] returned.
-    pub(super) async fn run_on(&self, mut testbed: Testbed) -> Result<RunResult, String> {
-        let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
-        testbed.check_nodes(&mut result).await;
-        Ok(result)
-    }
 }
 
 /// Returns the directory of a comparison in `out` that has the runs under `schedule`.
@@ -261,6 +205,7 @@ fn describe_system(system: &dyn System) -> SystemInfo {
         name: system.name(),
         version: system.version(),
         settings: system.settings(),
+        consumer: system.consumer_rule().into(),
         needs_majority: system.needs_majority(),
     }
 }

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 
 use super::{
     Address, ChildList, ClaimMode, LockGrant, Providers, Reply, RequestError, Session,
-    Subscription, TargetClient, Update, base_name, parse_site, parse_value, providers_path,
-    unsupported,
+    Subscription, TargetClient, Update, VersionedList, base_name, parse_site, parse_value,
+    providers_path, unsupported,
 };
 use crate::check::set::Added;
 use crate::history::coordination::Weights;
@@ -470,6 +470,14 @@ impl TargetClient for HttpClient {
             let response = self.client.service_with(service, ReadOptions::Stale).await;
             let providers = response.map_err(|error| classify_error(&error, false))?.providers;
             Ok(providers.into_iter().map(|it| (it.id, it.weight.into())).collect())
+        }
+        .boxed()
+    }
+
+    fn versioned_list<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<VersionedList>> {
+        async move {
+            let response = self.client.ask(&format!("/ap/services/{service}"), &[]).await;
+            response.map_err(|error| classify_error(&error, false))
         }
         .boxed()
     }

@@ -30,12 +30,14 @@ mod consul;
 mod etcd;
 mod http;
 mod nacos;
+mod versioned;
 mod zk;
 
 pub use consul::ConsulClient;
 pub use etcd::EtcdClient;
 pub use http::HttpClient;
 pub use nacos::{NacosClient, SessionInstances};
+pub use versioned::{Timestamp, VersionedList};
 pub use zk::ZkClient;
 
 use std::collections::BTreeMap;
@@ -353,6 +355,12 @@ pub trait TargetClient: Send + Sync {
     /// this.
     fn weights<'a>(&'a self, _service: &'a str) -> BoxFuture<'a, Reply<Weights>> {
         unsupported("weights")
+    }
+
+    /// Like [`weights`](TargetClient::weights), but with versions. Only the suite's own AP registry
+    /// supports this.
+    fn versioned_list<'a>(&'a self, _service: &'a str) -> BoxFuture<'a, Reply<VersionedList>> {
+        unsupported("versioned lists")
     }
 }
 

@@ -31,6 +31,9 @@ pub struct Comparison {
     pub schedules: Vec<String>,
     /// The runs that failed, with the reasons.
     pub failed: Vec<String>,
+    /// The runs that were repeated because the suite's timers were late. They do not count.
+    #[serde(default)]
+    pub repeated: Vec<RunResult>,
     /// The runs with two linked sites, which are stored in a file of their own.
     #[serde(skip)]
     pub sites: Vec<SitesResult>,
@@ -45,6 +48,9 @@ pub struct SystemInfo {
     pub version: String,
     /// How the system was configured.
     pub settings: String,
+    /// What a consumer does to keep its list from going back. Older results lack this.
+    #[serde(default)]
+    pub consumer: String,
     /// Whether the system needs a quorum to accept writes.
     pub needs_majority: bool,
 }
@@ -52,6 +58,11 @@ pub struct SystemInfo {
 const QUESTION: &str = "<p class=\"lead\">How does the choice between a consistent (CP) and an available (AP) \
      registry affect the callers of a service when nodes crash or hang, networks partition and \
      clocks jump?</p>\n";
+
+/// Explains the column of the consumers' rules in the table of systems.
+pub(super) const CONSUMERS: &str = "The last column says how a consumer keeps its list from going back in the coordination \
+     workload. The registry workload has the same consumer for all systems: it follows one node at a time, and compares \
+     versions only within that node.";
 
 const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of real processes. For each seed, \
      all systems get the same faults, providers and consumers at the same \
@@ -70,8 +81,9 @@ const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of
      that.</li><li>Each figure is the median across seeds, with the \
      minimum and maximum. Two systems are considered different if these ranges are more than \
      0.25 apart.</li><li>A run counts only if it had enough activity and its faults had an \
-     observable effect. If a run fails, for example because a cluster does not start, the suite \
-     retries it up to twice.</li></ul>\n";
+     observable effect. If a run fails, for example because a cluster does not start, or if the \
+     suite&#39;s own timers were late, the suite repeats it up to twice. It never repeats a run \
+     that violated a guarantee.</li></ul>\n";
 
 const LIMITATIONS: &str = "<h2>Limitations</h2>\n<ul><li>The authors of roost wrote this suite and its clients. The \
      clients speak each registry's public protocol, but are not the official ones, which may \
@@ -114,16 +126,18 @@ pub fn comparison(about: &Comparison, results: &[RunResult]) -> String {
     page += &safety_table(&summary);
     page += &sites::section(&about.sites);
 
-    page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th></tr>";
-    for SystemInfo { name, version, settings, needs_majority } in &about.systems {
+    page += "<h2>Systems</h2>\n<table class=\"text\"><tr><th>system</th><th>version</th><th>writes need</th><th>configuration</th><th>consumer</th></tr>";
+    for SystemInfo { name, version, settings, consumer, needs_majority } in &about.systems {
         let needs = if *needs_majority { "a quorum (CP)" } else { "one node (AP)" };
-        let [name, version, settings] = [name, version, settings].map(|text| escape(text));
+        let [name, version, settings, consumer] =
+            [name, version, settings, consumer].map(|text| escape(text));
         let _ = write!(
             page,
-            "<tr><td>{name}</td><td>{version}</td><td>{needs}</td><td>{settings}</td></tr>"
+            "<tr><td>{name}</td><td>{version}</td><td>{needs}</td><td>{settings}</td>\
+             <td>{consumer}</td></tr>"
         );
     }
-    page += "</table>\n";
+    let _ = writeln!(page, "</table>\n<p>{CONSUMERS}</p>");
 
     page += METHOD;
     if let Some(RunResult { frame, .. }) = results.first() {

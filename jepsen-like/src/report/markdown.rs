@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt::Write;
 
-use super::comparison::SystemInfo;
+use super::comparison::{CONSUMERS, SystemInfo};
 use super::prose::{as_strs, english_list};
 use super::results::{Batch, Results};
 use super::spread::{Rank, Spreads, caveats};
@@ -49,14 +49,26 @@ pub fn markdown(results: &Results) -> String {
         page += &row(promise, cells);
     }
 
-    page += "\n## Systems\n\n| System | Configuration |\n|---|---|\n";
-    for system in systems {
-        page += &row(&system.name, std::iter::once(system.settings.clone()));
-    }
+    page += "\n## Systems\n\n";
+    page += &system_table(&systems);
     for batch in &results.batches {
         page += &describe_batch(batch);
     }
     page
+}
+
+fn system_table(systems: &[&SystemInfo]) -> String {
+    // Older results do not describe their consumers.
+    if systems.iter().all(|system| system.consumer.is_empty()) {
+        let rows = systems.iter().map(|it| row(&it.name, [it.settings.clone()].into_iter()));
+        return format!("| System | Configuration |\n|---|---|\n{}", rows.collect::<String>());
+    }
+
+    let mut table = String::from("| System | Configuration | Consumer |\n|---|---|---|\n");
+    for SystemInfo { name, settings, consumer, .. } in systems {
+        table += &row(name, [settings.clone(), consumer.clone()].into_iter());
+    }
+    format!("{table}\n{CONSUMERS}\n")
 }
 
 fn metric_table(workload: Workload, spreads: &Spreads) -> String {

@@ -39,6 +39,7 @@ pub use markdown::markdown;
 pub use prose::warnings;
 pub use results::Results;
 pub use sites::{describe_sites, sites_page};
+pub(crate) use spread::LAG_MS_MAX;
 pub use tradeoff::Tradeoff;
 
 use std::fmt::Write;

@@ -60,6 +60,9 @@ pub(super) struct RunValues {
     pub(super) target: String,
     pub(super) seed: u64,
     pub(super) is_inconclusive: bool,
+    /// Whether the run was repeated because its timers were late. Such a run does not count.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_repeated: bool,
     /// How late the clients' timers fired (p99).
     pub(super) lag_ms: f64,
     /// The names of the violated verdicts.
@@ -81,6 +84,7 @@ impl RunValues {
             target: run.target.clone(),
             seed: run.seed,
             is_inconclusive: run.is_inconclusive(),
+            is_repeated: false,
             lag_ms: run.lag_ms().round(),
             violated: violated.map(|(name, _)| name.clone()).collect(),
             values: METRICS.iter().map(|metric| metric.of(run).map(round)).collect(),
@@ -104,7 +108,11 @@ impl Results {
             failed: about.failed.clone(),
             metrics: metric_names(),
         };
-        Results { batches: vec![Batch { header, runs: runs.iter().map(RunValues::new).collect() }] }
+
+        let repeated = about.repeated.iter();
+        let repeated = repeated.map(|run| RunValues { is_repeated: true, ..RunValues::new(run) });
+        let runs = runs.iter().map(RunValues::new).chain(repeated).collect();
+        Results { batches: vec![Batch { header, runs }] }
     }
 
     /// Returns the contents of the results file.
@@ -119,8 +127,13 @@ impl Results {
         Ok(text)
     }
 
+    /// Returns the runs, except those that were repeated.
     pub(super) fn runs(&self) -> impl Iterator<Item = &RunValues> + Clone {
-        self.batches.iter().flat_map(|batch| &batch.runs)
+        self.batches.iter().flat_map(|batch| &batch.runs).filter(|run| !run.is_repeated)
+    }
+
+    pub(super) fn repeated_runs(&self) -> impl Iterator<Item = &RunValues> {
+        self.batches.iter().flat_map(|batch| &batch.runs).filter(|run| run.is_repeated)
     }
 
     pub(super) fn headers(&self) -> impl Iterator<Item = &Header> {
@@ -255,6 +268,25 @@ mod tests {
         for (_, metric) in metrics_of(Workload::Registry) {
             let row = format!("| {}, {} |", metric.name, metric.unit);
             assert_eq!(table.matches(&row).count(), 2, "{row}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_run_is_kept_and_marked_but_does_not_count() {
+        let systems = vec![system("cp", true)];
+        let repeated = vec![result("cp", 900, &[])];
+        let about = Comparison { systems, repeated, ..Comparison::default() };
+        let text = Results::new(&about, &[result("cp", 10, &[])]).to_lines().unwrap();
+        assert_eq!(text.matches(r#""is_repeated":true"#).count(), 1, "{text}");
+
+        let tables = markdown(&text.parse().unwrap());
+        for part in [
+            "| Calls fail on the first attempt, % | 1.0 |",
+            "| no acknowledged registration is lost | 0 of 1 |",
+            "do not count: cp with seed 7 (random).",
+            "| cp | <none> | The rule of cp. |",
+        ] {
+            assert!(tables.contains(part), "{part} is missing: {tables}");
         }
     }
 

@@ -12,7 +12,7 @@ use crate::workload::Workload;
 const RUNS_MIN: usize = 3;
 /// If the clients' timers lag by more than this, the machine was overloaded. The figures are in
 /// seconds, so a smaller lag does not matter.
-const LAG_MS_MAX: f64 = 200.0;
+pub(crate) const LAG_MS_MAX: f64 = 200.0;
 /// The margin by which one system must beat another, in the unit of the metric. Lists are sampled
 /// every 0.25 s, so a smaller difference can be an artifact.
 const MARGIN_MIN: f64 = 0.25;
@@ -35,15 +35,17 @@ fn join_list(texts: &[String]) -> String {
     english_list(&as_strs(texts))
 }
 
+fn run_label(RunValues { target, seed, scenario, workload, .. }: &RunValues) -> String {
+    match workload {
+        Workload::Registry => format!("{target} with seed {seed} ({scenario})"),
+        other => format!("{target} with seed {seed} ({scenario}, {})", other.name()),
+    }
+}
+
 /// Returns sentences about the runs that do not count, and about an overloaded machine.
 pub(super) fn caveats(results: &Results) -> Vec<String> {
     let inconclusive = results.runs().filter(|run| run.is_inconclusive);
-    let inconclusive: Vec<String> = inconclusive
-        .map(|RunValues { target, seed, scenario, workload, .. }| match workload {
-            Workload::Registry => format!("{target} with seed {seed} ({scenario})"),
-            other => format!("{target} with seed {seed} ({scenario}, {})", other.name()),
-        })
-        .collect();
+    let inconclusive: Vec<String> = inconclusive.map(run_label).collect();
 
     let mut sentences = Vec::new();
     if !inconclusive.is_empty() {
@@ -53,6 +55,15 @@ pub(super) fn caveats(results: &Results) -> Vec<String> {
             if count == 1 { "is inconclusive and is" } else { "are inconclusive and are" };
         let which = join_list(&inconclusive);
         sentences.push(format!("{count} of {runs} runs {predicate} excluded: {which}."));
+    }
+
+    let repeated: Vec<String> = results.repeated_runs().map(run_label).collect();
+    if !repeated.is_empty() {
+        sentences.push(format!(
+            "Attempts whose timers fired more than {LAG_MS_MAX} ms late (p99) were repeated. They \
+             are marked in the results file, and do not count: {}.",
+            join_list(&repeated)
+        ));
     }
 
     let failed = results.headers().flat_map(|header| &header.failed);

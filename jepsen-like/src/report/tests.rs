@@ -14,6 +14,7 @@ pub(super) fn system(name: &str, needs_majority: bool) -> SystemInfo {
         name: name.into(),
         version: "1.0".into(),
         settings: "<none>".into(),
+        consumer: format!("The rule of {name}."),
         needs_majority,
     }
 }

@@ -31,10 +31,12 @@ pub enum Scenario {
     /// Providers come and go at random, under any schedule.
     #[default]
     Random,
+    /// Nothing fails, and providers are only deployed. This is the baseline for the others.
+    NoFaults,
 }
 
 impl Scenario {
-    /// Every scenario.
+    /// Every scenario in which something fails.
     pub const ALL: [Scenario; 7] = [
         Scenario::ZoneCut,
         Scenario::BrokenLink,
@@ -58,6 +60,7 @@ impl Scenario {
             Scenario::HostHang => "host-hang",
             Scenario::MassReconnect => "mass-reconnect",
             Scenario::Random => "random",
+            Scenario::NoFaults => "no-faults",
         }
     }
 
@@ -85,6 +88,7 @@ impl Scenario {
                 "All providers and consumers lose the registry, and then reconnect simultaneously."
             }
             Scenario::Random => "Short faults overlap at random, while providers come and go.",
+            Scenario::NoFaults => "Nothing fails, while providers are deployed.",
         }
     }
 
@@ -140,7 +144,7 @@ impl Scenario {
             Scenario::QuorumLoss => Some(Fault::Kill(vec![NodeRef::Leader, NodeRef::Follower])),
             Scenario::RegistryUnreachable => Some(without_registry(2)),
             Scenario::MassReconnect => Some(without_registry(Scenario::NODES)),
-            Scenario::HostHang | Scenario::Random => None,
+            Scenario::HostHang | Scenario::Random | Scenario::NoFaults => None,
         }
     }
 }
@@ -155,9 +159,9 @@ impl FromStr for Scenario {
     type Err = String;
 
     fn from_str(word: &str) -> Result<Scenario, String> {
-        let named = Scenario::ALL.into_iter().find(|scenario| scenario.name() == word);
-        named.ok_or_else(|| {
-            let names = Scenario::ALL.map(Scenario::name).join(", ");
+        let all = Scenario::ALL.into_iter().chain([Scenario::NoFaults]);
+        all.clone().find(|scenario| scenario.name() == word).ok_or_else(|| {
+            let names = all.map(Scenario::name).collect::<Vec<_>>().join(", ");
             format!("unknown scenario {word:?}: expected one of {names}")
         })
     }

@@ -42,10 +42,30 @@ impl System for ApRegistry {
         env!("CARGO_PKG_VERSION").into()
     }
 
+    fn has_bus(&self) -> bool {
+        self.form == Form::Described
+    }
+
     fn settings(&self) -> String {
-        "Built into this suite, following published descriptions of this design. Unlike Eureka, \
-         it has no self-preservation mode."
-            .into()
+        let common = "Built into this suite, following published descriptions of this design. \
+                      Unlike Eureka, it has no self-preservation mode.";
+        match self.form {
+            Form::Described => format!(
+                "{common} Its message bus is an ideal replicated queue: it is available to every \
+                 node that reaches a majority of the zones, loses nothing, and fails over at once."
+            ),
+            Form::Careful => common.into(),
+        }
+    }
+
+    fn consumer_rule(&self) -> &'static str {
+        match self.form {
+            Form::Described => "Ignores a list with a lower version of the bus, from any node.",
+            Form::Careful => {
+                "Merges the lists of all nodes that it reads, and keeps the newest timestamp for \
+                 each instance, including removals."
+            }
+        }
     }
 
     fn needs_majority(&self) -> bool {
@@ -60,7 +80,8 @@ impl System for ApRegistry {
         // Each node expires instances on its own, so neither form promises when they disappear.
         // Nodes accept writes without asking each other, and keep them only in memory.
         match self.form {
-            // Nodes that publish concurrently drop each other's changes.
+            // A registration that a node has not yet published dies with that node, even if its
+            // session lives on.
             Form::Described => {
                 &[LOST, NEVER_KEPT, NEVER_HIDDEN, ONE_PRIMARY, CHANGES_LAST, LISTS_ADVANCE]
             }
@@ -83,6 +104,9 @@ impl System for ApRegistry {
         command.args(["--listen", &format!("127.0.0.1:{}", place.client)]);
         for peer in place.others.values() {
             command.args(["--peer", peer]);
+        }
+        if let Some(bus) = &place.bus {
+            command.args(["--bus", bus]);
         }
         Ok(command)
     }

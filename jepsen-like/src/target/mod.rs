@@ -35,6 +35,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::time::sleep;
 
+use crate::ap::Broker;
 use crate::client::TargetClient;
 use crate::clock::Clock;
 use crate::net::{Links, Ports, Proxy, Source};
@@ -76,6 +77,11 @@ pub trait System: Send + Sync {
         false
     }
 
+    /// Returns whether the nodes replicate over a message bus, which the suite must provide.
+    fn has_bus(&self) -> bool {
+        false
+    }
+
     /// Returns the `roost` binary that an operator uses to manage the system.
     fn operator_program(&self) -> Option<PathBuf> {
         None
@@ -91,6 +97,11 @@ pub trait System: Send + Sync {
 
     /// Describes how the system's configuration differs from its defaults.
     fn settings(&self) -> String;
+
+    /// Describes what a consumer does to keep its list from going back.
+    fn consumer_rule(&self) -> &'static str {
+        "Ignores a list with a lower zxid or revision, from any node."
+    }
 
     /// Returns whether a write needs a quorum.
     fn needs_majority(&self) -> bool {
@@ -192,6 +203,8 @@ pub struct Cluster {
     /// The proxies for ZooKeeper and etcd clients, by site and node, if the nodes serve all
     /// protocols.
     zk_and_etcd: BTreeMap<(u8, u8), [Proxy; 2]>,
+    /// The message bus, whose replicas are killed and paused with the nodes.
+    bus: Option<Broker>,
     ports: Ports,
     /// The process that runs on a copy of a node's data, with the node number that the proxies know
     /// it by.
@@ -275,6 +288,12 @@ impl Cluster {
             places.push(place);
         }
 
+        let mut bus = None;
+        if system.has_bus() {
+            let nodes = places.iter().map(|place| (place.node, place.addr())).collect();
+            bus = Some(Broker::start(nodes, links.clone()).await?);
+        }
+
         // Tell each node how to reach the others.
         let addrs: BTreeMap<u8, String> =
             places.iter().map(|place| (place.node, place.peer_addr.clone())).collect();
@@ -282,6 +301,7 @@ impl Cluster {
             place.others = addrs.clone();
             place.others.remove(&place.node);
             place.named.clone_from(&named);
+            place.bus = bus.as_ref().map(|bus| bus.addr().to_string());
         }
 
         let mut cluster = Cluster {
@@ -294,6 +314,7 @@ impl Cluster {
             _peer_proxies: peer_proxies,
             clients,
             zk_and_etcd,
+            bus,
             ports,
             copy: None,
         };
@@ -376,7 +397,14 @@ impl Cluster {
         let process = Process::spawn(command, &place.log(), stderr)?;
         self.pids.lock().unwrap_or_else(PoisonError::into_inner).insert(node, process.pid());
         self.processes.insert(node, process);
+        self.set_bus_running(node, true);
         Ok(())
+    }
+
+    fn set_bus_running(&self, node: u8, is_running: bool) {
+        if let Some(bus) = &self.bus {
+            bus.set_running(node, is_running);
+        }
     }
 
     /// Starts a second process on other ports from a copy of a node's data, as if someone had
@@ -424,6 +452,7 @@ impl Cluster {
     /// Kills `node`, if it is running.
     pub fn kill(&mut self, node: u8) {
         self.processes.remove(&node);
+        self.set_bus_running(node, false);
     }
 
     /// Returns the pid of a node that was started and not killed. The process may have exited on
@@ -473,6 +502,7 @@ impl Cluster {
     pub fn pause(&self, node: u8, is_paused: bool) {
         if let Some(process) = self.processes.get(&node) {
             process.pause(is_paused);
+            self.set_bus_running(node, !is_paused);
         }
     }
 

@@ -36,6 +36,8 @@ pub struct Placement {
     /// For systems whose nodes reach each other by host name: every node's number, peer port and
     /// election port.
     pub named: Vec<(u8, u16, u16)>,
+    /// The address of the message bus, for a system that replicates over one.
+    pub bus: Option<String>,
 }
 
 impl Placement {
@@ -54,6 +56,7 @@ impl Placement {
             peer_addr: String::new(),
             others: BTreeMap::new(),
             named: Vec::new(),
+            bus: None,
         }
     }
 

@@ -131,6 +131,11 @@ impl System for Rnacos {
         )
     }
 
+    fn consumer_rule(&self) -> &'static str {
+        "Has no rule across nodes. A list only carries the time at which the node sent it \
+         (`lastRefTime`), which does not show whether its contents are current."
+    }
+
     fn needs_majority(&self) -> bool {
         false
     }

@@ -127,6 +127,12 @@ fn a_comparison_over_several_seeds_is_one_page_that_can_be_regenerated() {
     let rerun = Command::new(PROGRAM).arg("report").arg(dir.path()).output().unwrap();
     assert_eq!(fs::read_to_string(&page).unwrap(), written, "{rerun:?}");
 
+    // A comparison that resumes makes none of the finished runs again.
+    let (code, output) = run(dir.path(), &[&arguments[..], &["--resume"]].concat());
+    assert!(code != 2 && !output.contains("starting"), "{output}");
+    let results = fs::read_to_string(dir.path().join("results.jsonl")).unwrap();
+    assert!(results.contains(r#""seed":3"#) && results.contains(r#""seed":4"#), "{results}");
+
     // A copy of the results file is enough to regenerate the tables and the chart.
     let copy = dir.path().join("copy.jsonl");
     fs::copy(dir.path().join("results.jsonl"), &copy).unwrap();
@@ -189,6 +195,7 @@ fn invalid_arguments_fail_with_a_one_line_error() {
         (vec!["run", "--target=ap-careful", "--scenario=flood"], "unknown scenario \"flood\""),
         (vec!["run", "--target=ap-careful", "--scenario=zone-cut", "--nodes=5"], "needs 3 nodes"),
         (vec!["compare", "--publish", "--workload=lock"], "only registry and coordination"),
+        (vec!["baseline", "--target=ap-careful", "--workload=lock"], "none of the targets"),
         (vec!["demo", "--roost=/nowhere/roost"], "does not exist"),
         (vec!["run", "--target=roost", "--roost=/nowhere/roost"], "does not exist"),
         (vec!["run", "--target=rnacos", "--rnacos=/nowhere/rnacos"], "does not exist"),

@@ -1,6 +1,7 @@
 //! End-to-end tests of the suite: its binary, its script and its report. They share one test
 //! binary, because each test mostly waits for its own clusters, so they can run in parallel.
 
+mod baseline;
 mod browser;
 mod compare;
 mod long;

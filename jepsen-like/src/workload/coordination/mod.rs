@@ -41,7 +41,7 @@ type Node = Arc<dyn TargetClient>;
 enum Recipe {
     /// With locks, persistent znodes and a zxid that all nodes share.
     Consistent,
-    /// With nothing but sessions, registrations and lists.
+    /// With nothing but sessions, registrations and versioned lists.
     Available,
 }
 
@@ -122,7 +122,7 @@ impl Coordination {
         for _ in 0..SETTLE_ATTEMPTS {
             for observer in observers {
                 match self.pool.read(observer.as_ref(), false).await {
-                    Ok((_, list)) => drop(recorded.final_lists.insert(observer.node(), list)),
+                    Ok(list) => drop(recorded.final_lists.insert(observer.node(), list.weights())),
                     Err(_) => sleep(ATTEMPT_INTERVAL).await,
                 }
             }

@@ -11,7 +11,7 @@ use roost::client::model::Registration;
 use tokio::time::sleep;
 
 use super::{Context, Recipe};
-use crate::client::{Reply, RequestError, Session, TargetClient, parse_value};
+use crate::client::{Reply, RequestError, Session, TargetClient, VersionedList, parse_value};
 use crate::history::coordination::{Action, AdoptedList, Weights};
 use crate::history::kv::{KvCall, Rejection};
 use crate::workload::{World, setup_error};
@@ -117,42 +117,40 @@ impl Pool {
         }
     }
 
-    /// Returns the list, with its zxid if the nodes share one. Unless `is_stale` is set, a CP
-    /// registry returns the current list.
+    /// Returns the list with its versions. Unless `is_stale` is set, a CP registry returns the
+    /// current list.
     pub(super) async fn read(
         &self,
         node: &dyn TargetClient,
         is_stale: bool,
-    ) -> Reply<(Option<u64>, Weights)> {
+    ) -> Reply<VersionedList> {
         if self.recipe == Recipe::Available {
-            return Ok((None, node.weights(SERVICE).await?));
+            return node.versioned_list(SERVICE).await;
         }
 
         let list = node.children(ROOT, is_stale).await?;
         let weights = list.children.into_iter().map(|(id, data)| (id, parse_value(&data)));
-        Ok((Some(list.zxid), weights.collect()))
+        Ok(VersionedList::Whole { version: list.zxid, weights: weights.collect() })
     }
 }
 
 /// Polls the list until the run ends, and records each one that the consumer adopts.
 ///
 /// The consumer does what it can to move only forward. It stays with one node for as long as that
-/// node responds, ignores an empty list, and ignores a list whose zxid is lower than its own.
+/// node responds, and ignores whatever the registry's versions show to be older than its own list.
 pub(super) async fn consume(context: Context, pool: Pool, consumer: u32) -> Result<(), String> {
     let world = &context.world;
     let mut clients = world.clients(world.site(consumer))?;
     let mut held = Weights::new();
-    let mut held_zxid = None;
+    let mut newest = VersionedList::default();
 
     while !world.is_over() {
         let pool = &pool;
         let read =
             context.ask(&mut clients, |node| async move { pool.read(node.as_ref(), true).await });
-        if let Ok((zxid, weights)) = read.await
-            && zxid >= held_zxid
-            && !weights.is_empty()
-        {
-            held_zxid = zxid;
+        if let Ok(received) = read.await {
+            newest.advance(received);
+            let weights = newest.weights();
             if weights != held {
                 held.clone_from(&weights);
                 let at_us = world.clock.now_us();

@@ -1,0 +1,172 @@
+//! Makes the runs of a long command: overlaps them, repeats those that the machine has disturbed,
+//! and saves each one, so that an interrupted command can resume.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use futures::{Stream, StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+
+use super::write_file;
+use crate::fault::Net;
+use crate::report::LAG_MS_MAX;
+use crate::run::{RunResult, Testbed};
+use crate::schedule::{Family, Schedule};
+use crate::target::System;
+use crate::workload::Workload;
+
+/// How many times one command attempts a run.
+const ATTEMPTS_MAX: usize = 3;
+
+/// One system with one workload under one schedule.
+pub(super) struct PlannedRun {
+    pub(super) system: Arc<dyn System>,
+    pub(super) schedule: Schedule,
+    pub(super) workload: Workload,
+    pub(super) timeout_ms: u64,
+    pub(super) net: Net,
+    pub(super) dir: PathBuf,
+    /// Held while a cluster starts. That takes far more CPU time than the run itself, so clusters
+    /// that started together would disturb the runs in progress.
+    pub(super) starting: Arc<Mutex<()>>,
+}
+
+/// All attempts at one run.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Attempts {
+    /// Describes what was run, so that a command with other settings does not resume from it.
+    setup: String,
+    /// The attempt that counts, or `None` if there is none yet.
+    pub(super) result: Option<RunResult>,
+    /// The attempts that were repeated because the suite's timers were late.
+    pub(super) repeated: Vec<RunResult>,
+    /// Why the attempts that did not finish failed.
+    pub(super) failures: Vec<String>,
+}
+
+/// Returns whether the machine was too busy for `result` to count. A run that broke a promise
+/// always counts, so that repeating it cannot hide the violation.
+fn should_repeat(result: &RunResult) -> bool {
+    let mut promised =
+        result.verdicts.iter().filter(|(name, _)| !result.unpromised.contains(*name));
+    result.lag_ms() > LAG_MS_MAX && !promised.any(|(_, verdict)| verdict.is_violated())
+}
+
+/// Completes each run, up to `jobs` at a time. Yields its index and its attempts when it ends.
+pub(super) fn complete_all(
+    runs: Vec<(PlannedRun, Attempts)>,
+    jobs: u8,
+) -> impl Stream<Item = Result<(usize, Attempts), String>> {
+    let tasks = stream::iter(runs).enumerate().map(|(index, (run, attempts))| {
+        tokio::spawn(async move { Ok((index, run.complete(attempts).await?)) })
+    });
+    let tasks = tasks.buffer_unordered(jobs.into());
+    tasks.map(|task| task.unwrap_or_else(|err| Err(format!("a task failed: {err}"))))
+}
+
+impl PlannedRun {
+    pub(super) fn label(&self) -> String {
+        let Schedule { seed, scenario, .. } = self.schedule;
+        let (name, workload) = (self.system.name(), self.workload.name());
+        format!("{name} ({workload}) with seed {seed} in the scenario {scenario}")
+    }
+
+    fn file(&self, extension: &str) -> PathBuf {
+        self.dir.join(format!("{}-{}.{extension}", self.system.name(), self.workload.name()))
+    }
+
+    /// Returns the attempts to begin with: none, or those of an earlier command if `is_resumed`.
+    /// `version` is that of the system.
+    pub(super) fn earlier_attempts(&self, version: &str, is_resumed: bool) -> Attempts {
+        let PlannedRun { system, schedule, timeout_ms, net, .. } = self;
+        let settings = system.settings();
+        let setup = format!("{version}\n{settings}\ntimeout {timeout_ms}ms\n{net:?}\n{schedule}");
+
+        // A file that an interruption has cut short is as good as none.
+        let text = is_resumed.then(|| std::fs::read_to_string(self.file("run.json")).ok());
+        let saved = text.flatten().and_then(|text| serde_json::from_str::<Attempts>(&text).ok());
+        saved.filter(|it| it.setup == setup).unwrap_or(Attempts { setup, ..Attempts::default() })
+    }
+
+    /// Attempts the run until one attempt counts. If all of them fail, the runs of the other
+    /// systems are still valid, so this fails only if it cannot write its files.
+    async fn complete(self, mut attempts: Attempts) -> Result<Attempts, String> {
+        let label = self.label();
+        for attempt in 1..=ATTEMPTS_MAX {
+            if attempts.result.is_some() {
+                break;
+            }
+
+            println!("starting {label} …");
+            match self.attempt().await {
+                Ok(result) if should_repeat(&result) && attempt < ATTEMPTS_MAX => {
+                    println!("{label} is repeated: timers were {:.0} ms late", result.lag_ms());
+                    attempts.repeated.push(result);
+
+                    let kept = self.file(&format!("repeated-{}.jsonl", attempts.repeated.len()));
+                    let renamed = std::fs::rename(self.file("jsonl"), &kept);
+                    renamed.map_err(|err| format!("{}: {err}", kept.display()))?;
+                }
+                Ok(result) => attempts.result = Some(result),
+                Err(reason) => {
+                    println!("{label} failed: {reason}");
+                    attempts.failures.push(format!("{label}: {reason}"));
+                }
+            }
+
+            let text = serde_json::to_string(&attempts).map_err(|err| err.to_string())?;
+            write_file(&self.file("run.json"), &text)?;
+        }
+        Ok(attempts)
+    }
+
+    async fn attempt(&self) -> Result<RunResult, String> {
+        let testbed = self.start().await?;
+        self.run_on(testbed).await
+    }
+
+    /// Starts a fresh cluster for this run.
+    pub(super) async fn start(&self) -> Result<Testbed, String> {
+        let system = Arc::clone(&self.system);
+        let schedule = if system.heeds_clocks() {
+            self.schedule.clone()
+        } else {
+            self.schedule.without(&[Family::Clock, Family::Rate])
+        };
+
+        let _starting = self.starting.lock().await;
+        Testbed::start(system, &schedule, self.workload, self.net).await
+    }
+
+    /// Runs the workload and the faults on the cluster that [`Self::start`] returned.
+    pub(super) async fn run_on(&self, mut testbed: Testbed) -> Result<RunResult, String> {
+        let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
+        testbed.check_nodes(&mut result).await;
+        Ok(result)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::should_repeat;
+    use crate::check::Verdict;
+    use crate::check::registry::Distribution;
+    use crate::judge::LOST;
+    use crate::report::tests::result;
+
+    #[test]
+    fn a_run_with_late_timers_is_repeated_unless_it_broke_a_promise() {
+        let mut run = result("roost", 0, &[]);
+        assert!(!should_repeat(&run));
+
+        run.timer_lag_ms = Distribution::new(vec![900.0]);
+        assert!(should_repeat(&run));
+
+        run.verdicts.insert(LOST.into(), Verdict::from_violations(vec!["p1".into()]));
+        assert!(!should_repeat(&run));
+
+        run.unpromised.insert(LOST.into());
+        assert!(should_repeat(&run));
+    }
+}
