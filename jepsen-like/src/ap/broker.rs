@@ -45,6 +45,9 @@ struct Zones {
 impl Zones {
     /// Waits for as long as a message takes between `node` and the bus. Fails if it cannot arrive.
     async fn travel(&self, node: u8) -> Result<(), StatusCode> {
+        // The replicas would exchange this message, which is the evidence that a cut has acted.
+        self.links.count_simulated_broadcast(node);
+
         let delay_ms = {
             let running = self.running.lock().unwrap_or_else(PoisonError::into_inner);
             delay_to_majority_ms(&self.links.watch().borrow(), &running, self.count, node)
@@ -201,14 +204,21 @@ async fn push_loop(
 
 #[cfg(test)]
 mod tests {
-    use super::{Network, delay_to_majority_ms};
+    use std::collections::BTreeSet;
+    use std::sync::{Arc, Mutex};
+
+    use super::{End, Links, Network, Zones, delay_to_majority_ms};
     use crate::schedule::Schedule;
+
+    fn network(fault: &str) -> Network {
+        let text = format!("schedule seed 1 nodes 3 duration 9s\nat 1s for 1s {fault}\n");
+        let schedule: Schedule = text.parse().unwrap();
+        Network::with_faults([&schedule.steps[0].fault], 3)
+    }
 
     /// Returns the delay of each of three nodes during `fault`.
     fn delays(fault: &str, running: &[u8]) -> [Option<u64>; 3] {
-        let text = format!("schedule seed 1 nodes 3 duration 9s\nat 1s for 1s {fault}\n");
-        let schedule: Schedule = text.parse().unwrap();
-        let network = Network::with_faults([&schedule.steps[0].fault], 3);
+        let network = network(fault);
         let running = running.iter().copied().collect();
         [1, 2, 3].map(|node| delay_to_majority_ms(&network, &running, 3, node))
     }
@@ -219,5 +229,16 @@ mod tests {
         assert_eq!(delays("partition n1 | n2", &[1, 2, 3]), [Some(0); 3]);
         assert_eq!(delays("partition n1 | n2", &[1, 2]), [None; 3]);
         assert_eq!(delays("kill n1 n2", &[3]), [None; 3]);
+    }
+
+    #[tokio::test]
+    async fn a_broken_link_counts_as_a_fault_that_acted_although_the_bus_gets_around_it() {
+        let running = Arc::new(Mutex::new(BTreeSet::from([1, 2, 3])));
+        let zones = Zones { count: 3, links: Links::default(), running };
+        zones.links.set(network("partition n1 | n2"));
+
+        assert_eq!(zones.travel(1).await, Ok(()));
+        let held = |to| zones.links.stats(End::Node(1), End::Node(to)).held;
+        assert_eq!((held(2), held(3)), (1, 0));
     }
 }

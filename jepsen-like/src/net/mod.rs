@@ -8,7 +8,7 @@
 //! them. Clients use one proxy per site and node. So do ZooKeeper's servers, whose connections can
 //! be too short for the kernel to identify.
 //!
-//! A [`Link`](crate::schedule::Link) affects each direction independently (`proxy`):
+//! A [`Link`] affects each direction independently (`proxy`):
 //!
 //! - *Cut*: data is held back and delivered when the link heals, as TCP retransmission would do.
 //!   The endpoints see silence, not an error. A new connection is accepted, but reset unless the
@@ -27,8 +27,9 @@
 //!   stalls.
 //! - Nothing is duplicated or reordered, because TCP hides that from a proxy.
 //!
-//! Consumers call providers through proxies too. A node that probes a provider only connects, so a
-//! proxy cannot fail the probe. An [`AdvertisedPort`] does that instead.
+//! Consumers call providers through proxies too, while their link has a fault. A node that probes a
+//! provider only connects, so a proxy cannot fail the probe. An [`AdvertisedPort`] does that
+//! instead.
 //!
 //! If the nodes run in their own network namespaces, a [`Switch`] can connect them instead. It has
 //! none of these limitations.
@@ -54,7 +55,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::watch;
 
 use crate::clock::Clock;
-use crate::schedule::{End, Network};
+use crate::schedule::{End, Link, Network};
 
 /// An odd multiplier that spreads nearby numbers across the whole range.
 const SEED_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -171,10 +172,27 @@ impl Links {
         self.state.subscribe()
     }
 
+    /// Returns whether the links between `a` and `b` have no fault in either direction.
+    pub(crate) fn is_healthy(&self, a: End, b: End) -> bool {
+        let network = self.state.borrow();
+        [network.link(a, b), network.link(b, a)] == [Link::default(); 2]
+    }
+
     /// Returns the fault counters of the link from `from` to `to`.
     pub fn stats(&self, from: End, to: End) -> LinkStats {
         let tallies = self.tallies.lock().unwrap_or_else(PoisonError::into_inner);
         tallies.get(&(from, to)).copied().unwrap_or_default()
+    }
+
+    /// Counts one message as held back on each cut link from `from` to another node. This is for
+    /// traffic that is simulated, and therefore passes no proxy.
+    pub(crate) fn count_simulated_broadcast(&self, from: u8) {
+        for (source, to, link) in self.state.borrow().faulty_links() {
+            let is_between_nodes = source == End::Node(from) && matches!(to, End::Node(_));
+            if is_between_nodes && (link.is_cut || link.is_blocked) {
+                self.update_stats((source, to), |stats| stats.held += 1);
+            }
+        }
     }
 
     fn update_stats(&self, ends: (End, End), change: impl FnOnce(&mut LinkStats)) {

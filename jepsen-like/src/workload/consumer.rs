@@ -329,7 +329,9 @@ impl Consumer {
     /// Calls one provider, and returns whether it responded with the expected id. A call across a
     /// partition times out.
     async fn attempt(&self, (id, address): &(String, Address)) -> bool {
-        let Some(route) = self.routes.find(self.site, *address) else { return false };
+        let Some(route) = self.routes.find(&self.world.links, self.site, *address) else {
+            return false;
+        };
 
         let exchange = async {
             let mut stream = TcpStream::connect(route).await?;

@@ -46,7 +46,7 @@ pub(super) async fn run(world: World, log: Log, routes: Routes, plan: Plan) -> R
     let port = advertised.number();
     for site in 1..=world.nodes {
         let proxy = Proxy::between_sites(&world.links, site, plan.site, addr).await;
-        routes.add(site, (port, plan.site), proxy.map_err(failed)?);
+        routes.add(site, (port, plan.site), (proxy.map_err(failed)?, addr));
     }
 
     let (is_running, is_running_rx) = watch::channel(true);

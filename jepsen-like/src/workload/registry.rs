@@ -17,7 +17,8 @@ use super::{World, consumer, join_clients, observer, provider};
 use crate::check::registry::RunInfo;
 use crate::client::{Address, TargetClient};
 use crate::history::registry::{Event, RequestKind, RequestOutcome, TimedEvent};
-use crate::net::Proxy;
+use crate::net::{Links, Proxy};
+use crate::schedule::End;
 
 /// The name of the service that the providers offer.
 pub(super) const SERVICE: &str = "web";
@@ -57,20 +58,28 @@ impl Log {
     }
 }
 
-/// The proxies through which consumers call providers. Clones share the same routes.
+/// The routes by which consumers call providers. Clones share the same routes.
 #[derive(Clone, Default)]
-pub(super) struct Routes(Arc<Mutex<BTreeMap<(u8, Address), Proxy>>>);
+pub(super) struct Routes(Arc<Mutex<BTreeMap<(u8, Address), Route>>>);
+
+/// The proxy between a site and a provider, and the address of the provider's listener.
+type Route = (Proxy, SocketAddr);
 
 impl Routes {
-    /// Makes calls from `site` to the registered `address` go through `proxy`.
-    pub(super) fn add(&self, site: u8, address: Address, proxy: Proxy) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert((site, address), proxy);
+    /// Makes calls from `site` to the registered `address` take `route`.
+    pub(super) fn add(&self, site: u8, address: Address, route: Route) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert((site, address), route);
     }
 
     /// Returns where a consumer at `site` connects in order to call `address`.
-    pub(super) fn find(&self, site: u8, address: Address) -> Option<SocketAddr> {
+    pub(super) fn find(&self, links: &Links, site: u8, address: Address) -> Option<SocketAddr> {
+        // Calls take most of the suite's CPU time, so they skip the proxy of a healthy link.
+        let (from, to) = (End::Site(site), End::Site(address.1));
+        let is_healthy = links.is_healthy(from, to);
+
         let routes = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        routes.get(&(site, address)).map(Proxy::addr)
+        let (proxy, listener) = routes.get(&(site, address))?;
+        Some(if is_healthy { *listener } else { proxy.addr() })
     }
 }
 

@@ -18,7 +18,7 @@ fn assert_passes(arguments: &[&str], runs: usize) {
 
 #[test]
 fn the_ap_models_pass_all_their_workloads_without_faults() {
-    assert_passes(&["--target=ap-described,ap-careful", "--duration=6s", "--jobs=4"], 4);
+    assert_passes(&["--target=ap-described,ap-careful", "--duration=8s", "--jobs=4"], 4);
 }
 
 #[test]

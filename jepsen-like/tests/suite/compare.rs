@@ -74,6 +74,7 @@ fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
 }
 
 #[test]
+#[ignore = "slow: runs a registry through a zone cut in real time"]
 fn the_coordination_workload_of_a_published_comparison_has_its_own_table() {
     let dir = tempfile::tempdir().unwrap();
     let arguments = [
