@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum};
 use futures::StreamExt;
 
-use super::planned::{Attempts, PlannedRun, complete_all};
+use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{TargetArgs, select_systems, to_json, write_file};
 use crate::fault::Net;
 use crate::run::RunResult;
@@ -46,7 +46,10 @@ pub(super) async fn baseline(args: &BaselineArgs) -> Result<bool, String> {
 
     let mut results = Vec::new();
     let mut unfinished = Vec::new();
-    let mut outcomes = complete_all(runs, args.jobs);
+
+    // In a run this short, a few long lock holds can leave too little activity for a verdict.
+    let is_doubtful = |run: &RunResult| has_late_timers(run) || run.lacks_activity();
+    let mut outcomes = complete_all(runs, args.jobs, is_doubtful);
     while let Some(outcome) = outcomes.next().await {
         let (_, mut attempts) = outcome?;
         let Some(result) = attempts.result else {

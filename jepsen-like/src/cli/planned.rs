@@ -39,27 +39,34 @@ pub(super) struct Attempts {
     setup: String,
     /// The attempt that counts, or `None` if there is none yet.
     pub(super) result: Option<RunResult>,
-    /// The attempts that were repeated because the suite's timers were late.
+    /// The attempts that finished, but were repeated.
     pub(super) repeated: Vec<RunResult>,
     /// Why the attempts that did not finish failed.
     pub(super) failures: Vec<String>,
 }
 
-/// Returns whether the machine was too busy for `result` to count. A run that broke a promise
-/// always counts, so that repeating it cannot hide the violation.
-fn should_repeat(result: &RunResult) -> bool {
-    let mut promised =
-        result.verdicts.iter().filter(|(name, _)| !result.unpromised.contains(*name));
-    result.lag_ms() > LAG_MS_MAX && !promised.any(|(_, verdict)| verdict.is_violated())
+/// Returns whether the machine was too busy for `result` to count.
+pub(super) fn has_late_timers(result: &RunResult) -> bool {
+    result.lag_ms() > LAG_MS_MAX
 }
 
-/// Completes each run, up to `jobs` at a time. Yields its index and its attempts when it ends.
+/// Returns whether to repeat a run. One that broke a promise always counts, so that repeating it
+/// cannot hide the violation.
+fn should_repeat(result: &RunResult, is_doubtful: fn(&RunResult) -> bool) -> bool {
+    let mut promised =
+        result.verdicts.iter().filter(|(name, _)| !result.unpromised.contains(*name));
+    is_doubtful(result) && !promised.any(|(_, verdict)| verdict.is_violated())
+}
+
+/// Completes each run, up to `jobs` at a time, and repeats one if it `is_doubtful`. Yields the
+/// index and the attempts of each run when it ends.
 pub(super) fn complete_all(
     runs: Vec<(PlannedRun, Attempts)>,
     jobs: u8,
+    is_doubtful: fn(&RunResult) -> bool,
 ) -> impl Stream<Item = Result<(usize, Attempts), String>> {
-    let tasks = stream::iter(runs).enumerate().map(|(index, (run, attempts))| {
-        tokio::spawn(async move { Ok((index, run.complete(attempts).await?)) })
+    let tasks = stream::iter(runs).enumerate().map(move |(index, (run, attempts))| {
+        tokio::spawn(async move { Ok((index, run.complete(attempts, is_doubtful).await?)) })
     });
     let tasks = tasks.buffer_unordered(jobs.into());
     tasks.map(|task| task.unwrap_or_else(|err| Err(format!("a task failed: {err}"))))
@@ -91,7 +98,11 @@ impl PlannedRun {
 
     /// Attempts the run until one attempt counts. If all of them fail, the runs of the other
     /// systems are still valid, so this fails only if it cannot write its files.
-    async fn complete(self, mut attempts: Attempts) -> Result<Attempts, String> {
+    async fn complete(
+        self,
+        mut attempts: Attempts,
+        is_doubtful: fn(&RunResult) -> bool,
+    ) -> Result<Attempts, String> {
         let label = self.label();
         for attempt in 1..=ATTEMPTS_MAX {
             if attempts.result.is_some() {
@@ -100,8 +111,8 @@ impl PlannedRun {
 
             println!("starting {label} …");
             match self.attempt().await {
-                Ok(result) if should_repeat(&result) && attempt < ATTEMPTS_MAX => {
-                    println!("{label} is repeated: timers were {:.0} ms late", result.lag_ms());
+                Ok(result) if should_repeat(&result, is_doubtful) && attempt < ATTEMPTS_MAX => {
+                    println!("{label} is repeated (timer lag: {:.0} ms)", result.lag_ms());
                     attempts.repeated.push(result);
 
                     let kept = self.file(&format!("repeated-{}.jsonl", attempts.repeated.len()));
@@ -149,7 +160,7 @@ impl PlannedRun {
 
 #[cfg(test)]
 mod tests {
-    use super::should_repeat;
+    use super::{has_late_timers, should_repeat};
     use crate::check::Verdict;
     use crate::check::registry::Distribution;
     use crate::judge::LOST;
@@ -158,15 +169,15 @@ mod tests {
     #[test]
     fn a_run_with_late_timers_is_repeated_unless_it_broke_a_promise() {
         let mut run = result("roost", 0, &[]);
-        assert!(!should_repeat(&run));
+        assert!(!should_repeat(&run, has_late_timers));
 
         run.timer_lag_ms = Distribution::new(vec![900.0]);
-        assert!(should_repeat(&run));
+        assert!(should_repeat(&run, has_late_timers));
 
         run.verdicts.insert(LOST.into(), Verdict::from_violations(vec!["p1".into()]));
-        assert!(!should_repeat(&run));
+        assert!(!should_repeat(&run, has_late_timers));
 
         run.unpromised.insert(LOST.into());
-        assert!(should_repeat(&run));
+        assert!(should_repeat(&run, has_late_timers));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::Mutex;
 
-use super::planned::{Attempts, PlannedRun, complete_all};
+use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{
     RunArgs, SITES_FILE, current_exe, load_results, make_schedule, print_result, profile_flag,
     select_families, select_systems, to_json, write_file,
@@ -86,7 +86,7 @@ pub(super) async fn publish(
 
     // The runs end in any order, but the results are in the order of the plan.
     let labels: Vec<String> = planned.iter().map(|(run, _)| run.label()).collect();
-    let mut outcomes = complete_all(planned, jobs);
+    let mut outcomes = complete_all(planned, jobs, has_late_timers);
     let mut ended: BTreeMap<usize, Attempts> = BTreeMap::new();
     let runs_per_schedule = systems.len() * args.workload.len();
 
