@@ -104,7 +104,8 @@ async fn open_session(
     let session = format!("{:#018x}", u64::from(node.id) << 56 | rand::random::<u64>() >> 8);
     node.with_replica(|replica, now| replica.leases.record_heartbeat(&session, timeout_ms, now.ms));
 
-    let token = format!("{session}.ap");
+    // With the timeout in the token, a node can accept the session before it has heard of it.
+    let token = format!("{session}.{timeout_ms}");
     let opened = OpenedSession { session, token, timeout_ms, zxid: version(&node) };
     (StatusCode::CREATED, Json(opened)).into_response()
 }
@@ -113,15 +114,32 @@ fn version(node: &Node) -> u64 {
     node.watch_view().borrow().version
 }
 
-/// Records a heartbeat for the request's session and returns its id and timeout. Fails if the token
-/// is missing or malformed, or if the session is unknown or has expired.
-fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
+/// Returns the session id in the request's token, and the timeout if the token has a valid one.
+fn parse_token(headers: &HeaderMap) -> ApiResult<(&str, Option<u64>)> {
     let token = headers.get("Roost-Session").and_then(|token| token.to_str().ok());
     let bad_request =
         |reason: &str| ApiError(StatusCode::BAD_REQUEST, "bad_arguments", reason.into());
     let token = token.ok_or_else(|| bad_request("the Roost-Session header is missing"))?;
-    let (session, _) =
+    let (session, timeout_ms) =
         token.split_once('.').ok_or_else(|| bad_request("the token is malformed"))?;
+    Ok((session, timeout_ms.parse().ok().filter(|timeout_ms| TIMEOUT_MS.contains(timeout_ms))))
+}
+
+/// Like [`touch_session`], but also accepts a session that this node has not heard of. It may have
+/// been opened on another node, and a registration must not wait for replication.
+///
+/// A renewal must not do this: its failure tells the provider to register again.
+fn adopt_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
+    if let (session, Some(timeout_ms)) = parse_token(headers)? {
+        node.with_replica(|replica, now| replica.leases.adopt(session, timeout_ms, now.ms));
+    }
+    touch_session(node, headers)
+}
+
+/// Records a heartbeat for the request's session and returns its id and timeout. Fails if the token
+/// is missing or malformed, or if the session is unknown or has expired.
+fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
+    let (session, _) = parse_token(headers)?;
 
     let timeout_ms = node.with_replica(|replica, now| {
         let timeout_ms = replica.leases.timeout_ms(session, now.ms);
@@ -129,7 +147,7 @@ fn touch_session(node: &Node, headers: &HeaderMap) -> ApiResult<(String, u64)> {
             .inspect(|timeout_ms| replica.leases.record_heartbeat(session, *timeout_ms, now.ms))
     });
     let expired = || {
-        let reason = format!("timed out waiting for session {session} to reach this node");
+        let reason = format!("session {session} has expired or is unknown to this node");
         ApiError(StatusCode::GONE, "session_expired", reason)
     };
     Ok((session.to_owned(), timeout_ms.ok_or_else(expired)?))
@@ -163,7 +181,7 @@ async fn register(
     headers: HeaderMap,
     Json(registration): Json<Registration>,
 ) -> ApiResult<Response> {
-    let (session, timeout_ms) = touch_session(&node, &headers)?;
+    let (session, timeout_ms) = adopt_session(&node, &headers)?;
 
     let Registration { id, host, port, weight, metadata, status, .. } = registration;
     let id = id.unwrap_or_else(|| format!("{host}:{port}"));
@@ -389,4 +407,42 @@ fn diff_instances(
         Some(ZnodeChange { kind, path: path(id), payload, stat: None })
     });
     changes.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use axum::Json;
+    use axum::body::to_bytes;
+    use axum::extract::{Path, State};
+    use axum::http::HeaderMap;
+
+    use super::super::replica::Form;
+    use super::super::replication::Outbox;
+    use super::{
+        Node, OpenSessionRequest, OpenedSession, Registration, open_session, register,
+        renew_session,
+    };
+
+    #[tokio::test]
+    async fn a_node_accepts_a_registration_for_a_session_that_it_has_not_heard_of() {
+        for form in [Form::Described, Form::Careful] {
+            let [first, second] =
+                [1, 2].map(|id| State(Arc::new(Node::new(id, form, Outbox::default()))));
+            let opened = open_session(first, Json(OpenSessionRequest { timeout_ms: 60_000 })).await;
+            let body = to_bytes(opened.into_body(), usize::MAX).await.unwrap();
+            let opened: OpenedSession = serde_json::from_slice(&body).unwrap();
+            let mut headers = HeaderMap::new();
+            headers.insert("roost-session", opened.token.parse().unwrap());
+
+            assert!(renew_session(second.clone(), headers.clone()).await.is_err(), "{form:?}");
+
+            let (name, registration) = (Path("web".into()), Json(Registration::default()));
+            assert!(register(second.clone(), name, headers, registration).await.is_ok());
+            let view = second.watch_view().borrow().clone();
+            let timeouts: Vec<u64> = view.list.values().map(|it| it.timeout_ms).collect();
+            assert_eq!(timeouts, [60_000], "{form:?}");
+        }
+    }
 }

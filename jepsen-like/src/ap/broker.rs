@@ -149,7 +149,8 @@ fn router(
         tasks.spawn(push_loop(http.clone(), node, addr, zones.clone(), pushes));
     }
 
-    let shared = Shared { bus: Mutex::default(), queues, zones, clock: Clock::start() };
+    let bus = Mutex::new(Bus::new(rand::random()));
+    let shared = Shared { bus, queues, zones, clock: Clock::start() };
     Ok(Router::new().route(BUS_PATH, post(exchange)).with_state(Arc::new(shared)))
 }
 

@@ -28,6 +28,8 @@ pub(super) struct Request {
     /// The changes to publish, with their sequence numbers, in ascending order.
     pub(super) changes: Vec<(u64, Change)>,
     pub(super) heartbeats: Vec<Heartbeat>,
+    /// The id of the bus that `version` refers to.
+    pub(super) bus: u64,
     /// The version of the last message that the node has replayed.
     pub(super) version: u64,
 }
@@ -35,6 +37,8 @@ pub(super) struct Request {
 /// What the bus sends to a node, as a push or in response to a [`Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Delivery {
+    /// The id of the bus.
+    pub(super) bus: u64,
     pub(super) catch_up: CatchUp,
     pub(super) heartbeats: Vec<Heartbeat>,
 }
@@ -52,6 +56,8 @@ pub(super) enum CatchUp {
 /// The log, and the list that results from it.
 #[derive(Debug, Default)]
 pub(super) struct Bus {
+    /// Identifies this log, because a bus that restarts begins again at version 0.
+    id: u64,
     version: u64,
     messages: VecDeque<Message>,
     list: BTreeMap<Key, Instance>,
@@ -61,10 +67,15 @@ pub(super) struct Bus {
 }
 
 impl Bus {
+    pub(super) fn new(id: u64) -> Bus {
+        Bus { id, ..Bus::default() }
+    }
+
     /// Publishes the changes of `request`. Returns the response, and the push for all nodes if
     /// there are new messages.
     pub(super) fn handle(&mut self, request: Request, now_ms: u64) -> (Delivery, Option<Delivery>) {
-        let Request { publisher, changes, heartbeats, version, .. } = request;
+        let Request { publisher, changes, heartbeats, bus, version, .. } = request;
+        let version = if bus == self.id { version } else { 0 };
         let version_before = self.version;
 
         self.leases.record_remote_heartbeats(&heartbeats, now_ms);
@@ -77,10 +88,13 @@ impl Bus {
         }
         self.collect_garbage(now_ms);
 
-        let push = (self.version > version_before)
-            .then(|| Delivery { catch_up: self.newer_than(version_before), heartbeats });
+        let push = (self.version > version_before).then(|| Delivery {
+            bus: self.id,
+            catch_up: self.newer_than(version_before),
+            heartbeats,
+        });
         let heartbeats = self.leases.all_heartbeats(now_ms);
-        (Delivery { catch_up: self.newer_than(version), heartbeats }, push)
+        (Delivery { bus: self.id, catch_up: self.newer_than(version), heartbeats }, push)
     }
 
     fn append(&mut self, change: Change) {
@@ -130,7 +144,7 @@ mod tests {
     fn request(publisher: u64, sequences: impl IntoIterator<Item = u64>) -> Request {
         let changes = sequences.into_iter().map(|sequence| (sequence, change("1", true))).collect();
         let heartbeats = vec![("s1".into(), 1_000, 0)];
-        Request { node: 1, publisher, changes, heartbeats, version: 0 }
+        Request { node: 1, publisher, changes, heartbeats, bus: 0, version: 0 }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! A node's side of the message-bus design: it replays the messages of the bus in the order of
 //! their versions, and serves its own changes until the bus has them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::bus::{CatchUp, Message};
 use super::record::{Change, Instance, Key};
@@ -12,6 +12,8 @@ const UNPUBLISHED_MAX: usize = 4_096;
 /// One node's replica of the instance list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Described {
+    /// The id of the bus that `version` refers to.
+    bus: u64,
     /// The version of the last message that was replayed.
     version: u64,
     /// The list as of `version`.
@@ -24,6 +26,10 @@ pub(super) struct Described {
 }
 
 impl Described {
+    pub(super) fn bus(&self) -> u64 {
+        self.bus
+    }
+
     pub(super) fn version(&self) -> u64 {
         self.version
     }
@@ -65,6 +71,23 @@ impl Described {
     /// Forgets the local changes up to the sequence number `last`.
     pub(super) fn forget_up_to(&mut self, last: u64) {
         self.unpublished.retain(|_, (sequence, _)| *sequence > last);
+    }
+
+    /// Starts over with a new bus, whose whole log is `catch_up`. The instances that it does not
+    /// mention were lost with the old bus, so they are published again.
+    pub(super) fn switch_bus(&mut self, bus: u64, catch_up: &CatchUp) {
+        self.bus = bus;
+        self.version = 0;
+
+        let mentioned: BTreeSet<&Key> = match catch_up {
+            CatchUp::Messages(messages) => messages.iter().map(|it| &it.change.key).collect(),
+            CatchUp::All { list, .. } => list.iter().map(|(key, _)| key).collect(),
+        };
+        for (key, instance) in std::mem::take(&mut self.replayed) {
+            if !mentioned.contains(&key) && !self.unpublished.contains_key(&key) {
+                self.write(Change { key, instance: Some(instance) });
+            }
+        }
     }
 
     /// Replays what is newer than the local version. It never skips a version: the messages after a

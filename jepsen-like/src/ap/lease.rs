@@ -33,6 +33,13 @@ impl Leases {
         self.leases.insert(session.to_owned(), lease);
     }
 
+    /// Starts a lease for `session` if it is unknown. One that has expired stays expired.
+    pub(super) fn adopt(&mut self, session: &str, timeout_ms: u64, now_ms: u64) {
+        if !self.leases.contains_key(session) {
+            self.record_heartbeat(session, timeout_ms, now_ms);
+        }
+    }
+
     /// Records a heartbeat that a peer received `heartbeat_age_ms` ago. Never overrides a more
     /// recent heartbeat.
     pub(super) fn record_remote_heartbeat(
@@ -118,6 +125,16 @@ mod tests {
         leases.record_remote_heartbeat("a", 100, 10, 1_110);
         assert!(leases.is_alive("a", 1_199));
         assert!(!leases.is_alive("b", 0));
+    }
+
+    #[test]
+    fn only_an_unknown_session_is_adopted() {
+        let mut leases = Leases::default();
+        leases.adopt("a", 100, 1_000);
+        assert!(leases.is_alive("a", 1_099));
+
+        leases.adopt("a", 100, 1_100);
+        assert!(!leases.is_alive("a", 1_100));
     }
 
     #[test]

@@ -144,11 +144,13 @@ impl Replica {
         }
     }
 
-    /// Applies a push. Those of the other variant are ignored.
+    /// Applies a push. Those of the other variant or of another bus are ignored.
     pub(super) fn receive(&mut self, push: Push, now: Now) {
         let Replica { replication, leases } = self;
         match (replication, push) {
-            (Replication::Described(described), Push::Delivery(delivery)) => {
+            (Replication::Described(described), Push::Delivery(delivery))
+                if delivery.bus == described.bus() =>
+            {
                 leases.record_remote_heartbeats(&delivery.heartbeats, now.ms);
                 described.replay(delivery.catch_up);
             }
@@ -184,16 +186,23 @@ impl Replica {
     pub(super) fn bus_request(&mut self, node: u8, publisher: u64, now: Now) -> Option<Request> {
         let Replication::Described(described) = &self.replication else { return None };
         let changes = described.unpublished();
-        let version = described.version();
+        let (bus, version) = (described.bus(), described.version());
 
         // The heartbeat of an unpublished instance may have been in a request that failed.
         let mut heartbeats = self.leases.take_direct(now.ms);
         heartbeats.extend(self.heartbeats_of(changes.iter().map(|(_, change)| change), now));
-        Some(Request { node, publisher, changes, heartbeats, version })
+        Some(Request { node, publisher, changes, heartbeats, bus, version })
     }
 
     /// Applies the response of the message bus, which includes the changes of `request`.
     pub(super) fn apply_bus_response(&mut self, request: &Request, response: Delivery, now: Now) {
+        // Only a response can announce a new bus. A push may be a late one from the old bus.
+        if let Replication::Described(described) = &mut self.replication
+            && described.bus() != response.bus
+        {
+            described.switch_bus(response.bus, &response.catch_up);
+        }
+
         self.receive(Push::Delivery(response), now);
         if let Replication::Described(described) = &mut self.replication
             && let Some((last, _)) = request.changes.last()
@@ -282,7 +291,7 @@ pub(super) mod tests {
 
     impl Pair {
         fn new(form: Form) -> Pair {
-            Pair { nodes: [1, 2].map(|node| Replica::new(form, node)), bus: Bus::default() }
+            Pair { nodes: [1, 2].map(|node| Replica::new(form, node)), bus: Bus::new(1) }
         }
 
         /// Registers the instance `id` at one node. Its push is lost.
@@ -346,6 +355,25 @@ pub(super) mod tests {
             pair.synchronize(now(2_500));
             assert_eq!(pair.lists(now(2_500)), ["a", "a"], "{form:?}");
         }
+    }
+
+    #[test]
+    fn nodes_converge_after_the_bus_restarts_and_keep_their_instances() {
+        let mut pair = Pair::new(Form::Described);
+        for id in ["a", "b", "c"] {
+            pair.register(1, id, now(0));
+        }
+        pair.synchronize(now(0));
+
+        // The first node holds the bus, and restarts with it.
+        pair.bus = Bus::new(2);
+        pair.nodes[0] = Replica::new(Form::Described, 1);
+        pair.register(0, "d", now(100));
+        pair.nodes[0].write(change("b", false), now(100));
+
+        pair.synchronize(now(200));
+        pair.synchronize(now(400));
+        assert_eq!(pair.lists(now(400)), ["acd", "acd"]);
     }
 
     #[test]

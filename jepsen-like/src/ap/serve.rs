@@ -54,6 +54,16 @@ pub(super) fn read_clocks(clock: Clock) -> Now {
 }
 
 impl Node {
+    pub(super) fn new(id: u8, form: Form, outbox: Outbox) -> Node {
+        Node {
+            id,
+            outbox,
+            replica: Mutex::new(Replica::new(form, id)),
+            view: watch::Sender::new(Arc::default()),
+            clock: Clock::start(),
+        }
+    }
+
     /// Runs `f` on the locked replica. Use [`Node::update`] if `f` changes what clients can see.
     pub(super) fn with_replica<T>(&self, f: impl FnOnce(&mut Replica, Now) -> T) -> T {
         // Ignore poisoning: every step leaves the replica consistent, even if a request panics.
@@ -104,13 +114,7 @@ pub async fn serve_with_bus(options: Options, bus: Option<String>) -> Result<(),
         Form::Described => Outbox::default(),
         Form::Careful => Outbox::to_peers(&http, &peers),
     };
-    let node = Arc::new(Node {
-        id,
-        outbox,
-        replica: Mutex::new(Replica::new(form, id)),
-        view: watch::Sender::new(Arc::default()),
-        clock: Clock::start(),
-    });
+    let node = Arc::new(Node::new(id, form, outbox));
 
     let mut router = api::router(Arc::clone(&node));
     let mut tasks = JoinSet::new();

@@ -136,6 +136,12 @@ impl Registrant<'_> {
             return;
         }
 
+        // A node that has lost its state would accept an expired session, and the replica would
+        // then displace its successor.
+        if sent_us >= self.heartbeat_us.unwrap_or(self.member.since_us) + timeout_ms * 1_000 {
+            (self.session, self.heartbeat_us) = (None, None);
+        }
+
         if self.session.is_none() {
             let open = |node: Node| async move { node.open(timeout_ms).await };
             self.session = self.context.ask(&mut self.clients, open).await.ok();
