@@ -39,6 +39,8 @@ pub(super) struct Attempts {
     setup: String,
     /// The attempt that counts, or `None` if there is none yet.
     pub(super) result: Option<RunResult>,
+    /// How many runs could overlap in the command that made the last attempt.
+    pub(super) jobs: Option<u8>,
     /// The attempts that finished, but were repeated.
     pub(super) repeated: Vec<RunResult>,
     /// Why the attempts that did not finish failed.
@@ -66,7 +68,7 @@ pub(super) fn complete_all(
     is_doubtful: fn(&RunResult) -> bool,
 ) -> impl Stream<Item = Result<(usize, Attempts), String>> {
     let tasks = stream::iter(runs).enumerate().map(move |(index, (run, attempts))| {
-        tokio::spawn(async move { Ok((index, run.complete(attempts, is_doubtful).await?)) })
+        tokio::spawn(async move { Ok((index, run.complete(attempts, jobs, is_doubtful).await?)) })
     });
     let tasks = tasks.buffer_unordered(jobs.into());
     tasks.map(|task| task.unwrap_or_else(|err| Err(format!("a task failed: {err}"))))
@@ -101,6 +103,7 @@ impl PlannedRun {
     async fn complete(
         self,
         mut attempts: Attempts,
+        jobs: u8,
         is_doubtful: fn(&RunResult) -> bool,
     ) -> Result<Attempts, String> {
         let label = self.label();
@@ -110,6 +113,7 @@ impl PlannedRun {
             }
 
             println!("starting {label} …");
+            attempts.jobs = Some(jobs);
             match self.attempt().await {
                 Ok(result) if should_repeat(&result, is_doubtful) && attempt < ATTEMPTS_MAX => {
                     println!("{label} is repeated (timer lag: {:.0} ms)", result.lag_ms());

@@ -44,7 +44,6 @@ pub(super) async fn publish(
     let mut about = Comparison {
         command: command_line()?,
         workloads: args.workload.clone(),
-        machine: describe_machine(jobs),
         systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
         ..Comparison::default()
     };
@@ -65,7 +64,7 @@ pub(super) async fn publish(
     for schedule in &schedules {
         let dir = runs_dir(&args.out, schedule);
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
-        write_file(&dir.join("schedule.txt"), &schedule.to_string())?;
+        write_schedule(&dir, schedule, is_resumed)?;
 
         for &workload in &args.workload {
             for (system, info) in systems.iter().zip(&about.systems) {
@@ -91,6 +90,7 @@ pub(super) async fn publish(
     let runs_per_schedule = systems.len() * args.workload.len();
 
     let mut all_results = Vec::new();
+    let mut all_jobs = BTreeSet::new();
     for (number, schedule) in schedules.iter().enumerate() {
         let mut results = Vec::new();
         for index in number * runs_per_schedule..(number + 1) * runs_per_schedule {
@@ -104,6 +104,7 @@ pub(super) async fn publish(
             }
 
             let attempts = ended.remove(&index).unwrap_or_default();
+            all_jobs.insert(attempts.jobs.unwrap_or(jobs));
             results.extend(attempts.result);
             about.repeated.extend(attempts.repeated);
             about.failed.extend(attempts.failures);
@@ -112,12 +113,28 @@ pub(super) async fn publish(
         write_file(&runs_dir(&args.out, schedule).join("summary.json"), &to_json(&results)?)?;
         all_results.extend(results);
         about.schedules.push(schedule.to_string());
+        about.machine = describe_machine(&all_jobs);
 
         // Update the page after every schedule, so that an interrupted comparison still has one.
         write_file(&args.out.join(COMPARISON_FILE), &to_json(&about)?)?;
         write_pages(&args.out, about.clone(), &all_results)?;
     }
     Ok(is_success(&about, &all_results))
+}
+
+/// Saves `schedule` in `dir`. A resumed comparison must not change it, because the earlier results
+/// in `dir` would no longer match.
+fn write_schedule(dir: &Path, schedule: &Schedule, is_resumed: bool) -> Result<(), String> {
+    let path = dir.join("schedule.txt");
+    let text = schedule.to_string();
+    if is_resumed && std::fs::read_to_string(&path).is_ok_and(|earlier| earlier != text) {
+        return Err(format!(
+            "--resume: {} has a different schedule; use the earlier --duration, --faults and \
+             --nodes, or another --out",
+            path.display()
+        ));
+    }
+    write_file(&path, &text)
 }
 
 /// Returns the targets of the comparison. Each of them runs all of its workloads.
@@ -218,7 +235,9 @@ fn command_line() -> Result<String, String> {
     Ok(format!("cargo build{profile} && cargo run{profile} -p roost-jepsen -- {arguments}"))
 }
 
-fn describe_machine(jobs: u8) -> String {
+/// Describes the machine. `jobs` has several values if a comparison was resumed with another one.
+fn describe_machine(jobs: &BTreeSet<u8>) -> String {
+    let jobs = jobs.iter().map(u8::to_string).collect::<Vec<_>>().join(" or ");
     let cores = std::thread::available_parallelism().map_or(0, usize::from);
     format!("All runs used one machine with {cores} cores, {jobs} at a time.")
 }
@@ -233,4 +252,20 @@ fn load_sites_results(dir: &Path) -> Result<Vec<SitesResult>, String> {
     let text =
         std::fs::read_to_string(&path).map_err(|err| format!("{}: {err}", path.display()))?;
     serde_json::from_str(&text).map_err(|err| format!("{}: {err}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Scenario, write_schedule};
+
+    #[test]
+    fn a_resumed_comparison_cannot_change_the_schedule_of_its_results() {
+        let dir = tempfile::tempdir().unwrap();
+        let [earlier, longer] = [15_000, 20_000].map(|ms| Scenario::NoFaults.schedule(1, ms));
+        write_schedule(dir.path(), &earlier, true).unwrap();
+
+        assert!(write_schedule(dir.path(), &longer, true).unwrap_err().starts_with("--resume"));
+        assert_eq!(write_schedule(dir.path(), &earlier, true), Ok(()));
+        assert_eq!(write_schedule(dir.path(), &longer, false), Ok(()));
+    }
 }

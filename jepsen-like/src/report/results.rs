@@ -3,6 +3,7 @@
 //!
 //! The format is JSON Lines: a header, and then one line for each run. Results files can be
 //! concatenated, which adds targets, scenarios or workloads to a comparison without repeating it.
+//! A run replaces an earlier one of the same target, workload, scenario and seed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
@@ -59,6 +60,9 @@ pub(super) struct RunValues {
     pub(super) workload: Workload,
     pub(super) target: String,
     pub(super) seed: u64,
+    /// The session timeout. Older results lack this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeout_ms: Option<u64>,
     pub(super) is_inconclusive: bool,
     /// Whether the run was repeated because its timers were late. Such a run does not count.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -83,6 +87,7 @@ impl RunValues {
             workload: run.workload,
             target: run.target.clone(),
             seed: run.seed,
+            timeout_ms: Some(run.frame.timeout_us / 1_000),
             is_inconclusive: run.is_inconclusive(),
             is_repeated: false,
             lag_ms: run.lag_ms().round(),
@@ -219,8 +224,46 @@ impl FromStr for Results {
         if batches.is_empty() {
             return Err("the file is empty".into());
         }
-        Ok(Results { batches })
+
+        let results = Results { batches: without_replaced_runs(batches) };
+        check_timeouts(&results)?;
+        Ok(results)
     }
+}
+
+/// Keeps only the last run of each target, workload, scenario and seed. A batch whose runs have all
+/// been replaced is dropped with them.
+fn without_replaced_runs(mut batches: Vec<Batch>) -> Vec<Batch> {
+    let mut seen = BTreeSet::new();
+
+    batches.reverse();
+    batches.retain_mut(|Batch { runs, .. }| {
+        let was_empty = runs.is_empty();
+        runs.reverse();
+        runs.retain(|run| {
+            seen.insert((run.target.clone(), run.workload, run.scenario, run.seed, run.is_repeated))
+        });
+        runs.reverse();
+        was_empty || !runs.is_empty()
+    });
+    batches.reverse();
+    batches
+}
+
+/// Fails if runs that share a median had different session timeouts.
+fn check_timeouts(results: &Results) -> Result<(), String> {
+    let mut timeouts_ms = BTreeMap::new();
+    for RunValues { target, workload, scenario, timeout_ms, .. } in results.runs() {
+        let Some(timeout_ms) = timeout_ms else { continue };
+        let first_ms = *timeouts_ms.entry((target, workload, scenario)).or_insert(timeout_ms);
+        if first_ms != timeout_ms {
+            return Err(format!(
+                "the runs of {target} in the scenario {scenario} have different session timeouts \
+                 ({first_ms} ms and {timeout_ms} ms); keep them in separate files"
+            ));
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -240,8 +283,9 @@ mod tests {
             (Scenario::QuorumLoss, "cp", [500, 500, 500]),
             (Scenario::QuorumLoss, "ap", [0, 0, 0]),
         ] {
-            for failed_first in failed {
+            for (seed, failed_first) in (1..).zip(failed) {
                 let mut run = result(target, failed_first, &[]);
+                run.seed = seed;
                 run.frame.scenario = scenario;
                 runs.push(run);
             }
@@ -288,6 +332,24 @@ mod tests {
         ] {
             assert!(tables.contains(part), "{part} is missing: {tables}");
         }
+    }
+
+    #[test]
+    fn a_run_replaces_an_earlier_one_with_the_same_seed() {
+        let text = results().to_lines().unwrap();
+        assert_eq!(text.repeat(3).parse(), Ok(results()));
+
+        let later = text.replace(r#""timeout_ms":3000"#, r#""timeout_ms":4000"#);
+        assert_eq!((text + &later).parse::<Results>().unwrap(), later.parse().unwrap());
+    }
+
+    #[test]
+    fn runs_with_different_timeouts_do_not_share_a_median() {
+        let mut results = results();
+        results.batches[0].runs[1].timeout_ms = Some(4_000);
+
+        let reason = results.to_lines().unwrap().parse::<Results>().unwrap_err();
+        assert!(reason.contains("3000 ms and 4000 ms"), "{reason}");
     }
 
     #[test]

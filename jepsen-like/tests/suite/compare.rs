@@ -128,11 +128,13 @@ fn a_comparison_over_several_seeds_is_one_page_that_can_be_regenerated() {
     let rerun = Command::new(PROGRAM).arg("report").arg(dir.path()).output().unwrap();
     assert_eq!(fs::read_to_string(&page).unwrap(), written, "{rerun:?}");
 
-    // A comparison that resumes makes none of the finished runs again.
+    // A comparison that resumes makes none of the finished runs again, and reports how they ran.
+    let arguments = arguments.map(|it| if it == "--jobs=2" { "--jobs=3" } else { it });
     let (code, output) = run(dir.path(), &[&arguments[..], &["--resume"]].concat());
     assert!(code != 2 && !output.contains("starting"), "{output}");
     let results = fs::read_to_string(dir.path().join("results.jsonl")).unwrap();
     assert!(results.contains(r#""seed":3"#) && results.contains(r#""seed":4"#), "{results}");
+    assert!(results.contains("cores, 2 at a time"), "{results}");
 
     // A copy of the results file is enough to regenerate the tables and the chart.
     let copy = dir.path().join("copy.jsonl");
