@@ -35,7 +35,8 @@ STORM_HALF_S = 80
 def is_optimized(binary: pathlib.Path) -> bool:
     """Returns whether `binary` lacks the checks that Rust only compiles into debug builds."""
     with binary.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
-        return content.find(b"unsafe precondition(s) violated") < 0
+        # The standard library brings a few other checks into every build.
+        return content.find(b"unsafe precondition(s) violated: slice::from_raw_parts") < 0
 
 
 def bulk_and_second_writer(
