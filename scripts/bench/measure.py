@@ -8,7 +8,7 @@
     scripts/bench/measure.py render               regenerate the tables and the chart from the raw results
 
 Requires an otherwise idle machine, root, ZooKeeper, etcd 3.7, kazoo, `ip`, `nft`, util-linux and a
-C compiler. On two cores, the builds take about two hours, and the sections a little over an hour:
+C compiler. On two cores, the builds take about two hours, and the sections an hour and a half:
 
     throughput   Reads, writes, notifications and memory, beside ZooKeeper and etcd.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
@@ -219,7 +219,7 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="use tiny sizes, and write to target/measure")
     parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")
     parser.add_argument("--dir", type=parse_path, help="where the servers' files go: its disk is what is measured")
-    parser.add_argument("--jobs", type=int, default=6 * cores, help="faults: clusters at once (default: 6 per core)")
+    parser.add_argument("--jobs", type=int, default=4 * cores, help="faults: clusters at once (default: 4 per core)")
     parser.add_argument("--link-jobs", type=int, default=5 * cores, help="links: the same (default: 5 per core)")
 
     group = parser.add_argument_group("programs", "By default, they are built from Git into the user's cache.")
