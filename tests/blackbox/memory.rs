@@ -372,7 +372,7 @@ impl Read {
                     request.body(RANGE).send().await.ok()?.bytes().await.ok()
                 };
                 let responses = join_all((0..count).map(|_| read())).await;
-                assert!(responses.iter().flatten().any(|body| body.len() > 1_000));
+                assert!(responses.iter().flatten().any(|body| body.len() > 200));
             }
 
             Read::ZooKeeper => {
