@@ -2,13 +2,14 @@
 //!
 //! A page never carries a value that was purged, or that a `history` policy forbids keeping.
 
-use std::ops::Range;
+use std::ops::{Deref, Range};
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use roost_core::tree::Tree;
 use roost_core::types::{Event, Zxid, table};
+use roost_core::watch::Change;
 
 use super::coverage::{Coverage, TxnSpan};
 use super::deletions::TxnDeletions;
@@ -53,10 +54,52 @@ pub(super) enum HistoryPage {
     Edits(RecordPage<Arc<TxnEdits>>),
     BulkEdits(RecordPage<Arc<TxnEdits>>),
     /// The events that watches resume from, and the zxid after which permissions did not change.
-    Changes(RecordPage<Vec<Event>>, Zxid),
+    Changes(RecordPage<TxnEvents>, Zxid),
     Services(RecordPage<Arc<HistoryEntry>>),
     Totals(RecordPage<TotalsRow>),
     Audit(RecordPage<StoredLine>),
+}
+
+/// The events of one transaction, which are encoded as a plain list.
+///
+/// A page shares them with the watch hub. Copying the hub's events before every snapshot would cost
+/// a busy node about as much as encoding and compressing them.
+#[derive(Debug)]
+pub(super) enum TxnEvents {
+    Shared(Arc<Change>),
+    Decoded(Vec<Event>),
+}
+
+impl TxnEvents {
+    pub(super) fn into_vec(self) -> Vec<Event> {
+        match self {
+            TxnEvents::Shared(change) => change.events().to_vec(),
+            TxnEvents::Decoded(events) => events,
+        }
+    }
+}
+
+impl Deref for TxnEvents {
+    type Target = [Event];
+
+    fn deref(&self) -> &[Event] {
+        match self {
+            TxnEvents::Shared(change) => change.events(),
+            TxnEvents::Decoded(events) => events,
+        }
+    }
+}
+
+impl Serialize for TxnEvents {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(self.iter())
+    }
+}
+
+impl<'de> Deserialize<'de> for TxnEvents {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<TxnEvents, D::Error> {
+        Vec::deserialize(deserializer).map(TxnEvents::Decoded)
+    }
 }
 
 impl HistoryPage {
@@ -165,12 +208,11 @@ fn read_changes(applier: &Applier, mut span: TxnSpan, bytes_max: usize) -> Optio
     span.since = position(after.next());
 
     let newest_first = ring.since(after)?.rev().skip_while(|change| change.zxid().0 >= span.until);
-    let newest_first =
-        newest_first.map(|change| (position(change.zxid()), change.bytes(), change.clone()));
+    let newest_first = newest_first
+        .map(|change| (position(change.zxid()), change.bytes(), TxnEvents::Shared(change.clone())));
     let page = RecordPage::collect(span, None, newest_first, bytes_max);
-    drop(subscribers);
 
-    Some(HistoryPage::Changes(page.map(|change| change.events().to_vec()), permission_change))
+    Some(HistoryPage::Changes(page, permission_change))
 }
 
 /// Adds what this node lacks of `page`. Returns the audit lines that it has added. Call
@@ -189,7 +231,7 @@ pub(super) fn merge(applier: &Applier, page: HistoryPage) -> Vec<KindedLine> {
             let span =
                 (Zxid(span.since.zxid.saturating_sub(1)), Zxid(span.until.saturating_sub(1)));
             let changes = records.into_iter().map(|(at, _, events)| {
-                annotate_with_services(root.layouts(), Zxid(at.zxid), events)
+                annotate_with_services(root.layouts(), Zxid(at.zxid), events.into_vec())
             });
             let changes = changes.collect();
             applier.subscribers.lock().hub.prepend(span, changes, permission_change);

@@ -11,6 +11,7 @@ use roost_core::types::{Event, Op, ZnodePath, Zxid};
 
 use super::change::AppliedChange;
 use super::departures::Departure;
+use super::pages::TxnEvents;
 use super::ring::{RecordPage, Ring, SizedRecord};
 use super::{Records, TxnPosition};
 
@@ -93,8 +94,8 @@ pub(super) fn drop_from_departures(page: &mut RecordPage<Arc<Departure>>, tree: 
 
 /// Like [`drop_from_page`], for events. A watch must not get an event without its value, so the
 /// page loses everything up to the last such event.
-pub(super) fn drop_from_changes(page: &mut RecordPage<Vec<Event>>, tree: &Tree) -> bool {
-    let is_forgotten = |(at, _, events): &SizedRecord<Vec<Event>>| {
+pub(super) fn drop_from_changes(page: &mut RecordPage<TxnEvents>, tree: &Tree) -> bool {
+    let is_forgotten = |(at, _, events): &SizedRecord<TxnEvents>| {
         events.iter().any(|event| !tree.has_history(&event.path, Zxid(at.zxid)))
     };
     let Some(last) = page.records.iter().rposition(is_forgotten) else { return false };

@@ -99,7 +99,9 @@ impl Fixture {
     fn histories(&self) -> Vec<String> {
         let span = TxnSpan { since: TxnPosition::FIRST, until: self.tree.zxid().next().0 };
         let read = |history| match pages::read(&self.applier, history, span, usize::MAX) {
-            Some(HistoryPage::Changes(page, _)) => format!("{page:?}"),
+            Some(HistoryPage::Changes(page, _)) => {
+                format!("{:?}", page.map(pages::TxnEvents::into_vec))
+            }
             page => format!("{page:?}"),
         };
         History::ALL.map(read).to_vec()
