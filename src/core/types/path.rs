@@ -140,8 +140,9 @@ impl ZnodePath {
     }
 }
 
+/// Applying a write splits its path about a dozen times, and `str::rfind` is slow to start.
 fn last_slash(text: &str) -> Option<usize> {
-    text.rfind('/')
+    memchr::memrchr(b'/', text.as_bytes())
 }
 
 /// Recognizes most valid paths in a single pass: those that are short, consist of printable ASCII
