@@ -35,8 +35,20 @@ pub(crate) fn bytes_at(content_type: HeaderValue, zxid: Zxid, body: impl IntoRes
 }
 
 fn with_zxid(zxid: Zxid, mut response: Response) -> Response {
-    response.headers_mut().insert(ZXID, HeaderValue::from(zxid.0));
+    response.headers_mut().insert(ZXID, zxid_value(zxid));
     response
+}
+
+/// Returns the value of the `Roost-Zxid` header.
+pub(crate) fn zxid_value(zxid: Zxid) -> HeaderValue {
+    unindexed(HeaderValue::from(zxid.0))
+}
+
+/// Keeps a value that differs in nearly every response out of HTTP/2's header table. There it would
+/// evict the values that do repeat, and be compared with each of its successors.
+fn unindexed(mut value: HeaderValue) -> HeaderValue {
+    value.set_sensitive(true);
+    value
 }
 
 pub(crate) fn ok<T: Serialize>(zxid: Zxid, value: &T) -> HttpResult {
@@ -107,7 +119,7 @@ pub(crate) fn etag_suffix(stat: &Stat) -> u64 {
 pub(crate) fn with_exact_etag(mut response: Response, stat: &Stat) -> Response {
     let tag =
         HeaderValue::try_from(exact_etag(stat)).expect("digits and quotes are a header value");
-    response.headers_mut().insert(EXACT_ETAG, tag);
+    response.headers_mut().insert(EXACT_ETAG, unindexed(tag));
     response
 }
 

@@ -266,7 +266,7 @@ impl IntoResponse for ServiceError {
             response.extensions_mut().insert(PermissionDenied);
         }
         if let Some(zxid) = zxid {
-            response.headers_mut().insert(ZXID, HeaderValue::from(zxid.0));
+            response.headers_mut().insert(ZXID, answer::zxid_value(zxid));
         }
 
         response

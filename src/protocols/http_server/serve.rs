@@ -1,3 +1,4 @@
+use std::cell::RefCell;
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -531,9 +532,22 @@ async fn open_connection(
 
 /// Formats a time, in milliseconds since the Unix epoch, for the `Date` header.
 fn http_date(wall_ms: u64) -> HeaderValue {
-    let time = DateTime::from_timestamp_millis(wall_ms as i64).unwrap_or_default();
-    let date = time.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
-    HeaderValue::try_from(date).expect("a date consists of printable ASCII characters")
+    thread_local! {
+        /// The second that this thread formatted last, and the result.
+        static LATEST: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
+    }
+
+    let second = wall_ms / 1_000;
+    let format = || {
+        let time = DateTime::from_timestamp(second as i64, 0).unwrap_or_default();
+        let date = time.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
+        HeaderValue::try_from(date).expect("a date consists of printable ASCII characters")
+    };
+
+    LATEST.with_borrow_mut(|latest| {
+        latest.take_if(|(formatted, _)| *formatted != second);
+        latest.get_or_insert_with(|| (second, format())).1.clone()
+    })
 }
 
 /// Returns the first two segments of a request path, such as `/v1/sessions`. The rest must not be
@@ -810,5 +824,10 @@ mod tests {
     #[test]
     fn dates_have_the_format_of_rfc_9110() {
         assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(http_date(784_111_777_999), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(http_date(784_111_778_000), "Sun, 06 Nov 1994 08:49:38 GMT");
+
+        // The clock can be set back.
+        assert_eq!(http_date(784_111_776_000), "Sun, 06 Nov 1994 08:49:36 GMT");
     }
 }

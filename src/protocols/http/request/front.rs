@@ -20,7 +20,7 @@ use super::extract::{SESSION, parse_query, with_fingerprint};
 use super::fields::from_query;
 use super::read::NoParams;
 use super::{login_expiry, origin};
-use crate::http::answer::{NODE, ZXID};
+use crate::http::answer::{NODE, ZXID, zxid_value};
 use crate::http::error::{self, PermissionDenied};
 use crate::http::metrics::RouteMeter;
 use crate::http::watch::events;
@@ -372,6 +372,6 @@ fn add_node_headers(server: &HttpServer, response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(NODE, HeaderValue::from(server.node().id()));
     if !headers.contains_key(ZXID) {
-        headers.insert(ZXID, HeaderValue::from(server.node().local().zxid().0));
+        headers.insert(ZXID, zxid_value(server.node().local().zxid()));
     }
 }
