@@ -40,7 +40,7 @@ pub enum ConnectionClass {
 impl ConnectionClass {
     /// Returns how many of `limit` descriptors this class may use. Only storage can use all of
     /// them.
-    fn share(self, limit: u64) -> u64 {
+    pub fn share(self, limit: u64) -> u64 {
         let reserved = RESERVED_MAX.min(limit / RESERVED_DIVISOR);
         let withheld = match self {
             ConnectionClass::Client => reserved,
@@ -53,8 +53,12 @@ impl ConnectionClass {
     /// Returns whether a newly accepted connection may stay open. If not, the caller must close it
     /// immediately.
     pub fn may_keep(self, socket: &impl AsRawFd) -> bool {
-        let number = u64::try_from(socket.as_raw_fd()).unwrap_or(0);
-        descriptors_for(self).is_none_or(|count| number < count)
+        descriptors_max().is_none_or(|limit| self.may_keep_within(limit, socket))
+    }
+
+    /// Like [`Self::may_keep`], for a caller that has already read the descriptor `limit`.
+    pub fn may_keep_within(self, limit: u64, socket: &impl AsRawFd) -> bool {
+        u64::try_from(socket.as_raw_fd()).unwrap_or(0) < self.share(limit)
     }
 }
 

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::os::fd::AsRawFd;
 
 use roost_core::limits::UNREAD_BYTES_MAX;
-use roost_net::process::{ConnectionClass, descriptors_for, memory_budget};
+use roost_net::process::{ConnectionClass, descriptors_max, memory_budget};
 
 use super::read_memory::ReadMemory;
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
@@ -41,16 +41,17 @@ impl NodeSessions<'_> {
     pub fn admit(self, peer: IpAddr, socket: &impl AsRawFd) -> Option<(ConnectionClass, Permit)> {
         let ClientShares { connections, operators, .. } = &self.node.inner.sessions.shares;
 
-        // Read the limits each time, because an operator can change those of a running process.
+        // Read the limit each time, because an operator can change that of a running process.
+        let limit = descriptors_max().unwrap_or(u64::MAX);
         let [client, operator] = [ConnectionClass::Client, ConnectionClass::Operator]
-            .map(|holder| descriptors_for(holder).map_or(usize::MAX, |count| count as usize));
+            .map(|holder| holder.share(limit) as usize);
         connections.resize(client);
         operators.resize(operator - client);
 
         let holders =
             [(ConnectionClass::Client, connections), (ConnectionClass::Operator, operators)];
         for (holder, shares) in holders {
-            if holder.may_keep(socket)
+            if holder.may_keep_within(limit, socket)
                 && let Some(permit) = shares.take(ClientNetwork::from_ip(peer), 1)
             {
                 return Some((holder, permit));
