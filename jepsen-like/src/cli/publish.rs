@@ -42,7 +42,7 @@ pub(super) async fn publish(
     let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
     let families = select_families(faults, args.seed, args.net)?;
     let mut about = Comparison {
-        command: command_line()?,
+        command: command_line(args)?,
         workloads: args.workload.clone(),
         systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
         ..Comparison::default()
@@ -228,11 +228,14 @@ fn describe_system(system: &dyn System) -> SystemInfo {
 }
 
 /// Returns the command that reproduces this invocation in a clone of the repository.
-fn command_line() -> Result<String, String> {
-    let profile = profile_flag(&current_exe()?);
+fn command_line(args: &RunArgs) -> Result<String, String> {
+    let suite = current_exe()?;
+    let profile = profile_flag(&suite);
+    let roost_profile = profile_flag(args.targets.roost.as_deref().unwrap_or(&suite));
+
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments = arguments.join(" ");
-    Ok(format!("cargo build{profile} && cargo run{profile} -p roost-jepsen -- {arguments}"))
+    Ok(format!("cargo build{roost_profile} && cargo run{profile} -p roost-jepsen -- {arguments}"))
 }
 
 /// Describes the machine. `jobs` has several values if a comparison was resumed with another one.

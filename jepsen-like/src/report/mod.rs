@@ -36,10 +36,10 @@ mod views;
 pub use chart::chart;
 pub use comparison::{Comparison, SystemInfo, comparison};
 pub use markdown::markdown;
+pub(crate) use prose::LAG_MS_MAX;
 pub use prose::warnings;
 pub use results::Results;
 pub use sites::{describe_sites, sites_page};
-pub(crate) use spread::LAG_MS_MAX;
 pub use tradeoff::Tradeoff;
 
 use std::fmt::Write;

@@ -15,7 +15,7 @@ const EQUAL_TOLERANCE: f64 = 0.1;
 
 /// If the clients' own timers lag by more than this (p99), the timings reflect the machine rather
 /// than the registries.
-const LAG_MS_MAX: f64 = 50.0;
+pub(crate) const LAG_MS_MAX: f64 = 50.0;
 
 /// Returns the conclusions from `results` as sentences, most important first.
 pub(super) fn conclusions(results: &[RunResult]) -> Vec<String> {
@@ -73,18 +73,15 @@ fn describe_doubts(results: &[RunResult]) -> Vec<String> {
         ));
     }
 
-    sentences.extend(overload_warning(results.iter().map(RunResult::lag_ms), LAG_MS_MAX));
+    sentences.extend(overload_warning(results.iter().map(RunResult::lag_ms)));
     sentences
 }
 
-/// Returns a warning if the clients' timers lagged by more than `lag_ms_max` (p99), which means
+/// Returns a warning if the clients' timers lagged by more than [`LAG_MS_MAX`] (p99), which means
 /// that the machine was overloaded.
-pub(super) fn overload_warning(
-    lags_ms: impl Iterator<Item = f64>,
-    lag_ms_max: f64,
-) -> Option<String> {
+pub(super) fn overload_warning(lags_ms: impl Iterator<Item = f64>) -> Option<String> {
     let worst = lags_ms.fold(0.0, f64::max);
-    (worst > lag_ms_max).then(|| {
+    (worst > LAG_MS_MAX).then(|| {
         format!(
             "The machine was too busy to compare timings and failed calls: client timers \
                  fired up to {worst:.0} ms late (p99). The verdicts and the counts of lost \

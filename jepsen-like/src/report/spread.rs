@@ -2,7 +2,7 @@
 
 use super::comparison::SystemInfo;
 use super::metrics::{METRICS, Metric, metrics_of};
-use super::prose::{as_strs, english_list, overload_warning};
+use super::prose::{LAG_MS_MAX, as_strs, english_list, overload_warning};
 use super::results::{Results, RunValues};
 use crate::check::registry::Distribution;
 use crate::schedule::Scenario;
@@ -10,9 +10,6 @@ use crate::workload::Workload;
 
 /// The minimum number of runs per system for drawing a conclusion.
 const RUNS_MIN: usize = 3;
-/// If the clients' timers lag by more than this, the machine was overloaded. The figures are in
-/// seconds, so a smaller lag does not matter.
-pub(crate) const LAG_MS_MAX: f64 = 200.0;
 /// The margin by which one system must beat another, in the unit of the metric. Lists are sampled
 /// every 0.25 s, so a smaller difference can be an artifact.
 const MARGIN_MIN: f64 = 0.25;
@@ -68,7 +65,7 @@ pub(super) fn caveats(results: &Results) -> Vec<String> {
 
     let failed = results.headers().flat_map(|header| &header.failed);
     sentences.extend(failed.map(|reason| format!("A run failed: {reason}.")));
-    sentences.extend(overload_warning(results.runs().map(|run| run.lag_ms), LAG_MS_MAX));
+    sentences.extend(overload_warning(results.runs().map(|run| run.lag_ms)));
     sentences
 }
 
