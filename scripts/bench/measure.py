@@ -18,7 +18,7 @@ C compiler. On two cores, the builds take about two hours, and the sections an h
     conditions   Slow disks and poor networks, beside the last release.
 
 In the first three, the last two releases take turns with the current version. That version counts
-as slower if each of its rounds is worse than each round of the release with the better median.
+as slower if the middle half of its rounds is worse than that of the release with the better median.
 
 Every run is appended to benchmarks/SECTION.jsonl as soon as it ends. A run that fails or is
 overloaded stays there, and is repeated after the last section, at most twice.

@@ -119,7 +119,15 @@ class Repeating(WithResults):
 
 class Comparing(WithResults):
     def test_overlapping_rounds_are_not_slower(self):
-        rounds = {"current": [12, 14, 15], "previous": [10, 11, 12], "older": [20, 21, 22]}
+        rounds = {"current": [10, 12, 15], "previous": [10, 11, 12], "older": [20, 21, 22]}
+        self.assertFalse(Comparison("pause", rounds).is_slower())
+
+    def test_one_outlier_does_not_hide_a_loss(self):
+        rounds = {"current": [9, 13, 14, 14, 15], "previous": [10, 10, 11, 12, 16], "older": [20]}
+        self.assertTrue(Comparison("pause", rounds).is_slower())
+
+    def test_a_negligible_loss_does_not_count_even_if_it_is_steady(self):
+        rounds = {"current": [862, 862, 862], "previous": [860, 860, 860], "older": [860, 860, 860]}
         self.assertFalse(Comparison("pause", rounds).is_slower())
 
     def test_the_better_release_counts_even_if_it_is_the_older_one(self):
@@ -138,7 +146,7 @@ class Comparing(WithResults):
 
         self.assertIn("slower than a release: Pause when the leader hangs (ms)", section.problems())
         self.assertIn(
-            "| 203 (201 to 205) | 103 (101 to 105) | 103 (101 to 105) | 1.97 | **yes** |", self.rendered_page()
+            "| 203 (202 to 204) | 103 (102 to 104) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page()
         )
 
 

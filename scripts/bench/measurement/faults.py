@@ -24,8 +24,8 @@ RENDER = Run("render", SUITE)
 ROOST = "target/dist/roost"
 # The suite's exit status if it has finished, but a guarantee was violated or could not be checked.
 NOT_ALL_HELD = 1
-# The workloads of the baseline need more CPU time than those that are compared.
-BASELINE_JOBS_SHARE = 0.5
+# The coordination workload makes few requests, so more of its clusters can run at once.
+COORDINATION_JOBS_FACTOR = 2
 # The lines of the suite's output that report the end of a run.
 PROGRESS = ("passed", "FAILED", "with seed")
 
@@ -86,15 +86,15 @@ class Faults(Section):
     def arguments(self, bench: Bench, run: Run) -> list[str]:
         if run == BASELINE:
             command = ["baseline"]
-            jobs = max(round(bench.fault_jobs * BASELINE_JOBS_SHARE), 1)
         else:
             command = ["compare", "--publish", "--workload", run.test, "--faults", "network,process"]
-            jobs = bench.fault_jobs
 
-        # The targets of the registry workload include all others. It is the only one for r-nacos.
+        jobs = bench.fault_jobs
         if run.test == "coordination":
+            jobs *= COORDINATION_JOBS_FACTOR
             targets = self.sizes["coordination"]["targets"]
         else:
+            # The targets of the registry workload include all others. It is the only one for r-nacos.
             targets = self.sizes["registry"]["targets"] + (["rnacos"] if self.results.setup["rnacos"] else [])
 
         command += [*self.sizes[run.test]["options"], "--target", ",".join(targets), "--roost", ROOST]

@@ -61,7 +61,7 @@ class Storms(Section):
         "tls_clients_max": storm.SECURE_CLIENTS_MAX,
         "limit_s": 60,
         "release_clients": 5_000,
-        "release_rounds": 5,
+        "release_rounds": 9,
     }
     QUICK: ClassVar[Sizes] = {
         "clients": [50, 100],

@@ -12,6 +12,8 @@ from .results import Results
 Table = list[list[str]]
 
 NO_RESULT = "no result"
+# Timers make the rounds of a failover almost identical, so that a millisecond would count as a loss.
+NEGLIGIBLE_SHARE = 0.01
 
 
 def system_name(setup: dict[str, Any], system: str) -> str:
@@ -30,6 +32,15 @@ def format_spread(values: Sequence[float], decimals: int) -> str:
     if not values:
         return NO_RESULT
     return f"{format_median(values, decimals)} ({min(values):,.{decimals}f} to {max(values):,.{decimals}f})"
+
+
+def middle_half(values: Sequence[float]) -> tuple[float, float]:
+    """Returns the first and the third quartile. Unlike the range, they do not drift apart with more rounds."""
+    if len(values) == 1:
+        return values[0], values[0]
+
+    first, _, third = statistics.quantiles(values, method="inclusive")
+    return first, third
 
 
 @dataclass(frozen=True)
@@ -53,11 +64,25 @@ class Comparison:
         return min(RELEASES, key=lambda release: statistics.median(self.costs(release)))
 
     def is_slower(self) -> bool:
-        """Returns whether every round is worse than every round of the better release."""
-        return self.has_results() and min(self.costs(CURRENT)) > max(self.costs(self.better_release()))
+        """Returns whether the middle half of the rounds is worse than that of the better release."""
+        if not self.has_results():
+            return False
+
+        current_low, _ = middle_half(self.costs(CURRENT))
+        _, release_high = middle_half(self.costs(self.better_release()))
+        return current_low - release_high > abs(release_high) * NEGLIGIBLE_SHARE
+
+    def cell(self, version: str) -> str:
+        """Returns the median of the rounds of `version`, and their middle half."""
+        values = self.rounds[version]
+        if not values:
+            return NO_RESULT
+
+        low, high = middle_half(values)
+        return f"{format_median(values, self.decimals)} ({low:,.{self.decimals}f} to {high:,.{self.decimals}f})"
 
     def row(self) -> list[str]:
-        cells = [format_spread(self.rounds[version], self.decimals) for version in VERSIONS]
+        cells = [self.cell(version) for version in VERSIONS]
         if not self.has_results():
             return [self.label, *cells, "", NO_RESULT]
 

@@ -68,7 +68,7 @@ class Throughput(Section):
     TITLE = "Throughput and latency"
     FULL: ClassVar[Sizes] = {
         "rounds": 5,
-        "release_rounds": 7,
+        "release_rounds": 21,
         "subscriber_rounds": 3,
         "subscribers": 10_000,
         "znodes": 100_000,
