@@ -219,8 +219,13 @@ def parse_args() -> argparse.Namespace:
     parser.add_argument("--quick", action="store_true", help="use tiny sizes, and write to target/measure")
     parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")
     parser.add_argument("--dir", type=parse_path, help="where the servers' files go: its disk is what is measured")
-    parser.add_argument("--jobs", type=int, default=4 * cores, help="faults: clusters at once (default: 4 per core)")
-    parser.add_argument("--link-jobs", type=int, default=5 * cores, help="links: the same (default: 5 per core)")
+    parser.add_argument(
+        "--jobs",
+        type=int,
+        default=4 * cores,
+        help="faults: clusters at once, doubled for the coordination workload, up to 32 (default: 4 per core)",
+    )
+    parser.add_argument("--link-jobs", type=int, default=5 * cores, help="links: clusters at once (default: 5 per core)")
 
     group = parser.add_argument_group("programs", "By default, they are built from Git into the user's cache.")
     group.add_argument("--commit", help="the commit to build (default: HEAD), or that --binary was built from")

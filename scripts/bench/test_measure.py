@@ -10,8 +10,9 @@ import unittest
 
 from measurement import page
 from measurement.failovers import Failovers
+from measurement.faults import BASELINE, COMPARISONS, Faults
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
-from measurement.running import run_in_sequence
+from measurement.running import Bench, run_in_sequence
 from measurement.storms import Storms
 from measurement.tables import Comparison
 
@@ -148,6 +149,16 @@ class Comparing(WithResults):
         self.assertIn(
             "| 203 (202 to 204) | 103 (102 to 104) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page()
         )
+
+
+class RunningTheSuite(WithResults):
+    def test_the_suite_never_gets_more_jobs_than_it_accepts(self):
+        section = self.start(Faults, rnacos=None)
+
+        for wanted, expected in {8: ["8", "8", "16"], 20: ["20", "20", "32"], 256: ["32", "32", "32"]}.items():
+            bench = Bench({}, None, self.out, self.out, fault_jobs=wanted, link_jobs=1)
+            commands = [section.arguments(bench, run) for run in (BASELINE, *COMPARISONS)]
+            self.assertEqual([command[command.index("--jobs") + 1] for command in commands], expected)
 
 
 class Rendering(WithResults):

@@ -26,6 +26,8 @@ ROOST = "target/dist/roost"
 NOT_ALL_HELD = 1
 # The coordination workload makes few requests, so more of its clusters can run at once.
 COORDINATION_JOBS_FACTOR = 2
+# The suite rejects a higher value of --jobs.
+JOBS_MAX = 32
 # The lines of the suite's output that report the end of a run.
 PROGRESS = ("passed", "FAILED", "with seed")
 
@@ -98,7 +100,7 @@ class Faults(Section):
             targets = self.sizes["registry"]["targets"] + (["rnacos"] if self.results.setup["rnacos"] else [])
 
         command += [*self.sizes[run.test]["options"], "--target", ",".join(targets), "--roost", ROOST]
-        return [*command, "--jobs", str(jobs), "--resume", "--out", f"target/{run.test}"]
+        return [*command, "--jobs", str(min(jobs, JOBS_MAX)), "--resume", "--out", f"target/{run.test}"]
 
     def run_suite(self, bench: Bench, directory: pathlib.Path, run: Run) -> Figures:
         arguments = self.arguments(bench, run)
