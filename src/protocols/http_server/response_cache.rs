@@ -67,11 +67,11 @@ pub(crate) struct ResponseCache<A> {
     entries: Arc<SharedEntries<A>>,
     memory: ReadMemory,
     /// A lock for each request whose large response is being built, so that concurrent clients do
-    /// not all build the same one. The limits on requests bound their number.
+    /// not all build the same one. The number of turns bounds their number.
     build_locks: Mutex<BTreeMap<u64, Weak<BuildLock>>>,
 }
 
-type BuildLock = tokio::sync::Mutex<()>;
+type BuildLock = Mutex<()>;
 
 struct SharedEntries<A>(Mutex<CacheEntries<A>>);
 
@@ -125,51 +125,38 @@ impl<A: CachedResponse> ResponseCache<A> {
     /// response of another client that builds it first. Fails if the node has no memory for it.
     pub(crate) async fn try_build<F: Future<Output = ()> + Send>(
         &self,
-        (request, state): ResponseKey,
+        key: ResponseKey,
         cost: BuildCost,
-        admit: impl Fn(Work) -> F + Send,
+        admit: impl FnOnce(Work) -> F + Send,
         build: impl FnOnce() -> A,
     ) -> Result<A, ServiceError> {
         let work = work_for(cost.items, cost.bytes / BUILD_MEMORY_FACTOR);
+        admit(work).await;
+        if let Some(response) = self.get(key) {
+            return Ok(response);
+        }
 
-        // Only an admitted client takes the lock, so nobody waits for another client's turn.
-        let _building = loop {
-            admit(work).await;
-            let lock = (work == Work::Long).then(|| self.build_lock(request));
-            let building = lock.clone().map(BuildLock::try_lock_owned).transpose();
-            if let Some(response) = self.get((request, state)) {
+        run_admitted(work, || {
+            // Long work has a thread of its own, so it can block here and keep its turn. The holder
+            // of the lock is always building, and never waits for a turn or for its client.
+            let lock = (work == Work::Long).then(|| self.build_lock(key.0));
+            let _building = lock.as_deref().map(BuildLock::lock);
+            if let Some(response) = self.get(key) {
                 return Ok(response);
             }
-            if let Ok(building) = building {
-                break building;
-            }
 
-            if let Some(lock) = lock {
-                drop(lock.lock().await);
-            }
-            if let Some(response) = self.get((request, state)) {
-                return Ok(response);
-            }
-        };
-
-        let reserved = self.memory.reserve(cost.bytes).ok_or_else(ServiceError::out_of_memory)?;
-        let response = run_admitted(work, build);
-        drop(reserved);
-
-        self.entries.0.lock().insert(request, state, response.clone());
-        Ok(response)
+            let reserved =
+                self.memory.reserve(cost.bytes).ok_or_else(ServiceError::out_of_memory)?;
+            let response = build();
+            drop(reserved);
+            Ok(self.insert(key, response))
+        })
     }
 
-    /// Like [`ResponseCache::try_build`], for a response whose size is already limited. It takes no
-    /// turn, and reserves no memory.
-    pub(crate) async fn build(
-        &self,
-        key: ResponseKey,
-        items: usize,
-        build: impl FnOnce() -> A,
-    ) -> A {
-        let result = self.try_build(key, BuildCost { items, bytes: 0 }, |_| async {}, build).await;
-        result.expect("an empty reservation always succeeds")
+    /// Caches and returns a response that was cheap enough to build without a turn.
+    pub(crate) fn insert(&self, (request, state): ResponseKey, response: A) -> A {
+        self.entries.0.lock().insert(request, state, response.clone());
+        response
     }
 
     fn build_lock(&self, request: u64) -> Arc<BuildLock> {
@@ -227,6 +214,10 @@ fn entry_size<A: CachedResponse>(response: &A) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use roost_net::testing::PollDeadline;
+
     use super::*;
 
     /// A fake response: its size, and for how many seconds it may be served after the state
@@ -303,5 +294,37 @@ mod tests {
         assert!(!build(&second, 11 * MIB).await && first.get((1, 1)).is_some());
         assert!(build(&second, 7 * MIB).await && first.get((1, 1)).is_none());
         assert_eq!(memory.used_bytes() / MIB, 7);
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn readers_of_different_states_all_get_their_response() {
+        const READERS: usize = 10;
+        let cache = Arc::new(ResponseCache::new(ReadMemory::default()));
+        let admitted = Arc::new(AtomicUsize::new(0));
+
+        let readers = (0..READERS).map(|state| {
+            let (cache, admitted) = (cache.clone(), admitted.clone());
+            tokio::spawn(async move {
+                let admit = |_| async {
+                    let earlier = admitted.fetch_add(1, Ordering::SeqCst);
+                    assert!(earlier < READERS, "a reader needed a second turn");
+                };
+
+                // The first build lasts until all other readers have arrived.
+                let build = || {
+                    let deadline = PollDeadline::start();
+                    while admitted.load(Ordering::SeqCst) < READERS {
+                        deadline.check();
+                        std::thread::yield_now();
+                    }
+                    Text(state, 0)
+                };
+
+                let cost = BuildCost { items: usize::MAX, bytes: 0 };
+                let response = cache.try_build((1, state as u64), cost, admit, build).await;
+                assert_eq!(response.unwrap(), Text(state, 0));
+            })
+        });
+        futures::future::try_join_all(readers).await.unwrap();
     }
 }

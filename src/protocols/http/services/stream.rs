@@ -464,7 +464,7 @@ impl ServicesStream {
             let cache = &self.server.0.lists;
             events.push(match cache.get(key) {
                 Some(event) => event,
-                None => cache.build(key, past.changes.len(), encode).await,
+                None => cache.insert(key, encode()),
             });
         }
 

@@ -138,12 +138,12 @@ impl NacosServer {
             drop(timeout(LEADER_TIMEOUT, catch_up).await);
         }
         let tree = self.node().local();
-        self.read_config_at(&tree, authority, name).await
+        self.read_config_at(&tree, authority, name)
     }
 
     /// Reads an entry from `tree`, using the cache. Fails if it does not exist or the client may
     /// not read it.
-    async fn read_config_at(
+    fn read_config_at(
         &self,
         tree: &Tree,
         authority: &[AclId],
@@ -169,9 +169,7 @@ impl NacosServer {
         }
 
         let details = details.and_then(|details| details.data());
-        let build = || Arc::new(ConfigEntry::new(content, details, stat.mtime_ms));
-        // Encoding a kilobyte takes about as long as encoding one instance.
-        Ok(cache.build(key, content.len() >> 10, build).await)
+        Ok(cache.insert(key, Arc::new(ConfigEntry::new(content, details, stat.mtime_ms))))
     }
 
     /// Subscribes `client` to the `known` entries, and returns those whose MD5 differs from the
@@ -203,7 +201,7 @@ impl NacosServer {
             let mut differing = Vec::new();
             for item @ (name, md5) in changed {
                 consume_budget().await;
-                match self.read_config_at(&tree, authority, name).await {
+                match self.read_config_at(&tree, authority, name) {
                     Ok(entry) if entry.md5 == *md5 => {}
                     Ok(_) => differing.push(item),
                     Err(err) if !err.has_code(Code::NoNode) => client.unsubscribe(&topic(name)),
