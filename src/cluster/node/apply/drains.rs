@@ -196,6 +196,7 @@ impl Drains {
         czxid: Zxid,
         hub: &Hub,
         channels: &ChannelTable,
+        receipts: &Receipts,
     ) -> Option<LocalDrainProgress> {
         let waiting = self.waiting.get_mut(&(path.clone(), czxid))?;
         let zxid = waiting.zxid;
@@ -205,9 +206,8 @@ impl Drains {
             waiting.notified += u64::from(is_notified == Some(true));
             is_notified == Some(false)
         };
-        waiting
-            .streams
-            .retain(|id| is_pending(hub.subscriber(*id).map(|subscriber| subscriber.upto >= zxid)));
+        let has_sent = |id| Some(receipts.sent_upto(id, hub.subscriber(id)?.upto) >= zxid);
+        waiting.streams.retain(|id| is_pending(has_sent(*id)));
         waiting.channels.retain(|id| is_pending(channels.has_taken(*id, zxid)));
 
         let lagging = waiting.streams.len() + waiting.channels.len() + waiting.receipts.len();

@@ -19,6 +19,7 @@ use roost_net::process::{count_budget, memory_budget};
 
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
 use crate::node::apply::applier::Applier;
+use crate::node::apply::receipts::UnsentChanges;
 use crate::node::apply::spread::watched_paths;
 use crate::node::{Consistency, Node};
 
@@ -87,6 +88,8 @@ pub struct Subscription {
     reset: Option<ResetReason>,
     /// The node's zxid when the subscription was created. Changes up to it are replayed history.
     joined: Zxid,
+    /// What the subscriber has taken but not sent, if it [reports that](Self::with_send_reports).
+    unsent: Option<Arc<UnsentChanges>>,
     list: WatchList,
     /// The client's slot in the node's subscription budget.
     _permit: Option<Permit>,
@@ -230,6 +233,7 @@ impl Node {
             reported_permissions: None,
             reset: since.map(|_| ResetReason::TooOld),
             joined,
+            unsent: None,
             list,
             _permit: None,
         })
@@ -279,6 +283,22 @@ impl Subscription {
     pub fn with_permission_changes(mut self) -> Subscription {
         self.reported_permissions = Some(self.node.local().last_permission_change());
         self
+    }
+
+    /// Makes a delivery count towards a drain only after [`Subscription::report_sent`]. This is for
+    /// subscribers that may have to wait between taking a change and sending it.
+    pub fn with_send_reports(mut self) -> Subscription {
+        let unsent = self.list.applier.subscribers.lock().receipts.track_unsent(self.list.id);
+        self.unsent = Some(unsent);
+        self
+    }
+
+    /// Reports that the client has been sent all deliveries so far. Has no effect between a
+    /// [reset](Subscription::reset) and the snapshot that replaces those deliveries.
+    pub fn report_sent(&self) {
+        if let Some(unsent) = self.unsent.as_ref().filter(|_| !self.needs_snapshot) {
+            unsent.clear();
+        }
     }
 
     /// Discards the pending changes, and makes the next delivery a snapshot with `reason`.
@@ -476,7 +496,14 @@ impl Subscription {
         }
 
         let hub = &mut subscribers.hub;
+        let position = hub.subscriber(self.list.id)?.upto;
         let taken = hub.take(self.list.id, MESSAGES_PER_DELIVERY_MAX)?;
+        if let Some(unsent) = &self.unsent
+            && (taken.lost || !taken.messages.is_empty())
+        {
+            unsent.add_after(position);
+        }
+
         if taken.lost {
             // While the hub's lock is held, the root is exactly the published state.
             let tree = self.list.applier.root();

@@ -106,7 +106,10 @@ pub(crate) async fn watch_services(
     let resume_from = all_seen.and_then(|zxids| zxids.into_iter().min());
     let subscription =
         server.node().subscribe_by_snapshot(watched, &lists, resume_from, caller.turn())?;
-    let mut subscription = subscription.with_permission_changes().with_client(&caller.authority)?;
+    let mut subscription = subscription
+        .with_permission_changes()
+        .with_send_reports()
+        .with_client(&caller.authority)?;
     if is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);
     }
@@ -179,6 +182,10 @@ impl EventSource for ServicesStream {
             let Some(has_more) = self.write_pending(&mut pending, out).await else { return false };
             self.unsent = has_more.then_some(pending);
             return true;
+        }
+
+        if self.changed.is_empty() {
+            self.subscription.report_sent();
         }
 
         let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);

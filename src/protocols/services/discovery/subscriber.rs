@@ -258,8 +258,10 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                 let Inner { node, caller, changed, .. } = &*self.0;
                 let all: Vec<Watched> = watched.into_iter().chain([layout_watch()]).collect();
                 let subscription = node.subscribe_from_now(all, caller.turn())?;
-                let subscription =
-                    subscription.with_permission_changes().with_client(&caller.authority)?;
+                let subscription = subscription
+                    .with_permission_changes()
+                    .with_send_reports()
+                    .with_client(&caller.authority)?;
 
                 state.list = Some(subscription.list());
                 state.new_subscription = Some(subscription);
@@ -294,6 +296,9 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
 
     /// Waits up to `wait` for a change. Without any topics, it waits until one is added.
     ///
+    /// For drains, the previous update counts as sent once this is called again, or once the
+    /// subscriber is dropped.
+    ///
     /// Returns `None` when the node stops. Fails if the client or the node has reached its watch
     /// limit. This method is cancel safe.
     pub(crate) async fn next(&self, wait: Duration) -> Option<Result<Update<T>, ServiceError>> {
@@ -316,6 +321,8 @@ impl<T: Ord + Hash + Clone> ChangeSubscriber<T> {
                     let Some(subscription) = subscription.as_mut() else {
                         return std::future::pending().await;
                     };
+
+                    subscription.report_sent();
 
                     // Let changes accumulate, so that they are reported at most once per
                     // `min_interval`. Wait for the first one before sleeping, or the timer would

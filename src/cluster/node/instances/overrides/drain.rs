@@ -32,6 +32,7 @@ use roost_core::types::{
 };
 
 use crate::node::apply::drains::LocalDrainProgress;
+use crate::node::apply::subscribers::Subscribers;
 use crate::node::journal::change::on_behalf;
 use crate::node::{Consistency, NodeInstances};
 use crate::peer::CallKind;
@@ -162,10 +163,8 @@ impl NodeInstances<'_> {
     /// not. Returns `None` if this node has not applied the drain or is not tracking it.
     pub(crate) fn local_drain_progress(self, draining: &ActiveDrain) -> Option<LocalDrainProgress> {
         let mut subscribers = self.node.inner.applier.subscribers.lock();
-        let subscribers = &mut *subscribers;
-        let hub = &subscribers.hub;
-        let channels = &subscribers.channels;
-        subscribers.drains.progress(&draining.path, draining.czxid, hub, channels)
+        let Subscribers { drains, hub, channels, receipts, .. } = &mut *subscribers;
+        drains.progress(&draining.path, draining.czxid, hub, channels, receipts)
     }
 }
 
