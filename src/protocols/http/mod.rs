@@ -151,7 +151,9 @@ struct Inner {
     overviews: Arc<OverviewCache>,
     restart_verdict: tokio::sync::Mutex<cluster::RestartVerdict>,
     /// Encoded instance lists, shared by the reads and the streams that send them.
-    lists: ResponseCache<Bytes>,
+    lists: Arc<ResponseCache<Bytes>>,
+    /// The latest events of the streams of complete lists.
+    list_events: Arc<ResponseCache<services::list_stream::ListEvent>>,
 }
 
 impl HttpServer {
@@ -160,7 +162,8 @@ impl HttpServer {
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
         let overviews = Arc::new(OverviewCache::new(node.clone()));
         HttpServer(Arc::new(Inner {
-            lists: ResponseCache::new(node.sessions().read_memory()),
+            lists: Arc::new(ResponseCache::new(node.sessions().read_memory())),
+            list_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
             node,
             meters: Meters::default(),
             stop,

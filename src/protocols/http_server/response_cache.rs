@@ -8,12 +8,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
-use roost_cluster::node::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory, Work};
+use roost_cluster::fair_limit::ClientNetwork;
+use roost_cluster::node::{
+    ClientMeter, EvictableCache, EvictionCandidate, MemoryCharge, Node, ReadMemory, Work,
+};
 use roost_core::limits::ANSWERS_BYTES_MAX;
+use roost_core::types::Error;
+use roost_net::panics::for_one_client;
 use roost_net::process::memory_budget;
 
-use super::admission::{BUILD_MEMORY_FACTOR, run_admitted, work_for};
+use super::admission::{BUILD_MEMORY_FACTOR, admit, run_admitted, work_for};
 use crate::services::ServiceError;
 
 /// An entry that has not been requested for this long is evicted.
@@ -31,6 +37,12 @@ pub(crate) trait CachedResponse: Clone + Send + 'static {
     /// changed.
     fn rest(&self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Returns whether the response is from a later version of the state than `state`, and may be
+    /// served in its place.
+    fn supersedes(&self, _state: u64) -> bool {
+        false
     }
 }
 
@@ -113,7 +125,7 @@ impl<A: CachedResponse> ResponseCache<A> {
         let mut entries = self.entries.0.lock();
         let now = Instant::now();
         let entry = entries.by_request.get_mut(&request)?;
-        if entry.state != state && entry.fresh_until <= now {
+        if entry.state != state && entry.fresh_until <= now && !entry.response.supersedes(state) {
             return None;
         }
 
@@ -151,6 +163,25 @@ impl<A: CachedResponse> ResponseCache<A> {
             drop(reserved);
             Ok(self.insert(key, response))
         })
+    }
+
+    /// Like [`ResponseCache::try_build`], for an event of a stream to a client at `site`.
+    ///
+    /// A stream is only polled while its client reads. The build gets a task of its own, because a
+    /// client that stopped reading would otherwise keep its turn, and so block other clients.
+    pub(crate) async fn build_for_stream(
+        self: Arc<Self>,
+        (node, site): (Node, ClientNetwork),
+        key: ResponseKey,
+        cost: BuildCost,
+        build: Box<dyn FnOnce() -> A + Send>,
+    ) -> Result<A, ServiceError> {
+        let mut meter = ClientMeter::new(node.clone(), site);
+        let task = tokio::spawn(for_one_client(async move {
+            let building = self.try_build(key, cost, |work| admit(&node, site, work), build);
+            meter.run(Box::pin(building)).await
+        }));
+        AbortOnDropHandle::new(task).await.map_err(|err| Error::Io(err.to_string()))?
     }
 
     /// Caches and returns a response that was cheap enough to build without a turn.

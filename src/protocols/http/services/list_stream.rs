@@ -1,16 +1,18 @@
 //! Streams the complete list of a service, in the format of a plain read: once immediately, and
-//! again after every change. This is for clients that do not merge deltas. The `stream` module
+//! again when it has changed. This is for clients that do not merge deltas. The `stream` module
 //! sends only the changes.
 
 use std::slice;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_json::json;
 
 use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
 use roost_core::tree::Tree;
-use roost_core::types::hash;
+use roost_core::types::{Zxid, hash};
 
 use super::json::{ServiceBody, service_body};
 use crate::http::watch::events::{
@@ -18,8 +20,12 @@ use crate::http::watch::events::{
 };
 use crate::http::watch::staleness::Staleness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ServiceError};
-use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost, admit};
-use crate::services::discovery::{Selection, ServiceSubscriber, view};
+use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost, CachedResponse};
+use crate::services::discovery::{Selection, ServiceSubscriber, ServiceView, view};
+
+/// The minimum interval between two lists that report changes. A change after a longer pause is
+/// sent at once.
+pub(crate) const LIST_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Returns whether the `Accept` header asks for an event stream.
 pub(super) fn wants_events(Accept(accepted): &Accept) -> bool {
@@ -41,9 +47,10 @@ pub(super) fn open_stream(
     selection: Selection,
     healthy_only: bool,
 ) -> HttpResult {
-    let mut subscriber = ServiceSubscriber::new(server.node(), caller, Duration::ZERO);
+    let mut subscriber = ServiceSubscriber::new(server.node(), caller, LIST_INTERVAL);
     subscriber.add(selection.clone())?;
-    let stream = ListStream { server: server.clone(), subscriber, selection, healthy_only };
+    let stream =
+        ListStream { server: server.clone(), subscriber, selection, healthy_only, sent: None };
     Ok(staleness.stream(retry_field(), stream))
 }
 
@@ -54,6 +61,45 @@ struct ListStream {
     subscriber: ServiceSubscriber,
     selection: Selection,
     healthy_only: bool,
+    /// The cache key of the last list: a hash of what the client could see, and the zxid.
+    sent: Option<(u64, u64)>,
+}
+
+/// An encoded list. It also serves the streams that are waiting for an earlier state, so one build
+/// is enough for all of them, however often the service has changed meanwhile.
+#[derive(Clone)]
+pub(crate) struct ListEvent {
+    zxid: Zxid,
+    text: Bytes,
+}
+
+impl ListEvent {
+    /// Encodes the list in `tree`. `service` is `None` if it does not exist.
+    fn new<'a>(
+        tree: &Tree,
+        (service, selection): (Option<&'a ServiceView<'a>>, &Selection),
+        healthy_only: bool,
+    ) -> ListEvent {
+        let zxid = tree.zxid();
+        let mut text = Vec::new();
+        append_fmt(&mut text, format_args!("id: {zxid}\ndata: "));
+        match service {
+            Some(service) => append_json(&mut text, &service_body(service, healthy_only, zxid.0)),
+            None => append_json(&mut text, &ServiceBody::empty(selection, zxid.0)),
+        }
+        text.extend_from_slice(b"\n\n");
+        ListEvent { zxid, text: text.into() }
+    }
+}
+
+impl CachedResponse for ListEvent {
+    fn bytes(&self) -> usize {
+        self.text.len()
+    }
+
+    fn supersedes(&self, zxid: u64) -> bool {
+        self.zxid.0 >= zxid
+    }
 }
 
 impl EventSource for ListStream {
@@ -64,7 +110,7 @@ impl EventSource for ListStream {
                 write_progress(out, update.upto);
                 Ok(())
             }
-            Some(Ok(update)) => self.write_list(&update.tree, out).await,
+            Some(Ok(update)) => self.write_list(update.tree, out).await,
             Some(Err(err)) => Err(err),
             None => return false,
         };
@@ -79,43 +125,69 @@ impl EventSource for ListStream {
 }
 
 impl ListStream {
-    /// Writes the service's list. It is encoded once and shared by all clients that see the same
-    /// content.
-    async fn write_list(&self, tree: &Tree, out: &mut Vec<u8>) -> Result<(), ServiceError> {
-        let ListStream { server, subscriber: follower, selection, healthy_only } = self;
+    /// Writes the service's list as of `tree` or later. It is encoded once and shared by all
+    /// clients that see the same content.
+    async fn write_list(&mut self, tree: Arc<Tree>, out: &mut Vec<u8>) -> Result<(), ServiceError> {
         // Check that the client may still read the service.
-        follower.view(tree, selection)?;
+        self.subscriber.view(&tree, &self.selection)?;
 
+        // A later list only stands in for this one if no permissions have changed in between.
+        let visibility = tree.visibility(self.subscriber.authority(), &self.selection.namespace);
+        let permissions = (visibility, tree.last_permission_change());
+        let request = hash(&(&self.selection, self.healthy_only, permissions));
         let zxid = tree.zxid();
-        let visibility = tree.visibility(follower.authority(), &selection.namespace);
-        let lists = &server.0.lists;
-        let key = (hash(&(selection, healthy_only, visibility)), zxid.0);
-        if let Some(list) = lists.get(key) {
-            out.extend_from_slice(&list);
+        let key = (request, zxid.0);
+        if self.sent == Some(key) {
             return Ok(());
         }
 
+        let event = match self.server.0.list_events.get(key) {
+            Some(event) => event,
+            // Box the future, because every stream would have to carry it.
+            None => Box::pin(self.build_event(tree, key)).await?,
+        };
+
+        if event.zxid > zxid {
+            self.subscriber.forget_state(&self.selection);
+        }
+        self.sent = Some((request, event.zxid.0));
+        out.extend_from_slice(&event.text);
+        Ok(())
+    }
+
+    /// Waits for the client's turn, and encodes the list that is the latest by then.
+    async fn build_event(
+        &self,
+        tree: Arc<Tree>,
+        key: (u64, u64),
+    ) -> Result<ListEvent, ServiceError> {
+        let node = self.server.node().clone();
+        let authority = self.subscriber.authority().to_vec();
+        let (selection, healthy_only) = (self.selection.clone(), self.healthy_only);
+
+        let client = (node.clone(), ClientNetwork::parse_lossy(client_address(&authority)));
         let cost = BuildCost {
-            items: view::counts(tree, follower.authority(), selection).instances,
-            bytes: view::estimate_large_response_bytes(tree, slice::from_ref(selection))
+            items: view::counts(&tree, &authority, &selection).instances,
+            bytes: view::estimate_large_response_bytes(&tree, slice::from_ref(&selection))
                 * BUILD_MEMORY_FACTOR,
         };
-        let encode = || {
-            let service = follower.view(tree, selection).ok().flatten();
-            let mut list = Vec::new();
-            append_fmt(&mut list, format_args!("id: {zxid}\ndata: "));
-            match &service {
-                Some(service) => {
-                    append_json(&mut list, &service_body(service, *healthy_only, zxid.0))
-                }
-                None => append_json(&mut list, &ServiceBody::empty(selection, zxid.0)),
-            }
-            list.extend_from_slice(b"\n\n");
-            list.into()
+
+        let encode = move || {
+            let latest = node.local();
+            let view = |tree| ServiceView::for_subscriber(tree, &authority, selection.clone()).ok();
+
+            // If the service is gone or the permissions differ, the next update reports that.
+            let permissions = |tree: &Tree| {
+                (tree.visibility(&authority, &selection.namespace), tree.last_permission_change())
+            };
+            let has_same_rules = permissions(&latest) == permissions(&tree);
+            let (tree, service) = match view(&latest).filter(|_| has_same_rules) {
+                Some(service) => (&latest, Some(service)),
+                None => (&tree, view(&tree)),
+            };
+            ListEvent::new(tree, (service.as_ref(), &selection), healthy_only)
         };
-        let site = ClientNetwork::parse_lossy(client_address(follower.authority()));
-        let turn = |work| admit(server.node(), site, work);
-        out.extend_from_slice(&lists.try_build(key, cost, turn, encode).await?);
-        Ok(())
+        let cache = self.server.0.list_events.clone();
+        cache.build_for_stream(client, key, cost, Box::new(encode)).await
     }
 }

@@ -1,10 +1,15 @@
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
 use roost_net::testing::PollDeadline;
 
 use super::{TestApi, TestResponse};
+use crate::http::services::list_stream::LIST_INTERVAL;
 
 /// Reads the events of a list stream.
 struct ListReader {
@@ -150,4 +155,37 @@ async fn an_invalid_service_name_is_rejected_immediately() {
 
     let lists = api.send_streaming("GET /v1/services/a%00b?watch=true", &[], "").await;
     assert_eq!(lists.status(), 400);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_is_coalesced_and_a_drain_waits_for_its_list() {
+    let tree = Tree::new().with_all_features();
+    let api =
+        TestApi::with_node(Node::with_commit_time(tree, None, Arc::new(Duration::default)).await);
+    let (_, token) = api.open_session().await;
+    let register = async |id: &str, port: u16| {
+        let response =
+            api.register(&token, "web", json!({"id": id, "host": "h", "port": port})).await;
+        assert_eq!(response.status, 201);
+    };
+    let mut lists = ListReader::open(&api, "/v1/services/web?watch=true", &[]).await;
+    lists.list().await;
+
+    // The first change goes out at once.
+    let started = Instant::now();
+    register("a", 1).await;
+    assert_eq!(ids(&lists.list().await), ["a"]);
+    assert!(started.elapsed() < LIST_INTERVAL);
+
+    register("b", 2).await;
+    let drain = "/v1/services/web/providers/a/drain";
+    api.post(drain, r#"{"deadline_ms":600000,"wait":"none"}"#).await;
+    let list = lists.list().await;
+    assert!(started.elapsed() >= LIST_INTERVAL);
+    assert_eq!((ids(&list), &list["providers"][0]["status"]), (vec!["a", "b"], &json!("draining")));
+
+    // The server polls a stream again once it has sent the list.
+    assert_eq!(api.get(drain).await.json()["lagging"], 1);
+    assert!(futures::poll!(Box::pin(lists.next())).is_pending());
+    assert_eq!(api.get(drain).await.json()["lagging"], 0);
 }

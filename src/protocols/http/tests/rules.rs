@@ -162,6 +162,9 @@ async fn a_drain_of_a_dubbo_provider_counts_the_subscribers_of_its_interface() {
 
     let (_, _, update) = next_event(&mut stream, &mut buffer).await;
     assert_eq!(summarize(&update["upsert"]), [row("10.0.0.5", 0, "draining")]);
+
+    // The server polls a stream again once it has sent the event.
+    assert!(futures::poll!(futures::StreamExt::next(&mut stream)).is_pending());
     let again = api.post("/v1/drain", drain_body("again")).await.json();
     assert_eq!((&again["notified"], &again["lagging"]), (&json!(1), &json!(0)), "{again}");
     drop(other);

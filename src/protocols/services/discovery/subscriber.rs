@@ -514,6 +514,14 @@ impl ServiceSubscriber {
         }
     }
 
+    /// Makes the next change to a service count as one, whichever state it leads to. Call this
+    /// after sending a later state than the reported one.
+    pub(crate) fn forget_state(&mut self, selection: &Selection) {
+        if let Some(known) = self.known.get_mut(selection) {
+            *known = None;
+        }
+    }
+
     pub(crate) fn authority(&self) -> &[AclId] {
         &self.subscriber.0.caller.authority
     }
