@@ -337,7 +337,7 @@ impl<'a> ServiceDelta<'a> {
         selection: &'a Selection,
         since: Option<Zxid>,
         to: Zxid,
-        changes: &[&'a RecentChange],
+        changes: &'a [RecentChange],
     ) -> ServiceDelta<'a> {
         let gone = map_of(changes.iter().map(|change| (change.path.as_str(), change.is_silent)));
         let nothing = ServiceDelta::empty(selection, since, to);

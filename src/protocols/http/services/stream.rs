@@ -1,36 +1,30 @@
 //! A single stream for many services: first each service's list, then the changes to it.
 
-use std::collections::VecDeque;
-use std::slice;
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use serde_json::json;
 use utoipa::ToSchema;
 
-use roost_cluster::blocking::in_place;
-use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription, Work};
+use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription};
 use roost_core::access::Right;
-use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::registry::{Layouts, List, health_record_target};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, Zxid, hash};
+use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, Zxid};
 use roost_core::watch::Message;
 
-use super::json::ServiceDelta;
 use super::receipts::ReceiptId;
+use super::stream_events::ServiceEvent;
 use crate::http::long_reads::PendingResponse;
-use crate::http::watch::events::{
-    EventSource, append_fmt, write_event, write_progress, write_reset,
-};
+use crate::http::watch::events::{EventSource, append_fmt, write_progress, write_reset};
 use crate::http::watch::staleness::Staleness;
 use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
     HttpResult, HttpServer, Json, LastEventId, ReadParams, ReadRequest, ServiceError, in_range,
 };
-use crate::http_server::{BUILD_MEMORY_FACTOR, admit, reserve_read_memory};
 use crate::services::discovery::access::{ServiceAccess, has_readability_changed, needs_full_list};
 use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
 use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
@@ -95,8 +89,8 @@ pub(crate) async fn watch_services(
         lists.extend(selection.lists(&tree).into_iter().map(|(path, _)| path));
         match ServiceView::new(&tree, &caller.authority, selection.clone()) {
             Err(err) if !err.has_code(Code::NoNode) => return Err(err),
-            _ if is_from_other_cluster => services.push((selection, None)),
-            _ => services.push((selection, last_event_id.or(since).map(Zxid))),
+            _ if is_from_other_cluster => services.push((Arc::new(selection), None)),
+            _ => services.push((Arc::new(selection), last_event_id.or(since).map(Zxid))),
         }
     }
 
@@ -126,7 +120,7 @@ pub(crate) async fn watch_services(
         uses_custom_layout: false,
         permissions: None,
         unsent: None,
-        changed: Vec::new(),
+        changed: BTreeMap::new(),
     };
     Ok(staleness.stream(Vec::new(), stream))
 }
@@ -138,7 +132,7 @@ struct ServicesStream {
     subscription: Subscription,
     authority: Arc<[AclId]>,
     /// The watched services, each with the zxid up to which the client has its changes.
-    services: Vec<(Selection, Option<Zxid>)>,
+    services: Vec<(Arc<Selection>, Option<Zxid>)>,
     /// The layouts that the subscription's watches were derived from.
     layouts: Layouts,
     /// Whether the stream has sent an instance in a custom layout, which a `layout` policy
@@ -150,8 +144,8 @@ struct ServicesStream {
 
     /// The initial events that remain to be sent, at the start or after a reset.
     unsent: Option<PendingResponse<PendingServices>>,
-    /// The registrations that have changed since the last event.
-    changed: Vec<RecentChange>,
+    /// The registrations that have changed since the last event, by index into `services`.
+    changed: BTreeMap<usize, Vec<RecentChange>>,
 }
 
 /// Everything besides the registrations that determines the events of a stream.
@@ -169,9 +163,9 @@ struct PendingServices {
     tree: Arc<Tree>,
 
     /// Indexes into the stream's `services`.
-    services: VecDeque<usize>,
+    services: Range<usize>,
     /// The changes since the client's oldest `since`, or `None` if they are not known.
-    past: Option<RecentChanges>,
+    past: Option<Arc<RecentChanges>>,
 }
 
 impl EventSource for ServicesStream {
@@ -179,7 +173,9 @@ impl EventSource for ServicesStream {
         if let Some(mut pending) = self.unsent.take() {
             // The client is disconnected if it reads too slowly, or if the node has no memory for
             // the next list. It reconnects and resumes.
-            let Some(has_more) = self.write_pending(&mut pending, out).await else { return false };
+            let Some(has_more) = Box::pin(self.write_pending(&mut pending, out)).await else {
+                return false;
+            };
             self.unsent = has_more.then_some(pending);
             return true;
         }
@@ -203,13 +199,12 @@ impl EventSource for ServicesStream {
         match delivery {
             Delivery::Snapshot { tree, reset } => return self.start_snapshot(tree, reset, out),
             Delivery::Messages { messages, upto, tree } => {
-                let tree = tree.as_deref();
-                if !self.record_changes(&messages, tree) {
+                if !self.record_changes(&messages, tree.as_deref()) {
                     return false;
                 }
                 // Without a tree, more changes follow, and all of them are sent together.
                 if let Some(tree) = tree {
-                    self.write_changes(tree, upto, out).await;
+                    return Box::pin(self.write_changes(tree, upto, out)).await.is_ok();
                 }
             }
             Delivery::Idle { upto } if self.permissions.is_some() => write_progress(out, upto),
@@ -224,7 +219,7 @@ impl ServicesStream {
     /// Returns whether the client's current grants still allow it to watch all of the services.
     fn is_permitted(&self) -> bool {
         let tree = self.server.node().local();
-        let is_denied = |(selection, _): &(Selection, Option<Zxid>)| {
+        let is_denied = |(selection, _): &(Arc<Selection>, Option<Zxid>)| {
             view::find_denied_path(&tree, &self.authority, selection, Right::Follow).is_some()
         };
         !tree.access().are_logins_required() || !self.services.iter().any(is_denied)
@@ -274,8 +269,8 @@ impl ServicesStream {
 
         // The watches were set for the Dubbo applications that provided each service at the time,
         // so they are out of date if those have changed.
-        let has_moved = |(selection, _): &(Selection, Option<Zxid>)| {
-            selection.clone().resolve(&tree).applications != selection.applications
+        let has_moved = |(selection, _): &(Arc<Selection>, Option<Zxid>)| {
+            Selection::clone(selection).resolve(&tree).applications != selection.applications
         };
         if self.services.iter().any(has_moved) || self.update_layouts(&tree) {
             return false;
@@ -298,8 +293,10 @@ impl ServicesStream {
         // Send deltas if the history reaches back far enough. Otherwise announce a reset.
         let oldest = self.services.iter().filter_map(|(_, since)| *since).min();
         let past = oldest.filter(|since| *since <= zxid).and_then(|since| {
-            let is_instances = |list: &List<'_>| list.category.is_instances();
-            RecentChanges::since(self.server.node(), &tree, since, is_instances)
+            let is_watched = |list: &List<'_>| {
+                self.services.iter().any(|(selection, _)| selection.includes_list(list))
+            };
+            RecentChanges::since(self.server.node(), &tree, since, is_watched).map(Arc::new)
         });
         let gap = match oldest {
             Some(since) if since > zxid => Some(ResetReason::NotReached),
@@ -310,7 +307,7 @@ impl ServicesStream {
             write_reset(out, zxid, reason);
         }
 
-        let services = (0..self.services.len()).collect();
+        let services = 0..self.services.len();
         self.unsent = Some(PendingResponse::new(PendingServices { tree, services, past }));
         true
     }
@@ -327,43 +324,25 @@ impl ServicesStream {
             || self.services.iter().any(|(selection, _)| selection.has_custom_layout(tree))
     }
 
-    /// Calls [`Self::write_next_service`]. A large list waits for the client's turn, and reserves
-    /// memory. Returns `None` if the event cannot be written.
+    /// Returns the next event about the service with `index`.
+    fn event(&self, index: usize, tree: Arc<Tree>, to: Zxid) -> ServiceEvent {
+        let (selection, since) = self.services[index].clone();
+        ServiceEvent { tree, authority: self.authority.clone(), selection, since, to }
+    }
+
+    /// Writes the event for the next pending service. Returns whether more services remain, or
+    /// `None` if the event cannot be written.
     async fn write_pending(
         &mut self,
         pending: &mut PendingResponse<PendingServices>,
         out: &mut Vec<u8>,
     ) -> Option<bool> {
-        let bytes = pending.write(|unsent| self.estimate_next_bytes(unsent)).ok()?;
-        if bytes == 0 {
-            return pending.write(|unsent| self.write_next_service(unsent, out)).ok();
-        }
-
-        // Box the future, because every stream would have to carry it.
-        let node = self.server.node().clone();
-        let site = ClientNetwork::parse_lossy(client_address(&self.authority));
-        Box::pin(admit(&node, site, Work::Long)).await;
-        let _memory = reserve_read_memory(&node, bytes * BUILD_MEMORY_FACTOR).ok()?;
-        in_place(|| pending.write(|unsent| self.write_next_service(unsent, out)).ok())
-    }
-
-    /// Estimates the size of the next pending event, in bytes. Returns 0 unless it is a complete
-    /// list of many instances.
-    fn estimate_next_bytes(&self, unsent: &PendingServices) -> usize {
-        match unsent.services.front().and_then(|index| self.services.get(*index)) {
-            Some((selection, since)) if since.is_none() || unsent.past.is_none() => {
-                view::estimate_large_response_bytes(&unsent.tree, slice::from_ref(selection))
-            }
-            _ => 0,
-        }
-    }
-
-    /// Writes the event for the next pending service. Returns whether more services remain.
-    fn write_next_service(&mut self, unsent: &mut PendingServices, out: &mut Vec<u8>) -> bool {
-        let next = unsent.services.pop_front().and_then(|index| self.services.get_mut(index));
-        let Some((selection, since)) = next else { return false };
-        let is_last = unsent.services.is_empty();
-        let zxid = unsent.tree.zxid();
+        let take_next = |unsent: &mut PendingServices| {
+            Some((unsent.services.next()?, unsent.tree.clone(), unsent.past.clone()))
+        };
+        let (index, tree, past) = pending.write(take_next).ok()??;
+        let is_last = index + 1 == self.services.len();
+        let zxid = tree.zxid();
 
         let start = out.len();
         if is_last {
@@ -373,26 +352,18 @@ impl ServicesStream {
         }
 
         let after_id = out.len();
-        let service = ServiceView::for_subscriber(&unsent.tree, &self.authority, selection.clone());
-        let caught_up_to = position_after(&service, zxid);
-        write_service(
-            out,
-            (service, selection),
-            *since,
-            unsent.past.as_ref(),
-            zxid,
-            unsent.tree.mode(),
-        );
-        *since = caught_up_to;
+        let event = self.event(index, tree, zxid);
+        let position = event.write_first(&self.server, past.as_deref(), out).await;
 
-        // If the service has not changed, drop the ID line. The batch must still end with an ID.
+        // Without an event, drop the ID line. The batch must still end with an ID.
         if out.len() == after_id {
             out.truncate(start);
         }
+        self.services[index].1 = position.ok()?;
         if is_last && out.len() == start {
             write_progress(out, zxid);
         }
-        !is_last
+        Some(!is_last)
     }
 
     /// Records which registrations `messages` have changed. Returns `false` if the watches no
@@ -417,68 +388,52 @@ impl ServicesStream {
                     continue;
                 }
 
-                let path = instance_path.unwrap_or_else(|| event.path.clone());
-                let Some((list, _)) = current.layouts().entry_at(&path) else { continue };
+                let path = instance_path.as_ref().unwrap_or(&event.path);
+                let Some((list, _)) = current.layouts().entry_at(path) else { continue };
                 self.uses_custom_layout |= current.layouts().read_since(list.layout) > Zxid(0);
 
-                if permits(&event.parent_acl, &self.authority, Perms::READ) {
-                    let zxid = message.change.zxid();
-                    let is_silent = event.is_silent;
-                    self.changed.push(RecentChange { zxid, path, is_silent });
+                if !permits(&event.parent_acl, &self.authority, Perms::READ) {
+                    continue;
+                }
+
+                let (zxid, is_silent) = (message.change.zxid(), event.is_silent);
+                for (index, (selection, _)) in self.services.iter().enumerate() {
+                    if selection.includes_list(&list) {
+                        let change = RecentChange { zxid, path: path.clone(), is_silent };
+                        self.changed.entry(index).or_default().push(change);
+                    }
                 }
             }
         }
         true
     }
 
-    /// Writes one event for each changed service. Clients that see the same content share the
-    /// encoded event.
-    async fn write_changes(&mut self, tree: &Tree, upto: Zxid, out: &mut Vec<u8>) {
-        let past = RecentChanges { changes: std::mem::take(&mut self.changed), is_complete: true };
-        let lists = past.changes.iter().filter_map(|change| {
-            Some((tree.layouts().list_at(change.path.parent_str()?)?, change))
-        });
-        let lists: Vec<(List<'_>, &RecentChange)> = lists.collect();
-
+    /// Writes one event for each changed service.
+    async fn write_changes(
+        &mut self,
+        tree: Arc<Tree>,
+        upto: Zxid,
+        out: &mut Vec<u8>,
+    ) -> Result<(), ServiceError> {
         let mut events = Vec::new();
-        for (selection, since) in &mut self.services {
-            let of_service = lists.iter().filter(|(list, _)| selection.includes_list(list));
-            let changes: Vec<&RecentChange> = of_service.map(|(_, change)| *change).collect();
-            let Some(to) = changes.iter().map(|change| change.zxid).max() else { continue };
-            if since.is_none() {
+        for (index, changes) in std::mem::take(&mut self.changed) {
+            let to = changes.last().map_or(upto, |change| change.zxid);
+            let event = self.event(index, tree.clone(), to);
+            if event.since.is_none() {
                 // The client has been told that it may not read this service.
                 continue;
             }
 
-            let service = ServiceView::new(tree, &self.authority, selection.clone());
-            let since = std::mem::replace(since, position_after(&service, to));
-
-            let visibility = tree.visibility(&self.authority, &selection.namespace);
-            let mode = tree.mode();
-            let key = (hash(&(&*selection, since, visibility, mode.is_strict())), to.0);
-            let encode = || {
-                let mut event = Vec::new();
-                let is_deleted = service.as_ref().is_err_and(|err| err.has_code(Code::NoNode));
-                if is_deleted && since.is_some() {
-                    let delta = ServiceDelta::for_deleted_service(selection, since, to, &changes);
-                    write_event(&mut event, "delta", &delta.in_mode(mode));
-                } else {
-                    write_service(&mut event, (service, selection), since, Some(&past), to, mode);
-                }
-                event.into()
-            };
-
-            let cache = &self.server.0.lists;
-            events.push(match cache.get(key) {
-                Some(event) => event,
-                None => cache.insert(key, encode()),
-            });
+            let (encoded, position) = event.for_changes(&self.server, changes).await?;
+            self.services[index].1 = position;
+            events.push(encoded);
         }
 
         events.retain(|event| !event.is_empty());
         let Some(last) = events.pop() else {
             // None of the changes was visible, so just tell the client how far it has got.
-            return write_progress(out, upto);
+            write_progress(out, upto);
+            return Ok(());
         };
 
         // Only the last event of the batch gets an ID.
@@ -487,48 +442,6 @@ impl ServicesStream {
         }
         append_fmt(out, format_args!("id: {upto}\n"));
         out.extend_from_slice(&last);
-    }
-}
-
-type ServiceResult<'a> = Result<ServiceView<'a>, ServiceError>;
-
-/// Returns the zxid up to which a client has a service's changes, after an event that covers them
-/// up to `to`. Returns `None` if the client may not watch the service.
-///
-/// This is the service's last change rather than `to`, so that clients that started at different
-/// zxids converge, and can share later events.
-fn position_after(service: &ServiceResult<'_>, to: Zxid) -> Option<Zxid> {
-    match service {
-        Ok(service) => Some(service.revision_and_checksum(true).0),
-        Err(err) => err.has_code(Code::NoNode).then_some(to),
-    }
-}
-
-/// Writes a service's event for a client that has its changes up to `since`. Writes nothing if it
-/// has not changed.
-fn write_service(
-    out: &mut Vec<u8>,
-    (service, selection): (ServiceResult<'_>, &Selection),
-    since: Option<Zxid>,
-    past: Option<&RecentChanges>,
-    to: Zxid,
-    mode: ClusterMode,
-) {
-    match service {
-        Ok(service) => {
-            let delta = ServiceDelta::new(&service, since, past, to).in_mode(mode);
-            if !delta.is_empty() {
-                write_event(out, if delta.full { "snapshot" } else { "delta" }, &delta);
-            }
-        }
-        Err(err) if err.has_code(Code::NoNode) => {
-            write_event(out, "snapshot", &ServiceDelta::empty(selection, since, to).in_mode(mode));
-        }
-        Err(_) => {
-            let Selection { service, namespace, .. } = selection;
-            let code = Code::NoAuth.name();
-            let error = json!({ "service": service, "namespace": namespace, "code": code });
-            write_event(out, "error", &error);
-        }
+        Ok(())
     }
 }

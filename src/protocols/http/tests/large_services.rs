@@ -14,7 +14,7 @@ use roost_core::tree::{Tree, looked_up};
 use roost_core::types::{Acl, AclId, Data, Op, Perms, SessionId};
 
 use super::super::services::json::service_body;
-use super::TestApi;
+use super::{TestApi, next_event};
 use crate::services::discovery::{Selection, ServiceView};
 
 const INSTANCES: usize = 200;
@@ -125,4 +125,29 @@ async fn labels_that_do_not_fit_in_memory_together_are_still_served() {
         let list = api.get(uri).await.json();
         assert_eq!(list.pointer(&pointer), Some(&json!(last.to_string())), "{uri}");
     }
+}
+
+#[tokio::test]
+async fn subscribers_share_their_first_list_but_not_its_position() {
+    let api = TestApi::with_node(Node::with_tree(tree_with(|_| json!({}))).await);
+    let first_list = async || {
+        let body = r#"{"services":[{"name":"web"}]}"#;
+        let response = api.send_streaming("POST /v1/watch?consistency=stale", &[], body).await;
+        let mut stream = response.into_body().into_data_stream();
+        next_event(&mut stream, &mut String::new()).await.2
+    };
+
+    let mut expected = first_list().await;
+    assert_eq!(expected["upsert"].as_array().unwrap().len(), INSTANCES);
+    api.node.submit_ok(SessionId::NONE, create("/unrelated", "")).await;
+
+    let before = looked_up::total();
+    expected["to"] = json!(api.node.local().zxid().0);
+    assert_eq!(first_list().await, expected);
+    let lookups = looked_up::total() - before;
+    assert!(lookups < INSTANCES as u64 / 2, "{lookups} lookups");
+
+    let delete = Op::Delete { path: path(&instance_path(0)), version: None };
+    api.node.submit_ok(SessionId::NONE, delete).await;
+    assert_eq!(first_list().await["upsert"].as_array().unwrap().len(), INSTANCES - 1);
 }

@@ -139,7 +139,7 @@ impl Selection {
             let mapping = mapping_path(&self.namespace, &self.service);
             mapping.is_ok_and(|mapping| mapping == *path)
         };
-        is_layout_policy(path) || is_mapping()
+        is_layout_policy(path) || (path.name() == self.service && is_mapping())
     }
 
     /// Returns whether the service has a list in a custom layout.
