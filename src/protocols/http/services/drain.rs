@@ -30,6 +30,7 @@ pub(crate) struct DrainInstance {
 
 /// Builds the report for the instance at `path`, which the client knows as `shown`.
 fn report_response(
+    server: &HttpServer,
     tree: &Tree,
     (path, shown): (&ZnodePath, &ZnodePath),
     zxid: Zxid,
@@ -43,7 +44,7 @@ fn report_response(
         notified: notified.saturating_sub(unreachable.connections),
         lagging,
         unknown,
-        warning: admin::drain_warning(tree, path),
+        warning: admin::drain_warning(tree, &server.0.overviews, path),
         zxid: zxid.0,
     };
     answer::ok(zxid, &DrainReport { progress, delay, unreachable: unreachable.consumers, caveats })
@@ -70,12 +71,12 @@ async fn start_drain(
         admin::check_may_drain(server.node(), &view.tree, caller, &path)?;
 
         let status = admin::preview_drain(server.node(), &path).await;
-        return report_response(&view.tree, (&path, &path), view.tree.zxid(), status);
+        return report_response(server, &view.tree, (&path, &path), view.tree.zxid(), status);
     }
 
     let (draining, status) = admin::drain(server.node(), caller, path, body).await?;
     let path = &draining.path;
-    report_response(&server.node().local(), (path, path), draining.zxid, status)
+    report_response(server, &server.node().local(), (path, path), draining.zxid, status)
 }
 
 /// Drains an instance.
@@ -166,7 +167,7 @@ async fn await_progress(
     // The view has been dropped, so it does not pin an old tree in memory while the client waits.
     let status = admin::wait_for_consumers(server.node(), &draining, wait_ms).await;
     let shown = if is_hidden { path } else { &draining.path };
-    report_response(&server.node().local(), (&draining.path, shown), draining.zxid, status)
+    report_response(server, &server.node().local(), (&draining.path, shown), draining.zxid, status)
 }
 
 /// A selection of instances to drain together.

@@ -11,6 +11,7 @@ use roost_core::tree::looked_up;
 use roost_core::types::{Op, SessionId};
 
 use super::TestApi;
+use crate::services::admin::drain_warning;
 use crate::services::incidents::{Fleet, OverviewCache};
 
 fn instance_path(n: usize) -> String {
@@ -125,6 +126,32 @@ async fn empty_folders_add_nothing_to_the_cost_of_finding_incidents() {
             looked_up::during(|| Fleet::new(&node, &tree, &[], &cache).services.len());
         assert_eq!(services, 1);
         costs.push(lookups);
+    }
+    assert_eq!(costs[0], costs[1]);
+}
+
+#[tokio::test]
+async fn the_warning_of_a_drain_costs_the_same_at_any_size() {
+    let mut costs = Vec::new();
+    for count in [70, 700] {
+        let api = TestApi::with_node(node_with_instances(count).await);
+        let cache = OverviewCache::new(api.node.clone());
+        let drain = async |n: usize| {
+            let uri = format!("/v1/services/web/providers/i{n}/drain");
+            let report = api.post(&uri, r#"{"deadline_ms":600000,"wait":"none"}"#).await.json();
+            let (tree, path) = (api.node.local(), path(&instance_path(n)));
+            let (warning, lookups) = looked_up::during(|| drain_warning(&tree, &cache, &path));
+
+            assert_eq!(report["warning"], json!(warning));
+            assert_eq!(warning.is_some(), n + 1 == count, "instance {n} of {count}");
+            lookups
+        };
+
+        drain(0).await;
+        costs.push(drain(1).await);
+        for n in (2..count).filter(|_| count < 100) {
+            drain(n).await;
+        }
     }
     assert_eq!(costs[0], costs[1]);
 }

@@ -5,7 +5,6 @@
 //! their deadline.
 
 use std::collections::BTreeSet;
-use std::slice;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
@@ -26,11 +25,12 @@ use roost_core::types::{Code, Op, ZnodePath, Zxid};
 use super::caveats::{ended_caveat, polling_caveat, restart_caveat, with_reconnect_delay};
 use super::deregister::select_registrations;
 use super::frameworks::{FrameworkConsumers, UnreachableConsumers};
-use super::harm::unserved_services;
+use super::harm::{unserved_service, unserved_services};
 use super::hidden::{
     is_hidden, is_placeholder, placeholder, resolve_placeholder, shown_path, visible_ancestor,
 };
 use super::site_drain::{site_progress, unreachable_sites};
+use crate::services::incidents::OverviewCache;
 use crate::services::{Caller, ServiceError, write};
 
 /// The interval between checks of a drain's progress.
@@ -377,9 +377,12 @@ fn deny_drain(node: &Node, caller: &Caller, path: &ZnodePath) -> ServiceError {
 
 /// Returns a warning if the instance at `path` is the last one of its service that receives
 /// traffic.
-pub(crate) fn drain_warning(tree: &Tree, path: &ZnodePath) -> Option<String> {
-    let service = unserved_services(tree, slice::from_ref(path)).pop()?;
-    Some(no_traffic_warning(&service))
+pub(crate) fn drain_warning(
+    tree: &Tree,
+    overviews: &OverviewCache,
+    path: &ZnodePath,
+) -> Option<String> {
+    unserved_service(tree, overviews, path).map(|service| no_traffic_warning(&service))
 }
 
 /// Formats the warning for a service that is left without traffic.

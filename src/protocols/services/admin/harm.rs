@@ -15,6 +15,7 @@ use roost_core::types::{AclId, NodeId, ZnodePath};
 use super::hidden::is_hidden;
 use crate::services::discovery::view::may_subscribe_to_list;
 use crate::services::discovery::{Selection, ServiceView};
+use crate::services::incidents::OverviewCache;
 
 /// The maximum number of instance IDs listed per service.
 const LISTED_IDS_MAX: usize = 5;
@@ -218,6 +219,27 @@ fn is_visible(tree: &Tree, authority: &[AclId], namespace: &str, service: &str) 
 /// Returns the names of the services that have no instance to receive traffic without `leaving`.
 pub(super) fn unserved_services(tree: &Tree, leaving: &[ZnodePath]) -> Vec<String> {
     removal_impact(tree, tree, leaving).unserved()
+}
+
+/// Like [`unserved_services`], for one instance. If that is already draining, the cost does not
+/// depend on the size of its service.
+pub(super) fn unserved_service(
+    tree: &Tree,
+    overviews: &OverviewCache,
+    leaving: &ZnodePath,
+) -> Option<String> {
+    let list = tree.layouts().list_at(leaving.parent_str()?)?;
+    let (namespace, name) = (list.namespace, &*list.service);
+
+    let authority = [on_behalf()];
+    let service = ServiceView::new(tree, &authority, Selection::new(namespace, name)).ok()?;
+    let registered = service.registered_at(leaving.as_str());
+    let has_left = registered.is_none_or(|registered| !registered.instance.wants_traffic());
+
+    if has_left && let Some(callable) = overviews.count_callable(tree, namespace, name) {
+        return (callable == 0).then(|| full_name(namespace, name));
+    }
+    unserved_services(tree, std::slice::from_ref(leaving)).pop()
 }
 
 /// Returns the instances registered at or under `path`. Runs in O(size of the subtree).

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use parking_lot::Mutex;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{Node, on_behalf};
 use roost_core::api::{Cause, LabelShare, ServiceInstances};
 use roost_core::limits::{GLANCE_READERS_MAX, STANDINGS_KNOWN_MAX};
 use roost_core::tree::Tree;
@@ -40,6 +40,8 @@ pub(crate) struct ServiceOverview {
 
     /// The number of those healthy instances for each label and value.
     pub(super) labels: BTreeMap<(&'static str, String), u64>,
+    /// The number of instances that have a port and want traffic, whatever their health.
+    pub(super) callable: u64,
     /// Whether any instance is starting, and so will receive traffic soon.
     pub(crate) is_starting: bool,
     /// Whether any instance receives traffic or is starting. Health does not matter here, because
@@ -99,11 +101,27 @@ impl Fleet<'_> {
 pub(crate) struct OverviewCache {
     node: Node,
     by_rights: Mutex<HashMap<ViewerRights, Arc<Mutex<OverviewsByService>>>>,
+    /// Held during [`OverviewCache::count_callable`]. Concurrent calls would find the tally in use,
+    /// and count from scratch.
+    counting: Mutex<()>,
 }
 
 impl OverviewCache {
     pub(crate) fn new(node: Node) -> OverviewCache {
-        OverviewCache { node, by_rights: Mutex::default() }
+        OverviewCache { node, by_rights: Mutex::default(), counting: Mutex::default() }
+    }
+
+    /// Returns how many instances of a large service want traffic, in O(changes since the last
+    /// call). Returns `None` for a small service, which has no tally.
+    pub(crate) fn count_callable(&self, tree: &Tree, namespace: &str, name: &str) -> Option<u64> {
+        let authority = [on_behalf()];
+        let reader = OverviewReader::new(self, tree, &authority);
+        if !reader.is_large(namespace, name) {
+            return None;
+        }
+
+        let _counting = self.counting.lock();
+        Some(reader.get(namespace, name)?.callable)
     }
 }
 

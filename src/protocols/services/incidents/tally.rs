@@ -17,6 +17,7 @@ const STARTING: &str = "starting";
 /// What one instance adds to the overview.
 struct CountedInstance {
     host: String,
+    has_port: bool,
     health: Health,
     wants_traffic: bool,
     has_traffic: bool,
@@ -46,6 +47,7 @@ impl CountedInstance {
 
         CountedInstance {
             host: instance.host.clone(),
+            has_port: instance.port != 0,
             health,
             wants_traffic,
             has_traffic,
@@ -144,6 +146,7 @@ impl InstanceTally {
             (is_healthy, &mut overview.healthy),
             (instance.is_failed, &mut overview.failed),
             (instance.has_warning, &mut overview.warning),
+            (instance.wants_traffic && instance.has_port, &mut overview.callable),
             (instance.is_starting, &mut self.starting),
             (instance.wants_traffic, &mut self.wanting_traffic),
             (instance.has_traffic && !instance.is_failover, &mut self.serving_locally),
