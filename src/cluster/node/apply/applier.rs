@@ -38,7 +38,7 @@ use crate::node::TxnResult;
 use crate::node::capacity::admission::StateLimit;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
-use crate::node::time::{ClusterTime, MonotonicTime};
+use crate::node::time::{AtomicMonotonicTime, ClusterTime, MonotonicTime};
 use crate::ordered_watch;
 use crate::raft::ApplySink;
 use crate::watchdog::WorkTracker;
@@ -123,6 +123,8 @@ pub(crate) struct Applier {
     pub(crate) blocks: ordered_watch::Sender<Blocks>,
     /// Numbers the channels that this node opens.
     pub(crate) connections: AtomicU64,
+    /// Until when the node counts as being in a storm of new connections.
+    pub(crate) storm_until: AtomicMonotonicTime,
 
     /// Notified when a transaction is added to the outbox.
     pub(crate) outbox_grew: Notify,
@@ -165,6 +167,7 @@ impl Applier {
                 drains: Drains::default(),
                 receipts: Default::default(),
                 pacer,
+                is_in_storm: false,
                 events: Rate::default(),
                 clock_offset: ClockOffset::default(),
                 urgent: HashSet::new(),
@@ -174,6 +177,7 @@ impl Applier {
             permissions_changed: Notify::new(),
             blocks: ordered_watch::channel(Blocks::default()).0,
             connections: AtomicU64::new(1),
+            storm_until: AtomicMonotonicTime::default(),
             outbox: Mutex::new(Outbox::new()),
             write_window: Mutex::default(),
             apply_ns_per_cost: AtomicU64::new(0),
@@ -563,6 +567,7 @@ impl ApplySink for Applier {
                 subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }
 
+            subscribers.is_in_storm = now < self.storm_until.load();
             self.publish(subscribers, index, now_ms, tree, changes);
             for (op, reply) in &session_changes {
                 subscribers.channels.on_session_change(op, reply);

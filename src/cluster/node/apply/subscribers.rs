@@ -27,6 +27,8 @@ pub(crate) struct Subscribers {
     pub(crate) receipts: Receipts,
     /// Determines the interval between deliveries.
     pub(crate) pacer: Pacer,
+    /// Whether clients are connecting faster than the node can serve them.
+    pub(crate) is_in_storm: bool,
 
     /// The recent rate of events.
     pub(crate) events: Rate,
@@ -93,7 +95,12 @@ impl Subscribers {
         self.drains.track(&change, tree, &self.hub, &self.channels);
         self.drains.await_receipts(zxid, &self.receipts);
         let messages = self.hub.publish(change, &timing);
-        self.pacer.record(now_ms, notices * PACING_MESSAGES_PER_NOTICE + messages);
+
+        // In a storm, deliveries compete with the waiting clients for the CPU. They would slow the
+        // changes down to just below the pacer's rate, and each would be sent on its own. Streams
+        // are therefore paced as early as ZooKeeper's watches then.
+        let weight = if self.is_in_storm { PACING_MESSAGES_PER_NOTICE } else { 1 };
+        self.pacer.record(now_ms, notices * PACING_MESSAGES_PER_NOTICE + messages * weight);
 
         if changes_notify_policy {
             // Under the new policy, the wave that a delayed client is waiting for may never come.

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use roost_core::identity::client_address;
 use roost_core::limits::{BACKLOG_MAX, SESSIONS_OPENING_MAX};
-use roost_core::types::{Error, Txn};
+use roost_core::types::{Error, Op, Txn};
 use roost_net::overload::{Acceptor, Gate, Load, NewestFirst, ReadQueue, Turn};
 use roost_net::threads::PoolSizes;
 
@@ -46,6 +46,9 @@ impl NodeSessions<'_> {
     /// If `request` opens a session, waits until this node has capacity for it. Fails with `Busy`
     /// if the wait would be too long, or if the client's address has too many sessions.
     pub(crate) async fn turn_for(self, request: &Txn) -> Result<Option<Turn>, Error> {
+        if matches!(request.op, Op::CloseSession { .. }) {
+            self.wait_for_storm_batch().await;
+        }
         if !request.op.opens_session() {
             return Ok(None);
         }
@@ -54,18 +57,23 @@ impl NodeSessions<'_> {
             return Err(Error::Busy { what, retry_after_ms: RETRY_AFTER_MS });
         }
 
-        // Connections are accepted a few at a time, which spaces out their requests. Each session
-        // would get a log entry of its own, at several times the cost of the session itself.
-        if self.is_in_storm() {
-            let wait_ms = self.node.monotonic_time().ms_until_next_multiple(STORM_BATCH_MS);
-            sleep(Duration::from_millis(wait_ms)).await;
-        }
-
+        self.wait_for_storm_batch().await;
         let turn = self.node.inner.sessions.request_gate.turn_with_timeout().await;
         turn.map(Some).map_err(|retry_after_ms| Error::Busy {
             what: "the queue of new sessions",
             retry_after_ms,
         })
+    }
+
+    /// In a storm, waits for other clients that open or close a session.
+    ///
+    /// Connections are accepted a few at a time, which spaces out their requests. Each would get a
+    /// log entry of its own, at several times the cost of the request itself.
+    async fn wait_for_storm_batch(self) {
+        if self.is_in_storm() {
+            let wait_ms = self.node.monotonic_time().ms_until_next_multiple(STORM_BATCH_MS);
+            sleep(Duration::from_millis(wait_ms)).await;
+        }
     }
 
     /// Creates an acceptor for `listener`.
@@ -94,17 +102,16 @@ impl NodeSessions<'_> {
     /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count
     /// against their sessions.
     pub fn record_backlog(self, behind_ms: u64) {
-        let state = &self.node.inner.sessions;
-        state.stalls.record_overload(behind_ms);
+        self.node.inner.sessions.stalls.record_overload(behind_ms);
         if behind_ms >= STORM_MS {
-            state.storm_until.advance_to(self.node.monotonic_time() + STORM_MS);
+            self.node.inner.applier.storm_until.advance_to(self.node.monotonic_time() + STORM_MS);
         }
     }
 
     /// Returns whether clients are connecting faster than this node can serve them. Saving CPU time
     /// then matters more than the latency of a single request.
     pub(super) fn is_in_storm(self) -> bool {
-        self.node.monotonic_time() < self.node.inner.sessions.storm_until.load()
+        self.node.monotonic_time() < self.node.inner.applier.storm_until.load()
     }
 
     pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {
@@ -128,7 +135,7 @@ mod tests {
     use futures::FutureExt;
 
     use roost_core::identity::address_identity;
-    use roost_core::types::{Op, SessionId};
+    use roost_core::types::SessionId;
 
     use super::*;
     use crate::node::Node;

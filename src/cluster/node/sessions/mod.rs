@@ -35,7 +35,7 @@ use roost_core::types::{AclId, Code, Error, Op, Password, SessionId, Txn, Zxid};
 use roost_net::clock::Clock;
 use roost_net::overload::{Gate, ReadQueue};
 
-use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
+use crate::node::time::MonotonicTime;
 use crate::node::{Consistency, NodeCluster, NodeSessions, REQUEST_TIMEOUT};
 
 /// From this many sessions on, sending one report per renewal would use a noticeable share of the
@@ -54,8 +54,6 @@ pub(super) struct SessionsState {
     request_gate: Gate,
     read_queue: ReadQueue,
     pub(super) admission: admission::Admission,
-    /// Until when the node counts as being in a reconnect storm.
-    storm_until: AtomicMonotonicTime,
     shares: shares::ClientShares,
 }
 
@@ -67,7 +65,6 @@ impl SessionsState {
             request_gate: new_gate(),
             read_queue: ReadQueue::default(),
             admission: admission::Admission::new(),
-            storm_until: AtomicMonotonicTime::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
             overdue: overdue::OverdueState::default(),
