@@ -29,7 +29,7 @@
 //! - HTTP ports accept every client, because they also serve operators, probes and established
 //!   sessions. [`NewestFirst`] queues their connections and releases one, or a batch on a gRPC
 //!   port, each time the other tasks have had a chance to run. It drops connections whose client
-//!   has left, which costs the node almost nothing.
+//!   has left, which costs the node almost nothing, and lets urgent requests go first.
 //! - On HTTP ports, clients that request a session wait at the gate. The newest goes first, because
 //!   it has the most time left. A client that has waited too long is told to retry when about half
 //!   of the waiting clients will have been served. Any earlier, and the node would just reject it
@@ -39,6 +39,7 @@
 //! [`Gate`]. Established HTTP clients that saturate the CPU with reads wait in a [`ReadQueue`].
 
 mod accept;
+mod backlog;
 mod groups;
 mod hangup;
 mod minute;

@@ -1,7 +1,6 @@
 //! An acceptor that takes every connection from the kernel, and serves them newest first while
 //! there is a backlog.
 
-use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use futures::FutureExt;
@@ -9,6 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 
+use super::backlog::Backlog;
 use super::hangup::has_left;
 use super::{Acceptor, Gate};
 use crate::clock::Clock;
@@ -35,8 +35,7 @@ pub struct NewestFirst<P = ()> {
     acceptor: Acceptor,
     /// The gate that clients pass through before their first request.
     gate: Option<Gate>,
-    /// The accepted connections, oldest first.
-    waiting: VecDeque<(TcpStream, SocketAddr, P)>,
+    waiting: Backlog<P>,
     /// When the current backlog started.
     since_ms: Option<u64>,
     /// How many more connections may be returned without yielding. `None` if they are returned one
@@ -54,7 +53,7 @@ impl NewestFirst {
         queue_max: u32,
     ) -> NewestFirst {
         let acceptor = Acceptor::new(clock.clone(), listener, Vec::new(), queue_max);
-        let (waiting, since_ms) = Default::default();
+        let (waiting, since_ms) = (Backlog::new(None), None);
         NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: None }
     }
 
@@ -65,10 +64,19 @@ impl NewestFirst {
         NewestFirst { batch_left: Some(0), ..self }
     }
 
+    /// Makes a new acceptor prefer the connections whose first bytes satisfy `is_urgent`.
+    pub fn urgent_first(
+        self,
+        is_urgent: impl Fn(&[u8]) -> bool + Send + Sync + 'static,
+    ) -> NewestFirst {
+        NewestFirst { waiting: Backlog::new(Some(Box::new(is_urgent))), ..self }
+    }
+
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
-        let NewestFirst { clock, acceptor, gate, batch_left, .. } = self;
-        NewestFirst { clock, acceptor, gate, waiting: VecDeque::new(), since_ms: None, batch_left }
+        let NewestFirst { clock, acceptor, gate, waiting, batch_left, .. } = self;
+        let waiting = Backlog::new(waiting.is_urgent);
+        NewestFirst { clock, acceptor, gate, waiting, since_ms: None, batch_left }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -115,8 +123,8 @@ impl<P> NewestFirst<P> {
                     accepted = self.acceptor.next(protocol) => self.enqueue(accepted, &admit),
                     () = gate.wait_for_capacity() => {}
                 }
-            } else if let Some(newest) = self.pop_newest() {
-                return newest;
+            } else if let Some(next) = self.pop_next() {
+                return next;
             }
         }
     }
@@ -129,34 +137,32 @@ impl<P> NewestFirst<P> {
         // A client that has timed out reconnects, and its old connection would stay at the bottom
         // of the queue until the backlog is over. Close those, or they would use up the
         // descriptors that the other clients need.
-        while self.behind_ms() >= ABANDONED_AFTER_MS
-            && self.waiting.front().is_some_and(|(oldest, ..)| has_left(oldest))
-        {
-            self.waiting.pop_front();
+        if self.behind_ms() >= ABANDONED_AFTER_MS {
+            self.waiting.close_abandoned();
         }
 
         if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&stream) {
-            self.waiting.pop_front();
+            self.waiting.close_one();
         }
 
         if let Some(permit) = admit(&stream, peer) {
-            self.waiting.push_back((stream, peer, permit));
+            self.waiting.push((stream, peer, permit));
         } else if self.waiting.is_empty() {
             self.since_ms = None;
         }
     }
 
-    /// Removes the newest connection from the queue. Returns `None` if the queue is empty or that
+    /// Removes the next connection from the queue. Returns `None` if the queue is empty or that
     /// client has left.
-    fn pop_newest(&mut self) -> Option<(TcpStream, SocketAddr, P)> {
-        let newest = self.waiting.pop_back()?;
+    fn pop_next(&mut self) -> Option<(TcpStream, SocketAddr, P)> {
+        let next = self.waiting.pop()?;
         let was_behind = self.since_ms.is_some();
         self.since_ms = if self.waiting.is_empty() {
             None
         } else {
             self.since_ms.or_else(|| Some(self.clock.now_ms()))
         };
-        Some(newest).filter(|(stream, ..)| !was_behind || !has_left(stream))
+        Some(next).filter(|(stream, ..)| !was_behind || !has_left(stream))
     }
 
     /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
@@ -248,8 +254,8 @@ mod tests {
         let accepted = acceptor.acceptor.next("test").await;
         acceptor.enqueue(accepted, |_, _| Some(()));
 
-        let waiting: Vec<_> = acceptor.waiting.iter().map(|(_, peer, ())| *peer).collect();
-        assert_eq!(waiting, [clients[0].local_addr().unwrap(), newest.local_addr().unwrap()]);
+        let waiting: Vec<_> = std::iter::from_fn(|| Some(acceptor.waiting.pop()?.1)).collect();
+        assert_eq!(waiting, [newest.local_addr().unwrap(), clients[0].local_addr().unwrap()]);
     }
 
     #[tokio::test]

@@ -44,7 +44,7 @@ use super::browser;
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
-use super::priority::{ConnectionPriority, needs_admission};
+use super::priority::{ConnectionPriority, is_urgent, needs_admission};
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
@@ -137,8 +137,12 @@ pub(crate) async fn serve(
 
     let serves_grpc = served.http2.is_some_and(|http2| http2.serves_grpc);
     let acceptor = node.sessions().http_acceptor(listener, port.gate());
-    let mut acceptor =
-        if serves_grpc { acceptor.in_batches().with_permits() } else { acceptor.with_permits() };
+    let is_heartbeat = served.is_heartbeat;
+    let mut acceptor = if serves_grpc {
+        acceptor.in_batches().with_permits()
+    } else {
+        acceptor.urgent_first(move |start| is_urgent(start, is_heartbeat)).with_permits()
+    };
 
     let shared = Arc::new(PortState {
         port: match served.http2 {
