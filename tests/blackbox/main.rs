@@ -50,6 +50,7 @@ mod policy;
 mod prepare;
 mod protocols;
 mod quorum;
+mod readers;
 mod reference_pages;
 mod refusal;
 mod released;
