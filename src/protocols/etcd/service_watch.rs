@@ -9,17 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt;
+use tokio_util::task::AbortOnDropHandle;
 
+use roost_cluster::node::ClientMeter;
 use roost_core::access::Right;
 use roost_core::registry::Category;
 use roost_core::tree::Tree;
 use roost_core::types::{KeyRange, ZnodePath, Zxid};
+use roost_net::panics::for_one_client;
 
 use super::calls::EtcdClient;
 use super::error::service_error_status;
 use super::events::{PUT, WatchUpdate, delete_event, event_zxid};
 use super::messages::{Event, KeyValue, WatchCreateRequest};
-use super::services::{RequestedKeys, instance_key};
+use super::services::{RequestedKeys, ServiceSnapshot, instance_key};
 use super::{EtcdServer, revision};
 use crate::http_server::grpc::{Code, Status};
 use crate::services::{Caller, Selection, ServiceSubscriber, ServiceView};
@@ -96,8 +100,7 @@ impl ServiceWatch {
             self.has_unread_change = true;
         }
 
-        let result =
-            self.server.read_service_keys(&self.caller, &self.selection.service, &self.range).await;
+        let result = self.read_keys().await?;
         self.has_unread_change = false;
         let keys = match result {
             Ok(keys) => keys,
@@ -119,6 +122,26 @@ impl ServiceWatch {
             Some(events) => WatchUpdate::Events(events, self.upto),
             None => WatchUpdate::Compacted(self.upto),
         })
+    }
+
+    /// Reads the current keys. Returns `None` if the read has panicked, or the node is stopping.
+    ///
+    /// A stream does not poll its watches while it handles a request, or while its client does not
+    /// read. If the catalogue's fair lock passed to such a watch, nobody else could get it. A read
+    /// that has to wait therefore gets a task of its own.
+    async fn read_keys(&mut self) -> Option<Result<ServiceSnapshot, Status>> {
+        let ServiceWatch { server, caller, selection: Selection { service, .. }, range, .. } = self;
+        if let Some(result) = server.read_service_keys(caller, service, range).now_or_never() {
+            return Some(result);
+        }
+
+        let mut meter = ClientMeter::new(server.0.node.clone(), caller.client_network());
+        let (server, caller) = (server.clone(), caller.clone());
+        let (service, range) = (service.clone(), range.clone());
+        let task = tokio::spawn(for_one_client(async move {
+            meter.run(server.read_service_keys(&caller, &service, &range).boxed()).await
+        }));
+        AbortOnDropHandle::new(task).await.ok()
     }
 
     /// Returns a redundant event if a client at `position` could no longer resume.
