@@ -516,7 +516,7 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
     let err = cluster.client_from(0).add_learner(&member(cluster, &old)).await.unwrap_err();
     let message = err.to_string();
     assert!(
-        message.contains("node 4") && message.contains("run roost 0.9.0 or later"),
+        message.contains("node 4") && message.contains("run roost 0.10.0 or later"),
         "{message}"
     );
     let status = old.client().impatient().cluster().await.unwrap();

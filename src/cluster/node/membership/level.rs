@@ -485,7 +485,10 @@ mod tests {
         let Err(Error::Refused(reason)) = node.cluster().add_learner(member(2)).await else {
             panic!()
         };
-        assert!(reason.contains("node 2 at 2:1") && reason.contains("run roost 0.9.0"), "{reason}");
+        assert!(
+            reason.contains("node 2 at 2:1") && reason.contains("run roost 0.10.0"),
+            "{reason}"
+        );
 
         // The cluster is open, so only a client on a member's machine gets the detailed reason.
         for (client, sees_reason) in [("10.0.0.9", false), ("1", true)] {
