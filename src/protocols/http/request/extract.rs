@@ -173,6 +173,7 @@ impl<S: Sync> FromRequestParts<S> for IfMatch {
         // A compressing proxy makes ETags weak, but the version inside is still exact.
         let tag = text.strip_prefix("W/").unwrap_or(text);
         let tag = tag.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(tag);
+        let tag = without_content_codings(tag);
 
         // A unique ETag has a `-` and a suffix after the version. Skip the first character, because
         // the version may be negative.
@@ -188,6 +189,18 @@ impl<S: Sync> FromRequestParts<S> for IfMatch {
         };
         Ok(IfMatch(Some(ExpectedTag { version, suffix })))
     }
+}
+
+/// Removes the words that compressing proxies append to an ETag, as in `7-gzip` or `7--br`. The
+/// suffix of a unique ETag is hexadecimal, and stays.
+fn without_content_codings(mut tag: &str) -> &str {
+    while let Some((rest, word)) = tag.rsplit_once('-')
+        && word.bytes().all(|byte| byte.is_ascii_alphabetic())
+        && !word.bytes().all(|byte| byte.is_ascii_hexdigit())
+    {
+        tag = rest.trim_end_matches('-');
+    }
+    tag
 }
 
 impl IfMatch {
@@ -525,9 +538,23 @@ mod tests {
         }
 
         assert_eq!(extract::<IfMatch>(get("/x")).await.unwrap().0, None);
-        for value in ["\"x\"", "W/", "\"7", "", "99999999999", "7-", "7-x"] {
+        for value in ["\"x\"", "W/", "\"7", "", "99999999999", "7-", "7-1x", "-gzip"] {
             let err = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap_err();
             assert_eq!(err.parts().1.code, "bad_arguments", "{value}");
+        }
+    }
+
+    #[tokio::test]
+    async fn if_match_ignores_the_content_coding_that_a_proxy_has_appended() {
+        for (value, version, suffix) in [
+            (r#""0-gzip""#, 0, None),
+            (r#""-3-zstd""#, -3, None),
+            (r#"W/"7--gzip""#, 7, None),
+            (r#""7-1a2b-br""#, 7, Some(0x1a2b)),
+            (r#""7-abcd-deflate""#, 7, Some(0xabcd)),
+        ] {
+            let if_match = extract::<IfMatch>(get("/x").header("if-match", value)).await.unwrap();
+            assert_eq!(if_match.0, Some(ExpectedTag { version, suffix }), "{value}");
         }
     }
 
