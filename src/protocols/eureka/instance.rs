@@ -276,18 +276,14 @@ fn parse_status(status: &str) -> Option<(&'static str, Option<EurekaOnlyStatus>)
     })
 }
 
-/// Returns whether a registration's znode `data` has another status than the Eureka status
-/// `reported`. A value that is not a status differs from none.
-pub(super) fn has_other_status(data: &[u8], reported: &str) -> bool {
+/// Returns whether a registration's znode `data` has the status `STARTING`.
+pub(super) fn is_starting(data: &[u8]) -> bool {
     #[derive(Deserialize)]
     struct Data<'a> {
         status: &'a str,
     }
 
-    let Some((reported, _)) = parse_status(reported).filter(|_| !reported.is_empty()) else {
-        return false;
-    };
-    serde_json::from_slice::<Data<'_>>(data).is_ok_and(|stored| stored.status != reported)
+    serde_json::from_slice::<Data<'_>>(data).is_ok_and(|stored| stored.status == "starting")
 }
 
 /// How far the time of a client's last change may be from the node's clock, in ms, for its

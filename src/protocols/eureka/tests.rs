@@ -148,29 +148,39 @@ async fn a_late_registration_does_not_replace_a_newer_one() {
 }
 
 #[tokio::test]
-async fn a_heartbeat_with_another_status_makes_the_client_register_again() {
+async fn a_heartbeat_with_another_status_succeeds_and_can_only_complete_a_startup() {
     let fixture = Fixture::new().await;
     let heartbeat =
         async |query: &str| fixture.status(&format!("PUT /eureka/apps/SHOP/a?{query}")).await;
+    let listed =
+        async || fixture.send("GET /eureka/apps/SHOP/a", "").await.json()["instance"].take();
 
     for (stored, query, expected) in [
-        ("UP", "status=DOWN&lastDirtyTimestamp=1000", 404),
-        ("DOWN", "status=UP&lastDirtyTimestamp=1000", 404),
-        ("DOWN", "status=DOWN&lastDirtyTimestamp=1000", 200),
-        ("STARTING", "status=UP&lastDirtyTimestamp=1000", 404),
-        ("STARTING", "status=UP&lastDirtyTimestamp=999", 404),
-        ("STARTING", "status=UP", 404),
-        ("STARTING", "status=STARTING&lastDirtyTimestamp=1000", 200),
-        ("STARTING", "overriddenstatus=UP", 200),
-        ("STARTING", "status=null", 200),
+        ("UP", "status=DOWN&lastDirtyTimestamp=1000", "UP"),
+        ("UP", "status=STARTING&lastDirtyTimestamp=1000", "UP"),
+        ("DOWN", "status=UP&lastDirtyTimestamp=1000", "DOWN"),
+        ("STARTING", "status=UP&lastDirtyTimestamp=1000", "UP"),
+        ("STARTING", "status=UP&lastDirtyTimestamp=999", "STARTING"),
+        ("STARTING", "status=UP", "STARTING"),
+        ("STARTING", "overriddenstatus=UP&lastDirtyTimestamp=1000", "STARTING"),
+        ("STARTING", "status=null&lastDirtyTimestamp=1000", "STARTING"),
     ] {
         assert_eq!(fixture.register(&spring_instance("a", 8080, stored, 1_000)).await, 204);
-        assert_eq!(heartbeat(query).await, expected, "{stored} with {query}");
+        assert_eq!(heartbeat(query).await, 200, "{stored} with {query}");
+        assert_eq!(listed().await["status"], expected, "{stored} with {query}");
     }
 
-    // A new registration would change nothing while the status is overridden.
-    assert_eq!(fixture.status("PUT /eureka/apps/SHOP/a/status?value=OUT_OF_SERVICE").await, 200);
-    assert_eq!(heartbeat("status=UP").await, 200);
+    // The values of an operator stay in force.
+    for (change, expected) in [
+        ("PUT /eureka/apps/SHOP/a/status?value=STARTING", "STARTING"),
+        ("PUT /eureka/apps/SHOP/a/metadata?color=red", "STARTING"),
+        ("DELETE /eureka/apps/SHOP/a/status", "UP"),
+    ] {
+        assert_eq!(fixture.status(change).await, 200);
+        assert_eq!(heartbeat("status=UP&lastDirtyTimestamp=1000").await, 200);
+        assert_eq!(listed().await["status"], expected, "{change}");
+    }
+    assert_eq!(listed().await["metadata"]["color"], "red");
 }
 
 #[tokio::test]

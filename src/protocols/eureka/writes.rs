@@ -2,21 +2,21 @@
 
 use axum::extract::Request;
 
-use roost_cluster::node::{Consistency, Node};
-use roost_core::registry::to_native_path;
+use roost_cluster::node::Node;
+use roost_core::registry::{STATUS_DEFAULT, to_native_path};
 use roost_core::tree::Tree;
-use roost_core::types::{Code, SessionId, ZnodePath, Zxid};
+use roost_core::types::{Code, Op, SessionId, ZnodePath};
 
 use super::format::parse_instance;
 use super::instance::{
-    has_other_status, parse_registration, parse_run_id, service_name, stored_last_dirty,
+    is_starting, parse_registration, parse_run_id, service_name, stored_last_dirty,
 };
 use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
 use crate::services::registration::{provider_path, register_in_order, renew_drained, set_run_id};
-use crate::services::{self, Caller, ServiceError};
+use crate::services::{self, Caller, ServiceError, write};
 
 /// What a heartbeat says about the client's own copy of its instance.
 #[derive(Clone, Copy)]
@@ -36,12 +36,29 @@ impl Heartbeat<'_> {
         }
     }
 
-    /// Returns whether the instance at `path` has registered another status than the client has
-    /// now. That does not matter while an override decides the status.
-    fn contradicts(self, tree: &Tree, path: &ZnodePath) -> bool {
-        let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
-        data.is_some_and(|data| has_other_status(data, self.status))
-            && !tree.patched(path).shown.contains_key("/status")
+    /// Returns whether the client that registered `data` as `STARTING` has come up within the same
+    /// millisecond, so that its timestamp does not reveal the change.
+    ///
+    /// Any other status is ignored, as in Eureka. A script may send a fixed one without a
+    /// timestamp, and a heartbeat can arrive after a later registration.
+    fn completes_startup(self, data: &[u8]) -> bool {
+        self.status.eq_ignore_ascii_case("UP")
+            && self.dirty.is_some()
+            && is_starting(data)
+            && stored_last_dirty(data) == Some(self.dirty)
+    }
+
+    /// Returns the op that marks the instance at `path` as up, if this heartbeat completes its
+    /// startup and no override decides its status.
+    fn startup_op(self, tree: &Tree, path: &ZnodePath) -> Option<Op> {
+        let data = tree.get(path.as_str())?.bytes()?;
+        if !self.completes_startup(data) || tree.patched(path).shown.contains_key("/status") {
+            return None;
+        }
+
+        let mut registered = tree.registered(path)?;
+        *registered.get_mut("status")? = STATUS_DEFAULT.into();
+        tree.update_registered_op(path, &registered)
     }
 }
 
@@ -116,7 +133,7 @@ fn renewable_session(
 ) -> Option<SessionId> {
     let (_, path) = to_native_path(&format!("/services/{}/{id}", service_name(app)))?;
     let data = tree.get(&path)?.data()?;
-    let is_current = is_current(data, heartbeat.dirty) && !has_other_status(data, heartbeat.status);
+    let is_current = is_current(data, heartbeat.dirty) && !heartbeat.completes_startup(data);
     services::renewable(tree, caller, &path).filter(|_| is_current)
 }
 
@@ -153,14 +170,15 @@ pub(super) async fn renew(
         return Err(ServiceError::with_message(Code::NoNode, message));
     }
 
-    // The timestamp misses a change within the same millisecond, or after the clock was set back.
-    // The lease has been renewed, so a client that does not register again keeps its instance.
-    if heartbeat.contradicts(&node.local(), &path)
-        && let Ok(latest) = Box::pin(node.read(Consistency::Linearizable, Zxid(0))).await
-        && heartbeat.contradicts(&latest.tree, &path)
+    let tree = node.local();
+    if let Some(op) = heartbeat.startup_op(&tree, &path)
+        && let Some(session) = tree.own_session(path.as_str())
     {
-        let message = "the instance is registered with another status: register it again";
-        return Err(ServiceError::with_message(Code::NoNode, message));
+        // Writing in the instance's session keeps the op away from a successor at the same path.
+        let owner = Caller { session, ..caller.on_behalf() };
+
+        // The lease is renewed even if this fails, and the next heartbeat tries again.
+        drop(Box::pin(write::submit(node, owner, op)).await);
     }
     Ok(())
 }

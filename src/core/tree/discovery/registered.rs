@@ -207,10 +207,16 @@ impl Tree {
             return Some((checked, None));
         }
 
+        Some((checked, Some(self.update_registered_op(path, &updated)?)))
+    }
+
+    /// Returns the op that replaces the values that the provider at `path` has registered, and
+    /// keeps those of operators. The op fails if the registration is modified in the meantime.
+    pub fn update_registered_op(&self, path: &ZnodePath, updated: &Value) -> Option<Op> {
         let (data, record_op) = self.with_patches(path, &Data::new(updated.to_string().as_bytes()));
         let version = Some(self.get(path.as_str())?.stat().version);
         let write = Op::SetData { path: path.clone(), data: Some(data), version };
-        Some((checked, Some(Op::Multi(record_op.into_iter().chain([write]).collect()))))
+        Some(Op::Multi(record_op.into_iter().chain([write]).collect()))
     }
 
     /// Returns the status to store for an instance that has the checks `checked` and whose provider
