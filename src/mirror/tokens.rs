@@ -30,6 +30,8 @@ pub(super) fn is_version_behind(copy: i32, original: i32) -> bool {
 pub(super) struct TokenState {
     /// Whether the target accepts [`Raise`] requests.
     pub(super) can_raise: bool,
+    /// Whether the target rejects them for lack of a permission.
+    is_denied: bool,
     /// The latest zxid that has changed one of the source's visited znodes. Other changes, such as
     /// the mirror's own session, are no client's token.
     newest_zxid: u64,
@@ -50,7 +52,9 @@ impl Walk<'_> {
     /// Finds out whether the target can raise its tokens, with a request that raises nothing.
     pub(super) async fn probe_target(&mut self) -> Result<()> {
         let probe = Request::Write(Raise::Zxid { to: 0 }.to_write());
-        self.tokens.can_raise = self.target.send(probe).await?.is_ok();
+        let result = self.target.send(probe).await?;
+        self.tokens.can_raise = result.is_ok();
+        self.tokens.is_denied = result.is_err_and(|code| code == Code::NoAuth.number());
         Ok(())
     }
 
@@ -99,17 +103,28 @@ impl Walk<'_> {
         }
 
         let problem = format!("fencing tokens would go backward: {}", reasons.join(", and "));
-        if !self.target.is_roost {
-            // Nothing can correct this, and a rollback must still be able to succeed.
-            (self.mirror.tell)(&format!("warning: {problem}: ZooKeeper cannot raise them"));
-            self.tokens.has_warned = true;
-        } else if self.tokens.can_raise {
+        if self.tokens.can_raise {
             self.report_difference("", problem);
+            return Ok(());
+        }
+
+        let (remedy, is_difference) = if !self.target.is_roost {
+            // Nothing can correct this, and a rollback must still be able to succeed.
+            ("ZooKeeper cannot raise them", false)
+        } else if self.tokens.is_denied {
+            ("the mirror's roost user needs the `operate` permission on /", true)
         } else {
-            let remedy = "copy again, to a target that runs roost 0.9.0 on every member";
+            // The copy is as complete as this target allows, so only its verification fails.
+            ("copy again, to a target that runs roost 0.9.0 on every member", self.rule.is_dry_run)
+        };
+
+        if is_difference {
             self.report_difference("", format!("{problem}: {remedy}"));
             // A dry run checks its differences again, and must then find this one too.
             self.tokens.has_warned = !self.rule.is_dry_run;
+        } else {
+            (self.mirror.tell)(&format!("warning: {problem}: {remedy}"));
+            self.tokens.has_warned = true;
         }
         Ok(())
     }

@@ -313,6 +313,56 @@ async fn fencing_tokens_and_sequence_numbers_continue_in_the_target() {
     assert_eq!(to.create(&job).await.unwrap().path, "/queue/job-0030000000");
 }
 
+/// Forwards the connection of `client` to `server`, and misspells the path of each [`Raise`]. The
+/// server then responds with `NoNode`, like a cluster below feature level 8.
+async fn forward_without_raises(client: TcpStream, server: String) -> std::io::Result<()> {
+    let (mut from_client, mut to_client) = client.into_split();
+    let (mut from_server, mut to_server) = TcpStream::connect(server).await?.into_split();
+    tokio::spawn(async move { tokio::io::copy(&mut from_server, &mut to_client).await });
+
+    let path = Raise::PATH.as_bytes();
+    let mut buffer = vec![0; 1 << 16];
+    while let length @ 1.. = from_client.read(&mut buffer).await? {
+        let bytes = &mut buffer[..length];
+        while let Some(start) = bytes.windows(path.len()).position(|window| window == path) {
+            bytes[start + path.len() - 1] = b'_';
+        }
+        to_server.write_all(bytes).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_copy_to_a_cluster_that_cannot_raise_its_tokens_succeeds_with_a_warning() {
+    let (source, target) = tokio::join!(start_cluster(), start_cluster());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let sides = format!("--from {} --to {}", zk_addr(&source), listener.local_addr().unwrap());
+    let server = zk_addr(&target);
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            tokio::spawn(forward_without_raises(client, server.clone()));
+        }
+    });
+
+    let hello = ConnectRequest::new(10_000);
+    let mut connection = Connection::connect(zk_addr(&source), &hello).await.unwrap();
+    let raise = Request::Write(Raise::Zxid { to: 7 << 32 }.to_write());
+    connection.ask(&raise).await.unwrap().1.unwrap();
+    create(&source.client_from(0), "/queue", Mode::Persistent).await;
+
+    let copy = mirror(&sides).await;
+    let output = format!("{copy:?}");
+    assert!(copy.code == 0 && output.contains("warning: fencing tokens"), "{output}");
+    assert!(output.contains("roost 0.9.0 on every member"), "{output}");
+    assert!(exists(&target.client_from(0), "/queue").await);
+
+    // `--verify` compares the differences again for two seconds.
+    if sample_or_full(false, true) {
+        let result = mirror(&format!("{sides} --verify")).await;
+        assert!(result.code == 1 && result.out.contains("would go backward"), "{result:?}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes megabytes"]
 async fn a_znode_of_four_megabytes_is_written_copied_and_restored() {
