@@ -165,6 +165,43 @@ async fn consul_and_eureka_clients_are_sent_elsewhere_too() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn consul_clients_that_accept_old_data_are_served_without_a_quorum() {
+    let (cluster, _) = cluster(3).await;
+    let cut_off = cluster.leader().await % 3 + 1;
+    let [consul, _] = open_others(&cluster, cut_off).await;
+    let http = reqwest::Client::builder().no_proxy().build().unwrap();
+    let get =
+        async |query: &str| http.get(format!("http://{consul}/v1/{query}")).send().await.unwrap();
+
+    // The state becomes too old for this query while it waits.
+    let first = get("health/service/web").await;
+    let index = first.headers()["x-consul-index"].to_str().unwrap();
+    let bounded = format!("health/service/web?index={index}&wait=10m&stale&max_stale=2s");
+    cluster.isolate(cut_off);
+    assert_eq!(in_time("the query returns", get(&bounded)).await.status().as_u16(), 503);
+
+    for (query, expected) in [
+        ("health/service/web?cached=&passing=1", 200),
+        ("catalog/service/web?cached", 200),
+        ("catalog/services?cached", 200),
+        ("health/service/web?cached&consistent", 503),
+        ("health/state/any?cached", 503),
+        ("kv/lock?cached", 500),
+        ("health/service/web?max_stale=1h", 200),
+        ("catalog/nodes?max_stale=1h", 200),
+        ("health/service/web?max_stale=1s", 503),
+        ("health/service/web?max_stale=0s", 503),
+        ("kv/lock?max_stale=1h", 404),
+    ] {
+        assert_eq!(get(query).await.status().as_u16(), expected, "{query}");
+    }
+
+    let cached = get(&format!("health/service/web?cached&index={index}&wait=1ms")).await;
+    assert_eq!(cached.headers()["x-cache"], "HIT");
+    assert_ne!(cached.headers()["age"], "0");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_lagging_node_catches_up_before_it_responds_to_consul_and_strict_eureka_clients() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;

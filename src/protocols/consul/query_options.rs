@@ -30,6 +30,11 @@ impl ConsistencyMode {
     }
 }
 
+/// The endpoints for which a Consul agent honours `?cached`. It refreshes their results in the
+/// background, so `Cache-Control` has no effect on them.
+const CACHED_PATHS: [&str; 3] =
+    ["/v1/health/service/", "/v1/catalog/service/", "/v1/catalog/services"];
+
 /// The parsed query string of a request.
 #[derive(Debug, Default)]
 pub(super) struct QueryOptions {
@@ -37,6 +42,10 @@ pub(super) struct QueryOptions {
     pub(super) index: Option<u64>,
     pub(super) wait_ms: u64,
     pub(super) consistency: ConsistencyMode,
+    /// The age beyond which a stale read needs the leader after all, from `?max_stale`.
+    pub(super) age_ms_max: Option<u64>,
+    /// Whether this node's state takes the place of an agent's cache, because of `?cached`.
+    pub(super) is_cached: bool,
     pub(super) passing_only: bool,
     /// The tags that an entry must all have.
     pub(super) tags: Vec<String>,
@@ -97,6 +106,26 @@ impl QueryOptions {
         Ok(options)
     }
 
+    /// Applies `?cached` and `?max_stale`, whose meaning depends on the endpoint at `path`. Both
+    /// make the read stale, unless the client also asks for `?consistent`.
+    pub(super) fn resolve_staleness(&mut self, path: &str) {
+        if self.consistency == ConsistencyMode::Consistent {
+            return;
+        }
+
+        let cached = self.param("cached").filter(|value| parse_bool("cached", value) != Ok(false));
+        self.is_cached =
+            cached.is_some() && CACHED_PATHS.iter().any(|start| path.starts_with(start));
+
+        let age_ms_max = self.param("max_stale").and_then(duration::parse).filter(|ms| *ms > 0);
+        if self.is_cached || age_ms_max.is_some() {
+            self.consistency = ConsistencyMode::Stale;
+        }
+
+        // Consul does not check the age of keys and sessions.
+        self.age_ms_max = age_ms_max.filter(|_| is_discovery_path(path));
+    }
+
     /// Validates the filter's selectors against `example`, an entry with all fields present. Fails
     /// with the message for the client.
     pub(super) fn validate_filter(&self, example: &Value) -> Result<(), String> {
@@ -124,6 +153,11 @@ impl QueryOptions {
     pub(super) fn param(&self, name: &str) -> Option<&str> {
         self.extra.iter().find(|(other, _)| other == name).map(|(_, value)| value.as_str())
     }
+}
+
+/// Returns whether `path` is an endpoint of the catalog or of the health API.
+pub(super) fn is_discovery_path(path: &str) -> bool {
+    path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/")
 }
 
 fn filter_error(reason: &str) -> String {

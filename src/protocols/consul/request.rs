@@ -15,7 +15,7 @@ use roost_core::types::{bare_host, hash};
 
 use super::ConsulServer;
 use super::model::CatalogEntry;
-use super::query_options::QueryOptions;
+use super::query_options::{QueryOptions, is_discovery_path};
 use super::response::ConsulError;
 use crate::http_server::{accepts_gzip, authorization, check_client, parameters};
 use crate::services::Caller;
@@ -84,6 +84,8 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             segments.iter().next().map_or_else(String::new, |(_, name)| name.to_owned());
         let mut options =
             QueryOptions::parse(parameters(&parts.uri)).map_err(ConsulError::bad_request)?;
+        options.resolve_staleness(parts.uri.path());
+
         let datacenter = server.datacenters.local_name(&server.node.local()).to_owned();
         let SiteScope { namespace, omits_failover } = match options.datacenter.take() {
             Some(name) => find_scope(server, &name, parts)?,
@@ -142,8 +144,7 @@ fn find_scope(
     parts: &Parts,
 ) -> Result<SiteScope, ConsulError> {
     let path = parts.uri.path();
-    let is_discovery = parts.method.is_safe()
-        && (path.starts_with("/v1/catalog/") || path.starts_with("/v1/health/"));
+    let is_discovery = parts.method.is_safe() && is_discovery_path(path);
 
     let message = match server.datacenters.resolve(&server.node.local(), datacenter) {
         Ok(scope) if scope.namespace.is_empty() || is_discovery => return Ok(scope),

@@ -15,6 +15,7 @@ pub(super) const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
 const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
 const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
 const CONSISTENCY: HeaderName = HeaderName::from_static("x-consul-effective-consistency");
+const CACHE: HeaderName = HeaderName::from_static("x-cache");
 
 pub(super) const JSON: &str = "application/json";
 
@@ -139,6 +140,14 @@ impl QueryMeta {
             (CONSISTENCY, HeaderValue::from_static(self.consistency)),
             // Clients treat index 0 as a server bug.
             (INDEX, HeaderValue::from(index.max(1))),
+        ]
+    }
+
+    /// Returns the headers with which a Consul agent serves a result from its cache.
+    pub(super) fn cache_headers(self) -> [(HeaderName, HeaderValue); 2] {
+        [
+            (CACHE, HeaderValue::from_static("HIT")),
+            (header::AGE, HeaderValue::from(self.age_ms / 1_000)),
         ]
     }
 }

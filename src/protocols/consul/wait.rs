@@ -7,7 +7,7 @@
 //! hash differs. If another node served the client's index, this node has no hash for it and
 //! responds immediately unless the index is current. Clients tolerate such spurious wakeups.
 //!
-//! Consul forwards a query to its leader unless the client asks for `?stale`. Here, such a query
+//! Consul forwards a query to its leader unless the client accepts old data. Here, such a query
 //! confirms the leader before it reads and before it reports that nothing has changed, so a node
 //! without a quorum responds with an error instead of stale data.
 
@@ -205,12 +205,12 @@ impl<'a> Query<'a> {
         };
 
         // A node that has lost its quorum sees no changes, so silence alone proves nothing.
-        let needs_quorum = match self.consistency {
+        let must_check = match self.consistency {
             ConsistencyMode::Consistent => true,
             ConsistencyMode::Default => !has_changed,
-            ConsistencyMode::Stale => false,
+            ConsistencyMode::Stale => self.request.options.age_ms_max.is_some(),
         };
-        if needs_quorum {
+        if must_check {
             // Box the future, so that waiting queries do not pay for its size.
             Box::pin(read_state(self.request, self.consistency)).await?;
         }
@@ -251,7 +251,12 @@ impl<'a> Query<'a> {
 
         // Remember what was sent at this index, for comparison when the client blocks on it.
         server.response_hashes.record(self.response_key(&tree), body.index, body.content_hash);
-        Ok(Some(body.to_response(meta)))
+
+        let mut response = body.to_response(meta);
+        if self.request.options.is_cached {
+            response.headers_mut().extend(meta.cache_headers());
+        }
+        Ok(Some(response))
     }
 }
 
@@ -436,7 +441,14 @@ pub(super) async fn read_state(
         ConsistencyMode::Default => node.watching().catch_up().await?,
         ConsistencyMode::Stale => {
             let seen = Zxid(request.options.index.unwrap_or_default());
-            return Ok(stale_state(node, read_local(node, seen).await?));
+            let (tree, meta) = stale_state(node, read_local(node, seen).await?);
+            if request.options.age_ms_max.is_none_or(|max| meta.age_ms <= max) {
+                return Ok((tree, meta));
+            }
+
+            // Like Consul, fall back to the leader if the state is too old.
+            node.watching().catch_up().await?;
+            return Ok((node.local(), confirmed_meta(ConsistencyMode::Default)));
         }
     }
     Ok((node.local(), confirmed_meta(mode)))
