@@ -1,8 +1,8 @@
 use rand::rngs::StdRng;
 use rand::{Rng, RngCore, SeedableRng};
 use roost::jute::{
-    Auth, ConnectRequest, Create, NamesStat, Ops, PathWatch, ReadOp, Request, Response, WriteOp,
-    Writer, errors, opcodes,
+    Auth, ConnectRequest, Create, NamesStat, OpResult, Ops, PathWatch, ReadOp, Request, Response,
+    WriteOp, Writer, errors, opcodes,
 };
 use roost::types::{Code, Data};
 use roost::watch::Bounds;
@@ -365,4 +365,23 @@ async fn an_oversized_multi_read_is_rejected_without_disconnecting() {
     assert!(client.call(reads(5)).await.is_ok());
     assert_eq!(client.call(reads(30)).await, Err(Code::BadArguments.number()));
     assert!(client.call(exists("/large", false)).await.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_multi_is_limited_only_by_the_size_of_its_request() {
+    let (cluster, _) = cluster(1).await;
+    let mut client = Client::new(open(&cluster, 1, section()).await).await;
+
+    let paths = || (0..12_000).map(|number| format!("/block-{number}"));
+    let creates = paths().map(|path| WriteOp::Create(Create::open(&path, b"", 0)));
+    let reads = paths().map(|path| ReadOp::GetData(PathWatch { path, watch: false }));
+
+    for request in
+        [Request::Multi(Ops(creates.collect())), Request::MultiRead(Ops(reads.collect()))]
+    {
+        let response = client.call(request).await;
+        let Ok(Response::Results(Ops(results))) = response else { panic!("{response:?}") };
+        let succeeded = results.iter().filter(|result| !matches!(result, OpResult::Failed(_)));
+        assert_eq!(succeeded.count(), 12_000);
+    }
 }

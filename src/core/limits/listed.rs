@@ -34,10 +34,11 @@ limits! { ZNODES
     /// Maximum value of `zk.frame_bytes_max`, in bytes. A configuration with a larger value is
     /// rejected.
     pub const ZK_FRAME_BYTES_MAX: usize = 4 << 20;
-    /// Maximum number of JSON objects in one HTTP request, which is more than the largest multi
-    /// needs. Larger requests are rejected with 400.
+    /// Maximum number of JSON objects in one HTTP request, such as the operations of a multi.
+    /// Larger requests are rejected with 400.
     pub const JSON_OBJECTS_MAX: usize = 100_000;
-    /// Maximum number of operations in one multi. Larger requests are rejected with 400.
+    /// Maximum number of znodes in one batch of registrations or deregistrations. Larger batches
+    /// are rejected with 400. A multi is limited only by the size of its request.
     pub const MULTI_OPS_MAX: usize = 10_000;
     /// Maximum number of comparisons, and of requests in each branch, in an etcd transaction, as in
     /// etcd. Larger transactions are rejected with `too many operations in txn request`.

@@ -369,6 +369,11 @@ fn check_version(expected: Option<i32>, current: i32) -> Result<(), Code> {
 }
 
 impl Tree {
+    /// Returns whether the feature level allows a multi with `count` ops.
+    pub fn allows_multi_of(&self, count: usize) -> bool {
+        count <= MULTI_OPS_MAX || self.has(Feature::LongMultis)
+    }
+
     /// Executes `ops` in order, so that each op sees the effects of the earlier ones. If one fails,
     /// rolls the tree back to its state before the first.
     pub(super) fn multi(
@@ -377,7 +382,7 @@ impl Tree {
         node: NodeId,
         ops: &[Op],
     ) -> Result<Reply, Failure> {
-        if ops.len() > MULTI_OPS_MAX {
+        if !self.allows_multi_of(ops.len()) {
             return Err(Failure::from(Code::BadArguments));
         }
 
@@ -450,6 +455,22 @@ mod tests {
         tree.update("/", |root| root.child_state_mut().created = -7);
         assert_eq!(create(&mut tree, CreateMode::PersistentSequential, "n"), "/n-000000007");
         assert_eq!(tree.digest(), tree.recomputed_digest());
+    }
+
+    #[test]
+    fn a_multi_can_have_any_number_of_ops_from_feature_level_9() {
+        let check = Op::Check { path: ZnodePath::root(), version: None };
+        let multi = Op::Multi(vec![check; MULTI_OPS_MAX + 1]);
+
+        for (level, expected) in [(8, Some(Code::BadArguments)), (9, None)] {
+            let mut tree = Tree::new();
+            apply(
+                &mut tree,
+                Op::RaiseLevel { to: Requirement::for_level(level).unwrap(), term: 1 },
+            );
+            let result = apply_op(&mut tree, SessionId::NONE, multi.clone());
+            assert_eq!(result.err().map(|failure| failure.code), expected);
+        }
     }
 
     #[test]

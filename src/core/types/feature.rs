@@ -217,6 +217,9 @@ table! {
         /// A znode that roost does not parse can hold up to
         /// [`LARGE_DATA_BYTES_MAX`](crate::limits::LARGE_DATA_BYTES_MAX) bytes.
         LargeZnodes = 8,
+        /// Only its size limits a multi, which can have more than
+        /// [`MULTI_OPS_MAX`](crate::limits::MULTI_OPS_MAX) ops.
+        LongMultis = 9,
     }
 
     /// Returns the feature level that activates the feature.

@@ -7,7 +7,6 @@ use roost_core::jute::{
     AclStat, ClientInfo, DataStat, Jute, OpResult, Ops, PathWatch, ReadOp, Request, Response,
     Writer, errors,
 };
-use roost_core::limits::MULTI_OPS_MAX;
 use roost_core::tree::{ClientView, Tree, permits};
 use roost_core::types::{Acl, AclId, Code, Data, Perms, SessionId, ZnodePath};
 use roost_core::watch::WatchMode;
@@ -220,13 +219,9 @@ pub(super) fn get_data_request(path: &str) -> Request {
     Request::Read(ReadOp::GetData(PathWatch { path: path.to_owned(), watch: false }))
 }
 
-/// Executes the reads of a `multiRead`. Fails if there are too many, or if the results are too
-/// large: a 1 MiB request could otherwise read a large znode ten thousand times.
+/// Executes the reads of a `multiRead`. Fails if the results are too large: a 1 MiB request could
+/// otherwise read a large znode ten thousand times.
 fn multi_read(tree: &Tree, requester: Requester<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
-    if ops.len() > MULTI_OPS_MAX {
-        return Err(Code::BadArguments.number());
-    }
-
     let mut results = Vec::with_capacity(ops.len());
     let mut bytes = 0;
     for op in ops {

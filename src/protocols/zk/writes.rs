@@ -2,7 +2,7 @@
 
 use roost_core::identity::acl_from_zk_client;
 use roost_core::jute::{Create, CreateTtl, OpResult, Ops, PathStat, Raise, Response, WriteOp};
-use roost_core::limits::{MULTI_OPS_MAX, TTL_MS_MAX};
+use roost_core::limits::TTL_MS_MAX;
 use roost_core::types::{Code, CreateMode, Failure, Op, Reply, Stat, ZnodePath, Zxid};
 
 /// The form of the reply that a write expects.
@@ -87,10 +87,6 @@ fn reply_kind(request: &WriteOp) -> ReplyKind {
 /// Converts the requests of a multi to one op. Fails with the index of the invalid request and its
 /// error.
 pub(super) fn to_multi_op(requests: Vec<WriteOp>) -> Result<(Op, ReplyKind), (usize, Code)> {
-    if requests.len() > MULTI_OPS_MAX {
-        return Err((0, Code::BadArguments));
-    }
-
     let mut ops = Vec::with_capacity(requests.len());
     let mut with_stat = Vec::with_capacity(requests.len());
     for (index, mut request) in requests.into_iter().enumerate() {

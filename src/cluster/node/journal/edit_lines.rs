@@ -3,6 +3,9 @@
 //! Programs make such changes at any rate, so each line is charged to the writer's
 //! [budget](super::budget). The lines never contain values, which may be secret.
 
+use std::cell::LazyCell;
+use std::collections::HashSet;
+
 use roost_core::identity::request_reason;
 use roost_core::types::{Event, EventKind, Op, ZnodePath};
 
@@ -32,6 +35,7 @@ pub(super) fn plan_lines<'a>(
     }
 
     let edit_line = |op, path| PlannedLine { kind: LineKind::Edit, op, path, more: 0 };
+    let is_attribute_of_edit = attribute_matcher(edits);
     let mut lines = Vec::new();
     for &event in edits {
         let op = match event.kind {
@@ -41,7 +45,7 @@ pub(super) fn plan_lines<'a>(
             _ if change.is_new_znode(event) => "create",
             _ => "set",
         };
-        if !is_attribute_of_edit(event, edits) {
+        if !is_attribute_of_edit(event) {
             lines.push(edit_line(op, &event.path));
         }
     }
@@ -59,10 +63,17 @@ pub(super) fn plan_lines<'a>(
     lines
 }
 
-/// Returns whether `event` changes the attributes of a value among `edits`, whose line covers it.
-fn is_attribute_of_edit(event: &Event, edits: &[&Event]) -> bool {
-    let is_parent = |edit: &&Event| Some(edit.path.as_str()) == event.path.parent_str();
-    event.path.name() == DETAILS && edits.iter().any(is_parent)
+/// Returns a function that tells whether an event changes the attributes of a value among `edits`,
+/// whose line covers it.
+fn attribute_matcher(edits: &[&Event]) -> impl Fn(&Event) -> bool {
+    // Few transactions change attributes, so the others do not pay for the set.
+    let edited =
+        LazyCell::new(move || edits.iter().map(|edit| edit.path.as_str()).collect::<HashSet<_>>());
+
+    move |event| {
+        event.path.name() == DETAILS
+            && event.path.parent_str().is_some_and(|parent| edited.contains(parent))
+    }
 }
 
 /// Returns one line for all the persistent znodes that a transaction deleted, except for those that
@@ -75,13 +86,14 @@ fn plan_deletion<'a>(change: &AppliedChange<'a>, edits: &[&Event]) -> Option<Pla
 
     let mut written = edits.to_vec();
     written.retain(|edit| edit.kind != EventKind::Deleted);
+    let is_attribute_of_edit = attribute_matcher(&written);
 
     let is_loss = |event: &&Event| {
         event.stat.ephemeral_owner.is_none()
             && change.is_restorable_deletion(event)
             && !event.path.as_str().starts_with("/roost/")
             && !change.is_intervention(event)
-            && !is_attribute_of_edit(event, &written)
+            && !is_attribute_of_edit(event)
     };
     let mut paths: Vec<&ZnodePath> =
         applied.events.iter().filter(is_loss).map(|event| &event.path).collect();

@@ -6,7 +6,7 @@ use roost_core::limits::MULTI_OPS_MAX;
 use roost_core::types::{Op, Reply, ZnodePath};
 
 use crate::http::dto::{CreateOptions, acl_from_rules, decode_data};
-use crate::http::{BodyRequest, HttpResult, ServiceError, answer, in_range};
+use crate::http::{BodyRequest, HttpResult, ServiceError, answer};
 use crate::services::write;
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -172,7 +172,11 @@ fn to_multi_result(reply: &Reply) -> MultiResult {
 pub(crate) async fn multi(
     BodyRequest { server, caller, body }: BodyRequest<MultiBody>,
 ) -> HttpResult {
-    in_range("the number of ops", body.ops.len(), 0..=MULTI_OPS_MAX)?;
+    if !server.node().local().allows_multi_of(body.ops.len()) {
+        return Err(ServiceError::bad_arguments(format!(
+            "a multi with more than {MULTI_OPS_MAX} ops requires roost 0.10.0 on every member"
+        )));
+    }
 
     let has_session = !caller.session.is_none();
     let ops = body.ops.into_iter().enumerate();
