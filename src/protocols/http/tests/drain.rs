@@ -301,3 +301,19 @@ async fn a_drained_provider_that_erases_its_address_stays_hidden_and_is_removed(
     let is_removed = || api.node.local().get(&provider).is_none();
     advance_until(&api.node, "the deadline removes the provider", is_removed).await;
 }
+
+#[tokio::test]
+async fn an_instance_with_a_child_stays_drained_after_the_deadline() {
+    let api = TestApi::new().await;
+    let provider = "/services/web/providers/a";
+    api.post(&format!("/v1/znodes{provider}?parents=true"), r#"{"host":"h","port":80}"#).await;
+    api.post(&format!("/v1/znodes{provider}/notes"), "").await;
+
+    let drain = json!({"instance": provider, "deadline_ms": 1_000, "wait": "none"});
+    assert_eq!(api.post("/v1/drain", drain.to_string()).await.status, 200);
+    let has_passed = || api.node.local().reapable(u64::MAX / 2, 0, 9).is_empty();
+    advance_until(&api.node, "the deadline passes", has_passed).await;
+
+    let service = api.get("/v1/services/web").await.json();
+    assert_eq!(service["providers"][0]["status"], "draining", "{service}");
+}

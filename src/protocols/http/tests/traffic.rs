@@ -230,3 +230,28 @@ async fn deregistration_by_address_removes_and_blocks_persistent_instances() {
     assert_eq!(update.status, 403);
     assert!(update.text().contains("is blocked"), "{}", update.text());
 }
+
+#[tokio::test]
+async fn deregistration_deletes_the_znodes_under_an_instance_unless_one_may_be_a_lock() {
+    let api = TestApi::new().await;
+    let list = "/v1/znodes/services/web/providers";
+    for name in ["a", "a/notes/owner", "a/zone", "b", "b/zone"] {
+        let instance = r#"{"host":"10.0.0.5","port":80}"#;
+        assert_eq!(api.post(&format!("{list}/{name}?parents=true"), instance).await.status, 201);
+    }
+    let (_, token) = api.open_session().await;
+    let lock = format!("POST {list}/b/lock?mode=ephemeral");
+    assert_eq!(api.send(&lock, &[("roost-session", &token)], "").await.status, 201);
+
+    let block = r#"{"ip":"10.0.0.5","block_ms":600000}"#;
+    let partial = api.post("/v1/deregister", block).await;
+    let expected = "1 of 2 registrations and set the block, but /services/web/providers/b remains";
+    assert!(partial.status == 409 && partial.text().contains(expected), "{}", partial.text());
+    for (name, status) in [("a", 404), ("b/lock", 200), ("b/zone", 200)] {
+        assert_eq!(api.get(&format!("{list}/{name}")).await.status, status, "{name}");
+    }
+
+    api.send(&format!("DELETE {list}/b/lock"), &[], "").await;
+    let complete = api.post("/v1/deregister", block).await.json();
+    assert_eq!(complete["removed"], json!(["/services/web/providers/b"]));
+}

@@ -1,6 +1,8 @@
 //! Lets operators remove the registrations of any session, and optionally block the instances from
 //! registering again.
 
+use std::collections::BTreeSet;
+
 use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::{Deregistered, Deregistration, ProviderName};
@@ -9,6 +11,7 @@ use roost_core::registry::native_directory;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Failure, Op, Reply, ZnodePath, Zxid};
 
+use super::descendants::find_obstacle;
 use super::hidden::shown_path;
 use super::removal_request::{Block, RegistrationFilter, RemovalRequest, tombstone_path};
 use crate::services::admin::{
@@ -227,6 +230,8 @@ async fn deregister_selected(
 
     let mut response = Deregistered { zxid: view.tree.zxid().0, ..Deregistered::default() };
     let mut removed_before = 0;
+    // The registrations that the latest transaction had to skip, because they still have children.
+    let mut skipped = BTreeSet::new();
     for round in 0.. {
         let mut candidates = removal.candidates(&view.tree)?;
         // Do not touch or reveal registrations that the caller may not read.
@@ -239,6 +244,8 @@ async fn deregister_selected(
 
         if removal.dry_run {
             permitted?;
+            candidates
+                .retain(|(path, _)| find_obstacle(&view.tree, &caller.authority, path).is_none());
             let paths: Vec<_> = candidates.into_iter().map(|(path, _)| path).collect();
             return Ok(Deregistered {
                 removed: shown_paths(&view.tree, caller, &removal, &paths),
@@ -247,7 +254,11 @@ async fn deregister_selected(
             });
         }
 
-        let is_finished = round > 0 && candidates.is_empty();
+        let is_finished = round > 0
+            && candidates.iter().all(|candidate| {
+                skipped.contains(candidate)
+                    && find_obstacle(&view.tree, &caller.authority, &candidate.0).is_some()
+            });
         // A round without progress means that others keep registering the same instances.
         let is_stuck = round >= ROUNDS_MAX && response.removed.len() == removed_before;
         if is_finished || is_stuck || round >= ROUNDS_MAX && removal.block.is_some() {
@@ -257,7 +268,13 @@ async fn deregister_selected(
         removed_before = response.removed.len();
         let is_last = candidates.len() <= DEREGISTER_ZNODES_MAX;
         candidates.truncate(DEREGISTER_ZNODES_MAX);
-        let op = removal.op(&view.tree, candidates, &tombstones, node.wall_ms())?;
+        let op = removal.op(
+            &view.tree,
+            &caller.authority,
+            candidates.clone(),
+            &tombstones,
+            node.wall_ms(),
+        )?;
         let mut request = caller.request(round, op);
         if round > 0 && removal.block.is_none() {
             // Removing the next batch is safe to repeat, and has no response of its own to
@@ -280,7 +297,14 @@ async fn deregister_selected(
                     response.zxid = outcome.zxid.0;
                     response.removed.extend(shown_paths(&before, caller, &removal, &paths));
                     response.tombstones.extend(shown_paths(&before, caller, &removal, &tombstones));
-                    if removal.block.is_none() && is_last {
+
+                    let remains = |(path, czxid): &(ZnodePath, Zxid)| {
+                        view.tree.get(path.as_str()).is_some_and(|znode| {
+                            znode.stat().czxid == *czxid && znode.num_children() > 0
+                        })
+                    };
+                    skipped = candidates.into_iter().filter(remains).collect();
+                    if removal.block.is_none() && is_last && skipped.is_empty() {
                         break;
                     }
                     if response.removed.len() >= REMOVED_PER_REQUEST_MAX {
@@ -321,5 +345,30 @@ async fn deregister_selected(
         block_ms = removal.block.as_ref().map(|block| block.ms),
         "an operator removed registrations"
     );
+
+    check_none_skipped(&view.tree, caller, &skipped, &response)?;
     Ok(response)
+}
+
+/// Fails with `not_empty` if any registration was `skipped`, because its instance still gets
+/// traffic. `response` has what the request did achieve.
+fn check_none_skipped(
+    tree: &Tree,
+    caller: &Caller,
+    skipped: &BTreeSet<(ZnodePath, Zxid)>,
+    response: &Deregistered,
+) -> Result<(), ServiceError> {
+    let Some((path, _)) = skipped.first() else { return Ok(()) };
+    let obstacle = find_obstacle(tree, &caller.authority, path)
+        .unwrap_or("another client keeps creating znodes under it");
+
+    let path = shown_path(tree, &caller.authority, path);
+    let removed = response.removed.len();
+    let selected = removed + skipped.len();
+    let block = if response.tombstones.is_empty() { "" } else { " and set the block" };
+    let message = format!(
+        "removed {removed} of {selected} registrations{block}, but {path} remains because \
+         {obstacle}: drain it, or delete it with `roost rm -r`"
+    );
+    Err(ServiceError::with_message(Code::NotEmpty, message).with_zxid(tree.zxid()))
 }

@@ -19,6 +19,7 @@
 
 mod caveats;
 mod deregister;
+mod descendants;
 mod drain;
 mod ending;
 mod frameworks;

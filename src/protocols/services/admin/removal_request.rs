@@ -11,8 +11,9 @@ use roost_core::policy::{Pattern, Target};
 use roost_core::registry::native_directory;
 use roost_core::system::{TOMBSTONES, Tombstone};
 use roost_core::tree::{Tree, Znode};
-use roost_core::types::{CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
+use roost_core::types::{AclId, CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
 
+use super::descendants;
 use super::listed::{
     has_id, is_list_entry, is_registration, list_patterns, list_registrations, match_children,
 };
@@ -301,11 +302,12 @@ impl RemovalRequest {
         Ok(paths)
     }
 
-    /// Returns the op that creates the tombstones and removes `candidates`, given the state in
-    /// `tree`.
+    /// Returns the op that creates the tombstones and removes `candidates` with the znodes under
+    /// them, given the state in `tree`.
     pub(super) fn op(
         &self,
         tree: &Tree,
+        authority: &[AclId],
         candidates: Vec<(ZnodePath, Zxid)>,
         tombstones: &[ZnodePath],
         now_ms: u64,
@@ -314,6 +316,7 @@ impl RemovalRequest {
             Some(block) => block.ops(tree, tombstones, now_ms)?,
             None => Vec::new(),
         };
+        ops.extend(descendants::deletion_ops(tree, authority, &candidates));
         ops.push(Op::Deregister { candidates });
         Ok(Op::Multi(ops))
     }

@@ -377,7 +377,7 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
 enum OverdueLifetime {
     /// For [`REREGISTRATION_WINDOW_MS`].
     Window,
-    /// For as long as the restored registration, or the lease of a key.
+    /// For as long as the restored or remaining registration, or the lease of a key.
     Registration,
     /// For as long as the session, which belongs to a single run of the process.
     Session,
@@ -397,8 +397,13 @@ fn overdue_lifetime(
     if !tree.has(Feature::OverridesInWrites) {
         return None;
     }
-    let session = tree.session(znode.ephemeral_owner()?)?;
 
+    // The deadline does not delete an instance that has children. It must not get traffic again.
+    if znode.num_children() > 0 {
+        return Some(OverdueLifetime::Registration);
+    }
+
+    let session = tree.session(znode.ephemeral_owner()?)?;
     if drain.is_overdue || path.key().is_some() {
         return Some(OverdueLifetime::Registration);
     }
