@@ -17,13 +17,14 @@ use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 
 use super::instance::{EurekaMetadata, InstanceFacts, app_name};
 use super::limits::{EUREKA_CHANGES_MAX, EUREKA_DELTA_MS};
+use super::members::{Key, Members};
 use super::page::{Action, EurekaInstance, ListedApplications};
 use super::recent_changes::{DeltaChange, DeltaChanges, DeltaKey};
 use super::request::Query;
 use crate::services::{Projection, Registered};
 
 /// The memory for one entry in an index of registrations, in bytes.
-const INDEX_ENTRY_BYTES: usize = 600;
+const INDEX_ENTRY_BYTES: usize = 250;
 
 /// A registration through any protocol, prepared for Eureka clients.
 #[derive(PartialEq)]
@@ -46,9 +47,6 @@ impl EurekaRegistration {
         self.unhealthy_instance.as_ref().filter(|_| has_healthy).unwrap_or(&self.instance)
     }
 }
-
-type Key = (Arc<str>, ZnodePath);
-type Members = BTreeMap<Key, Arc<EurekaRegistration>>;
 
 /// A registration that the next state adds or removes.
 struct ChangedMember {
@@ -94,10 +92,10 @@ impl App {
         let same_id = self.by_id.entry(member.id.clone()).or_default();
         let healthy = usize::from(member.unhealthy_instance.is_none());
         if is_visible {
-            if same_id.insert(key, member.clone()).is_none() {
+            if same_id.insert(key, member.clone()) {
                 self.healthy_count += healthy;
             }
-        } else if same_id.remove(&key).is_some() {
+        } else if same_id.remove(&key) {
             self.healthy_count -= healthy;
         }
 
@@ -132,7 +130,7 @@ impl App {
         for address in addresses {
             let members = &self.by_address[&address];
             let visible = visible_keys(members);
-            for (key, member) in members {
+            for (key, member) in members.iter() {
                 if member.addresses[0] == address {
                     visibility.push((key.clone(), member.clone(), visible.contains(key)));
                 }
@@ -189,7 +187,7 @@ fn visible_keys(members: &Members) -> BTreeSet<&Key> {
     // registration wins.
     let latest = members.iter().max_by_key(|((service, _), member)| (member.created, service));
     let is_latest = |key: &&Key| latest.is_some_and(|((service, _), _)| *service == key.0);
-    members.keys().filter(is_latest).collect()
+    members.iter().map(|(key, _)| key).filter(is_latest).collect()
 }
 
 /// Returns the ID under which Eureka clients see the registration at `path`.
@@ -264,9 +262,14 @@ impl Projection for Applications {
         let mut addresses = vec![(host.clone(), port)];
         if let (Some(eureka), Some(name)) = (&eureka, &name) {
             for port in eureka.enabled_ports().chain([port]) {
-                addresses.extend([(host.clone(), port), (name.clone(), port)]);
+                for address in [(host.clone(), port), (name.clone(), port)] {
+                    if !addresses.contains(&address) {
+                        addresses.push(address);
+                    }
+                }
             }
         }
+        addresses.shrink_to_fit();
 
         EurekaRegistration {
             addresses,
@@ -281,10 +284,9 @@ impl Projection for Applications {
     fn heap_bytes(registration: &EurekaRegistration) -> usize {
         let EurekaRegistration { addresses, id, instance, unhealthy_instance, .. } = registration;
         let instances = [instance].into_iter().chain(unhealthy_instance);
-        let distinct_addresses: BTreeSet<_> = addresses.iter().collect();
 
         // It is indexed by each address, by its ID, and in the delta.
-        let indexed_bytes = (distinct_addresses.len() + 2) * INDEX_ENTRY_BYTES + 3 * id.len();
+        let indexed_bytes = (addresses.len() + 2) * INDEX_ENTRY_BYTES + 3 * id.len();
         indexed_bytes + instances.map(|instance| instance.heap_bytes()).sum::<usize>()
     }
 

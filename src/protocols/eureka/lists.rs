@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderMap;
-use axum::response::Response;
+use axum::http::{HeaderMap, header};
+use axum::response::{IntoResponse, Response};
 
 use roost_cluster::node::PollingApi;
 use roost_core::types::{Code, Zxid, hash};
 
+use super::body::{BodyWriter, decompressing_body};
 use super::format::Format;
 use super::instance::service_name;
 use super::page::{self, ListedApplications};
@@ -49,13 +50,10 @@ impl CachedResponse for EurekaPage {
 }
 
 impl EurekaPage {
-    fn new(text: String, accepts_gzip: bool) -> EurekaPage {
-        let render_us = text.len() as u64 / 1_024 * RENDER_US_PER_KIB;
+    fn new(body: BodyWriter) -> EurekaPage {
+        let render_us = body.text_len() as u64 / 1_024 * RENDER_US_PER_KIB;
         let reuse_us = if render_us > CHEAP_RENDER_US_MAX { render_us * REUSE_FACTOR } else { 0 };
-        EurekaPage {
-            text: EncodedBody::new(text, accepts_gzip),
-            reuse_for: Duration::from_micros(reuse_us),
-        }
+        EurekaPage { text: body.finish(), reuse_for: Duration::from_micros(reuse_us) }
     }
 }
 
@@ -77,7 +75,7 @@ pub(super) async fn read(
     let format = accepted_format(headers);
     let takes_gzip = accepts_gzip(headers);
 
-    let (key, version, listed, _index) = {
+    let (cache_key, version, listed, _index) = {
         let mut view = server.catalogue.all(&caller.authority, "").await?;
         if matches!(query, Query::Delta) {
             past_deletions::add_to_delta(&mut view.projection, &server.node, &caller.authority);
@@ -85,12 +83,13 @@ pub(super) async fn read(
         view.projection.prune_delta();
         let version = view.projection.version();
         let generation = view.projection.generation;
-        let request_hash = hash(&(&view.visibility, query, format, takes_gzip));
-        let key = (request_hash, hash(&(generation, version.0)));
-        if let Some(page) = server.response_cache.get(key) {
+        let request_hash = hash(&(&view.visibility, query, format));
+        let state_hash = hash(&(generation, version.0));
+        let cache_key = move |uses_gzip: bool| (hash(&(request_hash, uses_gzip)), state_hash);
+        if let Some(page) = server.response_cache.get(cache_key(takes_gzip)) {
             return Ok(page.text.to_response(format.content_type()));
         }
-        (key, version, view.projection.find(query), retain_index(&view))
+        (cache_key, version, view.projection.find(query), retain_index(&view))
     };
 
     // Do not cache misses, because there is no limit to the number of unknown names.
@@ -103,14 +102,31 @@ pub(super) async fn read(
         _ => ServiceError::with_message(Code::NoNode, "application or instance not found"),
     })?;
 
-    let cost = BuildCost {
-        items: listed.iter().map(|(_, instances)| instances.len()).sum(),
-        bytes: listed.iter().map(|(_, instances)| page::estimate_bytes(instances, format)).sum(),
-    };
-    let build = || EurekaPage::new(render_body(query, format, version, &listed), takes_gzip);
+    let items = listed.iter().map(|(_, instances)| instances.len()).sum();
     let turn = |work| admit(&server.node, caller.client_network(), work);
-    let page = server.response_cache.try_build(key, cost, turn, build).await?;
-    Ok(page.text.to_response(format.content_type()))
+    let render = |body| EurekaPage::new(render_body(body, query, format, &version, &listed));
+    let build_page = |uses_gzip| {
+        let bytes = page::estimate_bytes(&listed, format, uses_gzip);
+        let build = move || render(BodyWriter::new(bytes, uses_gzip));
+        server.response_cache.try_build(
+            cache_key(uses_gzip),
+            BuildCost { items, bytes },
+            turn,
+            build,
+        )
+    };
+
+    match build_page(takes_gzip).await {
+        Ok(page) => Ok(page.text.to_response(format.content_type())),
+        Err(err) if takes_gzip => Err(err),
+
+        // The node has no memory for the whole text, but the compressed list may fit.
+        Err(err) => {
+            let gzip = build_page(true).await?.text.into_gzip().ok_or(err)?;
+            let body = decompressing_body(gzip, &server.node.sessions().read_memory())?;
+            Ok(([(header::CONTENT_TYPE, format.content_type())], body).into_response())
+        }
+    }
 }
 
 /// Fails if the client should use another node.
@@ -137,16 +153,20 @@ fn record_poll(server: &EurekaServer, query: &Query) {
 }
 
 fn render_body(
+    mut out: BodyWriter,
     query: &Query,
     format: Format,
-    (version, hash): (Zxid, String),
+    (version, hash): &(Zxid, String),
     listed: &ListedApplications,
-) -> String {
+) -> BodyWriter {
     match (query, &listed[..]) {
-        (Query::App(_), [(name, instances)]) => page::render_application(name, instances, format),
-        (Query::Instance(..), [(_, instances)]) => {
-            page::render_single_instance(&instances[0].0, format)
+        (Query::App(_), [(name, instances)]) => {
+            page::render_application(&mut out, name, instances, format)
         }
-        _ => page::render_applications(version, &hash, listed, format),
+        (Query::Instance(..), [(_, instances)]) => {
+            out.text = page::render_single_instance(&instances[0].0, format);
+        }
+        _ => page::render_applications(&mut out, *version, hash, listed, format),
     }
+    out
 }

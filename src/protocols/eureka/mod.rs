@@ -12,7 +12,7 @@
 //! | `writes` | registrations, heartbeats and updates |
 //! | `applications`, `recent_changes` | the applications, and the recent changes for deltas |
 //! | `interface` | configuration section and startup |
-//! | `lists`, `page` | responses to reads |
+//! | `lists`, `page`, `body` | responses to reads |
 //!
 //! **Rules:**
 //!
@@ -29,11 +29,13 @@
 //!   These errors therefore have no body, and carry their reason in a header.
 
 mod applications;
+mod body;
 mod format;
 mod instance;
 mod interface;
 pub mod limits;
 mod lists;
+mod members;
 mod page;
 mod past_deletions;
 mod recent_changes;

@@ -7,8 +7,13 @@ use serde_json::Value;
 
 use roost_core::types::{Zxid, bare_host, normalize_host};
 
+use super::body::BodyWriter;
 use super::format::{Format, escape_xml, write_xml};
 use super::instance::{InstanceFacts, render_instance};
+
+/// How much of an instance's JSON is the same in all instances, in bytes. It consists mostly of the
+/// names of fields, and takes almost no space after compression.
+const REPEATED_JSON_BYTES: usize = 500;
 
 /// An instance, pre-rendered for responses.
 #[derive(Debug, PartialEq, Eq)]
@@ -79,9 +84,22 @@ impl EurekaInstance {
     }
 }
 
-/// Estimates the length of `instances` in a response, in bytes.
-pub(super) fn estimate_bytes(instances: &[(Arc<EurekaInstance>, Action)], format: Format) -> usize {
-    let json_bytes: usize = instances.iter().map(|(instance, _)| instance.heap_bytes()).sum();
+/// Estimates the size of the response that has the `listed` instances, in bytes.
+pub(super) fn estimate_bytes(
+    listed: &ListedApplications,
+    format: Format,
+    uses_gzip: bool,
+) -> usize {
+    let instances =
+        listed.iter().flat_map(|(_, instances)| instances).map(|(instance, _)| instance);
+    if uses_gzip {
+        // The values can be random, so do not count on their compression.
+        return instances
+            .map(|instance| instance.json.len().saturating_sub(REPEATED_JSON_BYTES))
+            .sum();
+    }
+
+    let json_bytes: usize = instances.map(|instance| instance.heap_bytes()).sum();
     match format {
         Format::Json => json_bytes,
         // XML repeats each name in its closing tag.
@@ -95,13 +113,12 @@ fn append(out: &mut String, text: std::fmt::Arguments<'_>) {
 
 /// Serializes the `applications` document of a full list or a delta.
 pub(super) fn render_applications(
+    out: &mut BodyWriter,
     version: Zxid,
     hash: &str,
     listed: &ListedApplications,
     format: Format,
-) -> String {
-    let bytes = listed.iter().map(|(_, instances)| estimate_bytes(instances, format)).sum();
-    let mut out = String::with_capacity(bytes);
+) {
     let version = version.0;
     let frame = match format {
         Format::Json => {
@@ -115,60 +132,66 @@ pub(super) fn render_applications(
         }
     };
 
-    write_joined(&mut out, frame, listed, |out, (name, instances)| {
+    write_joined(out, frame, listed, |out, (name, instances)| {
         write_application(out, name, instances, format);
     });
-    out
 }
 
 /// Writes `head`, then `items` joined by `separator`, then `tail`.
 fn write_joined<T>(
-    out: &mut String,
+    out: &mut BodyWriter,
     (head, separator, tail): (String, &str, &str),
     items: &[T],
-    write: impl Fn(&mut String, &T),
+    write: impl Fn(&mut BodyWriter, &T),
 ) {
-    out.push_str(&head);
+    out.text.push_str(&head);
     for (index, item) in items.iter().enumerate() {
         if index > 0 {
-            out.push_str(separator);
+            out.text.push_str(separator);
         }
         write(out, item);
+        out.compress_chunk();
     }
-    out.push_str(tail);
+    out.text.push_str(tail);
 }
 
 pub(super) fn render_application(
+    out: &mut BodyWriter,
     name: &str,
     instances: &[(Arc<EurekaInstance>, Action)],
     format: Format,
-) -> String {
-    let mut out = String::with_capacity(estimate_bytes(instances, format));
-    write_wrapped(&mut out, "application", format, |out| {
+) {
+    write_wrapped(out, "application", format, |out| {
         write_application(out, name, instances, format)
     });
-    out
 }
 
 pub(super) fn render_single_instance(instance: &EurekaInstance, format: Format) -> String {
-    let mut out = String::new();
-    write_wrapped(&mut out, "instance", format, |out| instance.write(out, Action::Added, format));
-    out
+    let mut out = BodyWriter::default();
+    write_wrapped(&mut out, "instance", format, |out| {
+        instance.write(&mut out.text, Action::Added, format)
+    });
+    out.text
 }
 
 /// Calls `write`. For JSON, wraps its output in an object with the single field `name`.
-fn write_wrapped(out: &mut String, name: &str, format: Format, write: impl FnOnce(&mut String)) {
+fn write_wrapped(
+    out: &mut BodyWriter,
+    name: &str,
+    format: Format,
+    write: impl FnOnce(&mut BodyWriter),
+) {
     if format == Format::Json {
-        append(out, format_args!(r#"{{"{name}":"#));
+        append(&mut out.text, format_args!(r#"{{"{name}":"#));
     }
     write(out);
     if format == Format::Json {
-        out.push('}');
+        out.text.push('}');
     }
 }
 
 fn write_application(
-    out: &mut String,
+    out: &mut BodyWriter,
     name: &str,
     instances: &[(Arc<EurekaInstance>, Action)],
     format: Format,
@@ -180,7 +203,7 @@ fn write_application(
         }
     };
     write_joined(out, frame, instances, |out, (instance, action)| {
-        instance.write(out, *action, format)
+        instance.write(&mut out.text, *action, format)
     });
 }
 
@@ -226,14 +249,19 @@ mod tests {
 
         let added = |count| vec![(web.clone(), Action::Added); count];
         let listed = vec![(Arc::from("A&B"), added(1)), (Arc::from("WEB"), added(2))];
+        let render = |format| {
+            let mut out = BodyWriter::default();
+            render_applications(&mut out, Zxid(9), "UP_3_", &listed, format);
+            out.text
+        };
         assert_eq!(
-            render_applications(Zxid(9), "UP_3_", &listed, Format::Json),
+            render(Format::Json),
             format!(
                 r#"{{"applications":{{"versions__delta":"9","apps__hashcode":"UP_3_","application":[{{"name":"A&B","instance":[{JSON}]}},{{"name":"WEB","instance":[{JSON},{JSON}]}}]}}}}"#
             )
         );
         assert_eq!(
-            render_applications(Zxid(9), "UP_3_", &listed, Format::Xml),
+            render(Format::Xml),
             format!(
                 "<applications><versions__delta>9</versions__delta><apps__hashcode>UP_3_</apps__hashcode><application>\
                  <name>A&amp;B</name>{XML}</application><application><name>WEB</name>{XML}{XML}</application></applications>"
@@ -241,7 +269,9 @@ mod tests {
         );
 
         let deleted = [(web, Action::Deleted)];
-        let json = render_application("WEB", &deleted, Format::Json);
+        let mut out = BodyWriter::default();
+        render_application(&mut out, "WEB", &deleted, Format::Json);
+        let json = out.text;
         assert!(json.starts_with(r#"{"application":{"name":"WEB","instance":[{"#), "{json}");
         assert!(json.ends_with(r#","actionType":"DELETED"}]}}"#), "{json}");
     }

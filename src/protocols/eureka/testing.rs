@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use roost_core::registry::Instance;
 
+use super::body::BodyWriter;
 use super::format::{Format, parse_instance, scalar_text};
 use super::instance::{InstanceFacts, parse_registration};
 use super::page::{self, Action, EurekaInstance};
@@ -34,8 +35,9 @@ pub(super) fn check(request: &[u8]) {
         "a copy differs from its original"
     );
 
-    let deleted =
-        page::render_application("A", &[(Arc::new(listed), Action::Deleted)], Format::Xml);
+    let mut out = BodyWriter::default();
+    page::render_application(&mut out, "A", &[(Arc::new(listed), Action::Deleted)], Format::Xml);
+    let deleted = out.text;
     assert!(deleted.contains("<actionType>DELETED</actionType>"), "{deleted}");
 }
 

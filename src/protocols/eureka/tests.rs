@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::Node;
+use roost_cluster::node::testing::{put, with_session};
 use roost_core::tree::Tree;
 
 use super::{EurekaServer, testing};
@@ -181,6 +182,30 @@ async fn a_heartbeat_with_another_status_succeeds_and_can_only_complete_a_startu
         assert_eq!(listed().await["status"], expected, "{change}");
     }
     assert_eq!(listed().await["metadata"]["color"], "red");
+}
+
+#[tokio::test]
+async fn a_list_is_served_even_if_the_node_has_no_memory_for_its_text() {
+    let (mut tree, session) = with_session();
+    for port in 1..=2_000 {
+        let data = json!({"host": "10.0.0.7", "port": port}).to_string();
+        put(&mut tree, session, &format!("/services/shop/providers/{port}"), &data);
+    }
+    let fixture = Fixture::with_node(Node::with_tree(tree).await);
+    assert_eq!(fixture.status("GET /eureka/apps/SHOP/1").await, 200);
+
+    let free_bytes = 1_500_000;
+    let memory = fixture.node.sessions().read_memory();
+    let _others = memory.charge(memory.bytes_max() - memory.used_bytes() - free_bytes);
+
+    let list = call(&fixture.eureka, "GET /eureka/apps", &[], "").await;
+    assert_eq!(list.status, 200);
+    let xml = list.text();
+    assert!(xml.len() > free_bytes && xml.ends_with("</applications>"));
+    assert_eq!(xml.matches("<instance>").count(), 2_000);
+
+    let compressed = call(&fixture.eureka, "GET /eureka/apps", &[("accept-encoding", "gzip")], "");
+    assert_eq!(compressed.await.status, 200);
 }
 
 #[tokio::test]

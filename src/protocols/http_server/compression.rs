@@ -32,6 +32,16 @@ impl EncodedBody {
         EncodedBody { body, is_compressed: is_packed }
     }
 
+    /// Creates a body from bytes that are already compressed.
+    pub(crate) fn from_gzip(gzip: Vec<u8>) -> EncodedBody {
+        EncodedBody { body: gzip.into_boxed_slice().into(), is_compressed: true }
+    }
+
+    /// Returns the bytes of the body, if it is compressed.
+    pub(crate) fn into_gzip(self) -> Option<Bytes> {
+        self.is_compressed.then_some(self.body)
+    }
+
     /// Returns the encoded size in bytes.
     pub(crate) fn len(&self) -> usize {
         self.body.len()
