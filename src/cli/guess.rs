@@ -38,9 +38,13 @@ const SUGGESTIONS: &[(&str, &str)] = &[
          get service, get endpoints, describe service, describe",
         "roost service get {web}",
     ),
-    ("services register, register", "roost service register {web} --addr HOST:PORT"),
     (
-        "services deregister, deregister *, unregister, delete service",
+        "services register, service add, service create, register",
+        "roost service register {web} --addr HOST:PORT",
+    ),
+    (
+        "services deregister, deregister *, unregister, delete service, service rm, service remove, service del, \
+         service delete, service unregister",
         "roost service deregister {web} ID",
     ),
     ("delete pod", "roost deregister --instance {ID}"),
@@ -162,7 +166,12 @@ pub(super) fn suggest(tree: &Command, words: &[OsString]) -> Option<String> {
     // Substitute the user's word for the example between braces.
     let Some((before, rest)) = command.split_once('{') else { return Some(command.to_owned()) };
     let (example, after) = rest.split_once('}')?;
-    let next = typed.get(pattern.split(' ').filter(|word| *word != "*").count());
+    let mut position = pattern.split(' ').filter(|word| *word != "*").count();
+    // In `service inspect web`, the word at `*` is an unknown verb, and the name follows it.
+    if matches!(pattern, "service *" | "services *") && typed.len() > 2 {
+        position += 1;
+    }
+    let next = typed.get(position);
     let next = next.map_or(example, String::as_str);
     // Avoid a double slash at the start of a path.
     let next = if before.ends_with('/') { next.trim_start_matches('/') } else { next };
@@ -248,6 +257,9 @@ mod tests {
         for (line, command) in [
             ("service web", "roost service get web"),
             ("service list", "roost services"),
+            ("service rm orders", "roost service deregister orders ID"),
+            ("service add orders", "roost service register orders --addr HOST:PORT"),
+            ("service inspect orders", "roost service get orders"),
             ("--json -e a:1 register web", "roost service register web --addr HOST:PORT"),
             ("--endpoints=a:1 nodes", "roost status"),
             ("kv delete app/colour", "roost kv rm app/colour"),

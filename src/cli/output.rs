@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 
 use roost_client::client;
 use roost_client::client::model::{
-    Cluster, InstanceCheck, NodeStatus, Payload, Service, Stat, full_name,
+    Cluster, InstanceCheck, Member, NodeStatus, Payload, Service, Stat, full_name,
 };
 use roost_client::sdk::Instance;
 use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
@@ -424,9 +425,11 @@ pub(super) fn status_table(
     });
 
     // List the addresses at which the nodes serve each protocol.
-    let mut serves: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (name, address) in digests.iter().flatten().flat_map(|status| &status.serves) {
-        serves.entry(name).or_default().push(address);
+    let mut serves: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for (status, digest) in cluster.members.iter().zip(digests) {
+        for (name, listener) in digest.iter().flat_map(|reported| &reported.serves) {
+            serves.entry(name).or_default().push(client_address(&status.member, name, listener));
+        }
     }
     let serves = serves
         .iter()
@@ -448,6 +451,19 @@ pub(super) fn status_table(
 
     let more: String = serves.chain(unwell).chain(links).collect();
     out + &table_with_heading(heading, rows) + &more + &status_warnings(cluster)
+}
+
+/// Returns the address at which the clients of `protocol` reach a `listener` of `member`. A
+/// wildcard such as `0.0.0.0` is replaced with what the member advertises.
+fn client_address(member: &Member, protocol: &str, listener: &str) -> String {
+    let wildcard = listener.parse::<SocketAddr>().ok().filter(|addr| addr.ip().is_unspecified());
+    let Some(wildcard) = wildcard else { return listener.to_owned() };
+
+    match (&member.zk_addr, member.http_addr.rsplit_once(':')) {
+        (Some(advertised), _) if protocol == "zk" => advertised.clone(),
+        (_, Some((host, _))) => format!("{host}:{}", wildcard.port()),
+        (_, None) => listener.to_owned(),
+    }
 }
 
 /// Collects the broken links from the statuses that the members have reported.
@@ -533,6 +549,22 @@ mod tests {
         assert!(shown(None).ends_with("node 3 is not ready: it is cut off\n"));
         assert!(!shown(Some("there is no leader")).contains("not ready"), "all of them are not");
         assert!(shown(Some("there is no leader")).ends_with("node 3 is stuck syncing\n"));
+    }
+
+    #[test]
+    fn status_replaces_wildcard_listeners_with_the_advertised_addresses() {
+        let member = json!({"node": 1, "peer_addr": "p:1", "http_addr": "[fd00::1]:2",
+            "zk_addr": "zk1:2181", "role": "voter"});
+        let cluster = json!({"node": 1, "term": 1, "state": "leader", "zxid": 1, "digest": "d",
+            "members": [member]});
+        let node = json!({"zxid": 1, "digest": "d", "node": 1,
+            "serves": {"zk": "0.0.0.0:3", "etcd": "[::]:4", "dns": "127.0.0.1:5"}});
+
+        let cluster = serde_json::from_value(cluster).unwrap();
+        let shown = status_table(&cluster, None, &[Ok(serde_json::from_value(node).unwrap())]);
+        let expected =
+            "dns clients: 127.0.0.1:5\netcd clients: [fd00::1]:4\nzk clients: zk1:2181\n";
+        assert!(shown.ends_with(expected), "{shown}");
     }
 
     #[test]

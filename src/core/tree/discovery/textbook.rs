@@ -19,7 +19,7 @@ use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{Layouts, has_sequence_number};
 use crate::system::{EVACUATION_OVERRIDE, InstanceJson, Overlay, OverridePatch};
 use crate::tree::{ClientEvent, Tree, Znode};
-use crate::types::{Event, EventKind, Feature, SessionId, ZnodePath};
+use crate::types::{Event, EventKind, Feature, SessionId, Stat, ZnodePath};
 
 impl Tree {
     /// Returns whether overrides leave the data of the registration at `path` as it is, so that
@@ -91,6 +91,17 @@ impl Tree {
     /// of its parent, because an operator has taken it out of service.
     pub fn is_unlisted_for(&self, path: &ZnodePath, session: SessionId) -> bool {
         self.is_unlisted(path) && !self.may_compete_with(path, session)
+    }
+
+    /// Returns the stat of the `znode` at `path` for a response that also lists its children. It
+    /// does not count those that are [unlisted](Tree::is_unlisted_for) for `session`.
+    pub fn stat_in_listing(&self, path: &ZnodePath, znode: &Znode, session: SessionId) -> Stat {
+        let mut stat = znode.stat();
+        if stat.num_children > 0 && self.layouts().is_textbook_list(path.as_str()) {
+            let listed = znode.children().filter(|child| !self.is_unlisted_for(child, session));
+            stat.num_children = listed.count() as u32;
+        }
+        stat
     }
 
     /// Like [`Tree::is_unlisted_for`], for a client without a session.

@@ -40,12 +40,16 @@ pub(crate) struct Health {
     /// Always `ok`.
     #[schema(value_type = String)]
     status: &'static str,
+    /// The stage at which the node is stuck, if it is. A node that is only degraded stays ready.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    stuck: Option<String>,
     zxid: u64,
 }
 
 fn healthy_response(server: &HttpServer) -> HttpResult {
     let zxid = server.node().local().zxid();
-    answer::ok(zxid, &Health { status: "ok", zxid: zxid.0 })
+    let stuck = server.node().stuck().map(|stuck| stuck.to_string());
+    answer::ok(zxid, &Health { status: "ok", stuck, zxid: zxid.0 })
 }
 
 /// Liveness check: succeeds unless the node has been stuck for two minutes, for a cause on its own

@@ -317,3 +317,21 @@ async fn an_instance_with_a_child_stays_drained_after_the_deadline() {
     let service = api.get("/v1/services/web").await.json();
     assert_eq!(service["providers"][0]["status"], "draining", "{service}");
 }
+
+#[tokio::test]
+async fn a_listing_counts_only_the_textbook_providers_that_it_contains() {
+    let api = textbook_api().await;
+    let (provider, _) = register_sequential(&api, "10.0.0.1:80").await;
+    let (_, token) = register_sequential(&api, "10.0.0.2:80").await;
+    let drain = json!({"instance": provider, "deadline_ms": 600_000, "wait": "none"});
+    assert_eq!(api.post("/v1/drain", drain.to_string()).await.status, 200);
+
+    let candidate = [("roost-session", token.as_str())];
+    for (query, headers, count) in [("", &[][..], 1), ("?stats=true", &[], 2), ("", &candidate, 2)]
+    {
+        let request = format!("GET /v1/children{TEXTBOOK_LIST}{query}");
+        let list = api.send(&request, headers, "").await.json();
+        assert_eq!(list["children"].as_array().unwrap().len(), count, "{list}");
+        assert_eq!(list["stat"]["num_children"], count, "{list}");
+    }
+}

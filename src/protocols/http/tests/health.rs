@@ -1,7 +1,13 @@
 //! Instance health, and how it affects reads, checksums and streams.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
 use serde_json::{Value, json};
 
+use roost_cluster::node::Node;
+use roost_core::tree::Tree;
 use roost_core::types::{Op, SessionId, ZnodePath};
 
 use super::increments::{ListCopy, checksum_of, deregister, open_stream, register};
@@ -212,4 +218,19 @@ async fn clients_cannot_write_health_records() {
     assert_eq!(api.send(&format!("PUT /v1/acl{WEB}"), &[], private_acl).await.status, 200);
     let folder = "/v1/znodes/roost/health/%252Fservices%252Fweb%252Fproviders";
     assert_eq!(api.get(folder).await.status, 403);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_degraded_node_is_ready_and_names_its_stage() {
+    let commit_s = Arc::new(AtomicU64::new(0));
+    let disk = commit_s.clone();
+    let commit_time = Arc::new(move || Duration::from_secs(disk.load(Ordering::Relaxed)));
+    let api = TestApi::with_node(Node::with_commit_time(Tree::new(), None, commit_time).await);
+    assert_eq!(api.get("/readyz").await.json().get("stuck"), None);
+
+    commit_s.store(3_600, Ordering::Relaxed);
+    assert!(api.post("/v1/znodes/a", "").await.status >= 500, "the write times out");
+
+    let ready = api.get("/readyz").await;
+    assert!(ready.status == 200 && ready.text().contains("stuck syncing"), "{}", ready.text());
 }

@@ -456,7 +456,12 @@ impl SnapshotEncoder {
         if !is_first {
             out.push(b',');
         }
-        append_json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&znode.stat()) });
+
+        let stat = match filter.kind {
+            WatchKind::Subtree => self.tree.stat_in_listing(path, znode, self.session),
+            _ => znode.stat(),
+        };
+        append_json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&stat) });
         true
     }
 }

@@ -382,13 +382,13 @@ pub(crate) async fn get_children(
 
     let zxid = view.tree.zxid();
     let next = children.last().filter(|_| more).map(|child| child.name);
-    let body = ChildrenBody {
-        path: path.as_str(),
-        stat: Stat::from(&znode.stat()),
-        next,
-        children,
-        zxid: zxid.0,
+    let stat = if is_complete {
+        znode.stat()
+    } else {
+        view.tree.stat_in_listing(&path, znode, caller.session)
     };
+    let body =
+        ChildrenBody { path: path.as_str(), stat: Stat::from(&stat), next, children, zxid: zxid.0 };
     read::respond(&view, &body)
 }
 
