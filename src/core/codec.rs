@@ -8,6 +8,8 @@ use bincode::Options;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+const ALWAYS_ENCODES: &str = "the crate's own types always encode";
+
 /// Why bytes could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -39,13 +41,24 @@ fn options() -> impl Options {
 /// Encodes `value`. This cannot fail for roost's types, which contain no sequences of unknown
 /// length and no floats.
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let message = "the crate's own types always encode";
-    let length = options().serialized_size(value).expect(message);
-    let mut bytes = Vec::with_capacity(length as usize);
+    let mut bytes = Vec::with_capacity(encoded_len(value));
 
     // Avoid `Options::serialize`, which would compile the size computation twice for every type.
-    value.serialize(&mut bincode::Serializer::new(&mut bytes, options())).expect(message);
+    value.serialize(&mut bincode::Serializer::new(&mut bytes, options())).expect(ALWAYS_ENCODES);
     bytes
+}
+
+/// Returns the length of what [`encode`] would return, without allocating.
+pub fn encoded_len<T: Serialize>(value: &T) -> usize {
+    options().serialized_size(value).expect(ALWAYS_ENCODES) as usize
+}
+
+/// Decodes the value at the start of `bytes`, and advances `bytes` past it. Returns `None` if the
+/// value is truncated or invalid.
+pub fn decode_next<T: DeserializeOwned + Serialize>(bytes: &mut &[u8]) -> Option<T> {
+    let value = options().allow_trailing_bytes().deserialize(bytes).ok()?;
+    *bytes = bytes.get(encoded_len(&value)..)?;
+    Some(value)
 }
 
 /// Decodes a value that takes up all of `bytes`, allocating at most about `limit` bytes.

@@ -11,6 +11,8 @@
 //! Unlike the log and the snapshots, this store is never authoritative. The caller responds to any
 //! error by replacing or clearing it.
 
+mod truncated;
+
 use std::fs;
 use std::io;
 use std::ops::ControlFlow;
@@ -18,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::{Buf, BufMut, Bytes};
 
-use roost_core::limits::STORE_VALUE_BYTES_MAX;
+use roost_core::limits::{HISTORY_PAGE_BYTES_MAX, STORE_VALUE_BYTES_MAX};
 use roost_net::panics;
 
 use super::sled_store::{
@@ -33,6 +35,8 @@ const UNFINISHED: &str = "new";
 /// the chunk's number of fragments.
 const HEADER_BYTES: usize = 3 * 4;
 const FRAGMENT_BYTES_MAX: usize = STORE_VALUE_BYTES_MAX - HEADER_BYTES;
+/// How much is read of a chunk that exceeds [`HISTORY_PAGE_BYTES_MAX`].
+const TRUNCATED_BYTES: usize = 4 << 20;
 /// The database is closed after this many bytes have been read or written.
 const CACHED_BYTES_MAX: usize = 4 << 20;
 /// A chunk counts as at least this large, because each one enlarges the index that sled writes.
@@ -69,6 +73,9 @@ impl HistoryStore {
 
     /// Passes the chunks to `visit`, newest first, until that breaks. Skips a chunk that a crash
     /// has cut short.
+    ///
+    /// Version 0.9.0 wrote chunks of any size. If one exceeds [`HISTORY_PAGE_BYTES_MAX`], `visit`
+    /// gets only its start.
     pub(crate) fn read(
         &mut self,
         mut visit: impl FnMut(Vec<u8>) -> ControlFlow<()>,
@@ -216,7 +223,12 @@ fn read_generation(
     let mut generation: Option<Generation> = None;
     let mut assembler = ChunkAssembler::default();
     let mut cached_bytes = 0;
+    let mut wanted_before = u64::MAX;
     for tree in trees.iter().rev() {
+        // A tree is named after the key of its first value.
+        if value_number(tree)? >= wanted_before {
+            continue;
+        }
         if cached_bytes >= CACHED_BYTES_MAX {
             drop(store);
             store = SledStore::open(dir).map_err(without_advice)?;
@@ -225,20 +237,40 @@ fn read_generation(
 
         let values: Vec<_> = store.guard(|| store.db.open_tree(tree)?.iter().collect())?;
         for (key, value) in values.into_iter().rev() {
-            let number = u64::from_be_bytes(*key.last_chunk().ok_or_else(damaged)?);
+            let number = value_number(&key)?;
             let generation = generation
                 .get_or_insert(Generation { next_value: number + 1, ..Default::default() });
             cached_bytes += value.len();
 
-            let Some(compressed) = assembler.add(Bytes::from_owner(value))? else { continue };
+            let fragment = StoredFragment::decode(Bytes::from_owner(value))?;
+            if let Some(excess) = fragment.index.checked_sub(fragment.wanted_count()) {
+                wanted_before = number.saturating_sub(excess as u64);
+                continue;
+            }
+
+            let is_truncated = fragment.wanted_count() < fragment.count;
+            let Some(compressed) = assembler.add(fragment) else { continue };
             generation.cost_bytes += CHUNK_COST_BYTES_MIN.max(compressed.len() as u64);
-            let chunk = lz4_flex::block::decompress_size_prepended(&compressed);
-            if visit(chunk.map_err(|_| damaged())?).is_break() {
+            let chunk = decompress(&compressed, is_truncated)?;
+            drop(compressed);
+            if visit(chunk).is_break() {
                 return Ok(None);
             }
         }
     }
     Ok(generation)
+}
+
+fn value_number(key: &[u8]) -> io::Result<u64> {
+    Ok(u64::from_be_bytes(*key.last_chunk().ok_or_else(damaged)?))
+}
+
+fn decompress(compressed: &[u8], is_truncated: bool) -> io::Result<Vec<u8>> {
+    let (size, block) = lz4_flex::block::uncompressed_size(compressed).map_err(|_| damaged())?;
+    if is_truncated || size > HISTORY_PAGE_BYTES_MAX {
+        return Ok(truncated::decompress_start(block, TRUNCATED_BYTES));
+    }
+    lz4_flex::block::decompress(block, size).map_err(|_| damaged())
 }
 
 /// Removes the advice to replace the node, which applies only to the log and the snapshots.
@@ -258,6 +290,36 @@ fn encode_fragment(index: u32, count: u32, bytes: &[u8]) -> Vec<u8> {
     value
 }
 
+/// The part of a compressed chunk that one value holds.
+struct StoredFragment {
+    index: usize,
+    /// The number of fragments in the chunk.
+    count: usize,
+    bytes: Bytes,
+}
+
+impl StoredFragment {
+    fn decode(stored: Bytes) -> io::Result<StoredFragment> {
+        let (mut bytes, _) = split_trailer(stored).ok_or_else(damaged)?;
+        if bytes.len() < HEADER_BYTES || bytes.get_u32_le() != crc32fast::hash(&bytes) {
+            return Err(damaged());
+        }
+
+        let index = bytes.get_u32_le() as usize;
+        let count = bytes.get_u32_le() as usize;
+        Ok(StoredFragment { index, count, bytes })
+    }
+
+    /// Returns how many fragments of the chunk are read.
+    fn wanted_count(&self) -> usize {
+        if self.count > HISTORY_PAGE_BYTES_MAX / FRAGMENT_BYTES_MAX {
+            TRUNCATED_BYTES / FRAGMENT_BYTES_MAX
+        } else {
+            self.count
+        }
+    }
+}
+
 /// Joins the fragments of chunks, which arrive in reverse order.
 #[derive(Default)]
 struct ChunkAssembler {
@@ -265,26 +327,20 @@ struct ChunkAssembler {
 }
 
 impl ChunkAssembler {
-    /// Adds a stored value. Returns its chunk if that is now complete.
-    fn add(&mut self, stored: Bytes) -> io::Result<Option<Vec<u8>>> {
-        let (mut value, _) = split_trailer(stored).ok_or_else(damaged)?;
-        if value.len() < HEADER_BYTES || value.get_u32_le() != crc32fast::hash(&value) {
-            return Err(damaged());
-        }
-
-        let index = value.get_u32_le();
-        let count = value.get_u32_le();
-        self.fragments.push(value);
-        if index > 0 {
-            return Ok(None);
+    /// Adds a fragment. Returns its chunk if all wanted fragments have now arrived.
+    fn add(&mut self, fragment: StoredFragment) -> Option<Vec<u8>> {
+        let count = fragment.wanted_count();
+        self.fragments.push(fragment.bytes);
+        if fragment.index > 0 {
+            return None;
         }
 
         let mut fragments = std::mem::take(&mut self.fragments);
-        if fragments.len() != count as usize {
-            return Ok(None);
+        if fragments.len() != count {
+            return None;
         }
         fragments.reverse();
-        Ok(Some(fragments.concat()))
+        Some(fragments.concat())
     }
 }
 
@@ -329,6 +385,32 @@ mod tests {
         assert!(read_all(&mut store).unwrap() == [large.clone(), small.clone()]);
         store.append([Ok(last.clone())].into_iter()).unwrap();
         assert!(read_all(&mut store).unwrap() == [last, large, small]);
+    }
+
+    #[test]
+    fn only_the_start_of_a_chunk_with_too_many_fragments_is_read() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut store = HistoryStore::new(dir.path().to_owned());
+        store.replace([Ok(vec![1])].into_iter()).unwrap();
+        store.append([Ok(vec![2])].into_iter()).unwrap();
+
+        // Tiny fragments keep the test quick.
+        let large = random_chunk(200_000);
+        let compressed = lz4_flex::block::compress_prepend_size(&large);
+        let fragments = compressed.chunks(100);
+        let count = fragments.len() as u32;
+        let generation = store.current.as_mut().unwrap();
+        for (index, bytes) in (0..).zip(fragments) {
+            let (sled, _) = generation.open.as_ref().unwrap();
+            sled.put(generation.next_value, encode_fragment(index, count, bytes)).unwrap();
+            generation.next_value += 1;
+        }
+        store.append([Ok(vec![3])].into_iter()).unwrap();
+
+        let mut chunks = read_all(&mut store).unwrap();
+        let start = chunks.remove(1);
+        assert!(large.starts_with(&start) && (1..10_000).contains(&start.len()));
+        assert_eq!(chunks, [[3], [2], [1]]);
     }
 
     #[test]

@@ -354,6 +354,9 @@ pub const RELAY_CALLBACKS_MAX: usize = 4;
 /// Maximum memory for the transactions that a node retains for resuming watch streams, in bytes.
 /// The oldest are evicted first.
 pub const RING_BYTES_MAX: usize = 32 << 20;
+/// How long a node retains a transaction that exceeds [`RING_BYTES_MAX`] on its own, in ms. A
+/// subscriber that has not taken it by then gets a `reset`.
+pub const RING_OVERSIZED_MS_MAX: u64 = 10_000;
 /// Entries in each of the tables that summarize past changes: for etcd watches, of purges, of
 /// deleted Consul locks, and of the ACLs of deleted znodes. A full table evicts its older half. A
 /// watch that needs an evicted entry is canceled as compacted, and past values that it may have
@@ -477,6 +480,9 @@ pub const LOG_ROOM_BYTES: u64 = 2 * LOG_FILE_BYTES;
 /// Disk space that must be left beyond what the log and the next snapshot need, in bytes, for a
 /// node to store its histories. With less, it deletes them from the disk and keeps them in memory.
 pub const HISTORY_ROOM_BYTES: u64 = 256 << 20;
+/// Maximum size of an encoded page of a history, or of a stored chunk of pages, in bytes. The
+/// histories' own limits keep them smaller. A larger page is neither loaded nor shared.
+pub const HISTORY_PAGE_BYTES_MAX: usize = 2 * DELETED_BYTES_MAX;
 /// Maximum number of gaps that a node tracks in each of its histories. It gives up on the oldest.
 pub const HISTORY_GAPS_MAX: usize = 16;
 /// Maximum number of distinct actions and results in the audit lines that a node restores. Further

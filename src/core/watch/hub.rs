@@ -58,6 +58,12 @@ impl Hub {
         self.ring.prepend(span, changes, last_permission_change);
     }
 
+    /// Evicts an [oversized](Ring::oversized) change once subscribers have had time to take it.
+    /// Returns the change, so that the caller can free it without holding a lock.
+    pub fn evict_oversized(&mut self, now_ms: u64) -> Option<Arc<Change>> {
+        self.ring.evict_oversized(now_ms)
+    }
+
     /// Returns the hub's current metrics.
     pub fn counters(&self) -> HubMetrics {
         HubMetrics {

@@ -4,13 +4,15 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::AffectedService;
+use crate::codec;
+use crate::limits::RING_OVERSIZED_MS_MAX;
 use crate::types::{Event, Stat, Zxid};
 
 /// This node's recent changes, in zxid order.
 ///
 /// The ring holds every change after [`Ring::floor`] up to [`Ring::last`]. Transactions without
-/// events have no entry. When a bound is exceeded, the oldest changes are evicted, but the newest
-/// one is always kept.
+/// events have no entry. When a bound is exceeded, the oldest changes are evicted, except for the
+/// newest one, which subscribers have yet to take. See [`Ring::oversized`].
 #[derive(Debug)]
 pub struct Ring {
     changes: VecDeque<Arc<Change>>,
@@ -85,6 +87,28 @@ impl Ring {
         self.changes.get(index)
     }
 
+    /// Returns the newest change if it exceeds the size limit on its own. The ring holds such a
+    /// change only to deliver it, so it must not be stored or shared.
+    pub fn oversized(&self) -> Option<&Arc<Change>> {
+        self.changes.back().filter(|_| self.bytes > self.bytes_max)
+    }
+
+    /// See [`Hub::evict_oversized`](super::Hub::evict_oversized).
+    pub(super) fn evict_oversized(&mut self, now_ms: u64) -> Option<Arc<Change>> {
+        if now_ms.saturating_sub(self.oversized()?.published_ms) < RING_OVERSIZED_MS_MAX {
+            return None;
+        }
+        self.evict_oldest()
+    }
+
+    fn evict_oldest(&mut self) -> Option<Arc<Change>> {
+        let oldest = self.changes.pop_front()?;
+        self.bytes -= oldest.bytes();
+        self.floor = oldest.zxid();
+        self.is_full = true;
+        Some(oldest)
+    }
+
     /// Records a transaction without events.
     pub(super) fn advance(&mut self, zxid: Zxid) {
         debug_assert!(zxid > self.last, "{zxid} does not follow {}", self.last);
@@ -100,12 +124,9 @@ impl Ring {
         while self.changes.len() > 1
             && (self.changes.len() > self.txns_max || self.bytes > self.bytes_max)
         {
-            let Some(oldest) = self.changes.pop_front() else { break };
-            self.bytes -= oldest.bytes();
-            self.floor = oldest.zxid();
-            self.is_full = true;
+            self.evict_oldest();
         }
-        debug_assert!(self.floor < self.last, "the newest change must never be evicted");
+        debug_assert!(self.floor < self.last, "a change is not evicted as it is added");
     }
 
     /// See [`Hub::prepend`](super::Hub::prepend).
@@ -213,7 +234,10 @@ impl Change {
         for event in &self.events {
             let data_bytes = event.data.as_ref().map_or(0, |data| data.len());
             let encoded_bytes = data_bytes.div_ceil(3) * 8;
-            total += EVENT_BYTES + 4 * event.path.as_str().len() + data_bytes + encoded_bytes;
+
+            // Events share their ACLs in memory, but not once they are stored.
+            let fixed_bytes = EVENT_BYTES.max(codec::encoded_len(&event.acl));
+            total += fixed_bytes + 4 * event.path.as_str().len() + data_bytes + encoded_bytes;
 
             if let Some((former_data, _)) = event.former.as_deref() {
                 total += size_of::<Stat>() + former_data.as_ref().map_or(0, |data| data.len());
@@ -308,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_limit_evicts_the_oldest_changes_but_never_the_newest() {
+    fn the_size_limit_evicts_the_oldest_changes_at_once_and_the_newest_later() {
         let change_bytes = change(1).bytes();
         let mut ring = Ring::new(Zxid(0), 100, 2 * change_bytes);
         for zxid in 1..=3 {
@@ -319,6 +343,10 @@ mod tests {
         let large = (0..9).map(|_| event(Created, "/a")).collect();
         ring.push(Arc::new(Change::new(Zxid(4), large)));
         assert_eq!((zxids(&ring, 3), ring.bytes()), (Ok(vec![4]), 9 * change_bytes));
+
+        assert!(ring.evict_oversized(RING_OVERSIZED_MS_MAX - 1).is_none());
+        assert!(ring.evict_oversized(RING_OVERSIZED_MS_MAX).is_some());
+        assert_eq!((zxids(&ring, 3), ring.bytes()), (Err(4), 0));
     }
 
     #[test]

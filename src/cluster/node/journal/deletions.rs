@@ -13,6 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use roost_core::api::KeyName;
+use roost_core::codec;
 use roost_core::identity::{client_display_name, request_reason};
 use roost_core::registry::CheckedService;
 use roost_core::tree::{Lifetime, PastValue, Tree, Znode};
@@ -53,6 +54,12 @@ pub struct DeletedZnode {
 }
 
 impl DeletedZnode {
+    /// Returns the estimated size. Znodes share their ACLs in memory, but not once they are stored.
+    fn bytes(&self) -> usize {
+        let data_bytes = self.data.as_ref().map_or(0, |data| data.len());
+        ZNODE_BYTES.max(codec::encoded_len(&self.acl)) + self.path.as_str().len() + data_bytes
+    }
+
     /// Drops the value after a purge, or under a `history` policy. The path remains, so that an
     /// undo does not mistake an earlier deletion for the latest one.
     ///
@@ -108,6 +115,29 @@ pub(crate) struct TxnDeletions {
 }
 
 impl TxnDeletions {
+    /// Returns a small record without values, and its size. It has just enough paths to tell
+    /// whether the transaction began a deletion that later ones have continued.
+    pub(super) fn outline(&self) -> (usize, TxnDeletions) {
+        let (batch, rest) = self.znodes.split_at(FULL_BATCH_ZNODES.min(self.znodes.len()));
+
+        // One more znode is enough to give the outline the same root.
+        let root = self.common_root();
+        let farthest = rest.iter().find(|znode| {
+            ZnodePath::common_ancestor([&batch[0].path, &znode.path].into_iter()) == root
+        });
+
+        let mut znodes: Vec<DeletedZnode> = batch.iter().chain(farthest).cloned().collect();
+        for znode in &mut znodes {
+            znode.acl = AclList::default();
+            znode.forget();
+        }
+
+        let bytes = znodes.iter().map(DeletedZnode::bytes).sum();
+        let authority = self.authority.clone();
+        let details = DeletionDetails::default();
+        (bytes, TxnDeletions { authority, znodes, bytes, details, ..*self })
+    }
+
     /// Returns whether the transaction can be a step of a recursive deletion that continues with
     /// `next`. Otherwise it was a decision of its own, such as revoking a token, which undoing
     /// `next` must not revert.
@@ -280,11 +310,8 @@ pub(super) fn restorable_deletions(
     details.dead_sessions = znodes.iter().map(|znode| znode.session).collect();
     details.dead_sessions.retain(|session| !session.is_none() && before.is_dead(*session));
 
-    let size = |znode: &DeletedZnode| {
-        ZNODE_BYTES + znode.path.as_str().len() + znode.data.as_ref().map_or(0, |data| data.len())
-    };
     let at = change.position();
-    let bytes = znodes.iter().map(size).sum();
+    let bytes = znodes.iter().map(DeletedZnode::bytes).sum();
     let authority = txn.authority.clone();
     let session = txn.session;
     let is_key_request = change.writes_keys();
@@ -673,6 +700,20 @@ mod tests {
         }
 
         assert_eq!(bed.summaries(), [("/config/db".to_owned(), 1)]);
+    }
+
+    #[test]
+    fn an_outline_has_the_same_root_and_no_values() {
+        let (mut bed, _) = fixture();
+        let paths: Vec<String> = (0..600).map(|n| format!("/a/{}/{n}", n / 300)).collect();
+        for at in &paths {
+            put(&mut bed.tree, SessionId::NONE, at, "data");
+        }
+        bed.delete("10.0.0.1", &paths.iter().map(String::as_str).collect::<Vec<_>>());
+
+        let (_, outline) = bed.journal.deletions(bed.now_ms).0[0].parts[0].outline();
+        assert_eq!((outline.common_root(), outline.znodes.len()), ("/a", FULL_BATCH_ZNODES + 1));
+        assert!(outline.znodes.iter().all(|znode| znode.data.is_none()));
     }
 
     #[test]

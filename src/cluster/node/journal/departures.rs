@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use roost_core::checkup::{LostProviders, service_at};
+use roost_core::codec;
 use roost_core::registry::{Absence, HealthRecord, health_record_target};
 use roost_core::system::{RETIRED, Remark};
 use roost_core::tree::Tree;
@@ -67,6 +68,7 @@ impl Departure {
         let strings = [&self.by, &self.reason].into_iter().flatten();
         self.path.as_str().len()
             + self.data.as_ref().map_or(0, |data| data.len())
+            + codec::encoded_len(&self.acl)
             + strings.map(String::len).sum::<usize>()
     }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use roost_core::codec;
 use roost_core::identity::{client_display_name, request_reason};
 use roost_core::tree::Tree;
 use roost_core::types::{AclList, Data, Event, EventKind, Op, ZnodePath};
@@ -62,7 +63,8 @@ impl Edit {
     fn bytes(&self) -> usize {
         let values: usize = self.data.iter().chain(&self.previous).map(|data| data.len()).sum();
         let reason = self.reason.as_ref().map_or(0, String::len);
-        EDIT_BYTES + self.path.as_str().len() + self.by.len() + reason + values
+        let fixed_bytes = EDIT_BYTES.max(codec::encoded_len(&self.acl));
+        fixed_bytes + self.path.as_str().len() + self.by.len() + reason + values
     }
 }
 

@@ -157,7 +157,8 @@ impl Journal {
                 DEPARTURES_BYTES_MAX,
                 departures::RETENTION_IF_EMPTY_MS,
             ),
-            deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::RETENTION_MS),
+            deletions: Ring::new(usize::MAX, DELETED_BYTES_MAX, deletions::RETENTION_MS)
+                .with_outline(TxnDeletions::outline),
             missed_writes: Ring::new(usize::MAX, MISSED_WRITES_BYTES_MAX, deletions::RETENTION_MS),
             edits: Ring::new(EDITS_TXNS_MAX, EDITS_BYTES_MAX, edits::RETENTION_MS),
             bulk_edits: Ring::new(EDITS_TXNS_MAX, BULK_EDITS_BYTES_MAX, edits::RETENTION_MS),

@@ -204,7 +204,8 @@ fn read_changes(applier: &Applier, mut span: TxnSpan, bytes_max: usize) -> Optio
 
     // The hub does not know the time of a change.
     let position = |zxid: Zxid| TxnPosition { zxid: zxid.0, at_ms: 0 };
-    let after = ring.floor().max(Zxid(span.since.zxid.saturating_sub(1)));
+    let floor = ring.oversized().map_or(ring.floor(), |change| change.zxid());
+    let after = floor.max(Zxid(span.since.zxid.saturating_sub(1)));
     span.since = position(after.next());
 
     let newest_first = ring.since(after)?.rev().skip_while(|change| change.zxid().0 >= span.until);

@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use roost_core::codec;
+use roost_core::limits::DELETED_BYTES_MAX;
 use roost_core::types::{ClusterId, Zxid};
 
 use super::coverage::TxnSpan;
@@ -177,6 +178,25 @@ impl StoredChunk {
         let encoded = bytes.strip_prefix(&PAGE_FORMAT.to_le_bytes())?;
         codec::decode(encoded, encoded.len()).ok()
     }
+
+    /// Decodes the complete pages at the start of a chunk that was too large to read.
+    ///
+    /// Version 0.9.0 stored a transaction even if it exceeded its history's limit. Such a
+    /// transaction has a page of its own, which is the last in its chunk, so nothing else is lost.
+    fn decode_truncated(bytes: &[u8]) -> Option<StoredChunk> {
+        let mut rest = bytes.strip_prefix(&PAGE_FORMAT.to_le_bytes())?;
+        let (cluster, unsaved_since, rewritten_bytes) = codec::decode_next(&mut rest)?;
+
+        let count: u64 = codec::decode_next(&mut rest)?;
+        let pages = (0..count).map_while(|_| codec::decode_next(&mut rest)).collect();
+        Some(StoredChunk {
+            cluster,
+            unsaved_since,
+            rewritten_bytes,
+            pages,
+            local_lines: Vec::new(),
+        })
+    }
 }
 
 /// Loads the store, and then saves the histories whenever that is wanted.
@@ -243,7 +263,13 @@ impl Persistence {
         let mut newest = None;
         let mut is_outdated = false;
         let outcome = saved.store.read(|bytes| {
-            let chunk = StoredChunk::decode(&bytes).filter(|_| !self.is_closing());
+            let mut chunk = StoredChunk::decode(&bytes);
+            if chunk.is_none() {
+                is_outdated = true;
+                chunk = StoredChunk::decode_truncated(&bytes);
+            }
+
+            let chunk = chunk.filter(|_| !self.is_closing());
             let Some(chunk) = chunk.filter(|chunk| chunk.cluster == journal.identity.cluster())
             else {
                 is_outdated = true;
@@ -251,8 +277,11 @@ impl Persistence {
             };
             newest.get_or_insert((chunk.unsaved_since, chunk.rewritten_bytes));
 
-            // The node may have crashed between a purge and the rewrite.
             for mut page in chunk.pages.into_iter().rev() {
+                // Reclaim the space of a page that no history has room for.
+                is_outdated |= page.extent().1 > DELETED_BYTES_MAX;
+
+                // The node may have crashed between a purge and the rewrite.
                 is_outdated |= page.drop_forgotten(&applier.root());
                 pages::merge(applier, page);
             }

@@ -111,9 +111,6 @@ impl<T: PastValues> Ring<T> {
         self.entries =
             entries.filter_map(|record| shared_without_forgotten(record, tree)).collect();
         self.bytes = self.entries.iter().map(|(_, bytes, _)| bytes).sum();
-
-        let last_evicted = self.last_evicted.take();
-        self.last_evicted = last_evicted.and_then(|record| shared_without_forgotten(record, tree));
     }
 }
 

@@ -14,6 +14,9 @@ const PAGE_RECORD_BYTES: usize = 200;
 /// A record, with its position and its size in bytes.
 pub(super) type SizedRecord<T> = (TxnPosition, usize, T);
 
+/// Reduces a record of any size to a small one without values, and returns that with its size.
+type OutlineFn<T> = fn(&T) -> (usize, T);
+
 /// All records that one history has for a span of transactions.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct RecordPage<T> {
@@ -71,8 +74,10 @@ pub(super) struct Ring<T> {
     bytes_max: usize,
     age_ms_max: u64,
     pub(super) coverage: Coverage,
-    /// The most recently evicted record.
-    pub(super) last_evicted: Option<SizedRecord<Arc<T>>>,
+    /// `None` if nothing remains of an evicted record.
+    outline: Option<OutlineFn<T>>,
+    /// The outline of the most recently evicted record.
+    last_evicted: Option<SizedRecord<Arc<T>>>,
 }
 
 impl<T> Ring<T> {
@@ -84,8 +89,14 @@ impl<T> Ring<T> {
             bytes_max,
             age_ms_max,
             coverage: Coverage::default(),
+            outline: None,
             last_evicted: None,
         }
+    }
+
+    /// Makes the ring keep an outline of the last record that it has evicted.
+    pub(super) fn with_outline(self, outline: OutlineFn<T>) -> Ring<T> {
+        Ring { outline: Some(outline), ..self }
     }
 
     pub(super) fn push(&mut self, at: TxnPosition, bytes: usize, record: Arc<T>) {
@@ -98,14 +109,25 @@ impl<T> Ring<T> {
     /// from the newest record, so that all nodes evict the same ones.
     fn evict(&mut self) {
         let newest_ms = self.entries.back().map_or(0, |(at, ..)| at.at_ms);
+
+        // A merged page can show that later records have been evicted than this ring still has.
+        let floor = self.coverage.floor().unwrap_or_default();
+
+        let mut evicted = None;
         while let Some(&(at, bytes, _)) = self.entries.front()
             && (self.entries.len() > self.count_max
                 || self.bytes > self.bytes_max
+                || at.next().zxid < floor.zxid
                 || at.at_ms.saturating_add(self.age_ms_max) < newest_ms)
         {
             self.bytes -= bytes;
             self.coverage.raise_floor(at.next());
-            self.last_evicted = self.entries.pop_front();
+            evicted = self.entries.pop_front();
+        }
+
+        if let Some(((at, _, record), outline)) = evicted.zip(self.outline) {
+            let (bytes, outline) = outline(&record);
+            self.last_evicted = Some((at, bytes, Arc::new(outline)));
         }
     }
 
@@ -120,7 +142,7 @@ impl<T> Ring<T> {
         self.entries.range(self.complete_start()..).rev().map(|(.., record)| record)
     }
 
-    /// Returns the newest record that [`Ring::complete_latest_first`] leaves out.
+    /// Returns the newest record that [`Ring::complete_latest_first`] leaves out, or its outline.
     pub(super) fn last_incomplete(&self) -> Option<&Arc<T>> {
         let before_gap = self.entries.range(..self.complete_start()).next_back();
         before_gap.or(self.last_evicted.as_ref()).map(|(.., record)| record)

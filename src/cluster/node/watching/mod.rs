@@ -20,7 +20,10 @@ pub(super) mod unconnected;
 
 use std::time::Duration;
 
+use roost_core::limits::RING_OVERSIZED_MS_MAX;
+
 use super::{Node, NodeWatching};
+use crate::blocking;
 
 /// The minimum time between two announcements of new permissions. Each wakes every subscription, so
 /// a script that changes many access control lists must not cause one per change.
@@ -33,6 +36,19 @@ impl NodeWatching<'_> {
         self.node.spawn_essential("the staleness check task", staleness::run(self.node.clone()));
         self.node
             .spawn_essential("the permission change task", announce_permissions(self.node.clone()));
+        self.node.spawn(evict_oversized(self.node.clone()));
+    }
+}
+
+/// Frees a change that exceeds the ring's limit, in case no later change evicts it.
+async fn evict_oversized(node: Node) {
+    loop {
+        tokio::time::sleep(Duration::from_millis(RING_OVERSIZED_MS_MAX / 2)).await;
+
+        let evicted = node.inner.applier.subscribers.lock().hub.evict_oversized(node.now_ms());
+        if let Some(change) = evicted {
+            blocking::in_place(|| drop(change));
+        }
     }
 }
 

@@ -198,6 +198,53 @@ fn a_subscriber_resumes_from_before_a_restart_unless_permissions_have_changed_si
 }
 
 #[test]
+fn a_deletion_above_the_limits_is_not_stored() {
+    let large_data = Some(Data::new(&vec![7; 100_000]));
+    let rule = |n| Acl { perms: Perms::ALL, id: AclId::new("digest", &format!("{n:01000}:hash")) };
+    let large_acl: Vec<Acl> = (0..100).map(rule).collect();
+
+    for (data, acl) in [(large_data, vec![Acl::everyone(Perms::ALL)]), (None, large_acl)] {
+        let mut fixture = Fixture::new();
+        fixture.apply(create("/large", ""));
+        let mut deletes = Vec::new();
+        for n in 0..350 {
+            let at = format!("/large/{n}");
+            fixture.apply(create(&at, ""));
+            fixture.apply(Op::SetData { path: path(&at), data: data.clone(), version: None });
+            fixture.apply(Op::SetAcl { path: path(&at), acl: acl.clone(), aversion: None });
+            deletes.push(Op::Delete { path: path(&at), version: None });
+        }
+        fixture.apply(Op::Multi(deletes));
+
+        let since = TxnPosition::from_tree(&fixture.tree);
+        let chunks = collect_chunks(&fixture.applier, TxnSpan { since, until: since.next().zxid });
+        let stored_bytes = codec::encoded_len(&chunks);
+        assert!(stored_bytes < 16 << 20, "{stored_bytes} bytes");
+    }
+}
+
+#[test]
+fn the_pages_before_an_oversized_one_are_loaded_and_the_store_is_rewritten() {
+    let mut fixture = Fixture::new();
+    fixture.create_and_delete("/config", 10);
+    let expected = fixture.histories();
+
+    // The store passes on only the start of such a chunk, which ends within its last page.
+    let span = TxnSpan { since: TxnPosition::FIRST, until: fixture.tree.zxid().next().0 };
+    let mut chunk = collect_chunks(&fixture.applier, span).remove(0);
+    chunk.cluster = fixture.applier.journal.identity.cluster();
+    chunk.pages.extend(pages::read(&fixture.applier, History::Deletions, span, usize::MAX));
+    let mut start = chunk.encode();
+    start.truncate(start.len() - 50);
+    fixture.persistence().saved.lock().store.replace([Ok(start)].into_iter()).unwrap();
+
+    fixture.restart();
+    fixture.load();
+    assert_eq!(fixture.histories(), expected);
+    assert!(fixture.persistence().rewrite_after.lock().is_some());
+}
+
+#[test]
 fn a_damaged_store_is_replaced() {
     for name in ["history/1/db", "history/1/conf", "history"] {
         let mut fixture = Fixture::new();
