@@ -184,6 +184,15 @@ impl Scenario {
         shell.ok("rm --force /services/db/providers/127.0.0.1:9").await;
     }
 
+    /// Deletes 18 MB in one transaction.
+    async fn delete_large_prefix(&self) {
+        let value = "x".repeat(500_000);
+        for n in 0..36 {
+            self.write("consul", &format!("PUT /v1/kv/large/{n}"), &value).await;
+        }
+        self.write("consul", "DELETE /v1/kv/large/?recurse", "").await;
+    }
+
     /// Writes until the first `count` nodes have dropped everything so far from their logs.
     async fn take_snapshots(&self, count: usize) {
         let status = async |index| {
@@ -354,6 +363,27 @@ async fn a_node_that_gets_a_snapshot_responds_like_the_others() {
     scenario.cluster.wait_for_agreement().await;
     let expected = scenario.responses(0).await;
     scenario.expect(3, &expected, "joining").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_that_exceeds_a_frame_reaches_a_node_that_catches_up() {
+    let mut scenario = Scenario::start().await;
+    scenario.cluster.nodes[2].stop().await;
+    scenario.cluster.nodes[0].wait_until_ready().await;
+    scenario.write_through_all_protocols("one").await;
+    scenario.delete_large_prefix().await;
+    scenario.take_snapshots(2).await;
+
+    let deletions = async |scenario: &Scenario, index| {
+        scenario.send(index, "http", "GET /v1/deletions", String::new()).await.1["deletions"].take()
+    };
+    let expected = deletions(&scenario, 0).await;
+    assert!(expected.to_string().contains("large"), "{expected}");
+
+    scenario.cluster.nodes[2].spawn();
+    scenario.cluster.nodes[2].wait_until_ready().await;
+    let has_all = async || (deletions(&scenario, 2).await == expected).then_some(());
+    eventually("the node has all deletions", has_all).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -280,6 +280,9 @@ impl Handler for PeerDispatcher {
                     let consensus = node.consensus();
                     raft::receive_snapshot(snapshots, consensus, sender, receiver).await
                 }
+                (Ok(node), CallKind::History) => {
+                    sharing::serve_stream(node, sender, receiver).await
+                }
                 (Ok(node), CallKind::Relay) => {
                     let serving = node.inner.peers.router.serve_tunnel(from, (sender, receiver));
                     match serving.await {

@@ -100,7 +100,7 @@ table! {
         Overdue = 42,
         /// Exchanges the latest membership with a node that is starting.
         MemberList = 43,
-        /// Asks for a page of one of a node's histories.
+        /// Asks for a page of one of a node's histories. A large page needs a stream.
         History = 44,
         /// Waits until a node has fetched the histories that it lacks.
         HistoryFetched = 45,

@@ -17,16 +17,17 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use roost_core::codec;
-use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
+use roost_core::limits::{HISTORY_PAGE_BYTES_MAX, PEER_PAYLOAD_BYTES_MAX};
 use roost_core::types::{Member, NodeId, Zxid};
 
 use super::TxnPosition;
 use super::coverage::TxnSpan;
 use super::pages::{self, History, HistoryPage, PAGE_FORMAT};
 use super::recent_lines::KindedLine;
+use super::ring::RecordPage;
 use crate::blocking;
 use crate::node::Node;
-use crate::peer::{CallKind, Peer, PeerError};
+use crate::peer::{CallKind, Peer, PeerError, StreamReceiver, StreamSender};
 
 /// The estimated size of a page, in bytes. It is small, so that a page does not occupy a slow link
 /// for long.
@@ -47,23 +48,51 @@ struct PageRequest {
 }
 
 /// Responds to a [`PageRequest`] with the newest page that this node has in the range, if any.
+///
+/// If the page does not fit into a frame, the response is a page that covers no transactions. The
+/// caller then repeats its request on a [stream](serve_stream). Version 0.9.0 ignores such a page.
 pub(crate) async fn serve(node: Node, payload: &[u8]) -> Result<Bytes, String> {
-    let PageRequest { format, history, zxids } = codec::decode(payload, PEER_PAYLOAD_BYTES_MAX)?;
+    encode_page(&node, payload, PEER_PAYLOAD_BYTES_MAX).await
+}
+
+/// Like [`serve`], but sends the response in parts.
+pub(crate) async fn serve_stream(
+    node: Node,
+    sender: StreamSender,
+    mut receiver: StreamReceiver,
+) -> Result<(), String> {
+    let Some(Ok(request)) = receiver.next().await else { return Ok(()) };
+    let response = encode_page(&node, &request, HISTORY_PAGE_BYTES_MAX).await?;
+
+    for part in response.chunks(PAGE_BYTES) {
+        sender.send(response.slice_ref(part)).await.map_err(|err| err.to_string())?;
+    }
+
+    // End the response, and keep the connection until the caller has read it.
+    drop(sender);
+    receiver.next().await;
+    Ok(())
+}
+
+async fn encode_page(node: &Node, request: &[u8], bytes_max: usize) -> Result<Bytes, String> {
+    let PageRequest { format, history, zxids } = codec::decode(request, PEER_PAYLOAD_BYTES_MAX)?;
     let applier = node.inner.applier.clone();
     if applier.journal.is_loading() || applier.root().zxid().next().0 < zxids.end {
         return Err("this node is still catching up".to_owned());
     }
 
     let reading = blocking::run(move || {
-        let span = TxnSpan { since: TxnPosition { zxid: zxids.start, at_ms: 0 }, until: zxids.end };
-        let page = pages::read(&applier, history, span, PAGE_BYTES);
-        let response = codec::encode(&page);
+        let span_from = |zxid| TxnSpan { since: TxnPosition { zxid, at_ms: 0 }, until: zxids.end };
+        let mut page = pages::read(&applier, history, span_from(zxids.start), PAGE_BYTES);
 
-        // Asking again would not help, so the caller must not get an error.
-        if format != PAGE_FORMAT || response.len() > PEER_PAYLOAD_BYTES_MAX {
-            return codec::encode(&None::<HistoryPage>);
+        // Asking again would not help in either case, so the caller must not get an error.
+        if format != PAGE_FORMAT {
+            page = None;
+        } else if codec::encoded_len(&page) > bytes_max {
+            let empty = RecordPage { span: span_from(zxids.end), floor: None, records: Vec::new() };
+            page = Some(HistoryPage::Deletions(empty));
         }
-        response
+        codec::encode(&page)
     });
     Ok(reading.await.map_err(|err| err.to_string())?.into())
 }
@@ -97,13 +126,30 @@ pub(crate) async fn fill_gaps(node: Node) {
     }
 }
 
-/// Returns the newest gap of each history.
-fn gaps(node: &Node) -> [Option<Range<u64>>; History::ALL.len()] {
-    History::ALL.map(|history| pages::newest_gap(&node.inner.applier, history, u64::MAX))
+/// Yields the histories that have a gap.
+fn incomplete_histories(node: &Node) -> impl Iterator<Item = History> {
+    let histories = History::ALL.into_iter();
+    histories.filter(|history| pages::newest_gap(&node.inner.applier, *history, u64::MAX).is_some())
 }
 
 fn has_gaps(node: &Node) -> bool {
-    gaps(node).iter().any(Option::is_some)
+    incomplete_histories(node).next().is_some()
+}
+
+fn log_fetch(node: &Node, from: NodeId) {
+    // A page of changes does not say whether the earlier ones are missing or were evicted.
+    let incomplete = incomplete_histories(node).filter(|history| *history != History::Changes);
+    let incomplete: Vec<&str> = incomplete.map(History::name).collect();
+
+    if incomplete.is_empty() {
+        tracing::info!(from, "fetched histories from another member");
+    } else {
+        tracing::info!(
+            from,
+            ?incomplete,
+            "another member has provided only a part of the histories"
+        );
+    }
 }
 
 /// Asks the members that are not `exhausted` yet, and adds those that have nothing more to give.
@@ -131,7 +177,7 @@ async fn ask_members(node: &Node, exhausted: &mut BTreeSet<NodeId>) -> bool {
         let mut fetch = HistoryFetch { node, peer, has_merged: false, lines: Vec::new() };
         let outcome = fetch.run().await;
         if outcome.is_ok() && fetch.has_merged {
-            tracing::info!(from = member.node, "fetched histories from another member");
+            log_fetch(node, member.node);
         }
         match outcome {
             Ok(()) => {
@@ -173,7 +219,10 @@ impl HistoryFetch<'_> {
         let mut before = u64::MAX;
         while let Some(zxids) = pages::newest_gap(&self.node.inner.applier, history, before) {
             let request = PageRequest { format: PAGE_FORMAT, history, zxids: zxids.clone() };
-            let page: Option<HistoryPage> = self.query(CallKind::History, &request).await?;
+            let mut page: Option<HistoryPage> = self.query(CallKind::History, &request).await?;
+            if page.as_ref().is_some_and(|page| page.extent().0.zxids().is_empty()) {
+                page = self.query_stream(&request).await?;
+            }
 
             before = zxids.start;
             if let Some(page) = page.filter(|page| zxids.contains(&page.extent().0.since.zxid)) {
@@ -196,6 +245,24 @@ impl HistoryFetch<'_> {
         sleep(started.elapsed()).await;
 
         codec::decode(&response, PEER_PAYLOAD_BYTES_MAX)
+            .map_err(|err| PeerError::Failed(err.to_string()))
+    }
+
+    /// Fetches a page that does not fit into a frame.
+    async fn query_stream(&self, request: &PageRequest) -> Result<Option<HistoryPage>, PeerError> {
+        let (sender, mut receiver) = self.peer.open_stream(CallKind::History).await?;
+        sender.send(codec::encode(request).into()).await?;
+
+        let stalled = |_| PeerError::Failed("the page has stopped arriving".to_owned());
+        let mut response = Vec::new();
+        while let Some(part) = timeout(QUERY_TIMEOUT, receiver.next()).await.map_err(stalled)? {
+            response.extend_from_slice(&part?);
+            if response.len() > HISTORY_PAGE_BYTES_MAX {
+                return Err(PeerError::TooLarge(response.len()));
+            }
+        }
+
+        blocking::in_place(|| codec::decode(&response, HISTORY_PAGE_BYTES_MAX))
             .map_err(|err| PeerError::Failed(err.to_string()))
     }
 
