@@ -387,6 +387,50 @@ async fn a_deletion_that_exceeds_a_frame_reaches_a_node_that_catches_up() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_requests_after_a_restart_wait_for_the_histories() {
+    let mut cluster = Cluster::configure(1..=1, configure);
+    cluster.bootstrap().await;
+    let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).build().unwrap();
+    let mut scenario = Scenario { cluster, http, position: 0 };
+
+    // The large deletion makes loading slow.
+    scenario.delete_large_prefix().await;
+    let etcd = scenario.etcd(0);
+    let key = encode("port");
+    let stored = etcd.call("kv/put", json!({ "key": key, "value": encode("first") })).await;
+    let position = stored["header"]["revision"].as_str().unwrap();
+    etcd.put("port", "second", NO_LEASE).await;
+    scenario.take_snapshots(1).await;
+
+    scenario.cluster.nodes[0].kill9();
+    scenario.cluster.nodes[0].spawn();
+    scenario.cluster.nodes[0].wait_until_ready().await;
+
+    let watch = async {
+        let request = json!({ "create_request": { "key": key, "start_revision": position } });
+        let url = format!("http://127.0.0.1:{}/v3/watch", etcd.port);
+        let mut stream = scenario.http.post(url).body(request.to_string()).send().await.unwrap();
+        let mut received = String::new();
+        while !received.contains(&encode("second")) && !received.contains("canceled") {
+            received += &String::from_utf8_lossy(&stream.chunk().await.unwrap().unwrap());
+        }
+        received
+    };
+    let poll = format!("GET /v1/poll?watch=subtree:/etcd&since={position}");
+    let (watched, range, (_, polled), (_, audit)) = tokio::join!(
+        tokio::time::timeout(WAIT_TIMEOUT, watch),
+        etcd.call("kv/range", json!({ "key": key, "revision": position })),
+        scenario.send(0, "http", &poll, String::new()),
+        scenario.send(0, "http", "GET /v1/audit", String::new()),
+    );
+
+    assert!(watched.as_ref().unwrap().contains(&encode("first")), "{watched:?}");
+    assert_eq!(range["kvs"][0]["value"], encode("first"));
+    assert_eq!(polled["changes"][0]["changes"][0]["kind"], "changed", "{polled}");
+    assert!(audit.to_string().contains("large"), "{audit}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "slow: writes enough history for the fetch to take a while"]
 async fn the_only_node_can_be_replaced_without_a_pause() {
     let mut cluster = Cluster::configure(1..=1, configure);

@@ -107,6 +107,11 @@ impl KeyWatch {
 
     /// Waits for changes. Returns `None` if the node stops. Cancel safe.
     pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
+        // Waiting here instead of at the creation lets the stream's other watches continue.
+        if !self.has_started {
+            self.node.watching().wait_for_changes_after(Some(self.upto)).await;
+        }
+
         let delivery = self.subscription.next(wait).await?;
         let tree = self.node.local();
         if !may_watch(&tree, &self.authority, self.root.as_str(), watch_kind(&self.range)) {

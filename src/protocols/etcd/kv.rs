@@ -158,6 +158,10 @@ impl EtcdClient {
 
         let tree = self.read_state(consistency, at).await?;
         let is_past = at != Zxid(0) && at != tree.zxid();
+        if is_past {
+            node.watching().wait_for_changes_after(Some(at)).await;
+        }
+
         let read = || {
             if is_past {
                 node.watching().past_keys(at, txn, authority).ok_or(EtcdError::Compacted)

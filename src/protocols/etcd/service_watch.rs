@@ -87,6 +87,10 @@ impl ServiceWatch {
 
     /// Waits for changes. Returns `None` if the client must open a new stream. Cancel safe.
     pub(super) async fn next(&mut self, wait: Duration) -> Option<WatchUpdate> {
+        if self.known.is_none() {
+            self.server.0.node.watching().wait_for_changes_after(Some(self.upto)).await;
+        }
+
         if !self.has_unread_change {
             let update = self.subscriber.next(wait).await?.ok()?;
             if update.topics.is_empty() {

@@ -123,6 +123,7 @@ async fn check_freshness(server: &EurekaServer, query: &Query) -> Result<(), Ser
 
     // A client that asks for a delta has a list, which may be newer than this node's.
     check_readiness(&server.node)?;
+    server.node.monitoring().wait_for_histories().await;
     Ok(confirm_if_strict(&server.node).await?)
 }
 

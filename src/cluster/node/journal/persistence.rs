@@ -2,7 +2,7 @@
 //!
 //! Replaying the log recreates the records after the latest snapshot. One task appends the new
 //! records to the store before each snapshot is published, and loads the store after a start.
-//! Nothing that applies entries or serves clients waits for it.
+//! Applying entries never waits for it, and neither does a request that needs no history.
 //!
 //! The task rewrites the store from memory when it has doubled in size, which drops the evicted
 //! records. It also does so after a purge, after a gap has been filled, and after any error. If
@@ -123,6 +123,14 @@ impl Journal {
 
     pub(super) fn is_loading(&self) -> bool {
         self.persistence.as_ref().is_some_and(|persistence| persistence.progress.borrow().is_none())
+    }
+
+    /// Waits until the task has loaded the store, or has failed to.
+    pub(super) async fn wait_until_loaded(&self) {
+        if let Some(persistence) = &self.persistence {
+            // This cannot fail, because the journal owns the sender.
+            drop(persistence.progress.subscribe().wait_for(Option::is_some).await);
+        }
     }
 
     /// Interrupts the task's work, and saves the local audit lines, which no replay recreates.

@@ -110,6 +110,7 @@ pub(crate) async fn get_audit(
     QueryRequest { server, caller, params }: QueryRequest<AuditParams>,
 ) -> HttpResult {
     let limit = read::page_limit(params.limit)?;
+    server.node().monitoring().wait_for_histories().await;
     let tree = server.node().local();
     if params.before.is_some() && !params.latest {
         return Err(ServiceError::bad_arguments("before requires latest=true"));

@@ -169,6 +169,7 @@ pub(crate) async fn purge(
 ) -> HttpResult {
     let (root, prefixes) = params.scope()?;
     let caller = caller.with_reason(params.reason.as_deref())?;
+    server.node().monitoring().wait_for_histories().await;
     let tree = server.latest().await?.tree;
     let matched = matches_anything(server.node(), &tree, &root, &prefixes);
 

@@ -117,6 +117,7 @@ pub(crate) async fn get_history(
     let limit = read::page_limit(params.limit)?;
     let minutes_each = in_range("minutes_each", params.minutes_each.unwrap_or(1), 1..=1_440)?;
 
+    server.node().monitoring().wait_for_histories().await;
     let node = server.node();
     let tree = server.node().local();
     let hour_ago_ms = node.wall_ms().saturating_sub(HOUR_MS);
@@ -352,6 +353,8 @@ pub(crate) async fn get_departures(
     let limit = read::page_limit(params.limit)?;
     let filter = (params.service.as_deref(), params.namespace.as_deref());
     let words = params.text.as_deref().map(SearchTerms::new).transpose()?;
+
+    server.node().monitoring().wait_for_histories().await;
 
     // Read the tree last, so that it is at least as new as the departures.
     let departures = server.node().monitoring().departures();

@@ -158,6 +158,7 @@ pub(crate) async fn get_overview(
         return Err(ServiceError::bad_arguments(message));
     }
 
+    server.node().monitoring().wait_for_histories().await;
     let view = fresh.view(&server).await?;
     long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let overviews = &server.0.overviews;

@@ -244,6 +244,7 @@ pub(crate) async fn get_service(
         );
     }
 
+    server.node().watching().wait_for_changes_after(params.since.map(Zxid)).await;
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
     view::authorize(server.node(), &caller, &view.tree, &selection, Right::Read)?;

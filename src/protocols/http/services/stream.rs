@@ -82,6 +82,9 @@ pub(crate) async fn watch_services(
     let is_from_other_cluster = newest.is_some() && headers.is_from_other_cluster(&server);
     let staleness = Staleness::admit(&server, consistency, headers, newest).await?;
 
+    let oldest = body.services.iter().filter_map(|service| last_event_id.or(service.since)).min();
+    server.node().watching().wait_for_changes_after(oldest.map(Zxid)).await;
+
     let tree = server.node().local();
     let mut services = Vec::with_capacity(body.services.len());
     let mut watched = vec![layout_watch()];

@@ -148,6 +148,7 @@ pub(crate) async fn export(server: HttpServer, uri: Uri, headers: HeaderMap) -> 
     };
 
     let cluster_id = own_cluster_id(node)?;
+    node.watching().wait_for_changes_after(params.since.map(Zxid)).await;
     let mut tree = server.latest().await?.tree;
     authenticate(&tree, &cluster_id, site, secret)?;
 

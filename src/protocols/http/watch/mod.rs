@@ -168,6 +168,7 @@ async fn open_stream(
         admitted => admitted?,
     };
 
+    server.node().watching().wait_for_changes_after(since.map(Zxid)).await;
     let (subscription, viewer) = subscribe(server, &caller, filters, since, is_from_other_cluster)?;
     let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive);
     Ok(staleness.stream(retry_field(), events))
@@ -239,6 +240,7 @@ pub(crate) async fn poll(
     let mut deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
     let is_from_other_cluster = headers.is_from_other_cluster(&server);
     let mut staleness = Staleness::admit(&server, consistency, headers, since).await?;
+    server.node().watching().wait_for_changes_after(since.map(Zxid)).await;
     let (mut subscription, mut viewer) =
         subscribe(&server, &caller, filters, since, is_from_other_cluster)?;
     if staleness.is_stale() {

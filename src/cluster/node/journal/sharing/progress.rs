@@ -10,12 +10,14 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::timeout;
 
-use roost_core::types::NodeId;
+use roost_core::types::{NodeId, Zxid};
 
-use crate::node::{Node, NodeMonitoring};
+use crate::node::{Node, NodeMonitoring, NodeWatching};
 use crate::peer::CallKind;
 
-/// How long a client's request waits for the histories, before it gets what the node has.
+/// How long a client's request waits for the node's own store, in case the disk has stalled.
+const LOAD_WAIT: Duration = Duration::from_secs(30);
+/// How long a client's request then waits for the other members, before it gets what the node has.
 const REQUEST_WAIT: Duration = Duration::from_secs(3);
 /// How long the removal of a member waits for another one to have the histories.
 const REMOVAL_WAIT: Duration = Duration::from_secs(30);
@@ -65,12 +67,44 @@ pub(crate) async fn wait_before_removal(node: &Node, leaving: NodeId) {
     }
 }
 
-impl NodeMonitoring<'_> {
-    /// Waits briefly if this node is still loading or fetching its histories, as it does after a
-    /// start. A node that is not ready cannot fetch anything, and does not wait.
-    pub async fn wait_for_histories(self) {
-        if self.node.check_ready().is_ok() {
-            wait_for_attempt(self.node, REQUEST_WAIT).await;
+/// Waits for the node's own store and then for the other members, as long as `is_needed` holds.
+async fn wait_while_needed(node: &Node, is_needed: impl Fn() -> bool) {
+    let journal = &node.inner.applier.journal;
+    let FetchProgress { opened, attempted } = *journal.fetch_progress.borrow();
+    if (attempted == opened && !journal.is_loading()) || !is_needed() {
+        return;
+    }
+
+    let waiting = async move {
+        drop(timeout(LOAD_WAIT, journal.wait_until_loaded()).await);
+
+        // A node that is not ready cannot fetch anything.
+        if is_needed() && node.check_ready().is_ok() {
+            wait_for_attempt(node, REQUEST_WAIT).await;
         }
+    };
+
+    // Box the future, because it is rarely needed and would be part of every subscription.
+    Box::pin(node.inner.stop.run_until_cancelled(waiting)).await;
+}
+
+impl NodeMonitoring<'_> {
+    /// Waits if this node is still loading or fetching its histories, as it does after a start.
+    pub async fn wait_for_histories(self) {
+        wait_while_needed(self.node, || true).await;
+    }
+}
+
+impl NodeWatching<'_> {
+    /// Waits if this node lacks the changes after `position`, but is still loading or fetching its
+    /// histories. Call this before resuming from a client's position. This method is cancel safe.
+    pub async fn wait_for_changes_after(self, position: Option<Zxid>) {
+        let Some(position) = position else { return };
+        wait_while_needed(self.node, || {
+            let subscribers = self.node.inner.applier.subscribers.lock();
+            let ring = subscribers.hub.ring();
+            position < ring.floor() && !ring.is_full()
+        })
+        .await;
     }
 }
