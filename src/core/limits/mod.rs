@@ -423,6 +423,9 @@ pub const STREAM_KEEP_ALIVE_MS_MIN: u64 = 500;
 /// Maximum number of changes to access control lists that a node remembers. The oldest are evicted
 /// first, and a stream that resumes from before them starts with a snapshot.
 pub const ACL_CHANGES_MAX: usize = 4_096;
+/// Maximum number of lifted `history` policies that a node remembers. The oldest are evicted first,
+/// and all past values from before them become unreadable on that node.
+pub const LIFTED_POLICIES_MAX: usize = 1_024;
 /// How long a watch stream may go without a change before it sends its current zxid, in ms.
 pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 

@@ -186,6 +186,7 @@ pub struct Tree {
     /// Derived from the znodes under `/roost/access`.
     access: Access,
     permission_changes: permissions::changes::PermissionChanges,
+    lifted_policies: Arc<permissions::lifted::LiftedPolicies>,
     /// The number of providers among the children of each path that has any. Derived from the
     /// ephemeral znodes.
     providers: PathTable<u64>,
@@ -289,6 +290,7 @@ impl Tree {
             policies: Policies::default(),
             access: Access::default(),
             permission_changes: Default::default(),
+            lifted_policies: Arc::default(),
             providers: PathTable::default(),
             services: Services::default(),
             record_counts: RecordCounts::default(),

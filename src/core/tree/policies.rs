@@ -28,8 +28,13 @@ impl Tree {
     pub(super) fn on_policy_change(&mut self, path: &ZnodePath) {
         self.reload_link(path);
 
-        let Some((kind, _)) = policy::parse_path(path.as_str()) else { return };
+        let Some((kind, name)) = policy::parse_path(path.as_str()) else { return };
+        let before = self.policies.clone();
         self.reload_policy(path);
+
+        if kind == Kind::History {
+            self.record_lifted_policy(name, before);
+        }
 
         if kind == Kind::Admission {
             self.record_rule_change();

@@ -120,7 +120,7 @@ impl HistoryPage {
     /// Removes the values that `tree` has no history for. Returns whether there were any.
     pub(super) fn drop_forgotten(&mut self, tree: &Tree) -> bool {
         match self {
-            HistoryPage::Departures(page) => purge::drop_from_departures(page, tree),
+            HistoryPage::Departures(page) => purge::drop_from_departures(&mut page.records, tree),
             HistoryPage::Deletions(page) => purge::drop_from_page(page, tree),
             HistoryPage::Edits(page) | HistoryPage::BulkEdits(page) => {
                 purge::drop_from_page(page, tree)

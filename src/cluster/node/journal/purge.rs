@@ -81,9 +81,12 @@ pub(super) fn drop_from_page<T: PastValues>(page: &mut RecordPage<Arc<T>>, tree:
 }
 
 /// Like [`drop_from_page`], for the data of registrations.
-pub(super) fn drop_from_departures(page: &mut RecordPage<Arc<Departure>>, tree: &Tree) -> bool {
+pub(super) fn drop_from_departures(
+    records: &mut [SizedRecord<Arc<Departure>>],
+    tree: &Tree,
+) -> bool {
     let mut has_dropped = false;
-    for (at, _, departure) in &mut page.records {
+    for (at, _, departure) in records {
         if departure.data.is_some() && !tree.has_history(&departure.path, Zxid(at.zxid)) {
             Arc::make_mut(departure).data = None;
             has_dropped = true;
@@ -115,10 +118,11 @@ impl<T: PastValues> Ring<T> {
 }
 
 impl Records {
-    /// Drops the edits and deletions that `tree` has no history for. Cost: O(records).
+    /// Drops the values that `tree` has no history for. Cost: O(records).
     pub(super) fn drop_forgotten(&mut self, tree: &Tree) {
         self.edits.drop_forgotten(tree);
         self.bulk_edits.drop_forgotten(tree);
         self.deletions.drop_forgotten(tree);
+        drop_from_departures(self.departures.entries.make_contiguous(), tree);
     }
 }

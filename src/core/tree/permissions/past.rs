@@ -11,11 +11,14 @@
 //! | `DeletedAcls` | a path and an access control list | when a znode with that list was deleted |
 //!
 //! Once either table has evicted an entry, nothing up to that entry's revision is readable.
+//!
+//! Only the record of [lifted policies](super::lifted) is not replicated.
 
+use super::lifted::hides_path;
 use crate::access::Right;
 use crate::codec;
 use crate::identity::permits;
-use crate::policy::{Kind, PolicySpec, Reach, may_subscribe};
+use crate::policy::{Kind, Reach, may_subscribe};
 use crate::tree::apply::{OpClient, check_permitted};
 use crate::tree::consul::read::DETAILS;
 use crate::tree::etcd::watch_history::HistoryKind::{DeletedAcls, Purges};
@@ -57,6 +60,13 @@ fn deleted_acl_prefix(path: &str) -> Vec<u8> {
 fn is_key(path: &str) -> bool {
     let label = key_label(path).unwrap_or_default();
     label.split_once(':').is_some_and(|(_, key)| !key.is_empty() && !key.ends_with('/'))
+}
+
+/// Returns the path whose `history` policy applies to `path`. Attributes follow their key's policy,
+/// or an undo would pair them with another value.
+fn policy_subject(path: &ZnodePath) -> &str {
+    let key = path.parent_str().filter(|parent| path.name() == DETAILS && is_key(parent));
+    key.unwrap_or(path.as_str())
 }
 
 impl Tree {
@@ -119,14 +129,7 @@ impl Tree {
 
     /// Returns whether the `history` policies allow keeping the past values of `path`.
     pub fn keeps_history(&self, path: &ZnodePath) -> bool {
-        if self.policies.has_none(Kind::History) {
-            return true;
-        }
-
-        // Attributes follow their key's policy, or an undo would pair them with another value.
-        let key = path.parent_str().filter(|parent| path.name() == DETAILS && is_key(parent));
-        let policy = self.policies.enforced(Kind::History, key.unwrap_or(path.as_str()));
-        !matches!(policy, Some(PolicySpec::History { keep: false }))
+        self.policies.has_none(Kind::History) || !hides_path(&self.policies, policy_subject(path))
     }
 
     /// Returns whether anyone at all may read what the transaction `zxid` did to `path`.
@@ -138,7 +141,9 @@ impl Tree {
             forgotten = forgotten.max(history.newest_prefix(Purges, name.as_bytes()));
         }
 
-        forgotten < Some(zxid) && self.keeps_history(path)
+        forgotten < Some(zxid)
+            && self.keeps_history(path)
+            && !self.lifted_policies.hides(zxid, || policy_subject(path))
     }
 
     /// Returns whether there is a purge or a `history` policy, for any path.

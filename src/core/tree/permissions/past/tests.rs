@@ -107,6 +107,41 @@ fn the_most_specific_history_policy_decides() {
     assert_eq!(readers(&tree, "/a/b/c", tree.zxid()), [true, true]);
 }
 
+#[test]
+fn what_a_history_policy_has_hidden_stays_hidden_however_it_is_lifted() {
+    let policy_path = |name: &str| path(&format!("/roost/policies/history/{name}"));
+    let set = |tree: &Tree, name: &str, pattern: &str, keep: bool| {
+        let json = format!(r#"{{"set_by":"a","reason":"b","pattern":"{pattern}","keep":{keep}}}"#);
+        Op::Multi(tree.put_ops(&policy_path(name), Data::new(json.as_bytes())))
+    };
+    let remove = |name| Op::Delete { path: policy_path(name), version: None };
+
+    let mut tree = Tree::new().with_all_features();
+    for (name, pattern, keep) in [("none", "/a/**", false), ("kept", "/a/b/**", true)] {
+        let op = set(&tree, name, pattern, keep);
+        run(&mut tree, op);
+    }
+    let earlier = write(&mut tree, "/a/c");
+
+    for lift in [
+        remove("none"),
+        Op::Multi(vec![remove("kept"), remove("none")]),
+        set(&tree, "none", "/a/**", true),
+        set(&tree, "none", "/elsewhere", false),
+        set(&tree, "exception", "/a/c", true),
+    ] {
+        let mut tree = tree.clone();
+        run(&mut tree, lift.clone());
+        let later = write(&mut tree, "/a/c");
+
+        assert!(!tree.has_history(&path("/a/c"), earlier), "{lift:?}");
+        for (at, zxid) in [("/a/c", later), ("/a/b/c", earlier), ("/other", earlier)] {
+            assert!(tree.has_history(&path(at), zxid), "{at} after {lift:?}");
+        }
+        assert_eq!(via_snapshot(&tree).digest(), tree.digest());
+    }
+}
+
 /// Writes the key `a/b/key` of Consul or etcd, or deletes it along with the empty folders.
 fn change_key(tree: &mut Tree, root: &str, exists: bool) {
     let key = Data::new(b"a/b/key");
