@@ -20,6 +20,7 @@ use super::args::GlobalArgs;
 use super::backup::{describe_backup, replay};
 use super::confirm::prompt_yes_no;
 use super::output::{CliError, Output, local, path_error};
+use super::restore::BumpArgs;
 use super::signal::interrupted;
 
 /// How long a running node has by default to restart and rebuild its state.
@@ -38,6 +39,8 @@ pub struct RecoverArgs {
     /// Skip the confirmation prompt. Required without a terminal.
     #[arg(long)]
     force: bool,
+    #[command(flatten)]
+    bump: BumpArgs,
 }
 
 pub(super) async fn execute(args: RecoverArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -59,7 +62,9 @@ pub(super) async fn execute(args: RecoverArgs, global: &GlobalArgs) -> Result<()
     }
 
     confirm(args.force)?;
-    DataDir(dir).request_recovery().map_err(path_error(dir.display()))?;
+    DataDir(dir)
+        .request_recovery_with_bump(args.bump.bump_zxid)
+        .map_err(path_error(dir.display()))?;
     let text = if is_running {
         wait_for_node(DataDir(dir), global.timeout.unwrap_or(RECOVERY_TIMEOUT)).await?;
         "recovered: this node is the only voter of a new cluster"

@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use roost_client::client::Client;
 use roost_client::client::model::Member;
 use roost_cluster::backup::{Head, Part, Reader};
+use roost_core::limits::ZXID_BUMP_MAX;
 
 use super::Context;
 use super::args::GlobalArgs;
@@ -33,6 +34,16 @@ const ELECTION_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Args)]
+pub struct BumpArgs {
+    /// Add this number to the zxid, instead of continuing from the current time in microseconds,
+    /// whose 16 digits are too many for Lua clients. It must exceed the number of lost
+    /// transactions, or zxids and fencing tokens are issued twice.
+    #[arg(long, value_name = "COUNT", alias = "bump-revision")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=ZXID_BUMP_MAX))]
+    pub bump_zxid: Option<u64>,
+}
+
+#[derive(Debug, Args)]
 pub struct RestoreArgs {
     /// Backup file, or - for standard input.
     pub file: PathBuf,
@@ -50,9 +61,11 @@ pub struct RestoreArgs {
     /// then run at every deployment: if the cluster is ready, it succeeds and restores nothing.
     #[arg(long, value_name = "PLACE", requires = "wait")]
     pub record: Option<RecordPlace>,
+    #[command(flatten)]
+    pub bump: BumpArgs,
     /// Restore only this znode and its descendants, into the running cluster. Shows the differences
     /// and asks for confirmation first. For keys, write consul:app/port or consul:app/.
-    #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with_all = ["member", "wait"])]
+    #[arg(long, value_name = "PATH", value_parser = parse::styled_subtree_path, conflicts_with_all = ["member", "wait", "bump_zxid"])]
     pub(super) path: Option<(String, PathStyle)>,
     /// With --path, also revert data that has changed since the backup.
     #[arg(long, requires = "path")]
@@ -82,7 +95,7 @@ pub(super) async fn execute(args: RestoreArgs, global: &GlobalArgs) -> Result<()
 }
 
 async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError> {
-    let RestoreArgs { file, identity, mut member, waiting, record, .. } = args;
+    let RestoreArgs { file, identity, mut member, waiting, record, bump, .. } = args;
     let mut client = global.client()?;
     client.prefer_ready_endpoint().await;
     if let Some(place) = &record
@@ -127,7 +140,7 @@ async fn restore(args: RestoreArgs, global: &GlobalArgs) -> Result<(), CliError>
         describe_backup(&head)
     );
     let members = (!member.is_empty()).then_some(member.as_slice());
-    let sent = client.restore(members, receiver).await;
+    let sent = client.restore_with_bump(members, bump.bump_zxid, receiver).await;
     // Report a problem with the file first. It explains more than the request error that it caused.
     reading.await.map_err(local)??;
     let response = sent?;

@@ -69,7 +69,9 @@ pub(super) async fn start(
         if let Some(reason) = &refusal {
             tracing::warn!("{reason}: joining that cluster as a new node");
         } else {
-            let id = node.cluster().recover(tree, before).await.map_err(|err| err.to_string())?;
+            let bump_zxid = dir.requested_bump().map_err(dir_error)?;
+            let recovering = node.cluster().recover_with_bump(tree, before, bump_zxid);
+            let id = recovering.await.map_err(|err| err.to_string())?;
             node.cluster().record_init(&[], true);
             tracing::warn!(cluster = %format!("{id:032x}"), "recovered this node's state as a new cluster");
         }

@@ -5,7 +5,8 @@
 //! the store is opened.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use roost_cluster::file_access;
@@ -20,7 +21,7 @@ const HISTORY: &str = "history";
 const PREVIOUS: &str = "previous";
 /// Exists while the state is being set aside, and then becomes [`PREVIOUS`].
 const NEXT_PREVIOUS: &str = "previous.new";
-/// Written by `roost recover`.
+/// Written by `roost recover`. It holds the value of `--bump-zxid`, or nothing.
 const RECOVERY_REQUESTED: &str = "recovery-requested";
 /// Exists until a new cluster has been created from [`PREVIOUS`].
 const RECOVERY_STARTED: &str = "recovery-started";
@@ -47,9 +48,35 @@ pub struct DataDir<'a>(pub &'a Path);
 impl DataDir<'_> {
     /// Asks the node to create a new cluster from its state. A stopped node does so when it starts.
     pub fn request_recovery(self) -> io::Result<()> {
+        self.request_recovery_with_bump(None)
+    }
+
+    /// Like [`DataDir::request_recovery`], but makes the zxid jump by `bump_zxid` if it is given.
+    pub fn request_recovery_with_bump(self, bump_zxid: Option<u64>) -> io::Result<()> {
         self.remove(RECOVERY_REFUSED)?;
-        File::create(self.0.join(RECOVERY_REQUESTED))?;
+
+        // The node must see the request only once it is complete, and must be able to read it even
+        // if root has written it.
+        let request = self.0.join(RECOVERY_REQUESTED);
+        let unfinished = request.with_extension("new");
+        let mut file = File::create(&unfinished)?;
+        if let Some(bump) = bump_zxid {
+            write!(file, "{bump}")?;
+            file.set_permissions(fs::Permissions::from_mode(0o644))?;
+            file.sync_all()?;
+        }
+
+        fs::rename(unfinished, request)?;
         sync(self.0)
+    }
+
+    /// Returns the jump of the zxid that was requested for the recovery that has started.
+    pub(super) fn requested_bump(self) -> io::Result<Option<u64>> {
+        let request = self.0.join(RECOVERY_STARTED);
+        if fs::metadata(&request)?.len() == 0 {
+            return Ok(None);
+        }
+        Ok(file_access::read(&request)?.parse().ok())
     }
 
     /// Withdraws a request that the node has not acted on.
@@ -170,6 +197,17 @@ mod tests {
 
             assert_eq!(DataDir(dir).prepare().unwrap(), None);
             assert_eq!(previous_state(dir), [text; 2]);
+        }
+    }
+
+    #[test]
+    fn a_recovery_uses_the_bump_of_the_latest_request() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir(temp.path());
+        for bump in [Some(1_000), None] {
+            dir.request_recovery_with_bump(bump).unwrap();
+            dir.prepare().unwrap();
+            assert_eq!(dir.requested_bump().unwrap(), bump);
         }
     }
 

@@ -303,8 +303,10 @@ async fn a_failed_restore_changes_nothing_and_the_next_attempt_works() {
         "{dir}: the node has not written any log entries"
     );
 
-    let output = roost(&endpoint, &["restore", &file]).await;
+    let output = roost(&endpoint, &["restore", "--json", "--bump-zxid=1000000", &file]).await;
     assert!(output.code == 0 && output.err.contains("secrets omitted"), "{output:?}");
+    let restored: serde_json::Value = serde_json::from_str(&output.out).unwrap();
+    assert!((1_000_001..1_001_000).contains(&restored["zxid"].as_u64().unwrap()), "{restored}");
     assert_eq!(client.get("/a", Default::default()).await.unwrap().stat.data_length, 200_000);
 
     // The backup has no secrets, so no client knows that session's password any more.

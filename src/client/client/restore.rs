@@ -24,10 +24,22 @@ impl Client {
         members: Option<&[Member]>,
         chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
     ) -> Result<Value, Error> {
+        self.restore_with_bump(members, None, chunks).await
+    }
+
+    /// Like [`Client::restore`], but adds `bump_zxid` to the backup's zxid if it is given. It must
+    /// exceed the number of transactions since the backup.
+    pub async fn restore_with_bump(
+        &self,
+        members: Option<&[Member]>,
+        bump_zxid: Option<u64>,
+        chunks: mpsc::Receiver<io::Result<Vec<u8>>>,
+    ) -> Result<Value, Error> {
         let endpoint = self.address();
         let members = members.map(|members| json!(members));
         let call = Call::new(Method::POST, "/v1/cluster/restore", RetryPolicy::Never);
-        let request = self.build_request(self.endpoint_index(), &call.param("members", members));
+        let call = call.param("members", members).param("bump_zxid", bump_zxid);
+        let request = self.build_request(self.endpoint_index(), &call);
 
         let chunks = futures::stream::unfold(chunks, |mut chunks| async {
             let chunk = chunks.recv().await?;

@@ -144,6 +144,8 @@ pub const RESTORE_BODY_BYTES_MAX: usize = 6 << 20;
 /// The highest zxid to which a migration can raise a cluster. Higher ones are rejected with
 /// `bad_arguments`. As many zxids again remain before JavaScript's numbers lose their precision.
 pub const RAISED_ZXID_MAX: u64 = 1 << 52;
+/// The furthest that an operator can make the zxid jump in a restore. A larger jump is rejected.
+pub const ZXID_BUMP_MAX: u64 = 1 << 52;
 /// The highest node ID that an operator can choose. Higher ones are rejected with `bad_arguments`.
 pub const NODE_ID_MAX: u64 = 255;
 /// The highest node ID that the leader assigns. After that, it admits no more nodes.

@@ -6,6 +6,7 @@
 //!
 //! This module transcodes between JSON and encoded protobuf, so the handlers never deal with JSON.
 
+use std::ops::Range;
 use std::slice;
 
 use base64::Engine;
@@ -21,6 +22,12 @@ const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
+
+/// The revisions that Lua prints with an exponent, because they have more than 14 digits.
+const ROUNDED_REVISIONS: Range<f64> = 1e14..1e17;
+const ROUNDED_REVISION_ADVICE: &str = ". The client has rounded the revision: revisions have 16 \
+    digits after a restore, and Lua prints only 14. Send all digits as a string, or restore the \
+    original backup with `roost restore --bump-zxid`";
 
 /// Describes a field of a protobuf message.
 pub(super) struct MessageField {
@@ -158,8 +165,17 @@ impl MessageField {
             }
         };
 
-        encoded
-            .ok_or_else(|| format!("{} is {value}: expected {}", self.name(), expected.join(", ")))
+        encoded.ok_or_else(|| {
+            let advice = if self.is_rounded_revision(value) { ROUNDED_REVISION_ADVICE } else { "" };
+            format!("{} is {value}: expected {}{advice}", self.name(), expected.join(", "))
+        })
+    }
+
+    /// Returns whether `value`, which is not a valid integer, is a revision that was printed as a
+    /// floating-point number. Accepting it would make a watch skip or repeat events.
+    fn is_rounded_revision(&self, value: &Value) -> bool {
+        let number = value.as_f64().or_else(|| value.as_str()?.parse().ok());
+        self.name().ends_with("revision") && number.is_some_and(|n| ROUNDED_REVISIONS.contains(&n))
     }
 }
 
@@ -263,6 +279,19 @@ mod tests {
         let put = json!({"success": [{"requestPut": {"key": "YQ=="}}]});
         let txn: TxnRequest = read(put.to_string().as_bytes()).unwrap();
         assert_eq!(txn.success[0].request_put.as_ref().unwrap().key, "a");
+    }
+
+    #[test]
+    fn the_error_for_a_rounded_revision_names_its_cause() {
+        for (request, is_rounded) in [
+            (r#"{"revision": 1.7987080001235e+15}"#, true),
+            (r#"{"revision": "1.7987080001235e+15"}"#, true),
+            (r#"{"revision": 1.5}"#, false),
+            (r#"{"limit": 1.7987080001235e+15}"#, false),
+        ] {
+            let err = read::<RangeRequest>(request.as_bytes()).unwrap_err();
+            assert_eq!(err.contains("--bump-zxid"), is_rounded, "{err}");
+        }
     }
 
     #[test]

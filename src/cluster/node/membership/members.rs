@@ -207,9 +207,21 @@ impl NodeCluster<'_> {
         before: Option<ClusterId>,
         members: Vec<Member>,
     ) -> Result<ClusterId, Error> {
+        self.restore_with_bump(tree, before, members, None).await
+    }
+
+    /// Like [`Self::restore`], with a [chosen jump](Tree::restored_with_bump) of the zxid.
+    pub async fn restore_with_bump(
+        self,
+        tree: Tree,
+        before: Option<ClusterId>,
+        members: Vec<Member>,
+        bump_zxid: Option<u64>,
+    ) -> Result<ClusterId, Error> {
         let node = self.node.clone();
-        let restoring =
-            async move { node.cluster().create_cluster_from_backup(tree, before, members).await };
+        let restoring = async move {
+            node.cluster().create_cluster_from_backup(tree, before, members, bump_zxid).await
+        };
         self.node.run_detached(restoring).await?
     }
 
@@ -218,6 +230,7 @@ impl NodeCluster<'_> {
         tree: Tree,
         before: Option<ClusterId>,
         members: Vec<Member>,
+        bump_zxid: Option<u64>,
     ) -> Result<ClusterId, Error> {
         for member in members.iter().filter(|member| member.node != self.node.id()) {
             // Older versions do not support restored sessions that wait for their clients.
@@ -242,7 +255,7 @@ impl NodeCluster<'_> {
         *was_attempted = true;
 
         let cluster_id = self.enroll_members(&members, id_suffix_after(before), None).await?;
-        let zxid = self.install_restored_state(tree, members).await?;
+        let zxid = self.install_restored_state(tree, members, bump_zxid).await?;
         tracing::info!(%zxid, cluster = %format!("{cluster_id:032x}"), "creating a new cluster from a backup");
         Ok(cluster_id)
     }
@@ -252,10 +265,13 @@ impl NodeCluster<'_> {
         self,
         tree: Tree,
         members: Vec<Member>,
+        bump_zxid: Option<u64>,
     ) -> Result<Zxid, Error> {
         let now_us = self.node.inner.applier.clock.wall_ms().saturating_mul(1_000);
         let node = self.node.clone();
-        let restored = blocking::run(move || tree.restored(now_us, || node.random_bytes()));
+        let restored = blocking::run(move || {
+            tree.restored_with_bump(now_us, bump_zxid, || node.random_bytes())
+        });
         let tree = restored.await.map_err(|reason| Error::Io(reason.to_string()))?;
         let zxid = tree.zxid();
 

@@ -7,12 +7,13 @@
 //! - *Zxids and session ids continue from the time of the restore, in microseconds since the Unix
 //!   epoch.* No cluster sustains a million transactions per second, so it never reaches the numbers
 //!   of a cluster that is restored later, no matter how often the same backup is restored.
+//!   An operator who knows how far the old cluster got can choose a smaller jump for the zxid.
 //! - *Sessions wait for their clients.* Until its client returns, a session has a placeholder owner
 //!   that records the last zxid in the backup ([`Session::awaited_since`]). Protocols let a client
 //!   resume the session only if it has seen no later zxid.
 
 use super::secrets::NO_PASSWORD;
-use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX};
+use crate::limits::{EPHEMERALS_SEEN_MAX, REAPED_BYTES_MAX, ZXID_BUMP_MAX};
 use crate::system::BACKUP;
 use crate::tree::sessions::SESSIONS_OPENED_MAX;
 use crate::tree::{Session, Tree, digest};
@@ -39,10 +40,24 @@ impl Session {
 impl Tree {
     /// Returns the initial state of a cluster that is restored at `now_us`, in microseconds since
     /// the Unix epoch. Sessions without a password get one from `new_password`.
-    pub fn restored(mut self, now_us: u64, mut new_password: impl FnMut() -> Password) -> Tree {
+    pub fn restored(self, now_us: u64, new_password: impl FnMut() -> Password) -> Tree {
+        self.restored_with_bump(now_us, None, new_password)
+    }
+
+    /// Like [`Tree::restored`], but adds `bump_zxid` to the zxid if it is given. The bump is at
+    /// least 1, and at most [`ZXID_BUMP_MAX`].
+    pub fn restored_with_bump(
+        mut self,
+        now_us: u64,
+        bump_zxid: Option<u64>,
+        mut new_password: impl FnMut() -> Password,
+    ) -> Tree {
         let backup_zxid = self.zxid;
         let next = |last: u64| now_us.max(last.saturating_add(MIN_COUNTER_GAP));
-        self.zxid = Zxid(next(self.zxid.0));
+        self.zxid = Zxid(match bump_zxid {
+            Some(bump) => backup_zxid.0.saturating_add(bump.clamp(1, ZXID_BUMP_MAX)),
+            None => next(backup_zxid.0),
+        });
         self.sessions_opened = next(self.sessions_opened).min(SESSIONS_OPENED_MAX);
 
         for origin in std::mem::take(&mut self.origins) {

@@ -12,7 +12,7 @@ use roost_cluster::backup::{Head, Restorer, Writer};
 use roost_cluster::node::on_behalf;
 use roost_core::api::{Done, RecordBackup};
 use roost_core::identity::{is_read_only_superuser, is_super};
-use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX};
+use roost_core::limits::{BACKUP_PIECE_SENT_MS_MAX, BACKUPS_AT_ONCE_MAX, ZXID_BUMP_MAX};
 use roost_core::system::{BACKUP, LastBackup};
 use roost_core::tree::Tree;
 use roost_core::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zxid};
@@ -201,6 +201,9 @@ pub(crate) struct RestoreParams {
     /// The voters of the new cluster as JSON, in the same format as `members` in
     /// `POST /v1/cluster/init`. Default: the voters of the cluster that was backed up.
     members: Option<String>,
+    /// The number to add to the backup's zxid. It must exceed the number of transactions since the
+    /// backup. Default: zxids continue from the current time in microseconds.
+    bump_zxid: Option<u64>,
 }
 
 /// Initialises a new cluster from a backup.
@@ -232,13 +235,18 @@ pub(crate) async fn restore_cluster(
         )));
     }
 
+    if let Some(bump) = params.bump_zxid {
+        read::in_range("bump_zxid", bump, 1..=ZXID_BUMP_MAX)?;
+    }
+
     let requested_voters = params.members.as_deref().map(parse_members).transpose()?;
     let (head, tree) = receive_backup(body).await?;
     let old_cluster_id =
         head.cluster_id.as_deref().and_then(|id| u128::from_str_radix(id, 16).ok());
     let members = validate_founders(&server, requested_voters.unwrap_or(head.voters))?;
-    let id = server.node().cluster().restore(tree, old_cluster_id, members).await?;
-    server.node().cluster().record_init(&caller.authority, true);
+    let cluster = server.node().cluster();
+    let id = cluster.restore_with_bump(tree, old_cluster_id, members, params.bump_zxid).await?;
+    cluster.record_init(&caller.authority, true);
     initialized_response(&server, id)
 }
 

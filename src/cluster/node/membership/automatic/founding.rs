@@ -90,13 +90,23 @@ impl NodeCluster<'_> {
     /// Makes this empty node the only voter of a new cluster, whose state is `tree` from the
     /// cluster `before`. The new cluster has another id, so it never mixes with the old nodes.
     pub async fn recover(self, tree: Tree, before: Option<ClusterId>) -> Result<ClusterId, Error> {
+        self.recover_with_bump(tree, before, None).await
+    }
+
+    /// Like [`Self::recover`], with a [chosen jump](Tree::restored_with_bump) of the zxid.
+    pub async fn recover_with_bump(
+        self,
+        tree: Tree,
+        before: Option<ClusterId>,
+        bump_zxid: Option<u64>,
+    ) -> Result<ClusterId, Error> {
         let Some(own) = describe(self.node).advertised else {
             return Err(Error::Refused("membership.join is not set".to_owned()));
         };
 
         let cluster_id = self.random_cluster_id(id_suffix_after(before));
         self.node.inner.cluster.membership.adopt(cluster_id).await.map_err(Error::Refused)?;
-        self.install_restored_state(tree, vec![own]).await?;
+        self.install_restored_state(tree, vec![own], bump_zxid).await?;
         Ok(cluster_id)
     }
 }
