@@ -184,6 +184,15 @@ impl Scenario {
         shell.ok("rm --force /services/db/providers/127.0.0.1:9").await;
     }
 
+    /// Deletes 18 MB in one transaction.
+    async fn delete_large_prefix(&self) {
+        let value = "x".repeat(500_000);
+        for n in 0..36 {
+            self.write("consul", &format!("PUT /v1/kv/large/{n}"), &value).await;
+        }
+        self.write("consul", "DELETE /v1/kv/large/?recurse", "").await;
+    }
+
     /// Writes until the first `count` nodes have dropped everything so far from their logs.
     async fn take_snapshots(&self, count: usize) {
         let status = async |index| {
@@ -354,6 +363,71 @@ async fn a_node_that_gets_a_snapshot_responds_like_the_others() {
     scenario.cluster.wait_for_agreement().await;
     let expected = scenario.responses(0).await;
     scenario.expect(3, &expected, "joining").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deletion_that_exceeds_a_frame_reaches_a_node_that_catches_up() {
+    let mut scenario = Scenario::start().await;
+    scenario.cluster.nodes[2].stop().await;
+    scenario.cluster.nodes[0].wait_until_ready().await;
+    scenario.write_through_all_protocols("one").await;
+    scenario.delete_large_prefix().await;
+    scenario.take_snapshots(2).await;
+
+    let deletions = async |scenario: &Scenario, index| {
+        scenario.send(index, "http", "GET /v1/deletions", String::new()).await.1["deletions"].take()
+    };
+    let expected = deletions(&scenario, 0).await;
+    assert!(expected.to_string().contains("large"), "{expected}");
+
+    scenario.cluster.nodes[2].spawn();
+    scenario.cluster.nodes[2].wait_until_ready().await;
+    let has_all = async || (deletions(&scenario, 2).await == expected).then_some(());
+    eventually("the node has all deletions", has_all).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_requests_after_a_restart_wait_for_the_histories() {
+    let mut cluster = Cluster::configure(1..=1, configure);
+    cluster.bootstrap().await;
+    let http = reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).build().unwrap();
+    let mut scenario = Scenario { cluster, http, position: 0 };
+
+    // The large deletion makes loading slow.
+    scenario.delete_large_prefix().await;
+    let etcd = scenario.etcd(0);
+    let key = encode("port");
+    let stored = etcd.call("kv/put", json!({ "key": key, "value": encode("first") })).await;
+    let position = stored["header"]["revision"].as_str().unwrap();
+    etcd.put("port", "second", NO_LEASE).await;
+    scenario.take_snapshots(1).await;
+
+    scenario.cluster.nodes[0].kill9();
+    scenario.cluster.nodes[0].spawn();
+    scenario.cluster.nodes[0].wait_until_ready().await;
+
+    let watch = async {
+        let request = json!({ "create_request": { "key": key, "start_revision": position } });
+        let url = format!("http://127.0.0.1:{}/v3/watch", etcd.port);
+        let mut stream = scenario.http.post(url).body(request.to_string()).send().await.unwrap();
+        let mut received = String::new();
+        while !received.contains(&encode("second")) && !received.contains("canceled") {
+            received += &String::from_utf8_lossy(&stream.chunk().await.unwrap().unwrap());
+        }
+        received
+    };
+    let poll = format!("GET /v1/poll?watch=subtree:/etcd&since={position}");
+    let (watched, range, (_, polled), (_, audit)) = tokio::join!(
+        tokio::time::timeout(WAIT_TIMEOUT, watch),
+        etcd.call("kv/range", json!({ "key": key, "revision": position })),
+        scenario.send(0, "http", &poll, String::new()),
+        scenario.send(0, "http", "GET /v1/audit", String::new()),
+    );
+
+    assert!(watched.as_ref().unwrap().contains(&encode("first")), "{watched:?}");
+    assert_eq!(range["kvs"][0]["value"], encode("first"));
+    assert_eq!(polled["changes"][0]["changes"][0]["kind"], "changed", "{polled}");
+    assert!(audit.to_string().contains("large"), "{audit}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

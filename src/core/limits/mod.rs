@@ -144,6 +144,8 @@ pub const RESTORE_BODY_BYTES_MAX: usize = 6 << 20;
 /// The highest zxid to which a migration can raise a cluster. Higher ones are rejected with
 /// `bad_arguments`. As many zxids again remain before JavaScript's numbers lose their precision.
 pub const RAISED_ZXID_MAX: u64 = 1 << 52;
+/// The furthest that an operator can make the zxid jump in a restore. A larger jump is rejected.
+pub const ZXID_BUMP_MAX: u64 = 1 << 52;
 /// The highest node ID that an operator can choose. Higher ones are rejected with `bad_arguments`.
 pub const NODE_ID_MAX: u64 = 255;
 /// The highest node ID that the leader assigns. After that, it admits no more nodes.
@@ -354,6 +356,9 @@ pub const RELAY_CALLBACKS_MAX: usize = 4;
 /// Maximum memory for the transactions that a node retains for resuming watch streams, in bytes.
 /// The oldest are evicted first.
 pub const RING_BYTES_MAX: usize = 32 << 20;
+/// How long a node retains a transaction that exceeds [`RING_BYTES_MAX`] on its own, in ms. A
+/// subscriber that has not taken it by then gets a `reset`.
+pub const RING_OVERSIZED_MS_MAX: u64 = 10_000;
 /// Entries in each of the tables that summarize past changes: for etcd watches, of purges, of
 /// deleted Consul locks, and of the ACLs of deleted znodes. A full table evicts its older half. A
 /// watch that needs an evicted entry is canceled as compacted, and past values that it may have
@@ -420,6 +425,9 @@ pub const STREAM_KEEP_ALIVE_MS_MIN: u64 = 500;
 /// Maximum number of changes to access control lists that a node remembers. The oldest are evicted
 /// first, and a stream that resumes from before them starts with a snapshot.
 pub const ACL_CHANGES_MAX: usize = 4_096;
+/// Maximum number of lifted `history` policies that a node remembers. The oldest are evicted first,
+/// and all past values from before them become unreadable on that node.
+pub const LIFTED_POLICIES_MAX: usize = 1_024;
 /// How long a watch stream may go without a change before it sends its current zxid, in ms.
 pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 
@@ -477,6 +485,9 @@ pub const LOG_ROOM_BYTES: u64 = 2 * LOG_FILE_BYTES;
 /// Disk space that must be left beyond what the log and the next snapshot need, in bytes, for a
 /// node to store its histories. With less, it deletes them from the disk and keeps them in memory.
 pub const HISTORY_ROOM_BYTES: u64 = 256 << 20;
+/// Maximum size of an encoded page of a history, or of a stored chunk of pages, in bytes. The
+/// histories' own limits keep them smaller. A larger page is neither loaded nor shared.
+pub const HISTORY_PAGE_BYTES_MAX: usize = 2 * DELETED_BYTES_MAX;
 /// Maximum number of gaps that a node tracks in each of its histories. It gives up on the oldest.
 pub const HISTORY_GAPS_MAX: usize = 16;
 /// Maximum number of distinct actions and results in the audit lines that a node restores. Further

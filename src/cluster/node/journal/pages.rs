@@ -120,7 +120,7 @@ impl HistoryPage {
     /// Removes the values that `tree` has no history for. Returns whether there were any.
     pub(super) fn drop_forgotten(&mut self, tree: &Tree) -> bool {
         match self {
-            HistoryPage::Departures(page) => purge::drop_from_departures(page, tree),
+            HistoryPage::Departures(page) => purge::drop_from_departures(&mut page.records, tree),
             HistoryPage::Deletions(page) => purge::drop_from_page(page, tree),
             HistoryPage::Edits(page) | HistoryPage::BulkEdits(page) => {
                 purge::drop_from_page(page, tree)
@@ -204,7 +204,8 @@ fn read_changes(applier: &Applier, mut span: TxnSpan, bytes_max: usize) -> Optio
 
     // The hub does not know the time of a change.
     let position = |zxid: Zxid| TxnPosition { zxid: zxid.0, at_ms: 0 };
-    let after = ring.floor().max(Zxid(span.since.zxid.saturating_sub(1)));
+    let floor = ring.oversized().map_or(ring.floor(), |change| change.zxid());
+    let after = floor.max(Zxid(span.since.zxid.saturating_sub(1)));
     span.since = position(after.next());
 
     let newest_first = ring.since(after)?.rev().skip_while(|change| change.zxid().0 >= span.until);

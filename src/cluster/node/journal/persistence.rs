@@ -2,7 +2,7 @@
 //!
 //! Replaying the log recreates the records after the latest snapshot. One task appends the new
 //! records to the store before each snapshot is published, and loads the store after a start.
-//! Nothing that applies entries or serves clients waits for it.
+//! Applying entries never waits for it, and neither does a request that needs no history.
 //!
 //! The task rewrites the store from memory when it has doubled in size, which drops the evicted
 //! records. It also does so after a purge, after a gap has been filled, and after any error. If
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use roost_core::codec;
+use roost_core::limits::DELETED_BYTES_MAX;
 use roost_core::types::{ClusterId, Zxid};
 
 use super::coverage::TxnSpan;
@@ -124,6 +125,14 @@ impl Journal {
         self.persistence.as_ref().is_some_and(|persistence| persistence.progress.borrow().is_none())
     }
 
+    /// Waits until the task has loaded the store, or has failed to.
+    pub(super) async fn wait_until_loaded(&self) {
+        if let Some(persistence) = &self.persistence {
+            // This cannot fail, because the journal owns the sender.
+            drop(persistence.progress.subscribe().wait_for(Option::is_some).await);
+        }
+    }
+
     /// Interrupts the task's work, and saves the local audit lines, which no replay recreates.
     /// Blocks.
     pub(super) fn close_store(&self) {
@@ -176,6 +185,25 @@ impl StoredChunk {
     fn decode(bytes: &[u8]) -> Option<StoredChunk> {
         let encoded = bytes.strip_prefix(&PAGE_FORMAT.to_le_bytes())?;
         codec::decode(encoded, encoded.len()).ok()
+    }
+
+    /// Decodes the complete pages at the start of a chunk that was too large to read.
+    ///
+    /// Version 0.9.0 stored a transaction even if it exceeded its history's limit. Such a
+    /// transaction has a page of its own, which is the last in its chunk, so nothing else is lost.
+    fn decode_truncated(bytes: &[u8]) -> Option<StoredChunk> {
+        let mut rest = bytes.strip_prefix(&PAGE_FORMAT.to_le_bytes())?;
+        let (cluster, unsaved_since, rewritten_bytes) = codec::decode_next(&mut rest)?;
+
+        let count: u64 = codec::decode_next(&mut rest)?;
+        let pages = (0..count).map_while(|_| codec::decode_next(&mut rest)).collect();
+        Some(StoredChunk {
+            cluster,
+            unsaved_since,
+            rewritten_bytes,
+            pages,
+            local_lines: Vec::new(),
+        })
     }
 }
 
@@ -243,7 +271,13 @@ impl Persistence {
         let mut newest = None;
         let mut is_outdated = false;
         let outcome = saved.store.read(|bytes| {
-            let chunk = StoredChunk::decode(&bytes).filter(|_| !self.is_closing());
+            let mut chunk = StoredChunk::decode(&bytes);
+            if chunk.is_none() {
+                is_outdated = true;
+                chunk = StoredChunk::decode_truncated(&bytes);
+            }
+
+            let chunk = chunk.filter(|_| !self.is_closing());
             let Some(chunk) = chunk.filter(|chunk| chunk.cluster == journal.identity.cluster())
             else {
                 is_outdated = true;
@@ -251,8 +285,11 @@ impl Persistence {
             };
             newest.get_or_insert((chunk.unsaved_since, chunk.rewritten_bytes));
 
-            // The node may have crashed between a purge and the rewrite.
             for mut page in chunk.pages.into_iter().rev() {
+                // Reclaim the space of a page that no history has room for.
+                is_outdated |= page.extent().1 > DELETED_BYTES_MAX;
+
+                // The node may have crashed between a purge and the rewrite.
                 is_outdated |= page.drop_forgotten(&applier.root());
                 pages::merge(applier, page);
             }
