@@ -202,6 +202,7 @@ static_checks() {
     # The binary compiles as users install it. Every other build here has the features that only the tests enable.
     step cargo check --locked --package roost --bin roost
     # The client compiles without the server, and its documentation has no broken links.
+    step cargo check --package roost --lib --no-default-features --features sdk
     step cargo check --package roost --lib --no-default-features --features client
     step cargo doc --package roost-core --package roost-client --no-deps
 

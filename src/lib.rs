@@ -2,8 +2,8 @@
 //!
 //! | to | use | feature |
 //! |---|---|---|
-//! | register instances and subscribe to services | `sdk` | `client` |
-//! | send single requests to the HTTP API | `client` and [`api`] | `client` |
+//! | register instances and subscribe to services | `sdk` | `sdk` or `client` |
+//! | send single requests to the HTTP API | `client` and [`api`] | `sdk` or `client` |
 //! | embed a node in your own process | `server` and `config` | `server` (default) |
 //!
 //! The other modules are internals of roost. They stay reachable because earlier releases exported
@@ -14,9 +14,9 @@ mod compat;
 pub use compat::core::{limits, registry, types};
 pub use roost_core::api;
 
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 pub use compat::net::tls;
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 pub use roost_client::{client, sdk};
 
 #[cfg(feature = "server")]
@@ -31,13 +31,13 @@ pub use compat::core::{
 #[doc(hidden)]
 pub use roost_core::{ensure, jute, opaque, table, with_optional_fields};
 
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 #[doc(hidden)]
 pub use compat::client::zk_client;
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 #[doc(hidden)]
 pub use compat::net::{probe, text};
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 #[doc(hidden)]
 pub use roost_net::threads;
 

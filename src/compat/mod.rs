@@ -5,12 +5,12 @@
 //! changed. A method must be defined in the crate of its type, so each crate has a `compat` module
 //! for those.
 
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 pub(crate) mod client;
 #[cfg(feature = "server")]
 pub(crate) mod cluster;
 pub(crate) mod core;
-#[cfg(feature = "client")]
+#[cfg(feature = "sdk")]
 pub(crate) mod net;
 #[cfg(feature = "server")]
 pub(crate) mod protocols;

@@ -31,7 +31,7 @@ mod credentials;
 mod endpoint;
 mod error;
 mod keys;
-mod kubeconfig;
+#[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod locks;
 mod operations;
@@ -62,6 +62,7 @@ pub use credentials::Credentials;
 pub use error::{Error, Refusal};
 pub(crate) use keys::KeyValue;
 pub use keys::{DeleteKey, KeyFilter, Purge, PutKey};
+#[cfg(feature = "kubernetes")]
 #[doc(hidden)]
 pub use kubernetes::{KubernetesApi, KubernetesEvents, KubernetesObject};
 pub use locks::AcquireLock;

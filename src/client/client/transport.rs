@@ -1,8 +1,6 @@
-use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fs;
 use std::iter::successors;
-use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -68,10 +66,12 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Str
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-type Sockets = HttpConnector<Timeout<RotatingResolver>>;
+pub(super) type Sockets = HttpConnector<Timeout<RotatingResolver>>;
 /// One connector type serves both plaintext and TLS, because hyper is monomorphized for each type.
-type Connector = HttpsConnector<Sockets>;
+pub(super) type Connector = HttpsConnector<Sockets>;
 type Connections = Pool<Connector, Body>;
+/// Loads the TLS files, and adds TLS to a TCP connector.
+type TlsSetup = Box<dyn Fn(&TlsFiles, Sockets) -> Result<Connector, TlsError> + Send + Sync>;
 
 /// Sends requests over plaintext or TLS. Clones share their connections.
 #[derive(Clone, Debug)]
@@ -93,13 +93,11 @@ struct TlsPool {
 /// Builds a connector from the TLS files, and rebuilds it when they change.
 struct TlsLoader {
     files: TlsFiles,
-    /// The contents of those of `files` that only exist in memory.
-    embedded: BTreeMap<PathBuf, Vec<u8>>,
+    setup: TlsSetup,
     resolver: RotatingResolver,
     state: Mutex<Option<Loaded>>,
 }
 
-// The embedded files can include a private key.
 roost_core::opaque!(TlsLoader);
 
 #[derive(Debug)]
@@ -116,31 +114,32 @@ struct Loaded {
 impl Transport {
     /// Creates a transport that waits for a slow name server.
     pub(super) fn new(files: TlsFiles) -> Transport {
-        Transport::with_embedded_files(files, BTreeMap::new())
+        Transport::with_tls_setup(files, Box::new(cluster_tls))
     }
 
-    /// Like [`new`](Self::new), but a path that is a key of `embedded` stands for that PEM text.
-    pub(super) fn with_embedded_files(
-        files: TlsFiles,
-        embedded: BTreeMap<PathBuf, Vec<u8>>,
-    ) -> Transport {
-        Transport::with_resolver(files, embedded, RotatingResolver::new(LOOKUP_TIMEOUT))
+    /// Like [`new`](Self::new), for a server that needs other TLS settings than a roost cluster.
+    pub(super) fn with_tls_setup(files: TlsFiles, setup: TlsSetup) -> Transport {
+        Transport::with_resolver(files, setup, RotatingResolver::new(LOOKUP_TIMEOUT))
     }
 
     /// Creates a transport for a caller that retries, and may have other servers to try. A request
     /// fails with [`SLOW_LOOKUP`] instead of waiting long, and a later one gets the result.
     pub(super) fn for_failover(files: TlsFiles) -> Transport {
-        Transport::with_resolver(files, BTreeMap::new(), RotatingResolver::new(LOOKUP_PATIENCE))
+        Transport::with_resolver(
+            files,
+            Box::new(cluster_tls),
+            RotatingResolver::new(LOOKUP_PATIENCE),
+        )
     }
 
     pub(super) fn with_resolver(
         files: TlsFiles,
-        embedded: BTreeMap<PathBuf, Vec<u8>>,
+        setup: TlsSetup,
         resolver: RotatingResolver,
     ) -> Transport {
         let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
         let plain_connector = Connector::from((tcp_connector(resolver.clone()), no_tls));
-        let loader = TlsLoader { files, embedded, resolver, state: Mutex::default() };
+        let loader = TlsLoader { files, setup, resolver, state: Mutex::default() };
         Transport::from_parts(Arc::new(plain_connector), Arc::new(loader))
     }
 
@@ -159,7 +158,7 @@ impl Transport {
     /// connections.
     pub(super) fn with_files(&self, files: TlsFiles) -> Transport {
         let resolver = self.secure.loader.resolver.clone();
-        let secure = Transport::with_resolver(files, BTreeMap::new(), resolver);
+        let secure = Transport::with_resolver(files, Box::new(cluster_tls), resolver);
         Transport { plain: self.plain.clone(), ..secure }
     }
 
@@ -247,6 +246,10 @@ fn classify_error(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Err
     }
 }
 
+fn cluster_tls(files: &TlsFiles, sockets: Sockets) -> Result<Connector, TlsError> {
+    Ok(Connector::from((sockets, files.load_for_cluster()?)))
+}
+
 fn tcp_connector(resolver: RotatingResolver) -> Sockets {
     let patience = resolver.patience;
     let mut sockets = HttpConnector::new_with_resolver(Timeout::new(resolver, patience));
@@ -316,12 +319,7 @@ impl TlsLoader {
     }
 
     fn build_connector(&self) -> Result<Arc<Connector>, TlsError> {
-        let config = if self.embedded.is_empty() {
-            self.files.load_for_cluster()?
-        } else {
-            self.files.load_with_contents(&self.embedded)?
-        };
-        Ok(Arc::new(Connector::from((tcp_connector(self.resolver.clone()), config))))
+        (self.setup)(&self.files, tcp_connector(self.resolver.clone())).map(Arc::new)
     }
 }
 
@@ -337,7 +335,8 @@ mod tests {
 
     fn client_with(resolver: RotatingResolver, port: u16) -> Client {
         let mut client = Client::new(vec![format!("http://roost-1:{port}")]).unwrap();
-        client.http = Transport::with_resolver(TlsFiles::default(), BTreeMap::new(), resolver);
+        client.http =
+            Transport::with_resolver(TlsFiles::default(), Box::new(cluster_tls), resolver);
         client
     }
 

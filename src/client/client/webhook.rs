@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 
 use roost_net::probe::full_body;
-use roost_net::tls::TlsFiles;
+use roost_net::tls::{CA_ADVICE, TlsFiles};
 
 use super::servers::Server;
 use super::transport::{Transport, read};
@@ -54,8 +54,10 @@ impl Webhook {
 
         let body = full_body(Bytes::from(message.to_string()));
         let response = self.transport.send(request, body).await;
-        let response = response
-            .map_err(|error| Error::Unreachable(format!("{address}: {}", error.message())))?;
+        let response = response.map_err(|error| {
+            let advice = "add the receiver's CA to the system's trusted CAs, and restart the node";
+            Error::Unreachable(format!("{address}: {}", error.message().replace(CA_ADVICE, advice)))
+        })?;
         let status = response.status();
         if status.is_success() {
             return Ok(());

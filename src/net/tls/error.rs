@@ -88,7 +88,7 @@ pub enum TlsError {
     },
 
     /// No CA file was given, and the system trusts no CAs.
-    #[error("no trusted CAs were found on this system: specify a CA file with --ca or ROOST_CA")]
+    #[error("no trusted CAs were found on this system: {}", reason::CA_ADVICE)]
     NoSystemRoots,
 
     /// The node's certificate has expired or is not valid yet.

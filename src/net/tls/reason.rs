@@ -88,7 +88,7 @@ pub(super) fn is_ca_used_as_leaf(err: &CertificateError) -> bool {
 }
 
 /// Returns whether a certificate was rejected for its version. rustls has no variant for that.
-fn is_version_1(err: &CertificateError) -> bool {
+pub(super) fn is_version_1(err: &CertificateError) -> bool {
     matches!(err, CertificateError::Other(_))
         && format!("{err:?}").contains("UnsupportedCertVersion")
 }

@@ -7,10 +7,16 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::ring::default_provider;
-use rustls::{CipherSuite, ClientConfig, RootCertStore, SupportedCipherSuite};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CipherSuite, ClientConfig, Error, InconsistentKeys, RootCertStore, SupportedCipherSuite,
+};
 
 use super::sessions::ClusterSessionStore;
-use super::{TlsError, files};
+use super::{TlsError, files, reason};
+
+/// Checks that a client certificate is usable, and belongs to its private key.
+type KeyCheck = fn(&CertifiedKey) -> Result<(), Error>;
 
 /// The PEM files that a client uses for `https` endpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -48,22 +54,33 @@ impl TlsFiles {
 
     /// Loads the files into a rustls configuration.
     pub(crate) fn load(&self) -> Result<ClientConfig, TlsError> {
-        self.load_with_contents(&BTreeMap::new())
+        self.load_with_reader(&files::read, CertifiedKey::keys_match)
     }
 
     /// Like `load`, but a path that is a key of `contents` stands for that PEM text instead of a
     /// file. This keeps a private key that is embedded in another file off the disk.
+    ///
+    /// This is for kubeconfig files, so it also accepts an X.509 version 1 client certificate, as
+    /// Kubernetes does. A roost node would reject one.
     #[doc(hidden)]
     pub fn load_with_contents(
         &self,
         contents: &BTreeMap<PathBuf, Vec<u8>>,
     ) -> Result<ClientConfig, TlsError> {
         let read = |path: &Path| contents.get(path).cloned().map_or_else(|| files::read(path), Ok);
+        self.load_with_reader(&read, keys_match_in_any_version)
+    }
+
+    fn load_with_reader(
+        &self,
+        read: &dyn Fn(&Path) -> Result<Vec<u8>, TlsError>,
+        check: KeyCheck,
+    ) -> Result<ClientConfig, TlsError> {
         let roots = match &self.ca {
             Some(path) => files::parse_roots(path, &read(path)?)?,
             None => system_roots()?,
         };
-        self.configure_with_reader(Some(roots), &read)
+        self.configure_with_reader(Some(roots), read, check)
     }
 
     /// Like `load`, but for a client of a single cluster, which can resume a TLS session on any
@@ -77,13 +94,14 @@ impl TlsFiles {
     /// Builds a configuration that trusts `roots` and presents the client certificate, if there is
     /// one. With `None`, it trusts no CA.
     pub fn configure(&self, roots: Option<RootCertStore>) -> Result<ClientConfig, TlsError> {
-        self.configure_with_reader(roots, &files::read)
+        self.configure_with_reader(roots, &files::read, CertifiedKey::keys_match)
     }
 
     fn configure_with_reader(
         &self,
         roots: Option<RootCertStore>,
         read: &dyn Fn(&Path) -> Result<Vec<u8>, TlsError>,
+        check: KeyCheck,
     ) -> Result<ClientConfig, TlsError> {
         let mut provider = default_provider();
         // Prefer the SHA-256 cipher suite. A handshake computes many hashes, and most CPUs
@@ -92,6 +110,7 @@ impl TlsFiles {
             |suite: &SupportedCipherSuite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256;
         provider.cipher_suites.sort_by_key(is_other);
 
+        let key_provider = provider.key_provider;
         let builder = ClientConfig::builder_with_provider(Arc::new(provider))
             .with_safe_default_protocol_versions()?
             .with_root_certificates(roots.unwrap_or_else(RootCertStore::empty));
@@ -106,12 +125,32 @@ impl TlsFiles {
         let certificates = files::parse_certificates(path, &read(path)?)?;
         let key_path = self.key.as_ref().unwrap_or(path);
         let key = files::parse_key(key_path, &read(key_path)?)?;
-        builder.with_client_auth_cert(certificates, key).map_err(|cause| TlsError::KeyMismatch {
+
+        let mismatch = |cause| TlsError::KeyMismatch {
             key: key_path.clone(),
             certificate: path.clone(),
             cause,
-        })
+        };
+        let key = key_provider.load_private_key(key).map_err(mismatch)?;
+        let pair = CertifiedKey::new(certificates, key);
+        check(&pair).map_err(mismatch)?;
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))))
     }
+}
+
+/// Like [`CertifiedKey::keys_match`], but accepts a version 1 certificate. rustls cannot parse one,
+/// so this looks for the encoded public key in the certificate's bytes.
+fn keys_match_in_any_version(pair: &CertifiedKey) -> Result<(), Error> {
+    match pair.keys_match() {
+        Err(Error::InvalidCertificate(err)) if reason::is_version_1(&err) => {}
+        result => return result,
+    }
+
+    let public_key = pair.key.public_key().ok_or(InconsistentKeys::Unknown)?;
+    if !pair.end_entity_cert()?.windows(public_key.len()).any(|bytes| bytes == &*public_key) {
+        return Err(InconsistentKeys::KeyMismatch.into());
+    }
+    Ok(())
 }
 
 /// Returns the system's trusted CAs together with those in the file `ca`. Fails if there are none

@@ -7,7 +7,7 @@ use std::fs;
 
 use axum::http::StatusCode;
 use roost::client::model::Create;
-use roost::client::{Client, ReadOptions};
+use roost::client::{Client, KubernetesApi, ReadOptions};
 use serde_json::{Value, json};
 
 use crate::harness::{Cluster, Ports, Process, Shell, create_log, eventually};
@@ -436,4 +436,45 @@ async fn wrong_arguments_are_explained() {
         let output = shell.run(&format!("mirror {flags}")).await;
         assert!(output.code != 0 && output.err.contains(expected), "{flags}: {output:?}");
     }
+}
+
+#[tokio::test]
+async fn a_kubeconfig_file_is_read_again_after_a_401_but_never_changes_the_cluster() {
+    let server = ApiServer::start().await;
+    let other = ApiServer::start().await;
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("config");
+    let rotate = |token: &str, current_context: &str, url: &str| {
+        server.state().token = Some(token.to_owned());
+        let config = json!({
+            "current-context": current_context,
+            "contexts": [{ "name": "east", "context": { "cluster": "east", "user": "mirror" } }],
+            "clusters": [{ "name": "east", "cluster": { "server": url } }],
+            "users": [{ "name": "mirror", "user": { "token": token } }],
+        });
+        fs::write(&file, config.to_string()).unwrap();
+    };
+
+    rotate("first", "east", &server.url);
+    let api = KubernetesApi::from_kubeconfig(&file, None).unwrap();
+    let list = || api.get("/api/v1/services");
+    list().await.unwrap();
+
+    rotate("second", "west", &server.url);
+    tokio::try_join!(list(), list(), list()).unwrap();
+
+    // A damaged file only matters once the credentials are rejected.
+    fs::write(&file, "users: [").unwrap();
+    list().await.unwrap();
+    server.state().token = Some("third".to_owned());
+    let error = list().await.unwrap_err();
+    assert!(error.status() == Some(401) && error.message().contains("invalid YAML"), "{error}");
+
+    // The token for another server must not be sent to this one.
+    rotate("third", "east", &other.url);
+    let error = list().await.unwrap_err();
+    assert!(error.message().contains("names another server"), "{error}");
+
+    rotate("third", "east", &server.url);
+    list().await.unwrap();
 }

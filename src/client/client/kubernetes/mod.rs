@@ -1,20 +1,24 @@
 //! A minimal client for the Kubernetes API.
 
+mod kubeconfig;
+
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::body::{Bytes, Incoming};
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, RETRY_AFTER};
 use hyper::{Method, Request, Response};
+use parking_lot::Mutex;
 use serde_json::Value;
 use tokio::time::timeout;
 use url::{Host, Url};
 
 use roost_net::probe::{full_body, strip_credentials};
 use roost_net::text;
-use roost_net::tls::TlsFiles;
+use roost_net::tls::{CA_ADVICE, TlsFiles};
 
-use super::kubeconfig::{Kubeconfig, KubernetesToken};
+use self::kubeconfig::{KUBECONFIG_CA_ADVICE, Kubeconfig, KubernetesToken};
 use super::transport::{Transport, next_chunk, read};
 use super::{Error, Refusal};
 
@@ -35,8 +39,31 @@ const METADATA_LIST: &str =
 #[derive(Clone, Debug)]
 pub struct KubernetesApi {
     url: Url,
+    /// What to do if the server's CA is not trusted.
+    ca_advice: &'static str,
+    access: Arc<Mutex<ApiAccess>>,
+}
+
+/// The credentials for an API server, and the connections that use them.
+#[derive(Clone, Debug)]
+struct ApiAccess {
     token: Option<KubernetesToken>,
     transport: Transport,
+    /// The settings from which the other fields were derived, if they come from a kubeconfig file.
+    kubeconfig: Option<Arc<Kubeconfig>>,
+}
+
+impl ApiAccess {
+    fn from_kubeconfig(config: Kubeconfig) -> Result<ApiAccess, Error> {
+        let transport = config.transport()?;
+        Ok(ApiAccess { token: config.token.clone(), transport, kubeconfig: Some(Arc::new(config)) })
+    }
+
+    /// Returns a replacement if there is a kubeconfig file, and its settings have changed.
+    fn reload(&self) -> Result<Option<ApiAccess>, Error> {
+        let Some(config) = &self.kubeconfig else { return Ok(None) };
+        config.reload()?.map(ApiAccess::from_kubeconfig).transpose()
+    }
 }
 
 impl KubernetesApi {
@@ -48,23 +75,25 @@ impl KubernetesApi {
         token_file: Option<PathBuf>,
     ) -> Result<KubernetesApi, Error> {
         let transport = Transport::new(TlsFiles { ca, ..TlsFiles::default() });
-        KubernetesApi::with_transport(url, token_file.map(KubernetesToken::File), transport)
+        let token = token_file.map(KubernetesToken::File);
+        let access = ApiAccess { token, transport, kubeconfig: None };
+        KubernetesApi::with_access(url, access, "specify the CA file with --kubernetes-ca")
     }
 
     /// Refers to the API server of `context` in a kubeconfig file, or to that of the file's current
     /// context. Fails unless the user has a token or a client certificate, or needs neither.
+    ///
+    /// The file is read again whenever the server rejects the credentials or cannot be reached.
     pub fn from_kubeconfig(file: &Path, context: Option<&str>) -> Result<KubernetesApi, Error> {
-        let Kubeconfig { server, token, tls, embedded } = Kubeconfig::load(file, context)?;
-        if !server.starts_with("http://") {
-            tls.load_with_contents(&embedded).map_err(|err| Error::Invalid(err.to_string()))?;
-        }
-        KubernetesApi::with_transport(&server, token, Transport::with_embedded_files(tls, embedded))
+        let config = Kubeconfig::load(file, context)?;
+        let url = config.server.clone();
+        KubernetesApi::with_access(&url, ApiAccess::from_kubeconfig(config)?, KUBECONFIG_CA_ADVICE)
     }
 
-    fn with_transport(
+    fn with_access(
         url: &str,
-        token: Option<KubernetesToken>,
-        transport: Transport,
+        access: ApiAccess,
+        ca_advice: &'static str,
     ) -> Result<KubernetesApi, Error> {
         let text = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
         let is_usable =
@@ -77,10 +106,10 @@ impl KubernetesApi {
             )));
         };
 
-        if let Some(KubernetesToken::File(file)) = &token {
+        if let Some(KubernetesToken::File(file)) = &access.token {
             read_trimmed(file)?;
         }
-        Ok(KubernetesApi { url, token, transport })
+        Ok(KubernetesApi { url, ca_advice, access: Arc::new(Mutex::new(access)) })
     }
 
     /// Refers to the API server of the pod's cluster, as the pod's service account. Fails outside
@@ -92,7 +121,9 @@ impl KubernetesApi {
         read_account_file("token")?;
 
         let file = |name| Some(Path::new(ACCOUNT_DIR).join(name));
-        KubernetesApi::new(&format!("https://{host}:{port}"), file("ca.crt"), file("token"))
+        let api =
+            KubernetesApi::new(&format!("https://{host}:{port}"), file("ca.crt"), file("token"))?;
+        Ok(KubernetesApi { ca_advice: "check the file ca.crt of the pod's service account", ..api })
     }
 
     /// Returns whether the host in the server's URL is an IPv6 address.
@@ -103,8 +134,10 @@ impl KubernetesApi {
     /// Returns a client that shares no connection with this one, and starts with the next address
     /// of the server's name. Behind a load balancer, it may therefore reach another API server.
     pub fn with_new_connections(&self) -> KubernetesApi {
-        self.transport.prefer_next_address();
-        KubernetesApi { transport: self.transport.with_own_connections(), ..self.clone() }
+        let mut access = self.access.lock().clone();
+        access.transport.prefer_next_address();
+        access.transport = access.transport.with_own_connections();
+        KubernetesApi { access: Arc::new(Mutex::new(access)), ..self.clone() }
     }
 
     /// Returns the body of the resource at `path`, which can include a query.
@@ -146,13 +179,47 @@ impl KubernetesApi {
         accept: &str,
         body: String,
     ) -> Result<Response<Incoming>, Error> {
+        let access = self.access.lock().clone();
+        let mut error =
+            match self.open_with(&access, method.clone(), path, accept, body.clone()).await {
+                Err(error) => error,
+                response => return response,
+            };
+
+        // A rotated token or client certificate causes a 401, and a rotated CA a failed connection.
+        let (Error::Refused(Refusal { status: 401, message, .. }) | Error::Unreachable(message)) =
+            &mut error
+        else {
+            return Err(error);
+        };
+        match access.reload() {
+            Ok(Some(access)) => {
+                *self.access.lock() = access.clone();
+                self.open_with(&access, method, path, accept, body).await
+            }
+            Ok(None) => Err(error),
+            Err(cause) => {
+                *message = format!("{message} ({})", cause.message());
+                Err(error)
+            }
+        }
+    }
+
+    async fn open_with(
+        &self,
+        access: &ApiAccess,
+        method: Method,
+        path: &str,
+        accept: &str,
+        body: String,
+    ) -> Result<Response<Incoming>, Error> {
         let mut request = Request::builder()
             .method(method)
             .uri(format!("{}{path}", self.base_url()))
             .header(ACCEPT, accept)
             .header(CONTENT_TYPE, JSON);
 
-        if let Some(token) = &self.token {
+        if let Some(token) = &access.token {
             let token = match token {
                 KubernetesToken::Text(token) => token.clone(),
                 // Read the file for every request, because the kubelet rotates the token.
@@ -161,7 +228,7 @@ impl KubernetesApi {
             request = request.header(AUTHORIZATION, format!("Bearer {token}"));
         }
 
-        let response = self.transport.send(request, full_body(Bytes::from(body))).await;
+        let response = access.transport.send(request, full_body(Bytes::from(body))).await;
         let response = response.map_err(|err| self.unreachable(err.message()))?;
         let status = response.status();
         if status.is_success() {
@@ -202,6 +269,7 @@ impl KubernetesApi {
     }
 
     fn unreachable(&self, reason: &str) -> Error {
+        let reason = reason.replace(CA_ADVICE, self.ca_advice);
         Error::Unreachable(format!("{}: {reason}", self.base_url()))
     }
 }
