@@ -139,3 +139,37 @@ async fn a_node_withholds_the_addresses_that_its_leader_publishes() {
         assert_eq!(text.len(), config.stat.data_length as usize);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn short_sessions_with_locks_are_reported_and_the_zookeeper_port_has_its_own_minimum() {
+    // With this lease, a session is too short for a lock, and still outlasts a slow test.
+    let configure = |node: &mut Node, ports: &Ports| {
+        let port = ports.get(2);
+        node.lease_ms = Some(8_000);
+        node.more =
+            format!("[zk]\nlisten = \"127.0.0.1:{port}\"\nsession_timeout_ms_min = 40000\n");
+    };
+    let cluster = Cluster::start_with(1..=1, configure).await;
+    let shell = Shell { endpoints: cluster.endpoints() };
+
+    let address = format!("127.0.0.1:{}", cluster.ports.get(2));
+    for (requested_ms, granted_ms) in [(1_000, 40_000), (50_000, 50_000)] {
+        let request = ConnectRequest::new(requested_ms);
+        let client = Connection::connect(&*address, &request).await.unwrap();
+        assert_eq!(client.session.timeout_ms, granted_ms);
+    }
+
+    for (timeout_ms, command) in [
+        (40_000, "create /safe --ephemeral"),
+        (39_000, "service register web --addr 127.0.0.1:9001"),
+        (39_000, "create /lock --ephemeral"),
+    ] {
+        assert_eq!(findings(&shell.endpoints, "short_sessions").await, [] as [Value; 0]);
+        let session = shell.ok(&format!("session open --timeout-ms {timeout_ms}")).await;
+        shell.ok(&format!("{command} --session {}", session.trim())).await;
+    }
+
+    let short = findings(&shell.endpoints, "short_sessions").await;
+    assert!(short[0]["message"].as_str().unwrap().ends_with("(39000 ms, /lock)"), "{short:?}");
+    assert!(short[0]["remedy"].as_str().unwrap().contains("ms_min = 40000"), "{short:?}");
+}

@@ -133,6 +133,16 @@ async fn get_like_the_console(dir: &Path, port: u16, path: &str) -> String {
 }
 
 #[test]
+fn only_the_zookeeper_port_gets_the_minimum_session_timeout_of_zookeeper() {
+    let parent = tempfile::tempdir().unwrap();
+    assert!(prepare(parent.path()).status.success());
+
+    let file = parent.path().join("cluster").join(NAMES[0]).join("node.toml");
+    let config = roost::config::Config::parse(&fs::read_to_string(file).unwrap()).unwrap();
+    assert_eq!((config.zk.session_timeout_ms_min, config.sessions.timeout_ms_min), (4_000, 1_000));
+}
+
+#[test]
 fn git_ignores_the_prepared_secrets() {
     let parent = tempfile::tempdir().unwrap();
     assert!(prepare(parent.path()).status.success());

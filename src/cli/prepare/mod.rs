@@ -176,8 +176,11 @@ fn node_config(
         let ProtocolInfo { name, port, .. } = about;
 
         // Only ZooKeeper's listener is enabled. The others are commented out.
-        let (comment_prefix, other_keys) =
-            if *port == ZK_PORT { ("", "publish_addresses = false\n") } else { ("# ", "") };
+        let (comment_prefix, other_keys) = if *port == ZK_PORT {
+            ("", "publish_addresses = false\nsession_timeout_ms_min = 4000\n")
+        } else {
+            ("# ", "")
+        };
         format!(
             "[{name}]\n{comment_prefix}listen = \"0.0.0.0:{port}\"\n\
              tls = \"required\"\n{other_keys}\n"

@@ -84,6 +84,7 @@ mod tests {
         ("quota", Ok("RoostQuotaExceeded")),
         ("renewals_waiting", Ok("RoostNearLimit")),
         ("sessions", Ok("RoostNearLimit")),
+        ("short_sessions", Err("it is a decision, and nothing has changed")),
         ("site_evacuated", Ok("RoostSiteEvacuated")),
         ("site_exports", Err("it is a decision, and nothing has changed")),
         ("site_failover", Ok("RoostSiteFailover")),

@@ -1,4 +1,4 @@
-//! Checks for rejected clients and for clients that generate excessive load.
+//! Checks for clients that are rejected, generate excessive load, or risk losing their locks.
 //!
 //! A rejected client cannot register, so it looks dead and operators tend to blame the network.
 
@@ -10,6 +10,7 @@ use super::{
 };
 use crate::access::Block;
 use crate::api::{ClientLoad, HeaviestClients};
+use crate::types::ZnodePath;
 
 /// The reason for rejecting a ZooKeeper client whose last seen zxid is from another cluster. Nodes
 /// report it to each other, so the wording must not change.
@@ -21,6 +22,11 @@ const HEAVY_WORK_PERCENT: u64 = 80;
 const THROTTLED_WORK_PERCENT: u64 = 5;
 const THROTTLED_WAITS: u64 = 100;
 
+/// The session timeout that a lock holder needs, as a multiple of `raft.election_ms_max`. Replacing
+/// a leader takes up to one and a half times that setting, and a ZooKeeper client waits only a
+/// third of its timeout for the response to a heartbeat.
+const LOCK_TIMEOUT_LEASES: u64 = 5;
+
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let (ahead, rejected): (Vec<_>, Vec<_>) =
         rejected_clients(cluster).into_iter().partition(|client| client.why == CLIENT_IS_AHEAD);
@@ -31,6 +37,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
         check_blocks(cluster),
         check_busy_clients(cluster),
         check_published_addresses(cluster),
+        check_short_sessions(cluster),
     ];
     findings.into_iter().flatten().collect()
 }
@@ -61,6 +68,39 @@ fn check_published_addresses(cluster: &Cluster<'_>) -> Option<Finding> {
     let remedy = "unless clients rely on these addresses, set zk.publish_addresses = false on \
                   every node: docs/ZOOKEEPER.md#members";
     Some(Finding::new(Urgency::Notice, "published_addresses", message.to_owned(), remedy))
+}
+
+/// Reports the sessions whose clients may give up a lock while the cluster replaces its leader.
+fn check_short_sessions(cluster: &Cluster<'_>) -> Option<Finding> {
+    let tree = cluster.tree;
+    let leases_ms = cluster
+        .reported_facts()
+        .filter_map(|(_, facts)| facts.settings.get("raft.election_ms_max")?.parse::<u64>().ok());
+    let needed_ms = leases_ms.max()?.saturating_mul(LOCK_TIMEOUT_LEASES);
+
+    // Instances in the textbook layout expire like locks, but are not locks.
+    let is_visible_lock = |path: &&ZnodePath| {
+        let folder = path.parent_str().unwrap_or_default();
+        !tree.layouts().is_textbook_list(folder) && cluster.is_visible(path)
+    };
+
+    let mut descriptions = Vec::new();
+    for (id, session) in tree.sessions() {
+        let timeout_ms = u64::from(session.timeout_ms());
+        if timeout_ms < needed_ms
+            && let Some(path) = tree.coordination_data(id).find(is_visible_lock)
+        {
+            descriptions.push(format!("{id} ({timeout_ms} ms, {path})"));
+        }
+    }
+
+    let what = "sessions that may hold locks are too short to survive a leader failover";
+    let remedy = format!(
+        "give these clients a session timeout of at least {needed_ms} ms. For ZooKeeper clients \
+         such as Vault, set zk.session_timeout_ms_min = {needed_ms} on every node: \
+         docs/ZOOKEEPER.md#session-timeouts"
+    );
+    about(Urgency::Notice, "short_sessions", what, &descriptions, &remedy)
 }
 
 /// Reports the blocks, because a blocked client looks just like one that has lost its network.

@@ -130,7 +130,7 @@ fn configuration(server: &ZkServer, _: &[AclId]) -> Value {
         "data_log_dir": common.data_dir,
         "tick_time": common.tick_ms,
         "max_client_cnxns": server.section.connections_per_address_max,
-        "min_session_timeout": common.timeouts_ms.0,
+        "min_session_timeout": server.session_timeout_ms_min(),
         "max_session_timeout": common.timeouts_ms.1,
         "server_id": server.node.id(),
         "client_port_listen_backlog": -1,

@@ -84,7 +84,7 @@ pub(super) async fn serve_connection(
         return "the client sent nothing, or the TLS handshake failed";
     };
 
-    let connect = match first {
+    let mut connect = match first {
         Ok(FirstMessage::Connect(request)) => request,
         Ok(FirstMessage::Word(word)) => {
             // Enabling such a word exposes paths to everyone, except those that subscription rules
@@ -114,6 +114,10 @@ pub(super) async fn serve_connection(
     // Create or resume the session.
     let peer = slot.stats.peer.ip();
     let last_seen = connect.last_zxid_seen;
+
+    // Some clients, such as Vault, ask for less than they need, and rely on the server's minimum.
+    connect.timeout_ms = connect.timeout_ms.max(server.session_timeout_ms_min() as i32);
+
     let outcome = tokio::select! {
         // Check this first, so that the node does no work for a client that has disconnected.
         biased;

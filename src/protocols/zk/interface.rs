@@ -52,6 +52,9 @@ section! {
         /// Whether `/zookeeper/config` contains the members' client addresses. Curator replaces its
         /// connection string with them.
         pub publish_addresses: bool = true,
+        /// The minimum session timeout of ZooKeeper clients, in milliseconds. The range in
+        /// `[sessions]` takes precedence. Corresponds to ZooKeeper's `minSessionTimeout`.
+        pub session_timeout_ms_min: u32 = 0,
     }
 }
 
@@ -74,6 +77,7 @@ impl Interface for Section {
         vec![
             ("frame_bytes_max", self.frame_bytes_max.to_string()),
             ("publish_addresses", self.publish_addresses.to_string()),
+            ("session_timeout_ms_min", self.session_timeout_ms_min.to_string()),
         ]
     }
 

@@ -130,6 +130,11 @@ impl ZkServer {
         })
     }
 
+    /// Returns the shortest session timeout that this listener grants.
+    fn session_timeout_ms_min(&self) -> u32 {
+        self.node.sessions().negotiate_timeout_ms(self.section.session_timeout_ms_min)
+    }
+
     /// Creates a server with default settings for tests.
     #[cfg(test)]
     fn for_test(node: Node) -> Arc<ZkServer> {

@@ -189,7 +189,7 @@ pub(super) fn settings(server: &ZkServer) -> String {
         common.data_dir,
         common.tick_ms,
         server.section.connections_per_address_max,
-        common.timeouts_ms.0,
+        server.session_timeout_ms_min(),
         common.timeouts_ms.1,
         server.node.id(),
     )

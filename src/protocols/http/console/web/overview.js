@@ -91,6 +91,7 @@ const PAGE_OF = {
   renewals_waiting: 'LIMITS.md#load-of-one-node',
   sessions: 'HTTP.md#sessions-and-idempotency-keys',
   settings: 'CONFIGURATION.md',
+  short_sessions: 'ZOOKEEPER.md#session-timeouts',
   site_evacuated: 'SITES.md#evacuate-a-site',
   site_failover: 'SITES.md#choose-when-to-fail-over',
   site_link: 'SITES.md#maintain-a-link',
