@@ -89,6 +89,9 @@ metadata:
   labels:
     app.kubernetes.io/name: roost
     app.kubernetes.io/instance: "roost"
+  annotations:
+    # The defaults that `helm upgrade` keeps. They are here because the StatefulSet can be recreated.
+    roost/defaults: '["discovery.serve_stale = true","zk.publish_addresses = false","zk.session_timeout_ms_min = 4000"]'
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -223,6 +226,7 @@ spec:
                 xds.tls = "required"
                 zk.listen = "0.0.0.0:2181"
                 zk.publish_addresses = false
+                zk.session_timeout_ms_min = 4000
                 zk.tls = "required"
           command:
             - /bin/sh
@@ -235,6 +239,11 @@ spec:
               # An IPv6 socket also accepts IPv4 connections, but cannot be opened if the machine lacks IPv6.
               case $POD_IP in
               *:*) SETTINGS=$(printf '%s\n' "$SETTINGS" | sed 's/\.listen = "0\.0\.0\.0:/.listen = "[::]:/') ;;
+              esac
+
+              # A tag such as `latest` does not tell the chart that the image would reject this key.
+              case $(roost --version) in
+              "roost 0."[0-9].*) SETTINGS=$(printf '%s\n' "$SETTINGS" | sed '/^zk\.session_timeout_ms_min = 4000$/d') ;;
               esac
 
               printf '%s\n' "$SETTINGS" | awk -F ' *=' '!seen[$1]++' /etc/roost/secrets.toml - >/run/roost/node.toml

@@ -19,7 +19,7 @@ class Container:
     def __init__(self, pod: Json, spec: Json, address: str, directory: Path, volumes: dict[str, Path]) -> None:
         root = directory / f"root-{spec['name']}"
         tag = spec["image"].rpartition(":")[2]
-        image = WORK / "images" / (tag if tag in ("0.6.0", "0.7.0", "0.8.0") else "current")
+        image = WORK / "images" / (tag if (WORK / "images" / tag).exists() else "current")
         mounts = [(Path("/usr"), "/usr", True), (image, "/image", True), (WORK / "dev", "/dev", False)]
         for mount in spec.get("volumeMounts", []):
             mounts.append((volumes[mount["name"]], mount["mountPath"], mount.get("readOnly", False)))

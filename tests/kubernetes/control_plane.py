@@ -29,7 +29,7 @@ WATCHED = {
 
 class ControlPlane:
     def __init__(self) -> None:
-        issue_certificate(DIRECTORY, [f"IP:{GATEWAY}", f"IP:{GATEWAY_V6}"])
+        issue_certificate(DIRECTORY, [f"IP:{GATEWAY}", f"IP:{GATEWAY_V6}", "DNS:kubernetes"])
         self.tls = ssl.create_default_context(cafile=DIRECTORY / "ca.crt")
         self.token = secrets.token_hex()
         self.write_credentials()
@@ -48,7 +48,7 @@ class ControlPlane:
         self.api_server = start(
             "kube-apiserver", etcd_servers=ETCD_URL, bind_address="0.0.0.0", advertise_address=GATEWAY,
             secure_port=PORT, tls_cert_file=DIRECTORY / "tls.crt", tls_private_key_file=DIRECTORY / "tls.key",
-            token_auth_file=DIRECTORY / "tokens", authorization_mode="RBAC",
+            token_auth_file=DIRECTORY / "tokens", client_ca_file=DIRECTORY / "ca.crt", authorization_mode="RBAC",
             service_cluster_ip_range="10.89.0.0/16,fd00:89::/112",
             service_account_issuer=f"https://{GATEWAY}:{PORT}", service_account_key_file=DIRECTORY / "tls.crt",
             service_account_signing_key_file=DIRECTORY / "tls.key")

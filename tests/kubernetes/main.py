@@ -27,11 +27,20 @@ def prepare_files() -> None:
         (WORK / "dev" / device).touch()
         run("mount", "--bind", f"/dev/{device}", WORK / "dev" / device)
 
-    variables = {"current": "ROOST", "0.6.0": "ROOST_RELEASED", "0.7.0": "ROOST_0_7", "0.8.0": "ROOST_0_8"}
+    variables = {
+        "current": "ROOST",
+        "0.6.0": "ROOST_RELEASED",
+        "0.7.0": "ROOST_0_7",
+        "0.8.0": "ROOST_0_8",
+        "0.9.0": "ROOST_0_9",
+    }
     for image, variable in variables.items():
         (WORK / "images" / image).mkdir(parents=True)
         if binary := os.environ.get(variable):
             shutil.copyfile(binary, WORK / "images" / image / "roost").chmod(0o755)
+
+    # A tag that does not reveal its version.
+    (WORK / "images/stable").symlink_to("0.9.0")
 
     (WORK / "bin").mkdir()
     (WORK / "bin/kubectl").symlink_to(Path(__file__).resolve().with_name("kubectl.py"))

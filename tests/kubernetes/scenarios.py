@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from consumers import APP_PORT, Consumer, ZooKeeperSession, calling, fetch, look_up_in_consul, look_up_in_dns
+from kubeconfigs import the_mirror_accepts_the_kubeconfig_files_of_common_tools
 from kubelet import Pod
 from release import CHART, WAIT, Release
 from support import CHECKOUT, TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, wait_until
@@ -23,7 +24,10 @@ UPGRADE_NOTES = "docs/OPERATIONS_REFERENCE.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
 # The commit of each released version that has a chart.
-RELEASED_COMMITS = {"0.7.0": "1a5b38c", "0.8.0": "3a080c1"}
+RELEASED_COMMITS = {"0.7.0": "1a5b38c", "0.8.0": "3a080c1", "0.9.0": "1331344"}
+# The settings that a new release got from the chart of version 0.9.0, and those that it gets today.
+DEFAULTS_OF_0_9 = {"discovery.serve_stale = true", "zk.publish_addresses = false"}
+DEFAULTS = DEFAULTS_OF_0_9 | {"zk.session_timeout_ms_min = 4000"}
 
 
 def install(release: Release, *values: str, replicas: int = 3) -> None:
@@ -65,6 +69,17 @@ def spec_of(release: Release, kind: str) -> Json:
 
 def render(*values: str) -> str:
     return run("helm", "template", "roost", CHART, *[f"--set={value}" for value in values])
+
+
+def defaults_in(manifest: str) -> set[str]:
+    """Returns the lines of the nodes' configuration that have one of the keys in `DEFAULTS`."""
+    keys = tuple(line.split()[0] for line in DEFAULTS)
+    return {line for line in map(str.strip, manifest.splitlines()) if line.startswith(keys)}
+
+
+def defaults_of(release: Release) -> set[str]:
+    [container] = spec_of(release, "statefulset")["template"]["spec"]["containers"]
+    return defaults_in(next(item["value"] for item in container["env"] if item["name"] == "SETTINGS"))
 
 
 def released_chart(version: str) -> str:
@@ -174,14 +189,18 @@ def deleting_the_pods_repairs_a_broken_manifest(release: Release) -> None:
 
 
 def the_released_chart_upgrades_in_place(release: Release) -> None:
-    upgrade_released_chart(release, "0.8.0")
+    upgrade_released_chart(release, "0.9.0", DEFAULTS_OF_0_9)
+
+
+def the_chart_of_the_older_release_0_8_upgrades_in_place(release: Release) -> None:
+    upgrade_released_chart(release, "0.8.0", set())
 
 
 def the_chart_of_the_older_release_0_7_upgrades_in_place(release: Release) -> None:
-    upgrade_released_chart(release, "0.7.0")
+    upgrade_released_chart(release, "0.7.0", set())
 
 
-def upgrade_released_chart(release: Release, version: str) -> None:
+def upgrade_released_chart(release: Release, version: str, defaults: set[str]) -> None:
     # Helm 3 applies on the client side, and Helm 4 keeps doing so for such a release.
     release.helm("install", "roost", released_chart(version), "--server-side=false", *WAIT,
                  f"--set=image.tag={version},protocols.dns.enabled=true")
@@ -203,11 +222,52 @@ def upgrade_released_chart(release: Release, version: str) -> None:
     assert identity() == before
     protocols = {name: port.get("appProtocol") for name, port in ports_of(release, "roost").items()}
     assert protocols == {"http": "https", "zookeeper": "tls", "dns": None, "dns-udp": None}, protocols
-    stateful_set = release.kubectl("get", "statefulset", "roost", "-o", "json")
-    assert "serve_stale" not in stateful_set and "publish_addresses" not in stateful_set
+    assert defaults_of(release) == defaults
 
     rename = ["helm", "-n", release.namespace, "upgrade", "roost", CHART, "--set=fullnameOverride=other"]
     assert "with an empty one" in failure_of(*rename)
+
+
+def an_image_gets_only_the_defaults_that_it_knows(release: Release) -> None:
+    for tags, expected in [
+        (["0.8", "v0.8.0", "0.8-arm64"], set()),
+        (["0.9", "0.9.0-rc.1"], DEFAULTS_OF_0_9),
+        (["0.10", "0.10.0-rc.1", "1.0", "latest", "1234567"], DEFAULTS),
+    ]:
+        for tag in tags:
+            assert defaults_in(render(f"image.tag={tag}")) == expected, tag
+
+    install(release, "image.tag=stable")
+    assert release.roost("--version").startswith("roost 0.9.0")
+
+
+def expanding_the_volumes_keeps_the_defaults(release: Release) -> None:
+    # The pods need not run, because the chart only reads their specifications.
+    release.kubelet.held.update(f"roost-{ordinal}" for ordinal in range(3))
+
+    def recreate(*values: str, cascade: str = "foreground") -> set[str]:
+        release.wait_for_pods()
+        release.kubectl("delete", "statefulset", "roost", f"--cascade={cascade}")
+        release.deploy(*values, wait=False)
+        return defaults_of(release)
+
+    for chart, expected in [(released_chart("0.8.0"), set()), (released_chart("0.9.0"), DEFAULTS_OF_0_9)]:
+        release.deploy("image.tag=missing", wait=False, chart=chart)
+        assert recreate("storage.size=20Gi", cascade="orphan") == expected
+        assert recreate() == expected
+        release.uninstall()
+
+    release.deploy("image.tag=missing", wait=False)
+    assert recreate("storage.size=20Gi", cascade="orphan") == DEFAULTS
+
+    # A downgrade only suspends a default.
+    assert recreate("image.tag=0.9.0") == DEFAULTS_OF_0_9
+    assert recreate("image.tag=missing") == DEFAULTS
+
+    overridden = recreate("config.discovery.serve_stale=false", "config.zk.session_timeout_ms_min=0")
+    assert overridden - DEFAULTS == {"discovery.serve_stale = false", "zk.session_timeout_ms_min = 0"}
+    release.helm("upgrade", "roost", CHART, "--reset-values", "--set=image.tag=missing,storage.size=20Gi")
+    assert defaults_of(release) == {"zk.publish_addresses = false"}
 
 
 def dns_can_be_enabled_with_client_side_apply(release: Release) -> None:
@@ -766,11 +826,14 @@ QUICK: list[Scenario] = [
     reinstalling_never_creates_an_empty_registry,
     an_upgrade_repairs_a_broken_installation,
     the_released_chart_upgrades_in_place,
+    an_image_gets_only_the_defaults_that_it_knows,
+    expanding_the_volumes_keeps_the_defaults,
     dns_can_be_enabled_with_client_side_apply,
     a_subchart_runs_on_ipv6_with_any_user,
     an_existing_secret_sets_the_password,
     a_reset_secret_is_not_generated_again,
     mirrored_pods_fail_no_call_during_rolling_updates,
+    the_mirror_accepts_the_kubeconfig_files_of_common_tools,
 ]
 LONG: list[Scenario] = [
     the_plain_manifest_forms_a_cluster,
@@ -793,5 +856,6 @@ LONG: list[Scenario] = [
     three_lost_volumes_are_restored_from_a_scheduled_backup,
     a_client_cannot_fill_the_volumes,
     the_chart_of_the_older_release_0_7_upgrades_in_place,
+    the_chart_of_the_older_release_0_8_upgrades_in_place,
     the_released_manifest_upgrades_in_place,
 ]

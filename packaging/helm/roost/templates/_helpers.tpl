@@ -84,33 +84,78 @@ app: {{ include "roost.name" . }}-mirror
 {{- end }}
 
 {{/*
-Takes the root context and a line of the configuration that new installations have since 0.9.0.
-Returns "true" if this release gets that line: a new release does, and an upgrade keeps what the
-StatefulSet has. Earlier versions would reject the key.
+The settings that a new release gets, but that an upgrade must neither add nor remove. Versions
+before `since` reject the key.
 */}}
-{{- define "roost.hasNewDefault" -}}
-{{- $root := first . }}
-{{- $set := lookup "apps/v1" "StatefulSet" $root.Release.Namespace (include "roost.name" $root) }}
-{{- if regexMatch "^v?0\\.[0-8]\\." (toString $root.Values.image.tag) }}
-{{- else if $set }}
-{{- if contains (last .) (toJson $set.spec) }}true{{ end }}
-{{- else if $root.Release.IsInstall }}true
+{{- define "roost.newDefaults" -}}
+discovery.serve_stale: {value: true, since: "0.9"}
+zk.publish_addresses: {value: false, since: "0.9"}
+zk.session_timeout_ms_min: {value: 4000, since: "0.10"}
 {{- end }}
+
+{{/* Takes the root context and a version. Returns "true" if the image's tag names an earlier one. */}}
+{{- define "roost.imagePredates" -}}
+{{- $version := regexFind "^v?0\\.(0|[1-9][0-9]?)" (toString (first .).Values.image.tag) }}
+{{- if and $version (semverCompare (print "<" (last .) ".0") $version) }}true{{ end }}
+{{- end }}
+
+{{/*
+Text that contains a `key = value` line for each new default that the release has had so far. It is
+empty for a new release.
+
+Earlier charts did not write the annotation. Their settings are in the StatefulSet, or only in the
+pods if the StatefulSet has been deleted to expand the volumes.
+*/}}
+{{- define "roost.previousDefaults" -}}
+{{- $name := include "roost.name" . }}
+{{- $namespace := .Release.Namespace }}
+{{- $service := lookup "v1" "Service" $namespace (print $name "-nodes") }}
+{{- $annotation := dig "metadata" "annotations" "roost/defaults" "" $service }}
+{{- $workload := lookup "apps/v1" "StatefulSet" $namespace $name }}
+{{- if $annotation }}
+{{- $annotation }}
+{{- else if or $workload .Release.IsUpgrade }}
+{{- range $ordinal := until (int .Values.replicas) }}
+{{- if not $workload }}
+{{- $workload = lookup "v1" "Pod" $namespace (print $name "-" $ordinal) }}
+{{- end }}
+{{- end }}
+{{- dig "spec" dict $workload | toJson }}
+{{- end }}
+{{- end }}
+
+{{/*
+The new defaults that this release has, as a JSON list of lines. Turning one on or off under `config`
+changes the list, so the choice outlasts an upgrade that omits the value.
+*/}}
+{{- define "roost.adoptedDefaults" -}}
+{{- $previous := include "roost.previousDefaults" . }}
+{{- $lines := list }}
+{{- range $key, $default := include "roost.newDefaults" . | fromYaml }}
+{{- $line := print $key " = " (toJson $default.value) }}
+{{- $path := splitList "." $key }}
+{{- $configured := dig (last $path) nil (get ($.Values.config | default dict) (first $path) | default dict) }}
+
+{{- $isAdopted := contains $line $previous }}
+{{- if not (kindIs "invalid" $configured) }}
+{{- $isAdopted = eq (empty $configured) (empty $default.value) }}
+{{- else if not $previous }}
+{{- $isAdopted = not (include "roost.imagePredates" (list $ $default.since)) }}
+{{- end }}
+
+{{- if $isAdopted }}
+{{- $lines = append $lines $line }}
+{{- end }}
+{{- end }}
+{{- toJson $lines }}
 {{- end }}
 
 {{/* "true" if the nodes serve stale lookups. */}}
 {{- define "roost.servesStale" -}}
-{{- $configured := dig "discovery" "serve_stale" nil (.Values.config | default dict) }}
-{{- if kindIs "invalid" $configured }}
-{{- include "roost.hasNewDefault" (list . "discovery.serve_stale = true") }}
-{{- else if $configured }}true
-{{- end }}
+{{- if contains "discovery.serve_stale = true" (include "roost.settings" .) }}true{{ end }}
 {{- end }}
 
 {{- define "roost.defaultSettings" -}}
-{{- if include "roost.servesStale" . }}
-discovery: {serve_stale: true}
-{{- end }}
 node: {data_dir: /var/lib/roost}
 http: {listen: "0.0.0.0:8081", tls: required}
 peer: {listen: "0.0.0.0:7081", tls: required}
@@ -126,15 +171,20 @@ tls:
   {{- if ne $name "dns" }}
   tls: required
   {{- end }}
-  {{- if and (eq $name "zookeeper") (include "roost.hasNewDefault" (list $ "zk.publish_addresses = false")) }}
-  publish_addresses: false
-  {{- end }}
 {{- end }}
 {{- end }}
 
 {{/* The nodes' configuration without its secrets, with one line for each key. */}}
 {{- define "roost.settings" -}}
 {{- $defaults := include "roost.defaultSettings" . | fromYaml }}
+{{- $adopted := include "roost.adoptedDefaults" . }}
+{{- range $key, $default := include "roost.newDefaults" . | fromYaml }}
+{{- if and (contains $key $adopted) (not (include "roost.imagePredates" (list $ $default.since))) }}
+{{- $path := splitList "." $key }}
+{{- $defaults = mergeOverwrite $defaults (dict (first $path) (dict (last $path) $default.value)) }}
+{{- end }}
+{{- end }}
+
 {{- range $section, $settings := mergeOverwrite $defaults .Values.config }}
 {{- range $key, $value := $settings }}
 {{- /* YAML reads an unquoted `off` as false. */}}

@@ -32,6 +32,9 @@ kind: Service
 metadata:
   name: {{ $name }}-nodes
   labels: {{- include "roost.labels" . | nindent 4 }}
+  annotations:
+    # The defaults that `helm upgrade` keeps. They are here because the StatefulSet can be recreated.
+    roost/defaults: {{ include "roost.adoptedDefaults" . | squote }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
