@@ -41,7 +41,7 @@ export class Service {
 
   take(event, { to, upsert, remove, silent, strict, unparsable = [] }, isConfirmed) {
     const own = upsert.filter(it => this.offers(it));
-    const others = [...upsert.filter(it => !own.includes(it)), ...unparsable].map(({ path }) => path);
+    const others = [...upsert.filter(it => !this.offers(it)), ...unparsable].map(({ path }) => path);
     this.noteConnection();
     if (event === "snapshot") this.instances.replace(to, own, now());
     else this.instances.change(to, own, [...remove, ...others], silent, now());

@@ -91,7 +91,7 @@ function listOf({ body }, zxid, id) {
 function play(instances, zxid, step) {
   const usual = { port: 80, weight: 1, status: 'up', metadata: {}, incarnation: 1, layout: 'roost' };
   const full = (one) => ({ ...usual, host: one.id, path: one.id, ...one });
-  const found = (id) => instances.shown.find(({ provider }) => provider.id === id).provider;
+  const found = (id) => [...instances.targets.values()].find(({ provider }) => provider.id === id).provider;
   const { at_ms: at, list, change = [], remove = [], silent, succeeded = [], failed = [], due, tried = [], turns } = step;
   if (list) instances.replace(zxid, list.map(full), at);
   if (change.length || remove.length) instances.change(zxid, change.map(full), remove, silent, at);
@@ -562,6 +562,46 @@ const tests = {
         }
       });
     }
+  },
+
+  async 'calls and changes take at most twice the work in a large service'() {
+    // Replaces ten instances between calls, in a service of which a third has expired and a third is failing. V8's coverage
+    // counts the blocks that run, but only in code that is loaded later, so this needs a process of its own.
+    const program = `
+import { Session } from 'node:inspector/promises';
+const session = new Session();
+session.connect();
+await session.post('Profiler.enable');
+await session.post('Profiler.startPreciseCoverage', { callCount: true, detailed: true });
+const { Instances } = await import('./node_modules/roost-registry/rules.js');
+
+const member = (number) => ({ path: 'p' + number, host: 'h' + number, port: 80, weight: 1 + number, status: 'up' });
+for (const size of [30, 3000]) {
+  const members = Array.from({ length: size }, (_, number) => member(number));
+  const instances = new Instances();
+  instances.replace(1, members, 0);
+  instances.change(2, [], members.slice(-size / 3).map(({ path }) => path), undefined, 0);
+  const failing = instances.callable().slice(-size / 3);
+  for (const provider of [...failing, ...failing, ...failing]) instances.report(provider, false, 0);
+
+  await session.post('Profiler.takePreciseCoverage');
+  for (let number = 0; number < 10; number++) {
+    instances.isStrict = number >= 5;
+    instances.change(3 + number, [member(size + number)], ['p' + number], undefined, 0);
+    instances.endGuard(0);
+    instances.due(0);
+    const first = instances.choose(number * 7919);
+    instances.report(first, false, 0);
+    instances.report(instances.choose(number * 7919, [String(first)]), true, 0);
+  }
+
+  const { result } = await session.post('Profiler.takePreciseCoverage');
+  const functions = result.filter(({ url }) => url.includes('roost-registry')).flatMap((script) => script.functions);
+  console.log(functions.flatMap(({ ranges }) => ranges).reduce((sum, { count }) => sum + count, 0));
+}`;
+    const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program]);
+    const [small, large] = stdout.split('\n').map(Number);
+    assert.ok(small > 0 && large <= 2 * small, stdout);
   },
 
   async 'its version is that of the registry'() {

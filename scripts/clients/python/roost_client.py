@@ -72,13 +72,52 @@ class Rules(unittest.TestCase):
                     zxid += 1
                     self.play(instances, zxid, step)
 
+    def test_calls_and_changes_take_at_most_twice_the_work_in_a_large_service(self) -> None:
+        for is_strict in False, True:
+            small = self.count_executed_lines(30, is_strict)
+            self.assertLessEqual(self.count_executed_lines(3000, is_strict), 2 * small)
+
+    def count_executed_lines(self, size: int, is_strict: bool) -> int:
+        """Replaces ten instances between calls, in a service of which a third has expired and a third is failing."""
+
+        def member(number: int) -> dict[str, object]:
+            name = str(number)
+            return {"id": name, "path": name, "host": name, "port": 80, "weight": 1 + number, "status": "up", "metadata": {}}
+
+        instances = roost._rules.Instances()
+        instances.is_strict = is_strict
+        instances.replace(1, map(member, range(size)), 0)
+        instances.change(2, [], [str(number) for number in range(size * 2 // 3, size)], None, 0)
+        for provider in instances.callable()[::2] * 3:
+            instances.report(provider, False, 0)
+
+        lines = 0
+
+        def trace(*_: object) -> object:
+            nonlocal lines
+            lines += 1
+            return trace
+
+        sys.settrace(trace)
+        try:
+            for number in range(10):
+                instances.change(3 + number, [member(size + number)], [str(number)], None, 0)
+                instances.end_guard(0)
+                instances.due(0)
+                first = instances.choose(number * 7919)
+                instances.report(first, False, 0)
+                instances.report(instances.choose(number * 7919, [str(first)]), True, 0)
+        finally:
+            sys.settrace(None)
+        return lines
+
     def play(self, instances, zxid, step):
         def full(one):
             usual = {"host": one["id"], "port": 80, "weight": 1, "status": "up", "metadata": {}, "incarnation": 1}
             return {**usual, "path": one["id"], "layout": "roost", **one}
 
         def found(name):
-            return next(one for one, _ in instances._shown if one.id == name)
+            return next(target.provider for target in instances._targets.values() if target.provider.id == name)
 
         at_ms = step["at_ms"]
         if "list" in step:

@@ -1,8 +1,9 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::accrual::{Accrual, AccrualOptions};
 use super::instance::Instance;
+use super::rotation::Rotation;
 
 /// A load balancer that picks the next instance of a service to call. Times are in ms from an
 /// arbitrary fixed origin, and the caller supplies the randomness.
@@ -16,142 +17,166 @@ use super::instance::Instance;
 pub struct Balancer {
     options: AccrualOptions,
     targets: BTreeMap<String, BalancedInstance>,
+    /// The addresses that accept traffic, by [rank](BalancedInstance::rank).
+    rotations: [Rotation; 4],
+    /// The ejected addresses, ordered by the time of their next probe.
+    probes: BTreeSet<(u64, String)>,
+    /// The sum of the weights of `targets`.
+    total_weight: i128,
 }
 
 #[derive(Clone, Debug)]
 struct BalancedInstance {
     instance: Arc<Instance>,
     accrual: Accrual,
-    /// The instance's current weight in the smooth weighted round-robin algorithm.
-    credit: i64,
+    /// The instance's credit for the round robin, while it is not part of a [`Rotation`].
+    credit: i128,
 }
 
 impl BalancedInstance {
-    fn weight(&self) -> i64 {
-        i64::from(self.instance.weight)
+    /// Returns 0 for the most preferred instances. Failed calls outweigh a failed health check.
+    fn rank(&self) -> usize {
+        2 * usize::from(!self.accrual.is_available()) + usize::from(!self.instance.is_healthy())
     }
 }
 
 impl Balancer {
     /// Creates a balancer with no instances.
     pub fn new(options: AccrualOptions) -> Balancer {
-        Balancer { options, targets: BTreeMap::new() }
+        Balancer { options, ..Balancer::default() }
     }
 
     /// Replaces the instance list. An instance that remains keeps its state, unless a new
     /// incarnation has taken over its address.
     pub fn update(&mut self, instances: &[Arc<Instance>]) {
-        let previous = std::mem::take(&mut self.targets);
-        for instance in instances {
-            let addr = instance.addr();
-            let known = previous.get(&addr);
+        let mut changes: BTreeMap<_, _> =
+            self.targets.keys().map(|addr| (addr.clone(), None)).collect();
+        changes.extend(instances.iter().map(|instance| (instance.addr(), Some(instance.clone()))));
+        self.change(changes);
+    }
+
+    /// Like [`update`](Balancer::update), but only sets or removes the instances at some addresses.
+    pub(super) fn change(
+        &mut self,
+        changes: impl IntoIterator<Item = (String, Option<Arc<Instance>>)>,
+    ) {
+        for (addr, instance) in changes {
+            let known = self.remove(&addr);
+            let Some(instance) = instance else { continue };
+
             let same = known.filter(|known| known.instance.incarnation == instance.incarnation);
             let (accrual, credit) =
-                same.map_or_else(Default::default, |known| (known.accrual.clone(), known.credit));
-            self.targets
-                .insert(addr, BalancedInstance { instance: instance.clone(), accrual, credit });
+                same.map_or_else(Default::default, |known| (known.accrual, known.credit));
+            self.insert(BalancedInstance { instance, accrual, credit });
         }
 
         // Limit the credit to one round. Otherwise, an instance whose weight has changed would be
         // picked, or skipped, many times in a row.
-        let total: i64 = self.targets.values().map(BalancedInstance::weight).sum();
-        for target in self.targets.values_mut() {
-            target.credit = target.credit.clamp(-total, total);
+        for rotation in &mut self.rotations {
+            rotation.clamp_credits(self.total_weight);
         }
     }
 
     /// Picks the next instance by smooth weighted round robin, which interleaves the picks of a
     /// heavy instance with those of the others. Returns `None` if no instance accepts traffic.
-    /// Takes time linear in the number of instances.
+    /// Takes time linear in the number of different weights, and logarithmic in that of instances.
     pub fn pick(&mut self) -> Option<Arc<Instance>> {
-        self.pick_except(&[])
+        let addr = self.rotations.iter_mut().find_map(Rotation::pick)?;
+        Some(self.targets[&*addr].instance.clone())
     }
 
     /// Like [`pick`](Balancer::pick), but avoids the addresses in `tried` if there is an
     /// alternative. Use it for retries.
     pub fn pick_except(&mut self, tried: &[String]) -> Option<Arc<Instance>> {
-        let eligible = self.eligible(tried);
-        let total: i64 = eligible.iter().map(|addr| self.targets[addr].weight()).sum();
-        let mut best: Option<(i64, &String)> = None;
-
-        for addr in &eligible {
-            let target = self.targets.get_mut(addr)?;
-            target.credit += target.weight();
-            if best.is_none_or(|(credit, _)| target.credit > credit) {
-                best = Some((target.credit, addr));
-            }
+        let set_aside: Vec<_> = tried.iter().filter_map(|addr| self.remove(addr)).collect();
+        let untried = self.pick();
+        for target in set_aside {
+            self.insert(target);
         }
 
-        let target = self.targets.get_mut(best?.1)?;
-        target.credit -= total;
-        Some(target.instance.clone())
+        untried.or_else(|| self.pick())
     }
 
     /// Picks an instance at random, in proportion to its weight. `random` can be any random number.
     /// Returns `None` if no instance accepts traffic.
     pub fn pick_random(&self, random: u64) -> Option<Arc<Instance>> {
-        let eligible = self.eligible(&[]);
-        let total: u64 =
-            eligible.iter().map(|addr| u64::from(self.targets[addr].instance.weight)).sum();
-        let mut remaining = random.checked_rem(total)?;
-
-        for addr in &eligible {
-            let instance = &self.targets[addr].instance;
-            match remaining.checked_sub(u64::from(instance.weight)) {
-                Some(rest) => remaining = rest,
-                None => return Some(instance.clone()),
-            }
-        }
-        None
+        let addr = self.rotations.iter().find_map(|rotation| rotation.pick_random(random))?;
+        Some(self.targets[addr].instance.clone())
     }
 
     /// Records the result of a call to `called`. Returns whether this ejected or readmitted the
     /// instance. Calls to an earlier process at the same address are ignored.
     pub fn report(&mut self, called: &Instance, is_ok: bool, now_ms: u64) -> bool {
-        let options = self.options;
-        let target = self.targets.get_mut(&called.addr());
-        let target = target.filter(|target| target.instance.incarnation == called.incarnation);
-        target.is_some_and(|target| {
-            if is_ok { target.accrual.succeeded() } else { target.accrual.failed(options, now_ms) }
-        })
+        let addr = called.addr();
+        let Some(target) = self.targets.get_mut(&addr) else { return false };
+        if target.instance.incarnation != called.incarnation {
+            return false;
+        }
+
+        let mut accrual = target.accrual.clone();
+        let has_new_rank =
+            if is_ok { accrual.succeeded() } else { accrual.failed(self.options, now_ms) };
+        if !has_new_rank {
+            target.accrual = accrual;
+        } else if let Some(target) = self.remove(&addr) {
+            self.insert(BalancedInstance { accrual, ..target });
+        }
+        has_new_rank
     }
 
     /// Returns the instances that are due for a probe, and schedules their next probe.
     pub fn due(&mut self, now_ms: u64) -> Vec<Arc<Instance>> {
+        let probes = self.probes.iter().take_while(|(at_ms, _)| *at_ms <= now_ms);
+        let addrs: BTreeSet<String> = probes.map(|(_, addr)| addr.clone()).collect();
+
         let mut due = Vec::new();
-        for target in self.targets.values_mut() {
-            if target.accrual.probe_at_ms().is_some_and(|probe_at_ms| probe_at_ms <= now_ms) {
-                target.accrual.probing(self.options, now_ms);
-                due.push(target.instance.clone());
-            }
+        for addr in addrs {
+            let Some(mut target) = self.remove(&addr) else { continue };
+            target.accrual.probing(self.options, now_ms);
+            due.push(target.instance.clone());
+            self.insert(target);
         }
         due
     }
 
     /// Returns when the next probe is due, if any instance is ejected.
     pub fn next_probe_ms(&self) -> Option<u64> {
-        self.targets.values().filter_map(|target| target.accrual.probe_at_ms()).min()
+        self.probes.first().map(|(at_ms, _)| *at_ms)
     }
 
     /// Returns the addresses that are ejected because calls to them failed.
     pub fn unavailable(&self) -> Vec<String> {
-        let ejected = self.targets.iter().filter(|(_, target)| !target.accrual.is_available());
-        ejected.map(|(addr, _)| addr.clone()).collect()
+        let mut addrs: Vec<String> = self.probes.iter().map(|(_, addr)| addr.clone()).collect();
+        addrs.sort();
+        addrs
     }
 
-    /// Returns the addresses of the highest-ranked instances among those that accept traffic.
-    fn eligible(&self, tried: &[String]) -> Vec<String> {
-        // In order of priority: not yet tried, not ejected, and healthy according to the registry.
-        let rank = |(addr, target): (&String, &BalancedInstance)| {
-            let is_untried = !tried.contains(addr);
-            (is_untried, target.accrual.is_available(), target.instance.is_healthy())
-        };
+    /// Adds `target`, whose address must be free.
+    fn insert(&mut self, target: BalancedInstance) {
+        let addr = target.instance.addr();
+        if target.instance.wants_traffic() {
+            self.rotations[target.rank()].insert(&addr, target.instance.weight, target.credit);
+        }
+        if let Some(at_ms) = target.accrual.probe_at_ms() {
+            self.probes.insert((at_ms, addr.clone()));
+        }
 
-        let candidates =
-            || self.targets.iter().filter(|(_, target)| target.instance.wants_traffic());
-        let best = candidates().map(rank).max();
-        let best_ranked = candidates().filter(|entry| Some(rank(*entry)) == best);
-        best_ranked.map(|(addr, _)| addr.clone()).collect()
+        self.total_weight += i128::from(target.instance.weight);
+        self.targets.insert(addr, target);
+    }
+
+    /// Removes the target at `addr`, and returns it with its current credit.
+    fn remove(&mut self, addr: &str) -> Option<BalancedInstance> {
+        let (addr, mut target) = self.targets.remove_entry(addr)?;
+        self.total_weight -= i128::from(target.instance.weight);
+
+        if let Some(credit) = self.rotations[target.rank()].remove(&addr, target.instance.weight) {
+            target.credit = credit;
+        }
+        if let Some(at_ms) = target.accrual.probe_at_ms() {
+            self.probes.remove(&(at_ms, addr));
+        }
+        Some(target)
     }
 }
 

@@ -1,3 +1,5 @@
+use std::collections::BTreeSet;
+
 pub use crate::client::model::Instance;
 use roost_core::registry::{self, DUBBO_APPLICATION, Layouts};
 
@@ -49,7 +51,8 @@ impl Entries {
         let entries = Entries { instances, opaque };
 
         let deregistered = delta.silent.map_or_else(Vec::new, |silent| {
-            delta.remove.iter().filter(|path| !silent.contains(path)).cloned().collect()
+            let silent = BTreeSet::from_iter(silent);
+            delta.remove.iter().filter(|path| !silent.contains(*path)).cloned().collect()
         });
         (entries, delta.remove, deregistered)
     }

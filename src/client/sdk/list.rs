@@ -3,6 +3,7 @@ use std::sync::Arc;
 
 use roost_core::limits::DEPARTED_INSTANCES_MAX;
 
+use super::addresses::AddressIndex;
 use super::instance::{Entries, Instance, sign};
 use crate::client::Error;
 
@@ -43,8 +44,16 @@ pub struct ServiceList {
     opaque: BTreeMap<String, u64>,
     /// Those of them that the client may not read.
     hidden: BTreeSet<String>,
+    /// The size of `hidden` after the last call to `record_hidden`.
+    hidden_count: usize,
+    /// The checksum of `members` and `opaque`.
+    checksum: u64,
+    /// The instances that `shown` returns.
+    addresses: AddressIndex,
     /// The members that disappeared without announcing it, with the time of their removal.
     departed: BTreeMap<String, (u64, Arc<Instance>)>,
+    /// The times and paths in `departed`, oldest first.
+    departure_times: BTreeSet<(u64, String)>,
     /// When the guard was activated. `None` if it is inactive.
     guarded_since_ms: Option<u64>,
     /// The reason why the registry no longer confirms the list.
@@ -76,14 +85,21 @@ impl ServiceList {
     /// Records which of the latest entries the client may not read. Returns whether the number of
     /// such entries has changed since the last call.
     pub(super) fn record_hidden(&mut self, paths: Vec<String>) -> bool {
-        let before = self.hidden.len();
-        self.hidden.extend(paths);
-        self.hidden.retain(|path| self.opaque.contains_key(path));
-        self.hidden.len() != before
+        self.hidden.extend(paths.into_iter().filter(|path| self.opaque.contains_key(path)));
+        std::mem::replace(&mut self.hidden_count, self.hidden.len()) != self.hidden.len()
     }
 
     pub(super) fn hidden_count(&self) -> usize {
-        self.hidden.len()
+        self.hidden_count
+    }
+
+    pub(super) fn addresses(&self) -> &AddressIndex {
+        &self.addresses
+    }
+
+    /// Returns the addresses that have changed since the last call, or `None` if any may have.
+    pub(super) fn take_changed_addrs(&mut self) -> Option<BTreeSet<String>> {
+        self.addresses.take_changed()
     }
 
     /// Returns the zxid of the newest state that the list reflects.
@@ -94,8 +110,7 @@ impl ServiceList {
     /// Returns the checksum of the list as the registry has it, ignoring instances kept by the
     /// guard.
     pub fn sign(&self) -> u64 {
-        let members = sign(self.members.values().map(|member| &**member));
-        self.opaque.values().fold(members, |sum, checksum| sum.wrapping_add(*checksum))
+        self.checksum
     }
 
     /// Returns whether the guard is active, meaning that the list would otherwise be empty.
@@ -123,6 +138,7 @@ impl ServiceList {
         self.origin = Origin::Cache;
         self.zxid = zxid;
         self.members = by_path(members);
+        self.reindex();
         true
     }
 
@@ -165,6 +181,7 @@ impl ServiceList {
         let previous = std::mem::replace(&mut self.members, by_path(entries.instances));
         self.opaque.clear();
         self.hidden.clear();
+        self.hidden_count = 0;
         self.opaque.extend(entries.opaque);
         self.origin = Origin::Registry;
         self.refusal = None;
@@ -178,7 +195,11 @@ impl ServiceList {
             }
         }
 
+        self.departed.retain(|path, _| !self.members.contains_key(path));
+        self.departure_times.retain(|(_, path)| !self.members.contains_key(path));
+
         self.update_guard(now_ms);
+        self.reindex();
         !(was_confirmed && is_same)
     }
 
@@ -203,30 +224,67 @@ impl ServiceList {
         // A member that no longer parses as an instance is treated as removed.
         let opaque_paths = upserts.opaque.iter().map(|(path, _)| path);
         for path in removes.iter().chain(opaque_paths) {
-            self.opaque.remove(path);
-            if let Some(removed) = self.members.remove(path) {
+            if let Some(removed) = self.remove_entry(path) {
                 self.record_departure(path.clone(), removed, now_ms);
                 is_changed = true;
             }
         }
 
-        self.opaque.extend(upserts.opaque);
-        for member in upserts.instances {
-            self.departed.remove(&member.path);
-            self.opaque.remove(&member.path);
-            let previous = self.members.insert(member.path.clone(), Arc::new(member.clone()));
-            is_changed |= previous.is_none_or(|previous| *previous != member);
+        for (path, checksum) in upserts.opaque {
+            let previous = self.opaque.insert(path, checksum).unwrap_or(0);
+            self.checksum = self.checksum.wrapping_sub(previous).wrapping_add(checksum);
         }
 
+        for member in upserts.instances {
+            self.forget_departure(&member.path);
+            is_changed |=
+                self.remove_entry(&member.path).is_none_or(|previous| *previous != member);
+
+            let member = Arc::new(member);
+            self.checksum = self.checksum.wrapping_add(sign([&*member]));
+            self.addresses.insert(member.clone());
+            self.members.insert(member.path.clone(), member);
+        }
+
+        let was_guarded = self.is_guarded();
         self.update_guard(now_ms);
+        if was_guarded != self.is_guarded() {
+            self.reindex();
+        }
         is_changed
+    }
+
+    /// Removes the registration at `path`, and returns it if it was a member.
+    fn remove_entry(&mut self, path: &str) -> Option<Arc<Instance>> {
+        if let Some(checksum) = self.opaque.remove(path) {
+            self.checksum = self.checksum.wrapping_sub(checksum);
+            self.hidden.remove(path);
+        }
+
+        let member = self.members.remove(path)?;
+        self.checksum = self.checksum.wrapping_sub(sign([&*member]));
+        self.addresses.remove(&member);
+        Some(member)
+    }
+
+    /// Recomputes the checksum and the index, after a change that affects the whole list.
+    fn reindex(&mut self) {
+        let members = sign(self.members.values().map(|member| &**member));
+        self.checksum =
+            self.opaque.values().fold(members, |sum, checksum| sum.wrapping_add(*checksum));
+
+        let mut addresses = AddressIndex::default();
+        for instance in self.shown() {
+            addresses.insert(instance.clone());
+        }
+        self.addresses = addresses;
     }
 
     /// Records that the instances at the paths in `left` deregistered deliberately, so that the
     /// guard does not keep them.
     pub fn forget(&mut self, left: &[String]) {
         for path in left {
-            self.departed.remove(path);
+            self.forget_departure(path);
         }
         if self.departed.is_empty() {
             self.guarded_since_ms = None;
@@ -278,26 +336,45 @@ impl ServiceList {
         }
 
         self.departed.clear();
-        self.guarded_since_ms.take().is_some()
+        self.departure_times.clear();
+
+        let was_guarded = self.guarded_since_ms.take().is_some();
+        if was_guarded {
+            self.reindex();
+        }
+        was_guarded
     }
 
     /// Remembers a removed member for the guard, unless it had announced that it was leaving.
     fn record_departure(&mut self, path: String, member: Arc<Instance>, now_ms: u64) {
         if !member.has_announced_leave() && self.departed.len() < DEPARTED_INSTANCES_MAX {
+            self.departure_times.insert((now_ms, path.clone()));
             self.departed.insert(path, (now_ms, member));
+        }
+    }
+
+    fn forget_departure(&mut self, path: &str) {
+        let Some((path, (left_ms, member))) = self.departed.remove_entry(path) else { return };
+        self.departure_times.remove(&(left_ms, path));
+        if self.is_guarded() {
+            self.addresses.remove(&member);
         }
     }
 
     /// Activates or deactivates the guard after a change to the members.
     fn update_guard(&mut self, now_ms: u64) {
         let members = &self.members;
-        self.departed.retain(|path, _| !members.contains_key(path));
         if self.is_guarded() && members.is_empty() {
             return;
         }
 
         let oldest = now_ms.saturating_sub(GUARD_WINDOW_MS);
-        self.departed.retain(|_, (left_ms, _)| *left_ms >= oldest);
+        while self.departure_times.first().is_some_and(|(left_ms, _)| *left_ms < oldest)
+            && let Some((_, path)) = self.departure_times.pop_first()
+        {
+            self.departed.remove(&path);
+        }
+
         let needs_guard = members.is_empty() && !self.departed.is_empty();
         self.guarded_since_ms = needs_guard.then_some(now_ms);
     }

@@ -1,6 +1,5 @@
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
-use std::ops::Range;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use roost_core::registry::Layouts;
@@ -22,9 +21,9 @@ pub enum MergeRule {
     FirstWithTraffic,
 }
 
-/// Returns the range of `lists` that `rule` selects for merging.
-pub(super) fn select_sources(lists: &[&ServiceList], rule: MergeRule) -> Range<usize> {
-    let has_traffic = |list: &ServiceList| list.shown().any(|member| member.wants_traffic());
+/// Returns the indexes of the `lists` that `rule` selects for merging, in order of precedence.
+pub(super) fn select_sources(lists: &[&ServiceList], rule: MergeRule) -> Vec<usize> {
+    let has_traffic = |list: &ServiceList| list.addresses().has_traffic();
     let chosen = match rule {
         MergeRule::Union => None,
         MergeRule::FirstWithTraffic => lists
@@ -32,7 +31,11 @@ pub(super) fn select_sources(lists: &[&ServiceList], rule: MergeRule) -> Range<u
             .position(|list| is_confirmed(list) && has_traffic(list))
             .or_else(|| lists.iter().position(|list| has_traffic(list))),
     };
-    chosen.map_or(0..lists.len(), |index| index..index + 1)
+
+    // Confirmed lists go first, because they are more accurate than another registry's stale data.
+    let mut sources: Vec<usize> = chosen.map_or(0..lists.len(), |index| index..index + 1).collect();
+    sources.sort_by_key(|&index| !is_confirmed(lists[index]));
+    sources
 }
 
 /// Returns whether the list is confirmed by its registry. A brief disconnect does not change this.
@@ -42,23 +45,28 @@ fn is_confirmed(list: &ServiceList) -> bool {
 
 /// Merges `lists` according to `rule`. The result is sorted by id and address.
 pub fn merged(lists: &[&ServiceList], rule: MergeRule) -> Vec<Arc<Instance>> {
-    let lists = &lists[select_sources(lists, rule)];
-    let mut by_address: BTreeMap<(&str, u16), (usize, &Arc<Instance>)> = BTreeMap::new();
+    let sources = select_sources(lists, rule);
+    let addrs: BTreeSet<&String> = lists.iter().flat_map(|list| list.addresses().addrs()).collect();
+    sorted_by_id(addrs.into_iter().filter_map(|addr| instance_at(lists, &sources, addr)))
+}
 
-    // Confirmed lists go first, because they are more accurate than another registry's stale data.
-    let confirmed = lists.iter().filter(|list| is_confirmed(list));
-    let unconfirmed = lists.iter().filter(|list| !is_confirmed(list));
-    for (index, list) in confirmed.chain(unconfirmed).enumerate() {
-        for member in list.shown() {
-            let entry = by_address.entry((&member.host, member.port)).or_insert((index, member));
-            if entry.0 == index && supersedes(member, entry.1) {
-                entry.1 = member;
-            }
-        }
-    }
+/// Returns the registration that counts for `addr`, from the first of `sources` that has one.
+pub(super) fn instance_at<'a>(
+    lists: &[&'a ServiceList],
+    sources: &[usize],
+    addr: &str,
+) -> Option<&'a Arc<Instance>> {
+    sources.iter().find_map(|&index| {
+        let registrations = lists[index].addresses().registrations(addr).iter();
+        registrations.reduce(|best, next| if supersedes(next, best) { next } else { best })
+    })
+}
 
-    let mut instances: Vec<Arc<Instance>> =
-        by_address.into_values().map(|(_, member)| member.clone()).collect();
+/// Sorts `instances` by id and address.
+pub(super) fn sorted_by_id<'a>(
+    instances: impl Iterator<Item = &'a Arc<Instance>>,
+) -> Vec<Arc<Instance>> {
+    let mut instances: Vec<Arc<Instance>> = instances.cloned().collect();
     instances.sort_by(|a, b| (&a.id, &a.host, a.port).cmp(&(&b.id, &b.host, b.port)));
     instances
 }

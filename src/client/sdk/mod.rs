@@ -11,10 +11,13 @@
 //!   [`Balancer`], [`Accrual`], [`Backoff`], `merged`). The tasks around them only do the I/O.
 //! - An instance list is a snapshot at one zxid plus all later changes, in order. Duplicate changes
 //!   are ignored, and a periodic comparison with the registry repairs any divergence.
+//! - Neither a change nor a pick visits all instances. A change passes from the list through
+//!   `merged_list` to each pool's balancer as a set of addresses.
 //! - Each registry has at most one attempt in flight, except while a first list is overdue. Retries
 //!   use exponential backoff with jitter, so that clients do not all reconnect at the same moment.
 
 mod accrual;
+mod addresses;
 mod backoff;
 mod balancer;
 mod cache;
@@ -28,10 +31,12 @@ mod list;
 mod lock;
 mod lookup;
 mod merge;
+mod merged_list;
 mod pool;
 mod receipts;
 mod registrar;
 mod registry;
+mod rotation;
 mod sessions;
 mod stale_start;
 mod subscription;

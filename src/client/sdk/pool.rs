@@ -15,6 +15,7 @@ use super::accrual::AccrualOptions;
 use super::balancer::Balancer;
 use super::instance::Instance;
 use super::lookup::LookupError;
+use super::merged_list::ListUpdate;
 use super::subscription::{Providers, Subscription};
 use crate::client::{Error, Probe};
 
@@ -318,30 +319,49 @@ impl Inner {
 
     /// Updates the balancer with the latest instance list, then calls `f` with it.
     fn with_balancer<T>(&self, f: impl FnOnce(&mut Balancer) -> T) -> Result<T, LookupError> {
-        let latest = match &self.source {
-            ListSource::Registry(subscription) => subscription.providers(&self.service),
-            ListSource::Fixed(providers) => Ok(providers.clone()),
+        let mut state = self.state.lock();
+        let known = state.revision;
+        let update = match &self.source {
+            ListSource::Registry(subscription) => {
+                subscription.read_list(&self.service, |list| list.update_since(known))
+            }
+            ListSource::Fixed(providers) if providers.revision == known => Ok(None),
+            ListSource::Fixed(providers) => {
+                Ok(Some((providers.revision, ListUpdate::Complete(providers.instances.clone()))))
+            }
         };
 
-        let mut state = self.state.lock();
-        match latest {
-            // Compare revisions, because another thread may have installed a newer list in the
-            // meantime.
-            Ok(providers) if providers.revision > state.revision => {
-                state.revision = providers.revision;
-                let mut instances = providers.instances.clone();
-                instances.retain(|instance| self.group.is_none() || instance.group == self.group);
-                state.balancer.update(&instances);
+        match update {
+            Ok(Some((revision, update))) => {
+                state.revision = revision;
+                self.apply(update, &mut state.balancer);
             }
-            Ok(_) => {}
+            Ok(None) => {}
             Err(error) => {
-                // Reset the revision, so that the next list is accepted whatever its revision.
+                // Revision 0 is the empty list, so the next update brings every instance.
                 state.revision = 0;
                 state.balancer.update(&[]);
                 return Err(error);
             }
         }
         Ok(f(&mut state.balancer))
+    }
+
+    /// Applies the part of `update` that concerns this pool's group.
+    fn apply(&self, update: ListUpdate, balancer: &mut Balancer) {
+        let is_in_group =
+            |instance: &Arc<Instance>| self.group.is_none() || instance.group == self.group;
+        match update {
+            ListUpdate::Complete(mut instances) => {
+                instances.retain(is_in_group);
+                balancer.update(&instances);
+            }
+            ListUpdate::Changes(changes) => {
+                let changes = changes.into_iter();
+                balancer
+                    .change(changes.map(|(addr, instance)| (addr, instance.filter(is_in_group))));
+            }
+        }
     }
 
     fn report(&self, called: &Instance, is_ok: bool) {

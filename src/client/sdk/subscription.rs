@@ -17,7 +17,8 @@ use super::instance::Instance;
 use super::keeper::is_permanent;
 use super::list::{Origin, ServiceList};
 use super::lookup::{LookupError, NotReady};
-use super::merge::{MergeRule, merged, select_sources};
+use super::merge::MergeRule;
+use super::merged_list::MergedList;
 use super::receipts::Receipts;
 use super::registry::Registry;
 use super::stale_start;
@@ -123,7 +124,7 @@ pub(super) struct SubscriptionState {
 #[derive(Debug, Default)]
 struct SubscribedLists {
     /// For each service, its list at each registry and the merged result.
-    services: BTreeMap<String, (Vec<ServiceList>, Arc<Providers>)>,
+    services: BTreeMap<String, (Vec<ServiceList>, MergedList)>,
 
     /// The state of the connection to each registry.
     streams: Vec<StreamState>,
@@ -212,20 +213,30 @@ impl Subscription {
     /// Returns the providers of `service` without waiting, and adds the service to the subscription
     /// if necessary. Fails if the list is unknown or empty.
     pub fn providers(&self, service: &str) -> Result<Arc<Providers>, LookupError> {
-        if let Some(result) = self.shared.lookup(service) {
+        self.read_list(service, MergedList::providers)
+    }
+
+    /// Like [`providers`](Subscription::providers), but returns only what `read` takes from the
+    /// list, which saves copying it after every change.
+    pub(super) fn read_list<T>(
+        &self,
+        service: &str,
+        read: impl Fn(&MergedList) -> T,
+    ) -> Result<T, LookupError> {
+        if let Some(result) = self.shared.lookup(service, &read) {
             return result;
         }
 
         self.want(service);
         let unknown = LookupError::NoKnownProviders { service: service.to_owned(), why: None };
-        self.shared.lookup(service).unwrap_or(Err(unknown))
+        self.shared.lookup(service, read).unwrap_or(Err(unknown))
     }
 
     /// Returns whether no registry currently confirms the list of `service`. Unlike
     /// [`Providers::is_stale`], this also covers a list that is empty or unknown.
     pub fn is_stale(&self, service: &str) -> bool {
         let lists = self.shared.lists.lock();
-        lists.services.get(service).is_none_or(|(_, providers)| providers.is_stale)
+        lists.services.get(service).is_none_or(|(_, merged)| merged.is_stale())
     }
 
     /// Returns the age of the list of `service`, if the subscription has started from a node
@@ -281,7 +292,7 @@ impl Subscription {
 
     /// Waits up to `within` until the list of `service` is known or has been permanently denied.
     pub(super) async fn wait_for_list(&self, service: &str, within: Duration) {
-        let is_decided = || match self.providers(service) {
+        let is_decided = || match self.read_list(service, |_| ()) {
             Err(LookupError::NoKnownProviders { why, .. }) => {
                 why.is_some_and(|why| is_permanent(&why))
             }
@@ -348,7 +359,7 @@ impl SubscriptionState {
                 .iter()
                 .map(|registry| self.load_cached(registry, service))
                 .collect();
-            lists.services.insert(service.clone(), (cached_lists, Arc::default()));
+            lists.services.insert(service.clone(), (cached_lists, MergedList::default()));
             lists.refresh(service, self.options.merge);
         }
 
@@ -370,14 +381,19 @@ impl SubscriptionState {
         list
     }
 
-    /// Returns the providers of `service`, or `None` if it is not part of the subscription.
-    fn lookup(&self, service: &str) -> Option<Result<Arc<Providers>, LookupError>> {
+    /// Calls `read` with the list of `service`. Returns `None` if the service is not part of the
+    /// subscription.
+    fn lookup<T>(
+        &self,
+        service: &str,
+        read: impl Fn(&MergedList) -> T,
+    ) -> Option<Result<T, LookupError>> {
         let lists = self.lists.lock();
-        let (by_registry, providers) = lists.services.get(service)?;
+        let (by_registry, merged) = lists.services.get(service)?;
         let service = service.to_owned();
 
-        Some(if !providers.instances.is_empty() {
-            Ok(providers.clone())
+        Some(if !merged.is_empty() {
+            Ok(read(merged))
         } else if by_registry.iter().any(|list| list.origin() != Origin::Unknown) {
             Err(LookupError::Empty { service })
         } else {
@@ -495,27 +511,10 @@ impl SubscribedLists {
         }
     }
 
-    /// Recomputes the merged providers of `service`, and bumps their revision if they changed.
+    /// Brings the merged list of `service` up to date.
     fn refresh(&mut self, service: &str, rule: MergeRule) {
-        let links = &self.streams;
-        let Some((by_registry, providers)) = self.services.get_mut(service) else { return };
-        let lists: Vec<&ServiceList> = by_registry.iter().collect();
-        let sources = select_sources(&lists, rule);
-        let is_confirmed = |(list, stream): (&&ServiceList, &StreamState)| {
-            stream.is_up && list.origin() == Origin::Registry
-        };
-
-        let lists = &lists[sources.clone()];
-        let links = &links[sources];
-        let next = Providers {
-            instances: merged(lists, MergeRule::Union),
-            is_stale: !lists.iter().zip(links).any(is_confirmed),
-            is_guarded: lists.iter().any(|list| list.is_guarded()),
-            revision: providers.revision,
-        };
-
-        if next != **providers {
-            *providers = Arc::new(Providers { revision: providers.revision + 1, ..next });
+        if let Some((by_registry, merged)) = self.services.get_mut(service) {
+            merged.refresh(by_registry, rule, |index| self.streams[index].is_up);
         }
     }
 }

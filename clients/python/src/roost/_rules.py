@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 from typing import Any, Collection, Iterable, Mapping, Optional
+
+from ._weights import WeightedSet
 
 # Providers with another status accept traffic.
 NOT_CALLED = ("starting", "draining", "out_of_service")
@@ -36,33 +39,49 @@ class Provider:
     incarnation: int = field(default=0, compare=False)
 
     def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
+        return _address(self.host, self.port)
 
 
 @dataclass
-class _Record:
-    """What calls have told of the process at an address."""
+class _Target:
+    """A provider that accepts traffic."""
 
-    incarnation: int
+    provider: Provider
+    is_healthy: bool
+    # The number of failed calls since the last success.
     failures: int = 0
-    probe_at_ms: Optional[int] = None
+
+    @property
+    def rank(self) -> int:
+        """0 for the most preferred providers. Failed calls outweigh a failed health check."""
+        return 2 * (self.failures >= FAILURES_MAX) + (not self.is_healthy)
 
 
 class Instances:
-    """The instances of one service, as the registry and the calls describe them. Times are ms from any fixed moment."""
+    """The instances of one service, as the registry and the calls describe them. Times are ms from any fixed moment.
+
+    A change only updates the addresses that it affects, and a choice does not visit all providers."""
 
     def __init__(self) -> None:
         self._zxid = -1
         self._members: dict[str, dict[str, Any]] = {}
-        # Instances that left without announcing it, and when.
-        self._departed: dict[str, tuple[int, dict[str, Any]]] = {}
+        # Instances that left without announcing it, and when, oldest first.
+        self._departed: OrderedDict[str, tuple[int, dict[str, Any]]] = OrderedDict()
         self._guarded_since_ms: Optional[int] = None
         self.is_strict = False
         # Whether an outage keeps the list from being confirmed, and when the last one ended.
         self._is_interrupted = False
         self._resumed_at_ms: Optional[int] = None
-        self._records: dict[str, _Record] = {}
-        self._shown: list[tuple[Provider, bool]] = []
+
+        # The members, or the instances that the guard keeps, by address and path.
+        self._registrations: dict[str, dict[str, dict[str, Any]]] = {}
+        # The addresses whose registrations have changed since their targets were updated.
+        self._changed: set[str] = set()
+        self._targets: dict[str, _Target] = {}
+        self._by_rank = [WeightedSet() for _ in range(4)]
+        # When to probe each failing address. The interval is fixed, so the order of insertion is also that of time.
+        self._probes: OrderedDict[str, int] = OrderedDict()
+        self._callable: Optional[tuple[Provider, ...]] = None
 
     @property
     def zxid(self) -> int:
@@ -73,7 +92,14 @@ class Instances:
         """Takes a whole list."""
         before, self._members = self._members, {one["path"]: one for one in members}
         self._zxid = zxid
-        self._settle(before, [path for path in before if path not in self._members], now_ms)
+        for path, instance in before.items():
+            self._record_departure(path, instance, now_ms)
+        for path in self._members:
+            self._departed.pop(path, None)
+
+        self._update_guard(now_ms)
+        self._reindex()
+        self._update_targets()
 
     def change(
         self,
@@ -86,28 +112,44 @@ class Instances:
         """Takes changes. `silent` names the removed ones that did not deregister, if the registry says so."""
         if zxid <= self._zxid:
             return
-        before, self._zxid = dict(self._members), zxid
-        for path in remove:
-            self._members.pop(path, None)
-            if silent is not None and path not in silent:
-                self._departed.pop(path, None)
-        self._members.update((one["path"], one) for one in upsert)
-        gone = [path for path in remove if path in before and (silent is None or path in silent)]
-        self._settle(before, gone, now_ms)
+        self._zxid = zxid
 
-    def _settle(self, before: dict[str, dict[str, Any]], gone: Iterable[str], now_ms: int) -> None:
+        expired = set(remove if silent is None else silent)
+        for path in remove:
+            if removed := self._members.pop(path, None):
+                self._unindex(removed)
+                self._record_departure(path, removed, now_ms)
+            if path not in expired and path in self._departed:
+                self._unindex(self._departed.pop(path)[1])
+
+        for instance in upsert:
+            path = instance["path"]
+            previous = self._members.get(path)
+            # An instance that keeps its address also keeps its place, which decides between equal registrations.
+            if previous and (previous["host"], previous["port"]) != (instance["host"], instance["port"]):
+                self._unindex(previous)
+            self._departed.pop(path, None)
+            self._members[path] = instance
+            self._index(instance)
+
+        guarded_since_ms = self._guarded_since_ms
+        self._update_guard(now_ms)
+        if self._guarded_since_ms != guarded_since_ms:
+            self._reindex()
+        self._update_targets()
+
+    def _record_departure(self, path: str, instance: dict[str, Any], now_ms: int) -> None:
+        if instance["status"] not in LEAVING:
+            self._departed[path] = (now_ms, instance)
+
+    def _update_guard(self, now_ms: int) -> None:
         """Keeps instances that fell silent together, if nobody else is left: the cause is usually the network."""
-        for path in gone:
-            if before[path]["status"] not in LEAVING:
-                self._departed[path] = (now_ms, before[path])
-        self._departed = {path: left for path, left in self._departed.items() if path not in self._members}
         if self._members or self._guarded_since_ms is None:
-            oldest_ms = now_ms - TOGETHER_MS
-            self._departed = {path: left for path, left in self._departed.items() if left[0] >= oldest_ms}
+            while self._departed and next(iter(self._departed.values()))[0] < now_ms - TOGETHER_MS:
+                self._departed.popitem(last=False)
             self._guarded_since_ms = None if self._members else now_ms
         if not self._departed:
             self._guarded_since_ms = None
-        self._show()
 
     def interrupt(self, now_ms: int) -> None:
         """Notes that no node confirms the list, if there is one."""
@@ -127,67 +169,106 @@ class Instances:
         is_recovering = self._resumed_at_ms is not None and now_ms - self._resumed_at_ms < RECOVERY_MS
         is_over = self._guarded_since_ms is not None and now_ms - self._guarded_since_ms >= GUARD_MS
         if self._departed and (is_over or self.is_strict and not self._is_interrupted and not is_recovering):
-            self._guarded_since_ms = None
             self._departed.clear()
-            self._show()
+            if self._guarded_since_ms is not None:
+                self._guarded_since_ms = None
+                self._reindex()
+                self._update_targets()
 
-    def _show(self) -> None:
-        kept = [one for _, one in self._departed.values()] if self._guarded_since_ms is not None else []
-        found: dict[str, dict[str, Any]] = {}
-        for one in sorted([*self._members.values(), *kept], key=_precedence):
-            found.setdefault(f"{one['host']}:{one['port']}", one)
-        wanting = (one for _, one in sorted(found.items()) if one["weight"] > 0 and one["status"] not in NOT_CALLED)
-        names = Provider.__dataclass_fields__
-        self._shown = [
-            (Provider(**{name: one[name] for name in names if name in one}), one.get("health") != "unhealthy")
-            for one in wanting
-        ]
-        present = {str(provider): provider.incarnation for provider, _ in self._shown}
-        self._records = {at: it for at, it in self._records.items() if present.get(at) == it.incarnation}
+    def _index(self, instance: dict[str, Any]) -> None:
+        address = _address(instance["host"], instance["port"])
+        self._registrations.setdefault(address, {})[instance["path"]] = instance
+        self._changed.add(address)
+
+    def _unindex(self, instance: dict[str, Any]) -> None:
+        address = _address(instance["host"], instance["port"])
+        registrations = self._registrations.get(address, {})
+        if registrations.pop(instance["path"], None) and not registrations:
+            del self._registrations[address]
+        self._changed.add(address)
+
+    def _reindex(self) -> None:
+        """Rebuilds the index after a complete list, and when the guard starts or ends."""
+        self._changed.update(self._registrations)
+        self._registrations = {}
+
+        kept = [instance for _, instance in self._departed.values()] if self._guarded_since_ms is not None else []
+        for instance in [*self._members.values(), *kept]:
+            self._index(instance)
+
+    def _update_targets(self) -> None:
+        for address in self._changed:
+            self._update_target(address)
+        self._changed.clear()
+        self._callable = None
+
+    def _update_target(self, address: str) -> None:
+        previous = self._targets.pop(address, None)
+        if previous:
+            self._by_rank[previous.rank].discard(address)
+
+        instance = min(self._registrations.get(address, {}).values(), key=_precedence, default=None)
+        if instance is None or instance["weight"] <= 0 or instance["status"] in NOT_CALLED:
+            self._probes.pop(address, None)
+            return
+
+        provider = Provider(**{name: instance[name] for name in Provider.__dataclass_fields__ if name in instance})
+        target = self._targets[address] = _Target(provider, instance.get("health") != "unhealthy")
+        # Failed calls do not count against another process at the same address.
+        if previous and previous.provider.incarnation == provider.incarnation:
+            target.failures = previous.failures
+        else:
+            self._probes.pop(address, None)
+        self._by_rank[target.rank].add(address, provider.weight)
 
     def callable(self) -> tuple[Provider, ...]:
         """Returns the providers that accept traffic, without the unhealthy ones unless all are."""
-        healthy = tuple(provider for provider, is_healthy in self._shown if is_healthy)
-        return healthy or tuple(provider for provider, _ in self._shown)
+        if self._callable is None:
+            healthy = [target.provider for target in self._targets.values() if target.is_healthy]
+            providers = healthy or [target.provider for target in self._targets.values()]
+            self._callable = tuple(sorted(providers, key=lambda provider: f"{provider.host}:{provider.port}"))
+        return self._callable
 
     def choose(self, random: int, tried: Collection[str] = ()) -> Optional[Provider]:
         """Returns one provider by weight. Avoids the addresses that were tried, failing and unhealthy ones, if there are
         others."""
-
-        def kind(one: tuple[Provider, bool]) -> tuple[bool, bool, bool]:
-            record = self._records.get(str(one[0]))
-            return str(one[0]) not in tried, record is None or record.probe_at_ms is None, one[1]
-
-        best = max(map(kind, self._shown), default=None)
-        among = [one[0] for one in self._shown if kind(one) == best]
-        left = random % sum(provider.weight for provider in among) if among else 0
-        for provider in among:
-            left -= provider.weight
-            if left < 0:
-                return provider
+        for excluded in tried, ():
+            for addresses in self._by_rank:
+                if address := addresses.choose(random, excluded):
+                    return self._targets[address].provider
         return None
 
     def report(self, provider: Provider, is_ok: bool, now_ms: int) -> None:
         """Notes how a call ended. One success is enough to be chosen again."""
-        at = str(provider)
+        address = str(provider)
+        target = self._targets.get(address)
+        if target is None or target.provider.incarnation != provider.incarnation:
+            return
+
+        previous_rank = target.rank
+        target.failures = 0 if is_ok else target.failures + 1
+        if target.rank == previous_rank:
+            return
+
+        self._by_rank[previous_rank].discard(address)
+        self._by_rank[target.rank].add(address, target.provider.weight)
         if is_ok:
-            if at in self._records and self._records[at].incarnation == provider.incarnation:
-                del self._records[at]
-        elif any(provider.incarnation == one.incarnation and str(one) == at for one, _ in self._shown):
-            record = self._records.setdefault(at, _Record(provider.incarnation))
-            record.failures += 1
-            if record.failures >= FAILURES_MAX and record.probe_at_ms is None:
-                record.probe_at_ms = now_ms + PROBE_MS
+            del self._probes[address]
+        else:
+            self._probes[address] = now_ms + PROBE_MS
 
     def due(self, now_ms: int) -> list[Provider]:
         """Returns the failing providers to probe now. Each is due again some time later."""
         due = []
-        for provider, _ in self._shown if self._records else ():
-            record = self._records.get(str(provider))
-            if record is not None and record.probe_at_ms is not None and record.probe_at_ms <= now_ms:
-                record.probe_at_ms = now_ms + PROBE_MS
-                due.append(provider)
+        while self._probes and next(iter(self._probes.values())) <= now_ms:
+            address, _ = self._probes.popitem(last=False)
+            self._probes[address] = now_ms + PROBE_MS
+            due.append(self._targets[address].provider)
         return due
+
+
+def _address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _precedence(one: dict[str, Any]) -> tuple[int, int]:

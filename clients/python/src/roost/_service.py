@@ -77,7 +77,7 @@ class Service:
 
     def _take(self, event: str, data: Any, is_confirmed: bool) -> None:
         upsert, remove = data["upsert"], [*data["remove"], *(one["path"] for one in data.get("unparsable", ()))]
-        others = [one["path"] for one in upsert if not self._offers(one)]
+        others = {one["path"] for one in upsert if not self._offers(one)}
         upsert = [one for one in upsert if one["path"] not in others]
         with self._lock:
             self._note_connection()
