@@ -59,14 +59,19 @@ export class Service {
   }
 
   noteConnection() {
-    if (this.disconnectedAt !== undefined && now() - this.disconnectedAt >= RECONNECT_MS) this.instances.interrupt(now());
+    if (this.disconnectedAt !== undefined && now() - this.disconnectedAt >= RECONNECT_MS) this.noteOutage();
     this.disconnectedAt = undefined;
+  }
+
+  noteOutage() {
+    // An interrupted list may keep expired instances for a while, which makes it a stale one.
+    if (this.allowsStale) this.instances.interrupt(now());
   }
 
   setConfirmed(isConfirmed) {
     this.noteConnection();
     if (isConfirmed) this.instances.resume(now());
-    else this.instances.interrupt(now());
+    else this.noteOutage();
     this.stale = !isConfirmed;
   }
 

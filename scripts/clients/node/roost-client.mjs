@@ -451,8 +451,8 @@ const rareAnswers = {
     });
   },
 
-  async 'strict mode keeps expired instances after an outage, but not after a reconnect'() {
-    for (const isOutage of [false, true]) {
+  async 'strict mode keeps expired instances only after an outage, and if stale lists are allowed'() {
+    for (const [isOutage, allowStale] of [[false, true], [true, true], [true, false]]) {
       let count = 0;
       const removal = { service: 'js-heal', namespace: '', to: 10, upsert: [], remove: ['a'], silent: ['a'], strict: true };
       const answer = (request) => {
@@ -462,10 +462,10 @@ const rareAnswers = {
         );
       };
       await withNodes(answer, async () => {
-        const service = roost.service('js-heal');
+        const service = roost.service('js-heal', { allowStale });
         await service.providers();
         await waitFor(() => service.instances.zxid === 10, 'the expiry');
-        assert.deepEqual((await service.providers()).map(({ id }) => id), isOutage ? ['a'] : []);
+        assert.deepEqual((await service.providers()).map(({ id }) => id), isOutage && allowStale ? ['a'] : []);
         service.close();
       });
     }

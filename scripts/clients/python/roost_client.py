@@ -905,8 +905,8 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
             wait_for(lambda: not service.providers(), "the empty list")
             service.close()
 
-    def test_strict_mode_keeps_expired_instances_after_an_outage_but_not_after_a_reconnect(self) -> None:
-        for is_outage in False, True:
+    def test_strict_mode_keeps_expired_instances_only_after_an_outage_and_if_stale_lists_are_allowed(self) -> None:
+        for is_outage, allow_stale in (False, True), (True, True), (True, False):
             requests: list[Request] = []
 
             def answer(request: Request) -> None:
@@ -919,10 +919,10 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                 request.wait_until_client_leaves()
 
             with nodes(answer), unittest.mock.patch.object(roost._service, "RECONNECT_MS", 3_600_000):
-                service = roost.service("py-heal")
+                service = roost.service("py-heal", allow_stale=allow_stale)
                 service.providers()
                 wait_for(lambda: service._instances.zxid == 10 and not service.stale, "the expiry")
-                self.assertEqual([one.id for one in service.providers()], ["a"] if is_outage else [])
+                self.assertEqual([one.id for one in service.providers()], ["a"] if is_outage and allow_stale else [])
                 service.close()
 
     def test_a_node_without_a_quorum_provides_a_first_list_that_is_marked_as_stale(self) -> None:

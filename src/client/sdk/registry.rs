@@ -135,6 +135,8 @@ impl Registry {
 
     /// Returns a handle to the same cluster whose subscriptions wait for a quorum. By default, one
     /// that starts during an outage takes the newest lists that a node has, marked as stale.
+    ///
+    /// In strict mode, these subscriptions also keep no expired instances after an outage.
     pub fn without_stale_lists(&self) -> Registry {
         Registry { allows_stale: false, ..self.clone() }
     }

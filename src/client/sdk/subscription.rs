@@ -484,8 +484,12 @@ impl SubscriptionState {
         let mut lists = self.lists.lock();
         let down = StreamState { is_up: false, error: Some(error) };
         let previous = std::mem::replace(&mut lists.streams[index], down);
-        for (by_registry, _) in lists.services.values_mut() {
-            by_registry[index].interrupt();
+
+        // An interrupted list may keep expired instances for a while, which makes it a stale one.
+        if self.registries[index].allows_stale() {
+            for (by_registry, _) in lists.services.values_mut() {
+                by_registry[index].interrupt();
+            }
         }
         if previous.is_up {
             lists.refresh_all(self.options.merge);

@@ -99,6 +99,11 @@ class Service:
     def _note_connection(self) -> None:
         since_ms, self._disconnected_at_ms = self._disconnected_at_ms, None
         if since_ms is not None and _now_ms() - since_ms >= RECONNECT_MS:
+            self._note_outage()
+
+    def _note_outage(self) -> None:
+        # An interrupted list may keep expired instances for a while, which makes it a stale one.
+        if self._allows_stale:
             self._instances.interrupt(_now_ms())
 
     def _set_confirmed(self, is_confirmed: bool) -> None:
@@ -107,7 +112,7 @@ class Service:
             if is_confirmed:
                 self._instances.resume(_now_ms())
             else:
-                self._instances.interrupt(_now_ms())
+                self._note_outage()
             self._is_confirmed = is_confirmed
 
     def _offers(self, one: dict[str, Any]) -> bool:

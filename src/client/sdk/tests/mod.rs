@@ -290,6 +290,28 @@ fn sse_event(
 }
 
 #[tokio::test]
+async fn expired_instances_are_kept_after_an_outage_only_if_stale_lists_are_allowed() {
+    for allows_stale in [true, false] {
+        let a = super::instance::tests::instance("a", 1);
+        let before = sse_event("snapshot", Some(5), "web", 5, &[&a], sign([&a])) + STALE;
+        let expiry = serde_json::json!({"service": "web", "namespace": "", "to": 6, "upsert": [],
+            "unparsable": [], "remove": ["a"], "silent": ["a"], "strict": true});
+        let after = format!("id: 6\nevent: delta\ndata: {expiry}\n\n")
+            + &sse_event("snapshot", Some(7), "marker", 7, &[&a], sign([&a]));
+        let fake = FakeRegistry::start([before, after], serde_json::json!({})).await;
+
+        let registry = registry(&fake.endpoint);
+        let registry = if allows_stale { registry } else { registry.without_stale_lists() };
+        let services = ["web", "marker"].map(str::to_owned);
+        let subscription =
+            Subscription::open(&[registry], &services, SubscriptionOptions::default());
+
+        wait_until(&subscription, "marker", |_| true).await;
+        assert_eq!(subscription.providers("web").is_ok(), allows_stale);
+    }
+}
+
+#[tokio::test]
 async fn diverged_list_is_detected_by_checksum_and_refetched_on_its_own() {
     let a = super::instance::tests::instance("a", 1);
     let b = super::instance::tests::instance("b", 2);
