@@ -26,6 +26,9 @@ export class Registration extends Stream {
   answered = promise();
   /** Whether a request to register has no answer yet. */
   isRegistering = false;
+  /** Whether the last heartbeat got no response in time, and whether the last response reported a drain. */
+  isHeartbeatLate = false;
+  isDrained = false;
 
   constructor(path, fields, ttl) {
     super("POST", `${path}/live`, ttl / 2);
@@ -55,8 +58,18 @@ export class Registration extends Stream {
     log(`${this.name} is not registered yet, but the client keeps trying: ${this.noAnswer().message}`);
   }
 
+  /** Returns whether this machine has lost the address from which the registry chose the host. */
+  hasMoved() {
+    return this.chosen && !this.body.host && !isHere(this.address);
+  }
+
+  shouldWait() {
+    // An open session could expire meanwhile.
+    return !this.token && super.shouldWait();
+  }
+
   async fields() {
-    if (this.chosen && !this.body.host && !isHere(this.address)) {
+    if (this.hasMoved()) {
       // Nobody can reach the provider at that host any more. The registry has to choose another one.
       await this.deregister();
       this.chosen = undefined;
@@ -78,6 +91,11 @@ export class Registration extends Stream {
    * if the program hangs, because the system keeps the connection.
    */
   async *events() {
+    // A slow node does not end the session, so the next node only needs a heartbeat.
+    const wasLate = this.isHeartbeatLate;
+    this.isHeartbeatLate = false;
+    if (wasLate && this.token && !this.isOutdated && !this.hasMoved()) return yield* this.heartbeats({ isResumed: true });
+
     let registered;
     this.isRegistering = true;
     try {
@@ -93,17 +111,27 @@ export class Registration extends Stream {
     }
     if (!registered) return;
     // There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
-    const pause = (registered.timeout_ms ?? this.ttl) / 4;
-    await this.pause(Math.min(pause, 100));
-    let isDrained = false;
+    this.heartbeatInterval = (registered.timeout_ms ?? this.ttl) / 4;
+    await this.pause(Math.min(this.heartbeatInterval, 100));
+    this.isDrained = false;
+    yield* this.heartbeats();
+  }
+
+  async *heartbeats({ isResumed = false } = {}) {
     while (!this.isClosed && !this.isOutdated) {
-      const answer = await this.renew(pause);
+      const answer = await this.renew(this.heartbeatInterval).catch(error => {
+        this.isHeartbeatLate = error.code === "timeout";
+        // If the session has expired in the meantime, register at this node without another pause.
+        if (error.status === 410 && isResumed) this.sendAgain();
+        throw error;
+      });
+
       const message = "somebody has deregistered it";
       // A provider that a drain has removed must not return while the process runs.
-      if (answer.ephemerals !== 0) isDrained = "draining" in answer;
-      else if (!isDrained) yield { event: "ended", data: { code: "deregistered", message } };
+      if (answer.ephemerals !== 0) this.isDrained = "draining" in answer;
+      else if (!this.isDrained) yield { event: "ended", data: { code: "deregistered", message } };
       yield { event: "alive", data: answer };
-      await this.pause(pause);
+      await this.pause(this.heartbeatInterval);
     }
   }
 

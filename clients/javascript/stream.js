@@ -10,6 +10,8 @@ import { promisify } from "node:util";
 const ENDPOINTS_DEFAULT = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083";
 // How long a node may take to answer.
 export const ANSWER_MS = 3_000;
+// How long a busy node may take. This outlasts its queue for new clients, which rejects them after 5 s.
+const BUSY_ANSWER_MS = 10_000;
 // How long a node may take to accept a connection if others could be tried instead.
 const CONNECT_MS = 1_000;
 // How long the nodes have to say how new their states are.
@@ -234,10 +236,25 @@ export class Registry {
 
 /** A request whose answer does not end. It does not keep the process alive. */
 export class Stream {
+  /** How many attempts in a row have timed out. */
+  timeouts = 0;
+
   constructor(method, path, silence) {
     this.registry = new Registry();
     this.headers = { Accept: "text/event-stream" };
     Object.assign(this, { method, path, silence });
+  }
+
+  /**
+   * Returns whether to wait in the next node's queue.
+   *
+   * A busy node is as silent as one that hangs, but a working cluster only has a minority of hung nodes. Once that many
+   * have timed out in a row, moving on would only add to the load. A single endpoint may be a load balancer, which can
+   * lead to the same hung node again.
+   */
+  shouldWait() {
+    const minority = Math.floor(this.registry.endpoints.length / 2);
+    return minority > 0 && this.timeouts >= minority;
   }
 
   /** Begins the request at the present node. */
@@ -247,12 +264,17 @@ export class Stream {
     try {
       const began = request => (this.request = request);
       const { headers, silence } = this;
-      const response = await this.registry.send(this.method, this.path, { body, headers, silence, began });
+      const timeout = this.shouldWait() ? BUSY_ANSWER_MS : ANSWER_MS;
+      const options = { body, headers, silence, began, timeout, connectTimeout: ANSWER_MS };
+      const response = await this.registry.send(this.method, this.path, options);
+      this.timeouts = 0;
       this.onResponse(response);
       return response;
     } catch (error) {
-      // The cluster may be a new one. Then no node ever reaches the state of the last list.
-      if (error.code === "timeout" || error.isTemporary === false) this.forgetPosition();
+      const isTimeout = error.code === "timeout";
+      this.timeouts = isTimeout ? this.timeouts + 1 : 0;
+      // Nodes that name their cluster recognize a position from another one. Older nodes wait for it in silence.
+      if (error.isTemporary === false || (isTimeout && !this.headers["Roost-Cluster"])) this.forgetPosition();
       throw error;
     }
   }

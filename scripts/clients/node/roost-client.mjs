@@ -48,7 +48,7 @@ async function withNodes(answer, program, { count = 1, port = 0, lost = [], rene
       if (request.method === 'GET' && version) return version({ number, response, path: request.url });
       if (request.method === 'GET') return response.end('{"zxid": 9}');
       if (request.method === 'PUT') {
-        if (renewed) return renewed();
+        if (renewed) return renewed({ number, response });
         // The tokens of sessions that have ended.
         const isLost = lost.includes(request.headers['roost-session']);
         return response.writeHead(isLost ? 410 : 200).end(isLost ? '{"code": "session_expired"}' : '{}');
@@ -510,6 +510,47 @@ const rareAnswers = {
       service.close();
     };
     await withNodes(answer, program, { count: 3, version });
+  },
+
+  async 'a subscriber keeps its position, and waits once a minority has timed out'() {
+    const service = roost.service('js-queued');
+    const attempts = [];
+    const answer = (request) => {
+      attempts.push([request.body.services[0].since, service.feed.request.socket.timeout]);
+      if (attempts.length === 1) request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9, 'a'));
+    };
+
+    await withNodes(answer, async () => {
+      await service.pick();
+      await waitFor(() => attempts.length >= 3, 'the attempt after the timeout');
+      service.close();
+    }, { count: 3 });
+    assert.deepEqual(attempts.slice(1, 3), [[9, 3_000], [9, 10_000]]);
+  },
+
+  async 'a late heartbeat moves to another node without a new registration'() {
+    let registrations = 0;
+    let status = 200;
+    const heartbeats = [];
+    const answer = (request) => {
+      registrations++;
+      // The heartbeat's timeout also covers its connection, which must succeed on a busy machine.
+      request.response.write(event('registered', { id: 'a', host: 'a', session: '0x1', token: 'a', timeout_ms: TTL_MS_MIN }));
+    };
+    const renewed = ({ number, response }) => {
+      if (heartbeats.push(number) > 1) response.writeHead(status).end('{}');
+    };
+
+    await withNodes(answer, async () => {
+      const registration = await roost.register('js-late-heartbeat', { port: 9001 });
+      await waitFor(() => heartbeats.length > 1, 'another heartbeat');
+      assert.notEqual(heartbeats[0], heartbeats[1]);
+      assert.equal(registrations, 1);
+
+      status = 410;
+      await waitFor(() => registrations > 1, 'a registration after the expiry');
+      await registration.close();
+    }, { count: 3, renewed });
   },
 
   async 'a client comes back when a busy node says so'() {

@@ -991,6 +991,47 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                     registration.drain(grace=0)
             self.assertEqual(registration._token, "")
 
+    def test_a_subscriber_keeps_its_position_and_waits_once_a_minority_has_timed_out(self) -> None:
+        service = roost.service("py-queued")
+        attempts: list[tuple[object, float]] = []
+
+        def answer(request: Request) -> None:
+            attempts.append((request.body["services"][0].get("since"), service._feed._socket.gettimeout()))
+            if len(attempts) > 1:
+                return request.wait_until_client_leaves()
+            request.begin({"Roost-Cluster": "same"})
+            request.send_list(9, "a")
+
+        with nodes(answer, count=3):
+            service.pick()
+            wait_for(lambda: len(attempts) >= 3, "the attempt after the timeout")
+            service.close()
+        self.assertEqual(attempts[1:3], [(9, roost._stream.ANSWER_S), (9, roost._stream.BUSY_ANSWER_S)])
+
+    def test_a_late_heartbeat_moves_to_another_node_without_a_new_registration(self) -> None:
+        registrations: list[Request] = []
+        heartbeats: list[Request] = []
+        lost: list[str] = []
+        renew = Request.do_PUT
+
+        def answer(request: Request) -> None:
+            registrations.append(request)
+            request.register(token=f"late-{len(registrations)}")
+
+        def ignore_first(request: Request) -> None:
+            if request.headers["Roost-Session"] == "late-1":
+                heartbeats.append(request)
+            request.wait_until_client_leaves() if heartbeats == [request] else renew(request)
+
+        with nodes(answer, count=3, lost=lost), unittest.mock.patch.object(Request, "do_PUT", ignore_first):
+            with roost.register("py-late-heartbeat", port=9001):
+                wait_for(lambda: len(heartbeats) > 2, "more heartbeats of the same session")
+                self.assertIsNot(heartbeats[0].server, heartbeats[1].server)
+                self.assertEqual(len(registrations), 1)
+
+                lost.append("late-1")
+                wait_for(lambda: len(registrations) == 2, "a registration after the expiry")
+
     def test_a_client_comes_back_when_a_busy_node_says_so(self):
         asked = []
 

@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
+use roost_core::limits::ARRIVAL_MS_MAX;
 use roost_net::probe::{authorization_from_url, full_body, strip_credentials};
 use roost_net::tls::TlsFiles;
 
@@ -24,6 +25,8 @@ use super::transport::{Transport, read};
 use super::znodes::ReadOptions;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
+/// How long a busy node may take to respond. This outlasts its queue for new clients.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(2 * ARRIVAL_MS_MAX);
 const BACKOFF_MS_FIRST: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 1_000;
 
@@ -47,6 +50,8 @@ pub struct Client {
     reads: ReadOptions,
     /// Whether to fail fast: try each endpoint once, without backing off and retrying.
     fail_fast: bool,
+    /// Whether a call may exceed `timeout` in order to wait for a busy node.
+    waits_if_busy: bool,
 }
 
 #[derive(Debug)]
@@ -115,6 +120,7 @@ impl Client {
             reason: None,
             reads: ReadOptions::default(),
             fail_fast: false,
+            waits_if_busy: false,
         })
     }
 
@@ -233,6 +239,14 @@ impl Client {
     /// Returns a client that waits for its endpoints to recover, which is the default.
     pub(crate) fn patient(&self) -> Client {
         Client { fail_fast: false, ..self.clone() }
+    }
+
+    /// Returns a client that waits in the queue of a busy node, even beyond its timeout.
+    ///
+    /// A busy node is as silent as one that hangs, but a working cluster only has a minority of
+    /// hung nodes. Once that many have timed out in a row, moving on would only add to the load.
+    pub(crate) fn waiting_if_busy(&self) -> Client {
+        Client { waits_if_busy: true, ..self.clone() }
     }
 
     /// Returns a client for `endpoints` that shares this client's connections and starts with the
@@ -354,14 +368,17 @@ impl Client {
             return Err(Error::Invalid(reason));
         }
 
-        let deadline = Instant::now() + self.timeout;
+        let started_at = Instant::now();
+        let deadline = started_at + self.timeout;
         let mut round = 0;
         let mut attempts = Round::default();
         loop {
             attempts = attempts.next();
+            let mut timeouts = 0;
             for _ in 0..self.endpoints.urls.len() {
                 let index = self.endpoint_index();
-                let attempt = self.attempt(index, call, deadline, &read).await;
+                let give_up_at = self.attempt_deadline(call, deadline, timeouts);
+                let attempt = self.attempt(index, call, started_at, give_up_at, &read).await;
                 let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
@@ -376,7 +393,8 @@ impl Client {
 
                 attempts.record_failure(call.retry_policy, error);
                 self.fail_over(index);
-                if Instant::now() >= deadline {
+                timeouts = if Instant::now() >= give_up_at { timeouts + 1 } else { 0 };
+                if Instant::now() >= deadline && !self.should_wait(timeouts) {
                     return Err(attempts.into_error());
                 }
             }
@@ -398,23 +416,36 @@ impl Client {
         }
     }
 
+    /// Returns whether to [wait](Client::waiting_if_busy) for the next node, after `timeouts`
+    /// consecutive attempts have timed out.
+    fn should_wait(&self, timeouts: usize) -> bool {
+        self.waits_if_busy && timeouts > 0 && timeouts == self.endpoints.urls.len() / 2
+    }
+
+    /// Returns when to give up an attempt that starts now. `deadline` is that of the whole call.
+    fn attempt_deadline(&self, call: &Call, deadline: Instant, timeouts: usize) -> Instant {
+        let now = Instant::now();
+        if self.should_wait(timeouts) {
+            return now + BUSY_TIMEOUT;
+        }
+
+        // Leave time for the other endpoints, unless the call cannot be retried.
+        if self.endpoints.urls.len() > 1 && call.retry_policy != RetryPolicy::Never {
+            deadline.min(now + call.attempt_timeout(deadline.saturating_duration_since(now)))
+        } else {
+            deadline
+        }
+    }
+
     /// Sends `call` once to the endpoint at `index`.
     async fn attempt<T, F: Future<Output = Result<T, Error>>>(
         &self,
         index: usize,
         call: &Call,
-        deadline: Instant,
+        call_started_at: Instant,
+        give_up_at: Instant,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
-        // Leave time for the other endpoints, unless the call cannot be retried.
-        let left = deadline.saturating_duration_since(Instant::now());
-        let attempt_timeout =
-            if self.endpoints.urls.len() > 1 && call.retry_policy != RetryPolicy::Never {
-                call.attempt_timeout(left)
-            } else {
-                left
-            };
-
         let endpoint = self.address_at(index);
         let exchange = async {
             let response = self
@@ -433,7 +464,7 @@ impl Client {
             )))
         };
 
-        let error = match timeout_at(Instant::now() + attempt_timeout, exchange).await {
+        let error = match timeout_at(give_up_at, exchange).await {
             Ok(Ok(outcome)) => return outcome,
             Ok(Err(Error::Unreachable(reason))) => {
                 Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
@@ -446,8 +477,7 @@ impl Client {
             Err(_) => {
                 // Report the time since the call began, because the last attempt may have had very
                 // little time left.
-                let left = deadline.saturating_duration_since(Instant::now());
-                let ms = self.timeout.saturating_sub(left).as_millis();
+                let ms = (give_up_at - call_started_at).as_millis();
                 Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
             }
         };

@@ -129,6 +129,23 @@ async fn fails_over_from_a_dead_endpoint_and_sticks_to_the_next() {
 }
 
 #[tokio::test]
+async fn client_waits_for_a_busy_node_only_after_a_minority_has_timed_out() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let silent = listener.local_addr().unwrap().to_string();
+    let next = Server::start(&[(200, "7")]).await;
+    let ask = async |endpoints: &[&str]| {
+        let client = client(endpoints).with_timeout(Duration::from_millis(20));
+        client.waiting_if_busy().ask::<u8>("/", &[]).await
+    };
+
+    // The first node uses up the timeout. In a cluster of five, the second one could hang too.
+    let five = [&silent, &next.endpoint, "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"];
+    assert!(matches!(ask(&five).await, Err(Error::Timeout(_))));
+    assert_eq!(ask(&five[..3]).await, Ok(7));
+    assert_eq!(next.requests().len(), 1);
+}
+
+#[tokio::test]
 async fn unknown_outcome_is_retried_elsewhere_but_a_rejection_is_final() {
     let unknown = r#"{"code":"outcome_unknown","message":"?"}"#;
     let exists = r#"{"code":"node_exists","message":"it exists","zk_code":-110}"#;

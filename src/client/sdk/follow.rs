@@ -156,7 +156,15 @@ impl RegistrySubscriber {
     }
 
     fn open(&self, services: &[String], positions: &Positions) -> Feed {
-        let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
+        let mut client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
+
+        // The first failure marks the lists as stale, and lets the application start from its disk
+        // cache. It must not be delayed if there are such lists.
+        let has_lists = !positions.zxids.is_empty() || self.shared.cache.is_some();
+        if !has_lists || self.backoff.failures() > 0 {
+            client = client.waiting_if_busy();
+        }
+
         let permitted = services.iter().filter(|service| !self.forbidden.contains(*service));
         let receipt_id = |stream| Some(self.shared.receipts(self.index)?.id(stream));
         let services: Vec<String> = permitted.cloned().collect();

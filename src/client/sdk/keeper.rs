@@ -278,8 +278,14 @@ impl Keeper {
                 self.idle_time()
             }
             Err(error) => {
+                // A busy node says when to come back, but an open session cannot wait that long.
+                let can_wait =
+                    error.is("busy") && self.session.is_none() && self.previous_tokens.is_empty();
+                let advised =
+                    Duration::from_millis(if can_wait { error.retry_after_ms() } else { 0 });
+
                 self.handle_error(error).await;
-                self.backoff.failed(rand::random())
+                advised.min(RETRY_AFTER_MAX) + self.backoff.failed(rand::random())
             }
         };
         self.registry.refresh_if_due().await;
@@ -367,6 +373,10 @@ impl Keeper {
     async fn open_session(&mut self, client: &Client) -> Result<(), Error> {
         let sent_at = Instant::now();
         self.previous_tokens = self.renew_previous_sessions(client).await?;
+
+        // Previous sessions could expire during a long wait.
+        let client =
+            if self.previous_tokens.is_empty() { &client.waiting_if_busy() } else { client };
         let opened = client.open_session(self.ttl_ms).await?;
 
         for entry in &mut self.entries {

@@ -82,13 +82,24 @@ class Registration(Stream):
         self._is_patient = self._is_late = False
         # Whether a request to register has no answer yet.
         self._is_registering = False
+        # Whether the last heartbeat got no response in time, and whether the last response reported a drain.
+        self._is_heartbeat_late = self._is_drained = False
+        self._heartbeat_s = 0.0
         self._signals: list[int] = []
         if hasattr(self, "_holders"):
             self._holders.forget()
             _present.pop(self._place, None)
 
+    def _has_moved(self) -> bool:
+        """Returns whether this machine has lost the address from which the registry chose the host."""
+        return bool(self._chosen) and "host" not in self._body and not _is_here(self._address)
+
+    def _should_wait(self) -> bool:
+        # An open session could expire meanwhile.
+        return not self._token and super()._should_wait()
+
     def _fields(self) -> dict[str, object]:
-        if self._chosen and "host" not in self._body and not _is_here(self._address):
+        if self._has_moved():
             # Nobody can reach the provider at that host any more. The registry has to choose another one.
             self._deregister(_stream.ANSWER_S)
             self._chosen = {}
@@ -97,6 +108,12 @@ class Registration(Stream):
     def _events(self) -> Generator[tuple[str, Any], None, None]:
         """Registers, and then gives signs of life. While the request is open, the registry would keep the provider registered
         even if the program hangs, because the system keeps the connection."""
+        # A slow node does not end the session, so the next node only needs a heartbeat.
+        was_late, self._is_heartbeat_late = self._is_heartbeat_late, False
+        if was_late and self._token and not self._outdated.is_set() and not self._has_moved():
+            yield from self._heartbeats(is_resumed=True)
+            return
+
         events = super()._events()
         self._is_registering = True
         try:
@@ -113,18 +130,29 @@ class Registration(Stream):
         self._hang_up()
         events.close()
         # There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
-        pause_s = data.get("timeout_ms", self._ttl_ms) / 4000
-        self._pause(min(pause_s, 0.1))
-        is_drained = False
+        self._heartbeat_s = data.get("timeout_ms", self._ttl_ms) / 4000
+        self._pause(min(self._heartbeat_s, 0.1))
+        self._is_drained = False
+        yield from self._heartbeats()
+
+    def _heartbeats(self, is_resumed: bool = False) -> Generator[tuple[str, Any], None, None]:
         while not self._closed.is_set() and not self._outdated.is_set():
-            answer = self._registry.renew(self._session, self._token, min(pause_s, _stream.ANSWER_S))
+            try:
+                answer = self._registry.renew(self._session, self._token, min(self._heartbeat_s, _stream.ANSWER_S))
+            except RoostError as error:
+                self._is_heartbeat_late = _stream.is_timeout(error)
+                # If the session has expired in the meantime, register at this node without another pause.
+                if error.status == 410 and is_resumed:
+                    self._send_again()
+                raise
+
             # A provider that a drain has removed must not return while the process runs.
             if answer.get("ephemerals") != 0:
-                is_drained = "draining" in answer
-            elif not is_drained:
+                self._is_drained = "draining" in answer
+            elif not self._is_drained:
                 yield "ended", {"code": "deregistered", "message": "somebody has deregistered it"}
             yield "alive", answer
-            self._pause(pause_s)
+            self._pause(self._heartbeat_s)
 
     def _take(self, event: str, data: Any) -> None:
         if event == "registered":

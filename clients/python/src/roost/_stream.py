@@ -25,6 +25,8 @@ ENDPOINTS_DEFAULT = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083"
 # How long a node may take to answer, and one of several addresses of a name to be reached.
 ANSWER_S = 3.0
 ADDRESS_S = 1.0
+# How long a busy node may take. This outlasts its queue for new clients, which rejects them after 5 s.
+BUSY_ANSWER_S = 10.0
 # How long the nodes have to say how new their states are.
 SURVEY_S = 1.0
 # A node whose state a quorum has confirmed within this time is as good as any other.
@@ -128,7 +130,9 @@ class Registry:
             raise RoostError("bad_credentials", f"{place}: expected NAME:PASSWORD or a token")
         return {"Authorization": f"Bearer {text}"}
 
-    def _connect(self, url: urllib.parse.SplitResult, connect_s: Optional[float] = None) -> http.client.HTTPConnection:
+    def _connect(
+        self, url: urllib.parse.SplitResult, connect_s: Optional[float] = None, handshake_s: Optional[float] = None
+    ) -> http.client.HTTPConnection:
         """Connects to a node. If an address of its name does not answer, tries the next one. Failed addresses come last."""
         host, port = url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
         addresses = _addresses(url)
@@ -144,7 +148,7 @@ class Registry:
                 if not left:
                     raise
         found.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        found.settimeout(ANSWER_S)
+        found.settimeout(handshake_s or ANSWER_S)
         connection = http.client.HTTPConnection(host, port, timeout=ANSWER_S)
         try:
             connection.sock = self._secure(found, host) if url.scheme == "https" else found
@@ -159,6 +163,9 @@ class Registry:
                     "bad_endpoint", f"{host}:{port} does not use TLS: write http:// in ROOST_ENDPOINTS"
                 ) from None
             raise
+        except socket.timeout:
+            found.close()
+            raise RoostError("timeout", f"{host}:{port} does not answer", is_temporary=True) from None
         except BaseException:
             found.close()
             raise
@@ -186,13 +193,14 @@ class Registry:
         timeout: float = ANSWER_S,
         began: Callable[[Any], None] = lambda _: None,
         connect_s: Optional[float] = None,
+        handshake_s: Optional[float] = None,
     ) -> http.client.HTTPResponse:
         """Sends a request to the present node. `began` gets the socket before the answer comes. `connect_s` shortens the
-        wait for a connection."""
+        wait for a connection, and `handshake_s` extends the wait for TLS."""
         endpoint = self.endpoints[0]
         url = _url(endpoint)
         headers = {"Connection": "close", **self._login(), **self.headers, **headers}
-        connection = self._connect(url, connect_s)
+        connection = self._connect(url, connect_s, handshake_s)
         found = connection.sock
         began(found)
         try:
@@ -230,7 +238,9 @@ class Registry:
             except BaseException as error:
                 connection.close()
                 connection = None
-                if is_last_attempt or isinstance(error, (RoostError, socket.timeout)):
+                if isinstance(error, socket.timeout):
+                    raise RoostError("timeout", f"{endpoint} does not answer", is_temporary=True) from None
+                if is_last_attempt or isinstance(error, RoostError):
                     raise
         if connection is not None and connection.sock is not None:
             self._kept = endpoint, connection
@@ -298,6 +308,11 @@ def _detach(found: Any) -> None:
 
 def error_status(error: BaseException) -> int:
     return error.status if isinstance(error, RoostError) else 0
+
+
+def is_timeout(error: Optional[BaseException]) -> bool:
+    """Returns whether a node has accepted the connection, but has not responded in time."""
+    return isinstance(error, RoostError) and error.code == "timeout"
 
 
 def _url(endpoint: str) -> urllib.parse.SplitResult:
@@ -369,20 +384,35 @@ class Stream:
         self._answered, self._closed, self._outdated = threading.Event(), threading.Event(), threading.Event()
         self._wake = threading.Event()
         self._problem: Optional[Exception] = None
+        # How many attempts in a row have timed out.
+        self._timeouts = 0
 
     def _note_socket(self, found: Any) -> None:
         self._socket = found
+
+    def _should_wait(self) -> bool:
+        """Returns whether to wait in the next node's queue.
+
+        A busy node is as silent as one that hangs, but a working cluster only has a minority of hung nodes. Once that many
+        have timed out in a row, moving on would only add to the load. A single endpoint may be a load balancer, which can
+        lead to the same hung node again."""
+        return 0 < len(self._registry.endpoints) // 2 <= self._timeouts
 
     def _events(self) -> Generator[tuple[str, Any], None, None]:
         self._outdated.clear()
         self._wake.clear()
         try:
             body = self._fields()
-            response = self._registry.send(self._method, self._path, body, self._headers, began=self._note_socket)
+            timeout = BUSY_ANSWER_S if self._should_wait() else ANSWER_S
+            response = self._registry.send(
+                self._method, self._path, body, self._headers, timeout, self._note_socket, handshake_s=timeout
+            )
         except RoostError as error:
-            if error.code == "timeout" or not error.is_temporary:
+            # Nodes that name their cluster recognize a position from another one. Older nodes wait for it in silence.
+            if not error.is_temporary or is_timeout(error) and "Roost-Cluster" not in self._headers:
                 self._forget_position()
             raise
+        self._timeouts = 0
         with response:
             if self._outdated.is_set():
                 return
@@ -433,6 +463,7 @@ class Stream:
                 tried.clear()
                 self._pause(GATHER_S)
                 continue
+            self._timeouts = self._timeouts + 1 if is_timeout(self._problem) else 0
             self._lost()
             refusal = next(filter(None, tried.values()), None)
             if refusal is not None and len(tried) == len(self._registry.endpoints):
