@@ -5,8 +5,8 @@
 //! cargo run --example consumer -- web 20
 //! ```
 //!
-//! This makes 20 calls, one every 100 ms. Without a number, it runs forever. It exits with status 1
-//! if any call failed.
+//! This makes 20 calls, one every 100 ms. Without a number, it runs forever. A second number sets
+//! another interval, in ms. It exits with status 1 if any call failed.
 //!
 //! `ROOST_ENDPOINTS` holds the registry's addresses, and defaults to the cluster of `roost dev`.
 //! With `static://127.0.0.1:9001` instead of a service name, no registry is needed. If
@@ -26,8 +26,9 @@ use tokio::time::interval;
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
     let args: Vec<String> = std::env::args().collect();
-    let service = args.get(1).ok_or("usage: consumer SERVICE [CALLS]")?;
+    let service = args.get(1).ok_or("usage: consumer SERVICE [CALLS [INTERVAL_MS]]")?;
     let calls: u64 = args.get(2).map_or(Ok(u64::MAX), |text| text.parse())?;
+    let interval_ms: u64 = args.get(3).map_or(Ok(100), |text| text.parse())?;
 
     let pool = if service.starts_with("static://") {
         ServicePool::fixed(service, PoolOptions::default())?
@@ -48,7 +49,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let pool = pool.with_timeout(Duration::from_secs(2));
 
     let http = reqwest::Client::new();
-    let mut pace = interval(Duration::from_millis(100));
+    let mut pace = interval(Duration::from_millis(interval_ms.max(1)));
     let mut failed = 0;
     for _ in 0..calls {
         pace.tick().await;

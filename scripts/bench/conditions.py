@@ -5,12 +5,12 @@
     scripts/bench/conditions.py OLD NEW --only links-pause,quiet --logs logs
     scripts/bench/conditions.py --list
 
-Requires root, `ip`, `nft`, util-linux and a C compiler. A full run takes up to ten minutes on
-two cores. Build both binaries with the same profile. Unoptimized builds are enough for everything
-but throughput and the storm.
+Requires root, `ip`, `nft`, util-linux, Node.js and a C compiler. A full run takes about ten minutes
+on two cores. Build both binaries with the same profile. Unoptimized builds are enough for
+everything but throughput and the storm.
 
 For each condition, each binary gets a new three-node cluster in strict mode, with default timing,
-on a private network. These clients start on every node:
+on a private network. Except in the storm and the deployment, these clients start on every node:
 
     6 ZooKeeper clients   6 s sessions, with the timing of the Java client. Two hold a lock, one
                           holds a service instance, two read, and one only pings.
@@ -43,7 +43,7 @@ from imperfect.report import print_condition
 from imperfect.sandbox import Launcher, Result
 from partial_network.systems import Roost
 
-TOOLS = ("ip", "nft", "cc", "unshare", "nsenter", "setpriv", "taskset")
+TOOLS = ("ip", "nft", "cc", "node", "unshare", "nsenter", "setpriv", "taskset")
 
 
 def compare(launcher: Launcher, condition: Condition) -> tuple[Result, Result]:

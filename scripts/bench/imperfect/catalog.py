@@ -5,6 +5,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
+from rollout.trial import Plan, deploy
+
 from . import load, scenarios
 from .clients import SMALL_WRITE_BYTES
 from .cluster import Setup
@@ -106,6 +108,12 @@ CONDITIONS = (
         "second-writer-far",
         "The round trip between nodes takes 50 ms, and one client writes as fast as it can, beside the usual clients.",
         partial(load.bulk_and_second_writer, in_flight=load.BULK_CLIENTS_DELAYED, round_trip_ms=50),
+        Load.HEAVY,
+    ),
+    Condition(
+        "deployment",
+        "100 of 1,000 instances are replaced, while the libraries call them and six clients follow the complete list.",
+        partial(deploy, plan=Plan(instances=1000, replaced=100, parallel=25, consumers_per_language=1, list_readers=6)),
         Load.HEAVY,
     ),
     Condition(
