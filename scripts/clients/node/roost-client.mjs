@@ -48,7 +48,7 @@ async function withNodes(answer, program, { count = 1, port = 0, lost = [], rene
       if (request.method === 'GET' && version) return version({ number, response, path: request.url });
       if (request.method === 'GET') return response.end('{"zxid": 9}');
       if (request.method === 'PUT') {
-        if (renewed) return renewed();
+        if (renewed) return renewed({ number, response });
         // The tokens of sessions that have ended.
         const isLost = lost.includes(request.headers['roost-session']);
         return response.writeHead(isLost ? 410 : 200).end(isLost ? '{"code": "session_expired"}' : '{}');
@@ -91,7 +91,7 @@ function listOf({ body }, zxid, id) {
 function play(instances, zxid, step) {
   const usual = { port: 80, weight: 1, status: 'up', metadata: {}, incarnation: 1, layout: 'roost' };
   const full = (one) => ({ ...usual, host: one.id, path: one.id, ...one });
-  const found = (id) => instances.shown.find(({ provider }) => provider.id === id).provider;
+  const found = (id) => [...instances.targets.values()].find(({ provider }) => provider.id === id).provider;
   const { at_ms: at, list, change = [], remove = [], silent, succeeded = [], failed = [], due, tried = [], turns } = step;
   if (list) instances.replace(zxid, list.map(full), at);
   if (change.length || remove.length) instances.change(zxid, change.map(full), remove, silent, at);
@@ -451,8 +451,8 @@ const rareAnswers = {
     });
   },
 
-  async 'strict mode keeps expired instances after an outage, but not after a reconnect'() {
-    for (const isOutage of [false, true]) {
+  async 'strict mode keeps expired instances only after an outage, and if stale lists are allowed'() {
+    for (const [isOutage, allowStale] of [[false, true], [true, true], [true, false]]) {
       let count = 0;
       const removal = { service: 'js-heal', namespace: '', to: 10, upsert: [], remove: ['a'], silent: ['a'], strict: true };
       const answer = (request) => {
@@ -462,10 +462,10 @@ const rareAnswers = {
         );
       };
       await withNodes(answer, async () => {
-        const service = roost.service('js-heal');
+        const service = roost.service('js-heal', { allowStale });
         await service.providers();
         await waitFor(() => service.instances.zxid === 10, 'the expiry');
-        assert.deepEqual((await service.providers()).map(({ id }) => id), isOutage ? ['a'] : []);
+        assert.deepEqual((await service.providers()).map(({ id }) => id), isOutage && allowStale ? ['a'] : []);
         service.close();
       });
     }
@@ -510,6 +510,47 @@ const rareAnswers = {
       service.close();
     };
     await withNodes(answer, program, { count: 3, version });
+  },
+
+  async 'a subscriber keeps its position, and waits once a minority has timed out'() {
+    const service = roost.service('js-queued');
+    const attempts = [];
+    const answer = (request) => {
+      attempts.push([request.body.services[0].since, service.feed.request.socket.timeout]);
+      if (attempts.length === 1) request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9, 'a'));
+    };
+
+    await withNodes(answer, async () => {
+      await service.pick();
+      await waitFor(() => attempts.length >= 3, 'the attempt after the timeout');
+      service.close();
+    }, { count: 3 });
+    assert.deepEqual(attempts.slice(1, 3), [[9, 3_000], [9, 10_000]]);
+  },
+
+  async 'a late heartbeat moves to another node without a new registration'() {
+    let registrations = 0;
+    let status = 200;
+    const heartbeats = [];
+    const answer = (request) => {
+      registrations++;
+      // The heartbeat's timeout also covers its connection, which must succeed on a busy machine.
+      request.response.write(event('registered', { id: 'a', host: 'a', session: '0x1', token: 'a', timeout_ms: TTL_MS_MIN }));
+    };
+    const renewed = ({ number, response }) => {
+      if (heartbeats.push(number) > 1) response.writeHead(status).end('{}');
+    };
+
+    await withNodes(answer, async () => {
+      const registration = await roost.register('js-late-heartbeat', { port: 9001 });
+      await waitFor(() => heartbeats.length > 1, 'another heartbeat');
+      assert.notEqual(heartbeats[0], heartbeats[1]);
+      assert.equal(registrations, 1);
+
+      status = 410;
+      await waitFor(() => registrations > 1, 'a registration after the expiry');
+      await registration.close();
+    }, { count: 3, renewed });
   },
 
   async 'a client comes back when a busy node says so'() {
@@ -562,6 +603,46 @@ const tests = {
         }
       });
     }
+  },
+
+  async 'calls and changes take at most twice the work in a large service'() {
+    // Replaces ten instances between calls, in a service of which a third has expired and a third is failing. V8's coverage
+    // counts the blocks that run, but only in code that is loaded later, so this needs a process of its own.
+    const program = `
+import { Session } from 'node:inspector/promises';
+const session = new Session();
+session.connect();
+await session.post('Profiler.enable');
+await session.post('Profiler.startPreciseCoverage', { callCount: true, detailed: true });
+const { Instances } = await import('./node_modules/roost-registry/rules.js');
+
+const member = (number) => ({ path: 'p' + number, host: 'h' + number, port: 80, weight: 1 + number, status: 'up' });
+for (const size of [30, 3000]) {
+  const members = Array.from({ length: size }, (_, number) => member(number));
+  const instances = new Instances();
+  instances.replace(1, members, 0);
+  instances.change(2, [], members.slice(-size / 3).map(({ path }) => path), undefined, 0);
+  const failing = instances.callable().slice(-size / 3);
+  for (const provider of [...failing, ...failing, ...failing]) instances.report(provider, false, 0);
+
+  await session.post('Profiler.takePreciseCoverage');
+  for (let number = 0; number < 10; number++) {
+    instances.isStrict = number >= 5;
+    instances.change(3 + number, [member(size + number)], ['p' + number], undefined, 0);
+    instances.endGuard(0);
+    instances.due(0);
+    const first = instances.choose(number * 7919);
+    instances.report(first, false, 0);
+    instances.report(instances.choose(number * 7919, [String(first)]), true, 0);
+  }
+
+  const { result } = await session.post('Profiler.takePreciseCoverage');
+  const functions = result.filter(({ url }) => url.includes('roost-registry')).flatMap((script) => script.functions);
+  console.log(functions.flatMap(({ ranges }) => ranges).reduce((sum, { count }) => sum + count, 0));
+}`;
+    const { stdout } = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program]);
+    const [small, large] = stdout.split('\n').map(Number);
+    assert.ok(small > 0 && large <= 2 * small, stdout);
   },
 
   async 'its version is that of the registry'() {

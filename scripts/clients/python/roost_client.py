@@ -72,13 +72,52 @@ class Rules(unittest.TestCase):
                     zxid += 1
                     self.play(instances, zxid, step)
 
+    def test_calls_and_changes_take_at_most_twice_the_work_in_a_large_service(self) -> None:
+        for is_strict in False, True:
+            small = self.count_executed_lines(30, is_strict)
+            self.assertLessEqual(self.count_executed_lines(3000, is_strict), 2 * small)
+
+    def count_executed_lines(self, size: int, is_strict: bool) -> int:
+        """Replaces ten instances between calls, in a service of which a third has expired and a third is failing."""
+
+        def member(number: int) -> dict[str, object]:
+            name = str(number)
+            return {"id": name, "path": name, "host": name, "port": 80, "weight": 1 + number, "status": "up", "metadata": {}}
+
+        instances = roost._rules.Instances()
+        instances.is_strict = is_strict
+        instances.replace(1, map(member, range(size)), 0)
+        instances.change(2, [], [str(number) for number in range(size * 2 // 3, size)], None, 0)
+        for provider in instances.callable()[::2] * 3:
+            instances.report(provider, False, 0)
+
+        lines = 0
+
+        def trace(*_: object) -> object:
+            nonlocal lines
+            lines += 1
+            return trace
+
+        sys.settrace(trace)
+        try:
+            for number in range(10):
+                instances.change(3 + number, [member(size + number)], [str(number)], None, 0)
+                instances.end_guard(0)
+                instances.due(0)
+                first = instances.choose(number * 7919)
+                instances.report(first, False, 0)
+                instances.report(instances.choose(number * 7919, [str(first)]), True, 0)
+        finally:
+            sys.settrace(None)
+        return lines
+
     def play(self, instances, zxid, step):
         def full(one):
             usual = {"host": one["id"], "port": 80, "weight": 1, "status": "up", "metadata": {}, "incarnation": 1}
             return {**usual, "path": one["id"], "layout": "roost", **one}
 
         def found(name):
-            return next(one for one, _ in instances._shown if one.id == name)
+            return next(target.provider for target in instances._targets.values() if target.provider.id == name)
 
         at_ms = step["at_ms"]
         if "list" in step:
@@ -866,8 +905,8 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
             wait_for(lambda: not service.providers(), "the empty list")
             service.close()
 
-    def test_strict_mode_keeps_expired_instances_after_an_outage_but_not_after_a_reconnect(self) -> None:
-        for is_outage in False, True:
+    def test_strict_mode_keeps_expired_instances_only_after_an_outage_and_if_stale_lists_are_allowed(self) -> None:
+        for is_outage, allow_stale in (False, True), (True, True), (True, False):
             requests: list[Request] = []
 
             def answer(request: Request) -> None:
@@ -880,10 +919,10 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                 request.wait_until_client_leaves()
 
             with nodes(answer), unittest.mock.patch.object(roost._service, "RECONNECT_MS", 3_600_000):
-                service = roost.service("py-heal")
+                service = roost.service("py-heal", allow_stale=allow_stale)
                 service.providers()
                 wait_for(lambda: service._instances.zxid == 10 and not service.stale, "the expiry")
-                self.assertEqual([one.id for one in service.providers()], ["a"] if is_outage else [])
+                self.assertEqual([one.id for one in service.providers()], ["a"] if is_outage and allow_stale else [])
                 service.close()
 
     def test_a_node_without_a_quorum_provides_a_first_list_that_is_marked_as_stale(self) -> None:
@@ -951,6 +990,47 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                 with unittest.mock.patch.object(roost._stream, "ANSWER_S", 3600.0):
                     registration.drain(grace=0)
             self.assertEqual(registration._token, "")
+
+    def test_a_subscriber_keeps_its_position_and_waits_once_a_minority_has_timed_out(self) -> None:
+        service = roost.service("py-queued")
+        attempts: list[tuple[object, float]] = []
+
+        def answer(request: Request) -> None:
+            attempts.append((request.body["services"][0].get("since"), service._feed._socket.gettimeout()))
+            if len(attempts) > 1:
+                return request.wait_until_client_leaves()
+            request.begin({"Roost-Cluster": "same"})
+            request.send_list(9, "a")
+
+        with nodes(answer, count=3):
+            service.pick()
+            wait_for(lambda: len(attempts) >= 3, "the attempt after the timeout")
+            service.close()
+        self.assertEqual(attempts[1:3], [(9, roost._stream.ANSWER_S), (9, roost._stream.BUSY_ANSWER_S)])
+
+    def test_a_late_heartbeat_moves_to_another_node_without_a_new_registration(self) -> None:
+        registrations: list[Request] = []
+        heartbeats: list[Request] = []
+        lost: list[str] = []
+        renew = Request.do_PUT
+
+        def answer(request: Request) -> None:
+            registrations.append(request)
+            request.register(token=f"late-{len(registrations)}")
+
+        def ignore_first(request: Request) -> None:
+            if request.headers["Roost-Session"] == "late-1":
+                heartbeats.append(request)
+            request.wait_until_client_leaves() if heartbeats == [request] else renew(request)
+
+        with nodes(answer, count=3, lost=lost), unittest.mock.patch.object(Request, "do_PUT", ignore_first):
+            with roost.register("py-late-heartbeat", port=9001):
+                wait_for(lambda: len(heartbeats) > 2, "more heartbeats of the same session")
+                self.assertIsNot(heartbeats[0].server, heartbeats[1].server)
+                self.assertEqual(len(registrations), 1)
+
+                lost.append("late-1")
+                wait_for(lambda: len(registrations) == 2, "a registration after the expiry")
 
     def test_a_client_comes_back_when_a_busy_node_says_so(self):
         asked = []
