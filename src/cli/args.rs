@@ -828,6 +828,7 @@ mod tests {
         "bench mixed",
         "bench storm",
         "bench reconnect",
+        "bench deploy",
         "bench fanout",
         "bench pauses",
         "dev",

@@ -407,6 +407,11 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
         "roost bench reconnect --clients 1000",
     ),
     (
+        "bench deploy",
+        "Replace 600 providers, a quarter at a time, while 400 consumers watch",
+        "roost bench deploy --providers 600 --consumers 400 --batch-percent 25 --drain",
+    ),
+    (
         "bench fanout",
         "Measure how long a change takes to reach 500 watchers",
         "roost bench fanout --watchers 500",

@@ -48,6 +48,12 @@ pub enum BenchLoad {
     /// they take to reconnect. Set `--endpoints` to the addresses of the protocol's listener, with
     /// https:// for TLS.
     Reconnect(ReconnectArgs),
+    /// Measure how quickly consumers learn of a mass deployment.
+    ///
+    /// Starts providers and consumers, replaces every provider, and measures the time until each
+    /// consumer lists exactly the new ones. Exits with status 1 if that does not happen. Set
+    /// `--endpoints` to the addresses of the protocol's listener, or to ZooKeeper or etcd servers.
+    Deploy(DeployArgs),
     /// Measure how long a change takes to reach all subscribers of a path.
     Fanout(FanoutArgs),
     /// Measure how snapshots of a large tree delay reads and writes.
@@ -149,6 +155,58 @@ pub struct ReconnectArgs {
     pub limit: Duration,
     /// Wait for a line on standard input before dropping the connections. Use this to synchronize
     /// several benchmark processes.
+    #[arg(long)]
+    pub step: bool,
+}
+
+/// The protocols in which a deployment can be simulated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum DeployProtocol {
+    /// The requests of roost's Python library, version 0.9.0.
+    Http,
+    /// Ephemeral znodes and child watches. Consumers read only the names.
+    Zookeeper,
+    /// Keys with leases, and prefix watches.
+    Etcd,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct DeployArgs {
+    /// Protocol that the clients use.
+    #[arg(long, value_enum, default_value = "http")]
+    pub protocol: DeployProtocol,
+    /// Number of providers in all services together.
+    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=60_000))]
+    pub providers: u32,
+    /// Number of consumers.
+    #[arg(long, default_value_t = 2_000, value_parser = clap::value_parser!(u32).range(1..=60_000))]
+    pub consumers: u32,
+    /// Number of providers in each service. For one large service, set it to the value of
+    /// `--providers`.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=60_000))]
+    pub service_size: u32,
+    /// Number of services that each consumer watches, if there are that many.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub subscriptions: u32,
+    /// Percentage of each service's providers that are replaced at the same time. A value below 100
+    /// makes it a rolling deployment.
+    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub batch_percent: u32,
+    /// Drain each provider, and stop it a second later. ZooKeeper and etcd providers delete their
+    /// registration instead of draining.
+    #[arg(long)]
+    pub drain: bool,
+    /// Session timeout, in milliseconds.
+    #[arg(long, default_value_t = 15_000, value_parser = clap::value_parser!(u32).range(1_000..=600_000))]
+    pub timeout_ms: u32,
+    /// Number of loopback addresses that the clients connect from, if the servers are local.
+    #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u32).range(1..=60_000))]
+    pub source_addresses: u32,
+    /// Maximum time for each phase.
+    #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "120s")]
+    pub limit: Duration,
+    /// Wait for a line on standard input before the deployment, and before the verification. Use
+    /// this to measure or restart the servers in between.
     #[arg(long)]
     pub step: bool,
 }

@@ -1,16 +1,24 @@
 use std::error::Error;
 use std::fmt;
 use std::io;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use hyper::StatusCode;
 use hyper::header::{AUTHORIZATION, HOST, HeaderMap, HeaderValue};
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
+use tokio::time::timeout;
 
 use roost_client::client::Refusal;
 use roost_net::tls::{Connector, Duplex};
 
 /// The error code for a connection that failed or was closed.
 pub(super) const CONNECTION_LOST: &str = "connection_lost";
+/// The error code for a client that gave up waiting.
+pub(super) const CLIENT_TIMEOUT: &str = "client_timeout";
+
+/// The first of the addresses from which clients connect to local servers.
+const FIRST_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 1, 1);
 
 /// An endpoint, with its TLS connector and request headers.
 #[derive(Clone, Debug)]
@@ -60,15 +68,35 @@ impl fmt::Display for BenchHost {
     }
 }
 
-/// Upgrades `stream` to TLS if the endpoint uses it, and offers `protocols` through ALPN.
-pub(super) async fn upgrade_to_tls(
+/// Connects to `host`. If the endpoint uses TLS, offers `protocols` through ALPN.
+///
+/// Servers limit each client address, so a connection to a local server comes from the loopback
+/// address with the number `source`.
+pub(super) async fn dial(
     host: &BenchHost,
-    stream: TcpStream,
+    source: u32,
     protocols: &[&str],
 ) -> io::Result<Box<dyn Duplex>> {
+    let stream = match host.address.parse::<SocketAddrV4>() {
+        Ok(server) if server.ip().is_loopback() => {
+            let socket = TcpSocket::new_v4()?;
+            socket.bind((Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + source), 0).into())?;
+            socket.connect(server.into()).await?
+        }
+        _ => TcpStream::connect(&host.address).await?,
+    };
+
     stream.set_nodelay(true)?;
     let Some(tls) = &host.tls else { return Ok(Box::new(stream)) };
     tls.connect_with_alpn(protocols, stream, &host.address).await.map_err(io::Error::other)
+}
+
+/// Runs `step`, and fails with an error code if it takes too long.
+pub(super) async fn within<T>(
+    limit: Duration,
+    step: impl Future<Output = Result<T, String>>,
+) -> Result<T, String> {
+    timeout(limit, step).await.unwrap_or_else(|_| Err(CLIENT_TIMEOUT.to_owned()))
 }
 
 /// Returns the error code for any failure of a connection.

@@ -1,8 +1,9 @@
-//! A minimal gRPC client for the reconnect storm benchmark.
+//! A minimal gRPC client for the benchmarks that simulate etcd and xDS clients.
 
 use std::future::ready;
 use std::io;
 
+use bytes::{Buf, BytesMut};
 use futures::stream::{self, BoxStream, StreamExt};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::Request;
@@ -47,13 +48,13 @@ impl Grpc {
     }
 
     /// Calls `method` with `message`, followed by the frames in `rest`. Returns the first response
-    /// message and the remaining body.
+    /// message and the remaining ones.
     pub(super) async fn call(
         &mut self,
         method: &str,
         message: Vec<u8>,
         rest: Frames,
-    ) -> Result<(Bytes, Incoming), String> {
+    ) -> Result<(Bytes, GrpcResponses), String> {
         let frames = stream::once(ready(Ok(Frame::data(grpc_frame(&message))))).chain(rest).boxed();
         let request = Request::post(format!("http://{}/{method}", self.host))
             .header(CONTENT_TYPE, "application/grpc")
@@ -61,10 +62,10 @@ impl Grpc {
             .body(StreamBody::new(frames).boxed_unsync())
             .expect("a host and a method are a URL");
 
-        let mut response =
-            self.connection.send(request).await.map_err(connection_lost)?.into_body();
-        let first = next_message(&mut response).await.ok_or("refused")?;
-        Ok((first, response))
+        let body = self.connection.send(request).await.map_err(connection_lost)?.into_body();
+        let mut responses = GrpcResponses { body, buffer: BytesMut::new() };
+        let first = responses.next().await.ok_or("refused")?;
+        Ok((first, responses))
     }
 }
 
@@ -72,12 +73,27 @@ pub(super) fn grpc_frame(message: &[u8]) -> Bytes {
     [&[0], &(message.len() as u32).to_be_bytes()[..], message].concat().into()
 }
 
-/// Returns the start of the next message, or `None` at the end of the call. Servers begin each
-/// message in a new frame, unless several are ready at the same time.
-pub(super) async fn next_message(response: &mut Incoming) -> Option<Bytes> {
-    let mut frame = response.frame().await?.ok()?.into_data().ok()?;
-    let header = frame.get(1..GRPC_HEAD_BYTES)?;
-    let length = u32::from_be_bytes(header.try_into().ok()?) as usize;
-    frame.truncate(GRPC_HEAD_BYTES + length);
-    Some(frame.slice(GRPC_HEAD_BYTES..))
+/// The response messages of a call.
+pub(super) struct GrpcResponses {
+    body: Incoming,
+    /// The received bytes that have not been returned yet.
+    buffer: BytesMut,
+}
+
+impl GrpcResponses {
+    /// Returns the next message, or `None` at the end of the call. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
+        loop {
+            if let Some(mut header) = self.buffer.get(1..GRPC_HEAD_BYTES) {
+                let length = header.get_u32() as usize;
+                if self.buffer.len() >= GRPC_HEAD_BYTES + length {
+                    self.buffer.advance(GRPC_HEAD_BYTES);
+                    return Some(self.buffer.split_to(length).freeze());
+                }
+            }
+
+            let data = self.body.frame().await?.ok()?.into_data().ok()?;
+            self.buffer.extend_from_slice(&data);
+        }
+    }
 }

@@ -12,10 +12,13 @@
 //!   benchmark often shares a machine with the cluster.
 //!
 //! All znodes are created under `/bench/<random>`, which is removed at the end, even after Ctrl-C.
+//! The exceptions are `reconnect` and `deploy`, which register services named `bench-*`.
 //! There is no open-loop mode with a fixed rate.
 
 pub(super) mod args;
 mod connection;
+mod deploy;
+mod etcd_messages;
 mod fanout;
 mod grpc;
 mod load;
@@ -26,6 +29,7 @@ mod workspace;
 
 use hyper::header::HeaderValue;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use tokio::io::{AsyncBufReadExt, BufReader, Stdin};
 
 use roost_client::client::{Client, Credentials, ReadOptions};
 use roost_net::process;
@@ -36,7 +40,7 @@ use self::connection::BenchHost;
 use self::report::Report;
 use self::workspace::Workspace;
 use super::args::GlobalArgs;
-use super::output::{CliError, Output};
+use super::output::{CliError, Output, local};
 use super::signal::interrupted;
 
 pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), CliError> {
@@ -51,11 +55,12 @@ pub(super) async fn execute(args: BenchArgs, global: &GlobalArgs) -> Result<(), 
 
     if let BenchLoad::Reconnect(args) = &args.load {
         let hosts = hosts(&client, global)?;
-        let login = global.credentials()?.and_then(|login| match login {
-            Credentials::Password { name, password } => Some(format!("{name}:{password}")),
-            Credentials::Token(_) => None,
-        });
-        return reconnect::run(args, &hosts, login, print_report).await;
+        return reconnect::run(args, &hosts, login(global)?, print_report).await;
+    }
+    if let BenchLoad::Deploy(args) = args.load {
+        super::warn_if_unoptimized();
+        let output = Output { json: global.json };
+        return deploy::run(args, hosts(&client, global)?, login(global)?, output).await;
     }
 
     let client = match args.load {
@@ -91,7 +96,7 @@ async fn measure(
         BenchLoad::Storm(args) => storm::run(args, workspace, bar).await,
         BenchLoad::Fanout(args) => fanout::run(args, workspace, bar).await,
         BenchLoad::Pauses(args) => load::pauses(args, workspace, bar).await,
-        BenchLoad::Reconnect(_) => unreachable!("it needs no field"),
+        BenchLoad::Reconnect(_) | BenchLoad::Deploy(_) => unreachable!("they need no workspace"),
     }
 }
 
@@ -119,6 +124,20 @@ fn hosts(client: &Client, global: &GlobalArgs) -> Result<Vec<BenchHost>, CliErro
 
     let host = |endpoint: &String| BenchHost::new(endpoint, tls.as_ref(), authorization.clone());
     Ok(client.endpoints().iter().map(host).collect())
+}
+
+/// Returns the credentials for ZooKeeper clients, in the form `NAME:PASSWORD`.
+fn login(global: &GlobalArgs) -> Result<Option<String>, CliError> {
+    Ok(global.credentials()?.and_then(|login| match login {
+        Credentials::Password { name, password } => Some(format!("{name}:{password}")),
+        Credentials::Token(_) => None,
+    }))
+}
+
+/// Waits for a line on stdin. Returns `false` if the process that would have sent it has exited.
+async fn wait_for_step(input: &mut BufReader<Stdin>) -> Result<bool, CliError> {
+    let read = input.read_line(&mut String::new()).await;
+    Ok(read.map_err(|err| local(format!("cannot read stdin: {err}")))? > 0)
 }
 
 /// Creates a progress bar on stderr. It is hidden if `is_hidden` is set or stderr is not a

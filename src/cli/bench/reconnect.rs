@@ -23,8 +23,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use rand::Rng;
 use serde_json::{Value, json};
-use tokio::io::{AsyncBufReadExt, BufReader, stdin};
-use tokio::net::{TcpSocket, TcpStream};
+use tokio::io::{BufReader, stdin};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,31 +35,32 @@ use roost_net::threads::spawn;
 use roost_net::tls::Duplex;
 
 use super::args::{Protocol, ReconnectArgs};
-use super::connection::{self, BenchHost, CONNECTION_LOST, connection_lost};
-use super::grpc::{Grpc, grpc_frame, next_message};
+use super::connection::{self, BenchHost, CONNECTION_LOST, connection_lost, within};
+use super::etcd_messages::{LeaseGrantRequest, LeaseRequest, LeaseResponse};
+use super::grpc::{Grpc, grpc_frame};
 use super::report::{Report, Tally, cpu_time};
-use crate::cli::output::{CliError, local};
+use crate::cli::output::CliError;
 
 /// How long the clients stay connected before their connections are dropped.
 const STEADY_TIME: Duration = Duration::from_secs(2);
 /// The longest that a client waits before trying the next server, unless the server asked for more.
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
+pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 /// How long ZooKeeper's Java client waits when it comes back to the server that it last used.
-const ZOOKEEPER_SPIN_DELAY: Duration = Duration::from_secs(1);
+pub(super) const ZOOKEEPER_SPIN_DELAY: Duration = Duration::from_secs(1);
 const SERVICES: u32 = 100;
 /// The number of source addresses to spread the clients over when the servers are local, because
 /// servers limit each address.
 const ADDRESSES: u32 = 16;
 /// The ZooKeeper create mode of an ephemeral znode.
-const EPHEMERAL: i32 = 1;
+pub(super) const EPHEMERAL: i32 = 1;
 /// How long etcd's Go client waits for a server to accept a connection. This is gRPC's minimum
 /// connect timeout, which does not depend on the timeouts of calls.
-const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const ETCD_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many clients start a connection attempt before the others get to run.
 const ATTEMPTS_AT_ONCE: usize = 256;
 
-const EXPIRED: &str = "expired";
+pub(super) const EXPIRED: &str = "expired";
 
 /// A future that completes when a client loses its connection.
 type ConnectionLoss = BoxFuture<'static, ()>;
@@ -127,9 +127,7 @@ pub(super) async fn run(
     on_report(measure("connect", &args, &phases).await)?;
 
     if args.step {
-        let read = BufReader::new(stdin()).read_line(&mut String::new()).await;
-        if read.map_err(|err| local(format!("cannot read stdin: {err}")))? == 0 {
-            // The process that would have sent the line has exited.
+        if !super::wait_for_step(&mut BufReader::new(stdin())).await? {
             return Ok(());
         }
     } else {
@@ -276,17 +274,7 @@ impl BenchClient {
     }
 
     async fn dial(&self, protocols: &[&str]) -> io::Result<Box<dyn Duplex>> {
-        let host = &self.hosts[self.host_index];
-        let socket = match host.to_string().parse::<SocketAddrV4>() {
-            Ok(server) if server.ip().is_loopback() => {
-                let socket = TcpSocket::new_v4()?;
-                let from = [127, 0, 1, 1 + (self.number % ADDRESSES) as u8];
-                socket.bind((from, 0).into())?;
-                socket.connect(server.into()).await?
-            }
-            _ => TcpStream::connect(host.to_string()).await?,
-        };
-        connection::upgrade_to_tls(host, socket, protocols).await
+        connection::dial(&self.hosts[self.host_index], self.number % ADDRESSES, protocols).await
     }
 
     /// Opens or resumes a ZooKeeper session, and authenticates.
@@ -401,10 +389,10 @@ impl BenchClient {
             "envoy.service.discovery.v3.AggregatedDiscoveryService/StreamAggregatedResources";
         let mut grpc = self.dial_grpc().await?;
         // Keep the request stream open, because the call ends when it closes.
-        let (_, responses) = grpc.call(method, request, stream::pending().boxed()).await?;
+        let (_, mut responses) = grpc.call(method, request, stream::pending().boxed()).await?;
         Ok(Box::pin(async move {
             let _open = grpc;
-            read_to_end(responses).await;
+            while responses.next().await.is_some() {}
         }))
     }
 
@@ -417,7 +405,7 @@ impl BenchClient {
         };
         self.lease = Some(id);
 
-        let request = LeaseKeepAliveRequest { id }.encode_to_vec();
+        let request = LeaseRequest { id }.encode_to_vec();
         let frame = grpc_frame(&request);
         let keep_alive_interval = self.timeout() / 3;
         let keep_alives = stream::repeat(frame).then(move |frame| async move {
@@ -435,7 +423,7 @@ impl BenchClient {
         // If the lease expires, the client reconnects, and counts the expiry then.
         Ok(Box::pin(async move {
             let _open = grpc;
-            while next_message(&mut responses).await.is_some_and(is_alive) {}
+            while responses.next().await.is_some_and(is_alive) {}
         }))
     }
 
@@ -455,19 +443,11 @@ impl BenchClient {
 }
 
 fn is_alive(keep_alive_response: Bytes) -> bool {
-    LeaseKeepAliveResponse::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
+    LeaseResponse::decode(keep_alive_response).is_ok_and(|lease| lease.ttl_s > 0)
 }
 
 async fn read_to_end(mut response: Incoming) {
     while let Some(Ok(_)) = response.frame().await {}
-}
-
-/// Runs one step of a connection attempt, and fails with an error code if it takes too long.
-async fn within<T>(
-    limit: Duration,
-    step: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    timeout(limit, step).await.unwrap_or_else(|_| Err("client_timeout".to_owned()))
 }
 
 /// `envoy.service.discovery.v3.DiscoveryRequest`
@@ -477,29 +457,6 @@ struct DiscoveryRequest {
     services: Vec<String>,
     #[prost(string, tag = "4")]
     kind: String,
-}
-
-/// `etcdserverpb.LeaseGrantRequest`
-#[derive(Clone, PartialEq, Message)]
-struct LeaseGrantRequest {
-    #[prost(int64, tag = "1")]
-    ttl_s: i64,
-    #[prost(int64, tag = "2")]
-    id: i64,
-}
-
-/// `etcdserverpb.LeaseKeepAliveRequest`
-#[derive(Clone, PartialEq, Message)]
-struct LeaseKeepAliveRequest {
-    #[prost(int64, tag = "1")]
-    id: i64,
-}
-
-/// `etcdserverpb.LeaseKeepAliveResponse`
-#[derive(Clone, PartialEq, Message)]
-struct LeaseKeepAliveResponse {
-    #[prost(int64, tag = "3")]
-    ttl_s: i64,
 }
 
 #[cfg(test)]

@@ -75,7 +75,7 @@ impl Tally {
             .min()
     }
 
-    fn latency(&self) -> Latency {
+    pub(super) fn latency(&self) -> Latency {
         let value_at = |(name, quantile)| (name, self.latencies_us.value_at_quantile(quantile));
         QUANTILES.into_iter().map(value_at).collect()
     }
@@ -89,7 +89,24 @@ fn micros(duration: Duration) -> u64 {
 const QUANTILES: [(&str, f64); 5] =
     [("p50_us", 0.5), ("p90_us", 0.9), ("p99_us", 0.99), ("p999_us", 0.999), ("max_us", 1.0)];
 
-type Latency = BTreeMap<&'static str, u64>;
+pub(super) type Latency = BTreeMap<&'static str, u64>;
+
+/// Formats the latencies of named steps as a table.
+pub(super) fn latency_table<'a>(steps: impl Iterator<Item = (&'a str, &'a Latency)>) -> String {
+    let rows = steps.map(|(name, latency)| {
+        let ms = |(name, _): (&str, f64)| format!("{:.2}", latency[name] as f64 / 1_000.0);
+        let cells = QUANTILES.map(ms);
+        std::iter::once(name.to_owned()).chain(cells).collect()
+    });
+    table_with_heading(["LATENCY ms", "p50", "p90", "p99", "p99.9", "max"], rows)
+}
+
+/// Lists the counts that are not zero, as in `busy 3, no_leader 1`.
+pub(super) fn format_counts(counts: &BTreeMap<String, u64>) -> String {
+    let counts = counts.iter().filter(|(_, count)| **count > 0);
+    let counts: Vec<_> = counts.map(|(name, count)| format!("{name} {count}")).collect();
+    if counts.is_empty() { "none".to_owned() } else { counts.join(", ") }
+}
 
 /// The results of a benchmark run.
 #[derive(Clone, Debug, Serialize)]
@@ -145,16 +162,8 @@ impl Report {
         let snapshots = self.snapshots.map(|count| format!(", {count} snapshots"));
         let more = slowest.into_iter().chain(snapshots).collect::<String>();
 
-        let rows = self.latencies.iter().map(|(name, latency)| {
-            let ms = |(name, _): (&str, f64)| format!("{:.2}", latency[name] as f64 / 1_000.0);
-            let cells = QUANTILES.map(ms);
-            std::iter::once((*name).to_owned()).chain(cells).collect()
-        });
-        let table = table_with_heading(["LATENCY ms", "p50", "p90", "p99", "p99.9", "max"], rows);
-
-        let errors: Vec<_> =
-            self.errors.iter().map(|(code, count)| format!("{code} {count}")).collect();
-        let errors = if errors.is_empty() { "none".to_owned() } else { errors.join(", ") };
+        let table = latency_table(self.latencies.iter().map(|(name, latency)| (*name, latency)));
+        let errors = format_counts(&self.errors);
         format!(
             "{load}: {ops} ops in {elapsed_s:.2} s, {ops_per_s:.0} ops/s{more}\n{table}errors: {errors}; \
              client {client_cpu_us_per_op:.1} µs/op\n"

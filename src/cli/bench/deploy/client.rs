@@ -1,0 +1,134 @@
+//! What the simulated clients of all protocols have in common.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use roost_net::tls::Duplex;
+
+use super::DeployRun;
+use super::plan::{BenchInstance, Release};
+use super::progress::{ClientActivity, DeployProgress};
+use crate::cli::bench::connection::{self, BenchHost, connection_lost};
+use crate::cli::bench::reconnect::BACKOFF_MAX;
+
+/// How long a provider keeps running after its drain, for the calls that are on their way.
+pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(1);
+
+/// One provider or consumer, and the server that it uses.
+pub(super) struct DeployClient {
+    run: Arc<DeployRun>,
+    hosts: Vec<BenchHost>,
+    /// Selects the current server, modulo their number. Heartbeats and a drain use it concurrently.
+    rotation: AtomicUsize,
+    source_address: u32,
+}
+
+impl DeployClient {
+    /// Creates a client. `number` determines its first server and its source address.
+    pub(super) fn new(run: Arc<DeployRun>, number: u32) -> DeployClient {
+        DeployClient {
+            hosts: BenchHost::clone_for_new_client(&run.hosts),
+            rotation: AtomicUsize::new(number as usize),
+            source_address: number % run.args.source_addresses,
+            run,
+        }
+    }
+
+    pub(super) fn progress(&self) -> &DeployProgress {
+        &self.run.progress
+    }
+
+    pub(super) fn login(&self) -> Option<&str> {
+        self.run.login.as_deref()
+    }
+
+    pub(super) fn session_timeout(&self) -> Duration {
+        Duration::from_millis(self.run.args.timeout_ms.into())
+    }
+
+    pub(super) fn host_count(&self) -> usize {
+        self.hosts.len()
+    }
+
+    pub(super) fn host_index(&self) -> usize {
+        self.rotation.load(Ordering::Relaxed) % self.hosts.len()
+    }
+
+    pub(super) fn host(&self) -> &BenchHost {
+        &self.hosts[self.host_index()]
+    }
+
+    /// Moves on to the next server.
+    pub(super) fn rotate(&self) {
+        self.rotation.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Records a failure, and moves on to the next server after a random delay.
+    pub(super) async fn fail_over(&self, activity: ClientActivity, code: &str) {
+        self.progress().record_failure(activity, code);
+        self.rotate();
+        sleep(BACKOFF_MAX.mul_f64(rand::random())).await;
+    }
+
+    pub(super) async fn dial(&self, protocols: &[&str]) -> Result<Box<dyn Duplex>, String> {
+        connection::dial(self.host(), self.source_address, protocols).await.map_err(connection_lost)
+    }
+
+    /// Runs `step`, and records its latency or its error code.
+    pub(super) async fn measure<T>(
+        &self,
+        activity: ClientActivity,
+        step: impl Future<Output = Result<T, String>>,
+    ) -> Option<T> {
+        let start = Instant::now();
+        let result = step.await;
+        match &result {
+            Ok(_) => self.progress().record_latency(activity, start.elapsed()),
+            Err(code) => self.progress().record_failure(activity, code),
+        }
+        result.ok()
+    }
+}
+
+/// Tells a provider what to do, and takes its reports.
+pub(super) struct ProviderControl {
+    pub(super) instance: BenchInstance,
+    pub(super) should_drain: bool,
+    /// Cancelled when the provider should stop.
+    pub(super) stopping: CancellationToken,
+    /// Cancelled when the provider has registered for the first time.
+    pub(super) registered: CancellationToken,
+    started_at: Instant,
+    progress: Arc<DeployProgress>,
+}
+
+impl ProviderControl {
+    pub(super) fn new(run: &DeployRun, instance: BenchInstance) -> ProviderControl {
+        ProviderControl {
+            instance,
+            should_drain: run.args.drain && instance.release == Release::Old,
+            stopping: CancellationToken::new(),
+            registered: CancellationToken::new(),
+            started_at: Instant::now(),
+            progress: run.progress.clone(),
+        }
+    }
+
+    /// Reports that the provider has registered, or has resumed its registration.
+    pub(super) fn report_registration(&self) {
+        if !self.registered.is_cancelled() {
+            self.progress.record_latency(ClientActivity::Registration, self.started_at.elapsed());
+            self.registered.cancel();
+        }
+        self.progress.record_live(self.instance);
+    }
+
+    pub(super) fn report_heartbeat(&self, sent_at: Instant) {
+        self.progress.record_latency(ClientActivity::Heartbeat, sent_at.elapsed());
+        self.progress.record_live(self.instance);
+    }
+}

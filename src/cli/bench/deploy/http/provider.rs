@@ -1,0 +1,294 @@
+//! A provider. It keeps one connection for its heartbeats, and opens another for each other
+//! request. Whenever a heartbeat fails, it repeats its registration on the next node.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::header::{ACCEPT, CONNECTION};
+use hyper::http::request::Builder;
+use hyper::{Method, Request, StatusCode};
+use parking_lot::Mutex;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use tokio::time::{Instant, sleep};
+
+use super::connection::{Connection, RESPONSE_TIMEOUT};
+use super::events::UnparsedEvents;
+use super::retry::{RequestFailure, StreamBackoff};
+use crate::cli::bench::deploy::client::{DRAIN_GRACE, DeployClient, ProviderControl};
+use crate::cli::bench::deploy::plan::PORT;
+use crate::cli::bench::deploy::progress::ClientActivity;
+
+const SESSION_HEADER: &str = "roost-session";
+const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+const FIRST_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
+/// The shortest pause before a provider that somebody has deregistered registers again.
+const RETURN_DELAY_MIN: Duration = Duration::from_secs(2);
+
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// What the library derives from [`DRAIN_TIMEOUT`] and [`DRAIN_GRACE`].
+const DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 4500}"#;
+/// How long the deregistration may take if no node has accepted the drain.
+const HURRIED_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a drain or a deregistration waits for a connection while other nodes remain to be
+/// tried.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time that a node gets even if the deadline is closer.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// The data of a `registered` event.
+#[derive(Clone, Default, Deserialize)]
+struct GrantedSession {
+    session: String,
+    token: String,
+    timeout_ms: u64,
+}
+
+/// The data of a `problem` or `ended` event.
+#[derive(Deserialize)]
+struct RegistrationProblem {
+    code: String,
+}
+
+#[derive(Deserialize)]
+struct HeartbeatBody {
+    ephemerals: Option<u64>,
+    draining: Option<IgnoredAny>,
+}
+
+/// The consumers and the nodes that have not confirmed a drain.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DrainStragglers {
+    lagging: u64,
+    unknown: Vec<u64>,
+}
+
+/// Runs a provider until it is told to stop.
+pub(in crate::cli::bench::deploy) async fn provide(client: DeployClient, control: ProviderControl) {
+    let provider = HttpProvider {
+        client,
+        control,
+        idempotency_key: format!("{:032x}", rand::random::<u128>()),
+        run_id: format!("{:016x}", rand::random::<u64>()),
+        granted: Mutex::default(),
+    };
+
+    // The heartbeats continue during the drain, and their connection stays open until the end.
+    let mut kept = None;
+    let limit = tokio::select! {
+        biased;
+        limit = provider.prepare_to_stop() => limit,
+        never = provider.stay_registered(&mut kept) => match never {},
+    };
+
+    // If this fails, the instance stays listed until its session expires.
+    let path = format!("/v1/sessions/{}", provider.granted.lock().session);
+    let _ = provider.call(ClientActivity::Deregistration, Method::DELETE, &path, "", limit).await;
+}
+
+struct HttpProvider {
+    client: DeployClient,
+    control: ProviderControl,
+    idempotency_key: String,
+    run_id: String,
+    /// The latest session. It is empty until the first registration.
+    granted: Mutex<GrantedSession>,
+}
+
+impl HttpProvider {
+    /// Registers and sends heartbeats. `kept` holds their connection while it is idle.
+    async fn stay_registered(&self, kept: &mut Option<Connection>) -> Infallible {
+        let mut backoff = StreamBackoff::new(self.client.session_timeout() / 2);
+        loop {
+            let (activity, failure) = match self.register(&mut backoff).await {
+                Ok(granted) => {
+                    self.record_registration(&granted);
+                    let Err(failure) = self.send_heartbeats(&granted, kept).await;
+                    (ClientActivity::Heartbeat, failure)
+                }
+                Err(failure) => (ClientActivity::Registration, failure),
+            };
+
+            self.client.progress().record_failure(activity, &failure.code);
+            self.client.rotate();
+            backoff.wait(&failure).await;
+        }
+    }
+
+    /// Starts a request that has a connection of its own.
+    fn request(&self, method: Method, path: &str) -> Builder {
+        let request = Request::builder().method(method).uri(path);
+        request.header(CONNECTION, "close").header("roost-run-id", &self.run_id)
+    }
+
+    /// Opens a live registration, and closes its stream as soon as the instance is registered.
+    async fn register(
+        &self,
+        backoff: &mut StreamBackoff,
+    ) -> Result<GrantedSession, RequestFailure> {
+        let instance = self.control.instance;
+        let session_timeout = self.client.session_timeout();
+        let request = self
+            .request(Method::POST, &format!("/v1/services/{}/live", instance.service.name()))
+            .header(ACCEPT, "text/event-stream")
+            .header("idempotency-key", &self.idempotency_key);
+        let body = format!(
+            r#"{{"port": {PORT}, "host": "{}", "id": "{}", "timeout_ms": {}}}"#,
+            instance.host(),
+            instance.id(),
+            session_timeout.as_millis()
+        );
+
+        let mut connection = Connection::open(&self.client, RESPONSE_TIMEOUT).await?;
+        let response = connection.send(request, body, RESPONSE_TIMEOUT).await?;
+        let mut events = UnparsedEvents::new(connection, response.into_body(), session_timeout / 2);
+
+        loop {
+            let event = events.next().await?;
+            if event.name == "problem" || event.name == "ended" {
+                // A node that is stopping ends the stream itself.
+                let RegistrationProblem { code } = serde_json::from_slice(&event.data)?;
+                if code != "stopping" {
+                    return Err(RequestFailure::new(code));
+                }
+            }
+
+            backoff.record_event();
+            if event.name == "registered" {
+                return Ok(serde_json::from_slice(&event.data)?);
+            }
+        }
+    }
+
+    fn record_registration(&self, granted: &GrantedSession) {
+        // The idempotency key resumes the previous session, if that still exists.
+        let previous = std::mem::replace(&mut *self.granted.lock(), granted.clone()).session;
+        if !previous.is_empty() && previous != granted.session {
+            self.client.progress().record_lost_session();
+        }
+        self.control.report_registration();
+    }
+
+    async fn send_heartbeats(
+        &self,
+        granted: &GrantedSession,
+        kept: &mut Option<Connection>,
+    ) -> Result<Infallible, RequestFailure> {
+        let interval = Duration::from_millis(granted.timeout_ms) / HEARTBEATS_PER_TIMEOUT;
+        sleep(FIRST_HEARTBEAT_DELAY).await;
+
+        let mut is_drained = false;
+        loop {
+            let sent_at = Instant::now();
+            let body = self.renew(granted, kept, interval.min(RESPONSE_TIMEOUT)).await?;
+            let response: HeartbeatBody = serde_json::from_slice(&body)?;
+
+            // An instance that a drain has removed must not return.
+            if response.ephemerals != Some(0) {
+                is_drained = response.draining.is_some();
+            } else if !is_drained {
+                sleep(RETURN_DELAY_MIN.max(self.client.session_timeout() / 3)).await;
+                return Err(RequestFailure::new("deregistered"));
+            }
+
+            self.control.report_heartbeat(sent_at);
+            sleep(interval).await;
+        }
+    }
+
+    /// Sends one heartbeat. If the `kept` connection turns out to be closed, opens a new one.
+    async fn renew(
+        &self,
+        granted: &GrantedSession,
+        kept: &mut Option<Connection>,
+        limit: Duration,
+    ) -> Result<Bytes, RequestFailure> {
+        kept.take_if(|connection| connection.host_index != self.client.host_index());
+        loop {
+            let is_reused = kept.is_some();
+            let mut connection = match kept.take() {
+                Some(connection) => connection,
+                None => Connection::open(&self.client, RESPONSE_TIMEOUT).await?,
+            };
+
+            let request = Request::put(format!("/v1/sessions/{}", granted.session))
+                .header(SESSION_HEADER, &granted.token);
+            match connection.fetch(request, String::new(), limit).await {
+                Ok(body) => {
+                    *kept = Some(connection);
+                    return Ok(body);
+                }
+                Err(failure) if is_reused && failure.status.is_none() && !failure.is_timeout() => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+
+    /// Waits until the provider should stop, and drains it if that was asked for. Returns how long
+    /// the deregistration may take.
+    async fn prepare_to_stop(&self) -> Duration {
+        self.control.stopping.cancelled().await;
+        if !self.control.should_drain {
+            return RESPONSE_TIMEOUT;
+        }
+
+        let instance = self.control.instance;
+        let path =
+            format!("/v1/services/{}/providers/{}/drain", instance.service.name(), instance.id());
+        let drain =
+            self.call(ClientActivity::Drain, Method::POST, &path, DRAIN_BODY, DRAIN_TIMEOUT);
+        let is_outage = match drain.await {
+            Ok(body) => {
+                let stragglers = serde_json::from_slice::<DrainStragglers>(&body);
+                if !stragglers.is_ok_and(|left| left.lagging == 0 && left.unknown.is_empty()) {
+                    self.client.progress().record_failure(ClientActivity::Drain, "unconfirmed");
+                }
+                false
+            }
+            Err(failure) => failure.status.is_none_or(|status| status.is_server_error()),
+        };
+
+        sleep(DRAIN_GRACE).await;
+        if is_outage { HURRIED_TIMEOUT } else { RESPONSE_TIMEOUT }
+    }
+
+    /// Sends a request of the session to each node in turn, until one handles it or `limit` has
+    /// passed. Records each attempt under `activity`.
+    async fn call(
+        &self,
+        activity: ClientActivity,
+        method: Method,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<Bytes, RequestFailure> {
+        let token = self.granted.lock().token.clone();
+        let start = Instant::now();
+        let mut nodes_left = self.client.host_count();
+
+        loop {
+            nodes_left -= 1;
+            let remaining = limit.saturating_sub(start.elapsed()).max(ATTEMPT_TIMEOUT_MIN);
+            let connect_limit = if nodes_left > 0 { CONNECT_TIMEOUT } else { RESPONSE_TIMEOUT };
+            let request = self.request(method.clone(), path).header(SESSION_HEADER, &token);
+            let result = match Connection::open(&self.client, remaining.min(connect_limit)).await {
+                Ok(mut connection) => connection.fetch(request, body.to_owned(), remaining).await,
+                Err(failure) => Err(failure),
+            };
+
+            let Err(failure) = &result else {
+                self.client.progress().record_latency(activity, start.elapsed());
+                return result;
+            };
+            self.client.progress().record_failure(activity, &failure.code);
+
+            let is_final = !failure.is_temporary() || failure.status == Some(StatusCode::GONE);
+            if is_final || nodes_left == 0 || start.elapsed() >= limit {
+                return result;
+            }
+            self.client.rotate();
+        }
+    }
+}
