@@ -8,17 +8,23 @@
     scripts/bench/measure.py render               regenerate the tables and the chart from the raw results
 
 Requires an otherwise idle machine, root, ZooKeeper, etcd 3.7, kazoo, `ip`, `nft`, util-linux and a
-C compiler. On two cores, the builds take about two hours, and the sections an hour and a half:
+C compiler. On two cores, the builds take about two hours, and so do the sections:
 
     throughput   Reads, writes, notifications and memory, beside ZooKeeper and etcd.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
     storms       Clients that all connect at once, and then all reconnect at once.
+    deploy       Providers that are all replaced while consumers watch, beside the last release.
     faults       The chaos suite's comparison of CP and AP registries, in docs/FAULTS.md.
     links        Clusters on a network that only partly works.
     conditions   Slow disks and poor networks, beside the last release.
 
 In the first three, the last two releases take turns with the current version. That version counts
 as slower if the middle half of its rounds is worse than that of the release with the better median.
+
+The page only shows the sections that were measured with the same programs. The exception is deploy,
+which lists its own. On its own, it needs only the last release, and accepts any etcd version:
+
+    scripts/bench/measure.py --only deploy --commit HEAD --profile release --binary NEW --release OLD
 
 Every run is appended to benchmarks/SECTION.jsonl as soon as it ends. A run that fails or is
 overloaded stays there, and is repeated after the last section, at most twice.
@@ -43,10 +49,11 @@ from typing import Any
 from conditions import TOOLS
 from imperfect.load import is_optimized
 from measurement import page, programs, running
+from measurement.deployments import Deployments
 from measurement.faults import SUITE, Faults
 from measurement.imperfect_conditions import Conditions
 from measurement.links import Links
-from measurement.programs import CURRENT, RELEASES, SetupError
+from measurement.programs import CURRENT, PREVIOUS, RELEASES, SetupError
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results
 from measurement.running import Bench, log
 from measurement.section import Section
@@ -78,18 +85,26 @@ def check_requirements(sections: list[type[Section]]) -> None:
         raise SetupError("the section links requires the Python package kazoo")
 
 
+def is_only_deploy(args: argparse.Namespace) -> bool:
+    return list(args.only) == [Deployments]
+
+
+def needed_releases(args: argparse.Namespace) -> dict[str, tuple[str, str]]:
+    return {PREVIOUS: RELEASES[PREVIOUS]} if is_only_deploy(args) else RELEASES
+
+
 def find_binaries(args: argparse.Namespace) -> dict[str, pathlib.Path]:
-    """Returns the three roost binaries, and builds those that no flag names."""
-    binaries = {CURRENT: args.binary or programs.build(args.commit, "roost", "dist")}
-    for index, (name, (_, commit)) in enumerate(RELEASES.items()):
-        binaries[name] = args.release[index] if args.release else programs.build(commit, "roost", "dist")
+    """Returns the roost binaries, and builds those that no flag names."""
+    binaries = {CURRENT: args.binary or programs.build(args.commit, "roost", args.profile)}
+    for index, (name, (_, commit)) in enumerate(needed_releases(args).items()):
+        binaries[name] = args.release[index] if args.release else programs.build(commit, "roost", args.profile)
 
     if args.quick:
         return binaries
 
     for name, binary in binaries.items():
         if not is_optimized(binary):
-            raise SetupError(f"{binary} is not optimized: build it with --profile dist")
+            raise SetupError(f"{binary} is not optimized: build it with --profile {args.profile}")
         if name in RELEASES and programs.describe_binary(binary)["version"] != RELEASES[name][0]:
             raise SetupError(f"{binary} is not roost {RELEASES[name][0]}: pass the newer release first")
     return binaries
@@ -105,16 +120,20 @@ def prepare(args: argparse.Namespace, scratch: pathlib.Path) -> tuple[Bench, dic
     check_requirements(args.only)
     shared: dict[str, Any] = {
         "commit": programs.resolve_commit(args.commit),
-        "etcd": programs.etcd_version(),
+        "etcd": programs.etcd_version(allows_any_series=is_only_deploy(args)),
         "zookeeper": programs.zookeeper_version(),
         "machine": programs.describe_machine(),
     }
 
     binaries = find_binaries(args)
     shared |= {name: programs.describe_binary(binary) for name, binary in binaries.items()}
-    for name, (_, commit) in RELEASES.items():
+    for name, (_, commit) in needed_releases(args).items():
         shared[name]["commit"] = commit
     setups = {section: {**shared, "sizes": section.QUICK if args.quick else section.FULL} for section in args.only}
+
+    if Deployments in setups:
+        setups[Deployments].pop(programs.OLDER, None)
+        setups[Deployments]["profile"] = args.profile
 
     suite = None
     if Faults in setups:
@@ -229,9 +248,12 @@ def parse_args() -> argparse.Namespace:
 
     group = parser.add_argument_group("programs", "By default, they are built from Git into the user's cache.")
     group.add_argument("--commit", help="the commit to build (default: HEAD), or that --binary was built from")
-    group.add_argument("--binary", type=parse_path, metavar="PATH", help="a dist build of roost")
     group.add_argument(
-        "--release", type=parse_path, action="append", metavar="PATH", help="a dist build of each release, newer first"
+        "--profile", choices=["dist", "release"], default="dist", help="the profile of all roost builds (default: dist)"
+    )
+    group.add_argument("--binary", type=parse_path, metavar="PATH", help="a build of roost")
+    group.add_argument(
+        "--release", type=parse_path, action="append", metavar="PATH", help="a build of each release, newer first"
     )
     group.add_argument("--suite", type=parse_path, metavar="PATH", help=SUITE)
     group.add_argument("--etcd", type=parse_path, metavar="PATH", help="default: the first etcd on the PATH")
@@ -242,8 +264,11 @@ def parse_args() -> argparse.Namespace:
         parser.error("--check only applies to render")
     if args.binary and not args.commit:
         parser.error("--binary requires --commit")
-    if args.release and len(args.release) != len(RELEASES):
-        parser.error(f"pass --release once for each of {' and '.join(version for version, _ in RELEASES.values())}")
+    versions = [version for version, _ in needed_releases(args).values()]
+    if args.release and not len(versions) <= len(args.release) <= len(RELEASES):
+        parser.error(f"pass --release once for each of {' and '.join(versions)}")
+    if args.profile != "dist" and not is_only_deploy(args):
+        parser.error("--profile release requires --only deploy, because the other tables are of dist builds")
     if min(args.jobs, args.link_jobs) < 1:
         parser.error("--jobs and --link-jobs must be at least 1")
 

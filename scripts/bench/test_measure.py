@@ -9,6 +9,7 @@ import tempfile
 import unittest
 
 from measurement import page
+from measurement.deployments import Deployments
 from measurement.failovers import Failovers
 from measurement.faults import BASELINE, COMPARISONS, Faults
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
@@ -185,6 +186,35 @@ class Rendering(WithResults):
         self.start(Storms, **OTHER_BINARY)
 
         self.assertIn(self.NOT_MEASURED, self.rendered_page())
+
+
+class Deploying(WithResults):
+    def finish_deployments(self, **changes):
+        section = self.start(Deployments, current={"version": "0.10.0"}, commit="d" * 40, profile="release")
+        report = {"current_ms": 1000, "elapsed_ms": 2000, "server_cpu_ms": 3000, "timeouts": {"heartbeat": 4}}
+        report |= {"is_complete": True, "lost_sessions": 0}
+        for run in section.plan():
+            section.results.record(run, Status.OK, {"start": report, "deploy": report, "verify": report | changes})
+        return section
+
+    def test_deployments_of_another_binary_are_published_with_their_own_setup(self):
+        self.finish_failovers()
+        self.assertEqual(self.finish_deployments().problems(), [])
+
+        text = self.rendered_page()
+
+        self.assertIn(f"| {page.SETUP_TITLE} | |\n|---|---|\n| roost | 0.9.0, commit `cccccccc` |", text)
+        self.assertIn(f"| {page.DEPLOYMENTS_SETUP_TITLE} | |\n|---|---|\n| roost | 0.10.0, commit `dddddddd` |", text)
+        self.assertIn("| Build profile | `release` |", text)
+        self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", text)
+        self.assertIn("all at once | 1.0 / 3.0 (4 timed out) |", text)
+        self.assertIn("all servers restart | 2.0 / 3.0 (4 timed out) |", text)
+
+    def test_a_deployment_that_fails_its_verification_gets_no_time(self):
+        section = self.finish_deployments(is_complete=False)
+
+        self.assertIn("all at once | `verify` incomplete after 2 s |", self.rendered_page())
+        self.assertIn("incomplete: large, roost, round 1", section.problems())
 
 
 if __name__ == "__main__":

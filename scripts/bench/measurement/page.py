@@ -9,6 +9,7 @@ import re
 import tempfile
 from collections.abc import Sequence
 
+from .deployments import Deployments
 from .failovers import Failovers
 from .faults import Faults
 from .imperfect_conditions import Conditions
@@ -21,7 +22,7 @@ from .tables import Table, system_name
 from .throughput import Throughput
 
 # The sections, in the order in which they run.
-SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, Faults, Links, Conditions)
+SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, Deployments, Faults, Links, Conditions)
 COMPARED_WITH_RELEASES = (Throughput, Failovers, Storms)
 
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.
@@ -30,6 +31,7 @@ CHART = "docs/storm.svg"
 RESULTS = "benchmarks"
 
 SETUP_TITLE = "Measured with"
+DEPLOYMENTS_SETUP_TITLE = "Deployments measured with"
 RUNS_TITLE = "Section of the benchmark"
 RELEASES_TITLE = "Compared with the releases"
 
@@ -40,7 +42,7 @@ NOT_MEASURED_CHART = f"""\
 <text x="380" y="35" text-anchor="middle" fill="#334155">{NOT_MEASURED}</text>
 </svg>
 """
-# What all published sections must have in common.
+# What the sections that share a table of their setup must have in common.
 SHARED_SETUP = ("commit", *VERSIONS, "zookeeper", "etcd", "machine")
 
 
@@ -48,9 +50,9 @@ def results_path(out: pathlib.Path, section: type[Section]) -> pathlib.Path:
     return out / RESULTS / f"{section.NAME}.jsonl"
 
 
-def load_publishable(out: pathlib.Path) -> list[Section]:
-    """Returns the complete sections that were measured with the same programs as the newest one."""
-    sections = [section(Results(results_path(out, section))) for section in SECTIONS]
+def load_publishable(out: pathlib.Path, group: Sequence[type[Section]]) -> list[Section]:
+    """Returns the complete sections of `group` that were measured with the same programs as its newest one."""
+    sections = [section(Results(results_path(out, section))) for section in group]
     started = [section for section in sections if section.results.setup]
     if not started:
         return []
@@ -60,7 +62,7 @@ def load_publishable(out: pathlib.Path) -> list[Section]:
     return [
         section
         for section in started
-        if section.is_complete() and all(section.results.setup[key] == newest[key] for key in SHARED_SETUP)
+        if section.is_complete() and all(section.results.setup.get(key) == newest.get(key) for key in SHARED_SETUP)
     ]
 
 
@@ -71,11 +73,13 @@ def setup_table(sections: Sequence[Section]) -> Table:
     setup = sections[0].results.setup
     machine = setup["machine"]
     days = sorted({header["at"][:10] for section in sections for header in section.results.headers})
-    releases = [f"{system_name(setup, name)}, commit `{setup[name]['commit']}`" for name in RELEASES]
+    releases = [f"{system_name(setup, name)}, commit `{setup[name]['commit']}`" for name in RELEASES if name in setup]
+    profile = [["Build profile", f"`{setup['profile']}`"]] if "profile" in setup else []
     return [
         ["", ""],
         ["roost", f"{setup[CURRENT]['version']}, commit `{setup['commit'][:8]}`"],
         ["Earlier releases", "; ".join(releases)],
+        *profile,
         ["Other systems", f"{system_name(setup, 'zookeeper')} and {system_name(setup, 'etcd')}"],
         ["Machine", f"{machine['cores']} cores ({machine['cpu']}), {machine['memory_gib']} GiB, {machine['kernel']}"],
         ["Date", days[0] if len(days) == 1 else f"{days[0]} to {days[-1]}"],
@@ -146,9 +150,16 @@ def draw_chart(sections: Sequence[Section]) -> str:
 
 def render(out: pathlib.Path) -> dict[pathlib.Path, str]:
     """Returns the content that the page and the chart in `out` should have."""
-    sections = load_publishable(out)
+    # The deployments have their own table of the setup, so that they can be measured on their own.
+    deployments = load_publishable(out, [Deployments])
+    others = load_publishable(out, [section for section in SECTIONS if section is not Deployments])
+    sections = [*others, *deployments]
 
-    tables = {SETUP_TITLE: setup_table(sections), RUNS_TITLE: runs_table(sections)}
+    tables = {
+        SETUP_TITLE: setup_table(others),
+        DEPLOYMENTS_SETUP_TITLE: setup_table(deployments),
+        RUNS_TITLE: runs_table(sections),
+    }
     tables |= {section.TITLE: [] for section in SECTIONS if section.TITLE}
     tables |= {section.TITLE: section.table() for section in sections if section.TITLE}
     tables[RELEASES_TITLE] = releases_table(sections)

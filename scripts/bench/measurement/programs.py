@@ -20,7 +20,7 @@ PREVIOUS = "previous"
 OLDER = "older"
 VERSIONS = (CURRENT, PREVIOUS, OLDER)
 # The version and the commit of the last two releases. Update them after each release.
-RELEASES = {PREVIOUS: ("0.8.0", "3a080c1"), OLDER: ("0.7.0", "1a5b38c")}
+RELEASES = {PREVIOUS: ("0.9.0", "1331344"), OLDER: ("0.8.0", "3a080c1")}
 
 ETCD_SERIES = "3.7"
 ETCD_ADVICE = (
@@ -83,13 +83,13 @@ def describe_binary(binary: pathlib.Path) -> dict[str, str]:
     return {"version": version_number(first_line([str(binary), "--version"])), "sha256": sha256(binary)}
 
 
-def etcd_version() -> str:
-    """Returns the version of the first `etcd` on the PATH, which has to be of the right series."""
+def etcd_version(*, allows_any_series: bool) -> str:
+    """Returns the version of the first `etcd` on the PATH."""
     if not shutil.which("etcd"):
         raise SetupError(f"etcd is not installed. {ETCD_ADVICE}")
 
     version = version_number(Etcd().version())
-    if not version.startswith(f"{ETCD_SERIES}."):
+    if not allows_any_series and not version.startswith(f"{ETCD_SERIES}."):
         raise SetupError(f"the benchmarks require etcd {ETCD_SERIES}, but found {version}. {ETCD_ADVICE}")
     return version
 
