@@ -74,7 +74,8 @@ pub struct RenderArgs {
     #[arg(long, value_name = "COMMAND")]
     pub exec: Option<String>,
     /// Wait for this long without changes before writing the file. A change that takes an instance
-    /// out of traffic is written without this wait.
+    /// out of traffic is written without this wait. While instances keep leaving, the interval
+    /// between updates grows to this time, but to no more than 2s.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "1s")]
     pub wait_min: Duration,
     /// Write the file at most this long after a change, even if changes keep arriving.

@@ -30,6 +30,7 @@ mod rendered;
 pub(super) mod run;
 mod shell;
 mod template;
+mod urgent_pace;
 
 use roost_client::client::Error;
 use roost_client::sdk::Registry;

@@ -28,15 +28,13 @@ use super::args::RenderArgs;
 use super::keys::{LoadedKeys, TemplateKeys};
 use super::rendered::RenderedInstances;
 use super::template::{self, Lookup, ServiceNames};
+use super::urgent_pace::UrgentPace;
 use super::{registry, shell};
 
 /// The timeout for the `--exec` command. The next update waits for that command to finish.
 const EXEC_TIMEOUT: Duration = Duration::from_secs(60);
 /// The delay before retrying a failed write or command.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
-/// The pause between two updates that skip `--wait-min`, so that many instances that leave together
-/// do not cause a reload each.
-const URGENT_PAUSE: Duration = Duration::from_millis(250);
 /// How often the service list is polled, for templates that call `services()`.
 const NAMES_INTERVAL: Duration = Duration::from_secs(2);
 const NOT_LOADED: &str =
@@ -425,7 +423,7 @@ impl Renderer {
         let longest = self.args.wait_max;
         let mut debounce = Debounce { quiet, longest, pending };
         let mut retry_at = None;
-        let mut urgent_at = start;
+        let mut pace = UrgentPace::new(quiet, start);
         let mut is_in_effect = false;
 
         loop {
@@ -440,8 +438,9 @@ impl Renderer {
 
             // An instance that has left must not keep receiving requests during the quiet period.
             let mut due = debounce.due();
-            if due.is_some() && self.rendered.has_lost_any(&self.lookup) {
-                due = due.min(Some(urgent_at));
+            let is_urgent = due.is_some() && self.rendered.has_lost_any(&self.lookup);
+            if is_urgent {
+                due = due.min(Some(pace.next_at()));
             }
 
             tokio::select! {
@@ -454,6 +453,7 @@ impl Renderer {
                 () = sleep_until(due.unwrap_or(start)), if due.is_some() => {
                     // Any change from now on triggers another update.
                     debounce.pending = None;
+                    let started_at = Instant::now();
                     let positions = received.borrow_and_update().clone();
                     let result = match self.render(subscription) {
                         Ok(Rendering::Complete(text)) => {
@@ -464,7 +464,7 @@ impl Renderer {
                         Err(reason) => Err(reason),
                     };
 
-                    urgent_at = Instant::now() + URGENT_PAUSE;
+                    pace.record_update(started_at, Instant::now(), is_urgent);
                     is_in_effect = result == Ok(true);
                     if is_in_effect {
                         receipts.confirm(positions);
