@@ -15,8 +15,10 @@ use roost::tree::Tree;
 use roost::types::{FEATURE_LEVEL_MAX, FeatureLevel};
 
 /// The commit of the release that introduced each feature level, starting with level 0.
-const RELEASES: [&str; 8] =
-    ["c0e616a", "d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
+const RELEASES: [&str; 9] = [
+    "c0e616a", "d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1",
+    "1331344",
+];
 
 #[test]
 fn every_released_level_has_the_digests_of_its_release() {

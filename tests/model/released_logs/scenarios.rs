@@ -1,10 +1,14 @@
 //! The outline of a log, and the cases that random transactions would rarely reach.
 
-use roost::limits::{KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, SUSPECT_SERVICES_BYTES_MAX};
+use roost::limits::{
+    DATA_BYTES_MAX, KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, RAISED_ZXID_MAX,
+    SUSPECT_SERVICES_BYTES_MAX,
+};
+use roost::system::Tombstone;
 use roost::types::{
     ClusterMode, ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange,
     KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth, Requirement,
-    SessionId, Silence, escape_name, parse_acl,
+    SessionId, Silence, Zxid, escape_name, parse_acl,
 };
 
 use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
@@ -55,6 +59,15 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
             emptied_copies,
             replaced_failover_key,
             pod_copies,
+        ]);
+    }
+    if log.tree.has(Feature::ExactConditions) {
+        scenarios.extend([
+            exact_conditions,
+            blocked_addresses,
+            providers_without_address,
+            large_znodes,
+            migrated_tokens,
         ]);
     }
     for scenario in scenarios {
@@ -506,5 +519,85 @@ fn pod_copies(log: &mut Generator) {
         log.put(&Sample::new(("/roost/tombstones/ip=10.0.0.2@%2F**", ""), 1));
         log.register(SessionId::NONE, &Sample::new((at, data), 2), false);
         log.delete("/services/web/providers");
+    }
+}
+
+fn set_data(sample: &Sample) -> Op {
+    Op::SetData { path: sample.path.clone(), data: Some(sample.data.clone()), version: None }
+}
+
+/// Makes a write depend on a state of a znode that is then changed, deleted and recreated.
+fn exact_conditions(log: &mut Generator) {
+    let sample = Sample::new(("/exact", "#"), 1);
+    log.put(&sample);
+    let check = Op::CheckUnmodified { path: sample.path.clone(), mzxid: log.tree.zxid() };
+    let write = Op::Multi(vec![check, set_data(&sample)]);
+
+    assert!(log.submit(SessionId::NONE, write.clone()).is_some());
+    log.submit(SessionId::NONE, write.clone());
+    log.delete("/exact");
+    log.submit(SessionId::NONE, write.clone());
+    log.put(&sample);
+    log.submit(SessionId::NONE, write);
+}
+
+/// Blocks an address. Each kind of znode then tries to move there, and to be created there without
+/// a session.
+fn blocked_addresses(log: &mut Generator) {
+    let scope = "/**".parse().unwrap();
+    let tombstone = Tombstone::Address { host: "10.0.0.2".to_owned(), port: None, scope };
+    let tombstone = Sample { path: tombstone.path().unwrap(), data: Data::new(b"{}") };
+    log.put(&tombstone);
+
+    for template in ZNODES.iter() {
+        let [allowed, blocked] = [1, 2].map(|digit| Sample::new(*template, digit));
+        let session = register_in_new_session(log, &allowed);
+        log.submit(session, set_data(&Sample { data: blocked.data.clone(), ..allowed }));
+        log.register(SessionId::NONE, &blocked, false);
+        log.close(session);
+    }
+    log.delete(tombstone.path.as_str());
+}
+
+/// Lets each kind of textbook provider remove its address while a drain or an override hides it.
+fn providers_without_address(log: &mut Generator) {
+    for template in ZNODES.iter().filter(|(at, _)| at.starts_with("/service/")) {
+        for (digit, is_drained) in [(1, false), (2, true)] {
+            let sample = Sample::new(*template, digit);
+            let session = register_in_new_session(log, &sample);
+            if is_drained {
+                log.drain(&sample.path);
+            } else {
+                override_weight(log, "/service/**", 0);
+            }
+
+            log.submit(session, set_data(&Sample { data: Data::new(b"stopping"), ..sample }));
+            log.act_as_leader();
+            remove_overrides(log);
+            log.close(session);
+        }
+    }
+}
+
+/// Exceeds the former limit on data, which still applies to the znodes that roost parses.
+fn large_znodes(log: &mut Generator) {
+    for at in ["/large", "/services/web/providers/large", "/roost/large"] {
+        log.put(&Sample { path: path(at), data: Data::new(&vec![b'x'; DATA_BYTES_MAX + 1]) });
+        log.delete(at);
+    }
+}
+
+/// Raises the zxid and a version, and then tries lower and invalid values.
+fn migrated_tokens(log: &mut Generator) {
+    for to in [1 << 32, 7, RAISED_ZXID_MAX + 1] {
+        log.administer(Op::RaiseZxid { to: Zxid(to) });
+    }
+
+    let sample = Sample::new(("/migrated", "#"), 1);
+    log.put(&sample);
+    for to in [500, 7, -1, -5] {
+        let raise = Op::RaiseVersion { path: sample.path.clone(), to };
+        log.submit(SessionId::NONE, Op::Multi(vec![set_data(&sample), raise.clone()]));
+        log.submit(SessionId::NONE, raise);
     }
 }
