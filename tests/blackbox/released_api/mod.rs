@@ -33,3 +33,5 @@ mod v0_6_0;
 mod v0_7_0;
 #[rustfmt::skip]
 mod v0_8_0;
+#[rustfmt::skip]
+mod v0_9_0;
