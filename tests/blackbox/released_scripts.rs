@@ -108,7 +108,7 @@ fn is_compatible(released: &Value, current: &Value) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn a_script_gets_the_same_results_as_from_the_latest_release() {
-    assert_same_results(&[("3a080c1", Some(7))]).await;
+    assert_same_results(&[("1331344", Some(8))]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -121,6 +121,7 @@ async fn a_script_gets_the_same_results_as_from_each_older_release() {
         (REFUSING_RELEASE, Some(4)),
         ("6962eff", Some(5)),
         ("1a5b38c", Some(6)),
+        ("3a080c1", Some(7)),
     ])
     .await;
 }

@@ -97,6 +97,12 @@ async fn a_link_survives_bad_invitations_and_a_new_certificate_authority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn a_site_links_with_the_latest_release_in_both_directions() {
+    link_in_both_directions("1331344").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn a_site_links_with_the_older_release_0_8_in_both_directions() {
     link_in_both_directions("3a080c1").await;
 }
 

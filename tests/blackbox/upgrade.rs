@@ -268,7 +268,19 @@ async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_f
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_the_blocks() {
-    let cluster = upgrade_while_using_the_registry("3a080c1", 7, async |node: &Node| {
+    upgrade_with_a_mode_and_a_block("1331344", 8).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn an_upgrade_from_the_older_release_0_8_keeps_the_mode_and_the_blocks() {
+    upgrade_with_a_mode_and_a_block("3a080c1", 7).await;
+}
+
+/// Upgrades a cluster from `release`, which has the feature level `level`. Changes the mode and
+/// blocks a client while both versions are running.
+async fn upgrade_with_a_mode_and_a_block(release: &str, level: u32) {
+    let cluster = upgrade_while_using_the_registry(release, level, async |node: &Node| {
         switch_to_strict_mode(node).await;
         block_a_client(node).await;
     })
