@@ -8,6 +8,7 @@ mod agent;
 mod alive;
 mod automatic;
 mod backup;
+mod bench;
 mod block;
 mod bounds;
 mod by_service;
