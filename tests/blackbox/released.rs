@@ -19,7 +19,7 @@ const SECRET: &str = "a secret of the compatibility check";
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
 /// The commit of each release, with the summary line that its own `roost dump` prints for its data
 /// directory.
-const RELEASES: [(&str, &str); 8] = [
+const RELEASES: [(&str, &str); 9] = [
     ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
     ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
     ("4e27f13", "tree: zxid=102 digest=b4ae85a5fbcef6f2 znodes=113\n"),
@@ -28,6 +28,7 @@ const RELEASES: [(&str, &str); 8] = [
     ("6962eff", "tree: zxid=136 digest=b1ebe029fd31854c znodes=178\n"),
     ("1a5b38c", "tree: zxid=153 digest=dfdb3b59d61a6db9 znodes=200\n"),
     ("3a080c1", "tree: zxid=209 digest=c83e99b5ff92d91f znodes=218\n"),
+    ("1331344", "tree: zxid=172 digest=8525bf829da86000 znodes=222\n"),
 ];
 /// The znodes that a restored cluster rewrites: the record of the last backup, its parent, and the
 /// member list.
@@ -159,7 +160,8 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_released_version_is_restored_intact() {
-    let releases = ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
+    let releases =
+        ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1", "1331344"];
     let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
     // The sample consists of the first backup and the latest, which is encrypted.
     for (release, encrypted) in backups.step_by(sample_or_full(2 * releases.len() - 1, 1)) {
@@ -185,7 +187,7 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
-    let releases = ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1"];
+    let releases = ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1", "1331344"];
     for release in releases.into_iter().step_by(sample_or_full(releases.len() - 1, 1)) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
@@ -422,6 +424,63 @@ async fn an_automatic_member_of_a_release_opens_intact_and_keeps_its_identity() 
         assert_znodes_match(NAME, &node, &[]).await;
         node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_http_lock_of_a_release_passes_from_its_holder_to_its_waiter() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("1331344", dir.path(), &ports).await;
+
+    let before = get_json(node.http, "/v1/locks/locks/report").await;
+    assert_eq!(before["waiting"], 1, "{before}");
+
+    let shell = Shell { endpoints: node.endpoint() };
+    shell.ok(&format!("--auth super:test rm {}", text(&before["holder"], "znode"))).await;
+
+    let after = get_json(node.http, "/v1/locks/locks/report").await;
+    assert_eq!(after["holder"]["session"], text(&before["waiters"][0], "session"));
+    assert!(after["holder"]["token"].as_u64() > before["holder"]["token"].as_u64(), "{after}");
+    assert_eq!(after["waiting"], 0, "{after}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs libfaketime: run scripts/install-test-tools.sh"]
+async fn a_deletion_in_the_history_store_of_a_release_can_be_undone() {
+    // The run without the store shows that the deletion does not come from the log.
+    for has_store in [true, false] {
+        let dir = tempfile::tempdir().unwrap();
+        let ports = Ports::reserve();
+        let mut node = Node::new(1, dir.path(), &ports);
+        node.secret = SECRET.to_owned();
+        unpack("1331344", &node);
+        if !has_store {
+            fs::remove_dir_all(node.data_dir().join("history")).unwrap();
+        }
+
+        // Deletions are remembered for 12 hours, so go back to the hour after this one.
+        start_at(&mut node, "2026-12-31 07:00:00");
+        node.wait_until_ready().await;
+
+        let shell = Shell { endpoints: node.endpoint() };
+        let undone = shell.run("--auth super:test undo /deleted").await;
+        assert_eq!(undone.code == 0, has_store, "{undone:?}");
+        if has_store {
+            assert_eq!(shell.ok("--auth super:test get /deleted").await, "brought back by undo\n");
+        }
+    }
+}
+
+/// Starts `node` with a wall clock that begins at `time` in UTC.
+fn start_at(node: &mut Node, time: &str) {
+    let library = format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", env::consts::ARCH);
+    assert!(Path::new(&library).exists(), "{library} is missing: install libfaketime");
+
+    let config = node.write_config(&(node.config() + SUPER));
+    let mut command = Command::new(ROOST);
+    command.args(["serve", "--config", &config]).env("LD_PRELOAD", library).env("TZ", "UTC");
+    command.env("FAKETIME", format!("@{time}")).env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
+    node.process = Some(Process::spawn(command, &node.dir.join("log")));
 }
 
 /// Starts a node on a release's data directory. Also returns its ports for Eureka, Consul, Nacos
