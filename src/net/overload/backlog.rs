@@ -18,19 +18,32 @@ const PEEKED_BYTES: usize = 128;
 /// How many connections are checked for their first bytes each time that one is served. tokio lets
 /// a task read from 128 sockets before it has to yield.
 const CHECKED_MAX: usize = 64;
-/// After this many urgent connections, one of the others is served, so that they cannot starve.
+/// After this many urgent or final connections, an ordinary one is served, so that none starves.
 const URGENT_IN_A_ROW_MAX: usize = 16;
 
-/// Decides from the first bytes of a connection whether it is urgent.
-pub(super) type UrgencyTest = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
+/// How much it matters that the first request of a connection is served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RequestPriority {
+    /// Its client tries again after a timeout.
+    Ordinary,
+    /// It goes first, but is useless once its client has left.
+    Urgent,
+    /// Its client is stopping, and will not repeat it. It comes next after the urgent requests, and
+    /// is served even if its client has left.
+    Final,
+}
+
+/// Determines the priority of a connection from its first bytes.
+pub(super) type Classifier = Box<dyn Fn(&[u8]) -> RequestPriority + Send + Sync>;
 
 /// A connection, its client's address and its permit.
 type Accepted<P> = (TcpStream, SocketAddr, P);
 
 /// The connections that wait to be served. The next one of each queue is at its back.
 pub(super) struct Backlog<P> {
-    pub(super) is_urgent: Option<UrgencyTest>,
+    pub(super) classify: Option<Classifier>,
     urgent: VecDeque<Accepted<P>>,
+    final_requests: VecDeque<Accepted<P>>,
     ordinary: VecDeque<Accepted<P>>,
     /// The connections whose first bytes have not been seen yet.
     unsorted: VecDeque<Accepted<P>>,
@@ -38,13 +51,13 @@ pub(super) struct Backlog<P> {
 }
 
 impl<P> Backlog<P> {
-    pub(super) fn new(is_urgent: Option<UrgencyTest>) -> Backlog<P> {
-        let (urgent, ordinary, unsorted) = Default::default();
-        Backlog { is_urgent, urgent, ordinary, unsorted, urgent_in_a_row: 0 }
+    pub(super) fn new(classify: Option<Classifier>) -> Backlog<P> {
+        let (urgent, final_requests, ordinary, unsorted) = Default::default();
+        Backlog { classify, urgent, final_requests, ordinary, unsorted, urgent_in_a_row: 0 }
     }
 
     pub(super) fn len(&self) -> usize {
-        self.urgent.len() + self.ordinary.len() + self.unsorted.len()
+        self.urgent.len() + self.final_requests.len() + self.ordinary.len() + self.unsorted.len()
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -52,33 +65,38 @@ impl<P> Backlog<P> {
     }
 
     pub(super) fn push(&mut self, accepted: Accepted<P>) {
-        match self.is_urgent {
+        match self.classify {
             Some(_) => self.unsorted.push_back(accepted),
             None => self.ordinary.push_back(accepted),
         }
     }
 
     /// Removes the connection to serve next.
-    pub(super) fn pop(&mut self) -> Option<Accepted<P>> {
+    pub(super) fn pop(&mut self) -> Option<(Accepted<P>, RequestPriority)> {
         // A single connection needs no order, which saves an idle node a system call.
         if self.len() > 1 {
             self.sort_some();
         }
 
-        if (self.urgent_in_a_row < URGENT_IN_A_ROW_MAX || self.ordinary.is_empty())
-            && let Some(urgent) = self.urgent.pop_back()
-        {
+        if self.urgent_in_a_row < URGENT_IN_A_ROW_MAX || self.ordinary.is_empty() {
             self.urgent_in_a_row += 1;
-            return Some(urgent);
+            if let Some(next) = self.urgent.pop_back() {
+                return Some((next, RequestPriority::Urgent));
+            }
+            if let Some(next) = self.final_requests.pop_back() {
+                return Some((next, RequestPriority::Final));
+            }
         }
 
         self.urgent_in_a_row = 0;
-        self.ordinary.pop_back().or_else(|| self.unsorted.pop_back())
+        let next = self.ordinary.pop_back().or_else(|| self.unsorted.pop_back())?;
+        Some((next, RequestPriority::Ordinary))
     }
 
     /// Closes one connection at the far end of the longest queue.
     pub(super) fn close_one(&mut self) {
-        let queues = [&mut self.urgent, &mut self.unsorted, &mut self.ordinary];
+        let queues =
+            [&mut self.final_requests, &mut self.urgent, &mut self.unsorted, &mut self.ordinary];
         if let Some(longest) = queues.into_iter().max_by_key(|queue| queue.len()) {
             longest.pop_front();
         }
@@ -96,7 +114,7 @@ impl<P> Backlog<P> {
     /// Checks the next unsorted connections, and moves those that have sent something to their
     /// queue. The others are checked again after the rest. A silent one costs no system call.
     fn sort_some(&mut self) {
-        let Some(is_urgent) = &self.is_urgent else { return };
+        let Some(classify) = &self.classify else { return };
         let context = &mut Context::from_waker(Waker::noop());
 
         for accepted in self.unsorted.split_off(self.unsorted.len().saturating_sub(CHECKED_MAX)) {
@@ -104,8 +122,11 @@ impl<P> Backlog<P> {
             let mut peeked = ReadBuf::new(&mut bytes);
             match accepted.0.poll_peek(context, &mut peeked) {
                 Poll::Pending => self.unsorted.push_front(accepted),
-                Poll::Ready(_) if is_urgent(peeked.filled()) => self.urgent.push_back(accepted),
-                Poll::Ready(_) => self.ordinary.push_back(accepted),
+                Poll::Ready(_) => match classify(peeked.filled()) {
+                    RequestPriority::Ordinary => self.ordinary.push_back(accepted),
+                    RequestPriority::Urgent => self.urgent.push_back(accepted),
+                    RequestPriority::Final => self.final_requests.push_back(accepted),
+                },
             }
         }
     }
@@ -122,10 +143,16 @@ mod tests {
     #[tokio::test]
     async fn urgent_requests_go_first_without_starving_the_others() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let mut backlog = Backlog::new(Some(Box::new(|bytes: &[u8]| bytes == b"urgent")));
+        let mut backlog = Backlog::new(Some(Box::new(|bytes: &[u8]| match bytes {
+            b"urgent" => RequestPriority::Urgent,
+            b"final" => RequestPriority::Final,
+            _ => RequestPriority::Ordinary,
+        })));
 
         let mut clients = Vec::new();
-        for request in ["urgent"; URGENT_IN_A_ROW_MAX + 1].into_iter().chain(["old", "new", ""]) {
+        for request in
+            ["urgent"; URGENT_IN_A_ROW_MAX + 1].into_iter().chain(["final", "old", "new", ""])
+        {
             let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (stream, peer) = listener.accept().await.unwrap();
             if !request.is_empty() {
@@ -136,7 +163,7 @@ mod tests {
             clients.push(client);
         }
 
-        let served = Vec::from_iter(std::iter::from_fn(|| Some(backlog.pop()?.2)));
-        assert_eq!(served[URGENT_IN_A_ROW_MAX..], ["new", "urgent", "old", ""]);
+        let served = Vec::from_iter(std::iter::from_fn(|| Some(backlog.pop()?.0.2)));
+        assert_eq!(served[URGENT_IN_A_ROW_MAX..], ["new", "urgent", "final", "old", ""]);
     }
 }

@@ -65,6 +65,7 @@ use crate::threads::spawn;
 use groups::ArrivalBatcher;
 
 pub use accept::Acceptor;
+pub use backlog::RequestPriority;
 pub use hangup::has_left;
 pub use minute::LastMinute;
 pub use newest::NewestFirst;

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
 use tokio::task::yield_now;
 
-use super::backlog::Backlog;
+use super::backlog::{Backlog, RequestPriority};
 use super::hangup::has_left;
 use super::{Acceptor, Gate};
 use crate::clock::Clock;
@@ -64,18 +64,18 @@ impl NewestFirst {
         NewestFirst { batch_left: Some(0), ..self }
     }
 
-    /// Makes a new acceptor prefer the connections whose first bytes satisfy `is_urgent`.
-    pub fn urgent_first(
+    /// Makes a new acceptor order its backlog by what `classify` says about the first bytes.
+    pub fn by_priority(
         self,
-        is_urgent: impl Fn(&[u8]) -> bool + Send + Sync + 'static,
+        classify: impl Fn(&[u8]) -> RequestPriority + Send + Sync + 'static,
     ) -> NewestFirst {
-        NewestFirst { waiting: Backlog::new(Some(Box::new(is_urgent))), ..self }
+        NewestFirst { waiting: Backlog::new(Some(Box::new(classify))), ..self }
     }
 
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
         let NewestFirst { clock, acceptor, gate, waiting, batch_left, .. } = self;
-        let waiting = Backlog::new(waiting.is_urgent);
+        let waiting = Backlog::new(waiting.classify);
         NewestFirst { clock, acceptor, gate, waiting, since_ms: None, batch_left }
     }
 
@@ -155,14 +155,16 @@ impl<P> NewestFirst<P> {
     /// Removes the next connection from the queue. Returns `None` if the queue is empty or that
     /// client has left.
     fn pop_next(&mut self) -> Option<(TcpStream, SocketAddr, P)> {
-        let next = self.waiting.pop()?;
+        let (next, priority) = self.waiting.pop()?;
         let was_behind = self.since_ms.is_some();
         self.since_ms = if self.waiting.is_empty() {
             None
         } else {
             self.since_ms.or_else(|| Some(self.clock.now_ms()))
         };
-        Some(next).filter(|(stream, ..)| !was_behind || !has_left(stream))
+        Some(next).filter(|(stream, ..)| {
+            !was_behind || priority == RequestPriority::Final || !has_left(stream)
+        })
     }
 
     /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
@@ -254,7 +256,7 @@ mod tests {
         let accepted = acceptor.acceptor.next("test").await;
         acceptor.enqueue(accepted, |_, _| Some(()));
 
-        let waiting: Vec<_> = std::iter::from_fn(|| Some(acceptor.waiting.pop()?.1)).collect();
+        let waiting: Vec<_> = std::iter::from_fn(|| Some(acceptor.waiting.pop()?.0.1)).collect();
         assert_eq!(waiting, [newest.local_addr().unwrap(), clients[0].local_addr().unwrap()]);
     }
 

@@ -33,6 +33,7 @@ mod blocked;
 mod body;
 mod browser;
 mod compression;
+mod final_request;
 mod frame;
 mod greeting;
 pub(crate) mod grpc;

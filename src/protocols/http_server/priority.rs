@@ -9,6 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use axum::http::{HeaderName, Method, Request, Version};
 
+use roost_net::overload::RequestPriority;
+
+use super::final_request::is_final_request;
+
 /// The header with a session's token. Every request that has it counts as a heartbeat.
 pub(crate) const SESSION: HeaderName = HeaderName::from_static("roost-session");
 /// Load balancers and Prometheus request these paths on connections that they keep open.
@@ -25,19 +29,19 @@ pub(super) fn needs_admission<B>(request: &Request<B>) -> bool {
         && !OPERATOR_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// Returns whether a new connection whose first bytes are `start` goes ahead of a backlog, because
-/// it carries a heartbeat, a probe or the end of a session. A provider that stops does not repeat
-/// that last request, so it would stay listed until its session expires.
-pub(super) fn is_urgent(start: &[u8], is_heartbeat: fn(&Method, &str) -> bool) -> bool {
+/// Returns the place in a backlog of a new connection whose first bytes are `start`.
+pub(super) fn classify(start: &[u8], is_heartbeat: fn(&Method, &str) -> bool) -> RequestPriority {
     let mut words = start.split(|byte| matches!(byte, b' ' | b'?'));
     let method = words.next().and_then(|word| Method::from_bytes(word).ok());
     let path = words.next().and_then(|word| std::str::from_utf8(word).ok());
 
-    method.zip(path).is_some_and(|(method, path)| {
-        is_heartbeat(&method, path)
-            || PROBE_PATHS.contains(&path)
-            || (method == Method::DELETE && path.starts_with("/v1/sessions/"))
-    })
+    match method.zip(path) {
+        Some((method, path)) if is_final_request(&method, path) => RequestPriority::Final,
+        Some((method, path)) if is_heartbeat(&method, path) || PROBE_PATHS.contains(&path) => {
+            RequestPriority::Urgent
+        }
+        _ => RequestPriority::Ordinary,
+    }
 }
 
 /// What one connection has been used for.
@@ -91,16 +95,16 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_probes_and_ends_of_sessions_are_urgent() {
+    fn heartbeats_probes_and_ends_of_sessions_have_priority() {
         for (start, expected) in [
-            (&b"PUT /beat?id=1 HTTP/1.1"[..], true),
-            (b"GET /readyz?stale=true HTTP/1.1", true),
-            (b"DELETE /v1/sessions/0x1 HTTP/1.1", true),
-            (b"POST /v1/sessions HTTP/1.1", false),
-            (b"\x16\x03\x01 \xff", false),
-            (b"", false),
+            (&b"PUT /beat?id=1 HTTP/1.1"[..], RequestPriority::Urgent),
+            (b"GET /readyz?stale=true HTTP/1.1", RequestPriority::Urgent),
+            (b"DELETE /v1/sessions/0x1 HTTP/1.1", RequestPriority::Final),
+            (b"POST /v1/sessions HTTP/1.1", RequestPriority::Ordinary),
+            (b"\x16\x03\x01 \xff", RequestPriority::Ordinary),
+            (b"", RequestPriority::Ordinary),
         ] {
-            let found = is_urgent(start, |_, path| path == "/beat");
+            let found = classify(start, |_, path| path == "/beat");
             assert_eq!(found, expected, "{}", start.escape_ascii());
         }
     }

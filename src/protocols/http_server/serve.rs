@@ -41,10 +41,11 @@ use roost_net::tls::{Greeting, Listener, Port, Stream};
 use super::admission::admit;
 use super::blocked::{blocked_response, is_blockable};
 use super::browser;
+use super::final_request::{finish_if_cancelled, is_final_request};
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
-use super::priority::{ConnectionPriority, is_urgent, needs_admission};
+use super::priority::{ConnectionPriority, classify, needs_admission};
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
@@ -103,7 +104,8 @@ struct PortState {
     hosts: Arc<[String]>,
     /// The memory budget for incoming gRPC messages, in bytes.
     messages: FairLimit,
-    /// Limits the number of in-flight requests across all HTTP/2 connections.
+    /// Limits the number of in-flight requests that no connection limit bounds: those of HTTP/2,
+    /// and those that can outlive their connection.
     requests: FairLimit,
     unread: Arc<UnreadResponses>,
     node: Node,
@@ -141,7 +143,7 @@ pub(crate) async fn serve(
     let mut acceptor = if serves_grpc {
         acceptor.in_batches().with_permits()
     } else {
-        acceptor.urgent_first(move |start| is_urgent(start, is_heartbeat)).with_permits()
+        acceptor.by_priority(move |start| classify(start, is_heartbeat)).with_permits()
     };
 
     let shared = Arc::new(PortState {
@@ -407,8 +409,16 @@ async fn open_connection(
                 delayed = Some(slot);
                 Err(blocked_response(served.reject, is_grpc))
             }
-            // Box the future, because it is moved several times before it runs.
-            (None, Ok(slot)) => Ok((Box::pin(router.call(request)), slot)),
+            (None, Ok(slot)) => {
+                // Box the future, because it is moved several times before it runs.
+                let mut handler = router.call(request).boxed();
+                if is_final_request(&method, uri.path())
+                    && let Some(permit) = state.requests.take(ClientNetwork::from_ip(peer.ip()), 1)
+                {
+                    handler = finish_if_cancelled(handler, permit);
+                }
+                Ok((handler, slot))
+            }
         };
 
         let state = state.clone();
@@ -606,10 +616,12 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
     use tokio::task::JoinHandle;
 
-    use roost_net::testing::ReservedPort;
+    use roost_core::types::{Op, Reply, SessionId, Txn};
+    use roost_net::testing::{PollDeadline, ReservedPort};
 
     use super::*;
     use crate::http::serve;
+    use crate::services::auth::Token;
 
     /// Reads until `text` has occurred `times` times, and returns everything that was read.
     async fn read_until(stream: &mut TcpStream, text: &str, times: usize) -> String {
@@ -833,5 +845,36 @@ mod tests {
 
         // The clock can be set back.
         assert_eq!(http_date(784_111_776_000), "Sun, 06 Nov 1994 08:49:36 GMT");
+    }
+
+    #[tokio::test]
+    async fn sessions_are_closed_although_their_clients_left_during_a_storm() {
+        let node = Node::in_memory().await;
+        let (address, stop, server) = start_server(node.clone()).await;
+
+        let mut requests = Vec::new();
+        for _ in 0..5 {
+            let password = [7; 16];
+            let open = Op::OpenSession { timeout_ms: 600_000, password, owner: None };
+            let result = node.submit(Txn::new(SessionId::NONE, Vec::new(), open)).await.unwrap();
+            let Ok(Reply::Session { session, .. }) = result.result else { panic!("no session") };
+            let headers = format!("host: x\r\nroost-session: {}", Token { session, password });
+            requests.push(format!("DELETE /v1/sessions/{session} HTTP/1.1\r\n{headers}\r\n\r\n"));
+        }
+
+        // These calls block the only thread, so all clients have left before the first is accepted.
+        node.sessions().record_backlog(1_000);
+        for request in requests {
+            let mut client = std::net::TcpStream::connect(address).unwrap();
+            io::Write::write_all(&mut client, request.as_bytes()).unwrap();
+        }
+
+        let deadline = PollDeadline::start();
+        while node.local().session_count() > 0 {
+            deadline.check();
+            tokio::task::yield_now().await;
+        }
+        stop.cancel();
+        server.await.unwrap().unwrap();
     }
 }
