@@ -87,6 +87,10 @@ impl<Id: Copy + Ord> DelayQueue<Id> {
     /// is delayed, which is not the case if that time has passed.
     pub fn delay(&mut self, id: Id, delay: &mut Delay, until_ms: u64, now_ms: u64) -> bool {
         let until_ms = delay.until_ms.map_or(until_ms, |current| current.min(until_ms));
+        if delay.until_ms == Some(until_ms) && until_ms > now_ms {
+            return true;
+        }
+
         self.release(id, delay);
         if until_ms > now_ms {
             delay.until_ms = Some(until_ms);

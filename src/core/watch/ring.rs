@@ -83,6 +83,14 @@ impl Ring {
     /// Returns the change for `zxid`, or `None` if that transaction had no events or has been
     /// evicted. Takes O(log changes).
     pub fn get(&self, zxid: Zxid) -> Option<&Arc<Change>> {
+        // In a burst, nearly every transaction has events, so the distance from the newest one
+        // gives the index. A search would miss the CPU's cache at each step.
+        let distance = self.changes.back()?.zxid().0.checked_sub(zxid.0)?;
+        let guess = usize::try_from(distance).ok().and_then(|n| self.changes.iter().nth_back(n));
+        if guess.is_some_and(|change| change.zxid() == zxid) {
+            return guess;
+        }
+
         let index = self.changes.binary_search_by_key(&zxid, |change| change.zxid()).ok()?;
         self.changes.get(index)
     }

@@ -150,8 +150,10 @@ struct Inner {
     backups: Arc<Semaphore>,
     overviews: Arc<OverviewCache>,
     restart_verdict: tokio::sync::Mutex<cluster::RestartVerdict>,
-    /// Encoded instance lists, shared by the reads and the streams that send them.
-    lists: Arc<ResponseCache<Bytes>>,
+    /// Encoded instance lists, shared by the reads that send them.
+    lists: ResponseCache<Bytes>,
+    /// The first lists and the latest deltas of the streams of changes.
+    service_events: Arc<ResponseCache<services::stream_events::EncodedEvent>>,
     /// The latest events of the streams of complete lists.
     list_events: Arc<ResponseCache<services::list_stream::ListEvent>>,
 }
@@ -162,7 +164,8 @@ impl HttpServer {
     pub fn new(node: Node, extras: Arc<HttpExtras>, stop: CancellationToken) -> HttpServer {
         let overviews = Arc::new(OverviewCache::new(node.clone()));
         HttpServer(Arc::new(Inner {
-            lists: Arc::new(ResponseCache::new(node.sessions().read_memory())),
+            lists: ResponseCache::new(node.sessions().read_memory()),
+            service_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
             list_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
             node,
             meters: Meters::default(),

@@ -32,9 +32,8 @@ pub(super) async fn full_list(
         (service.version(), service.entry_count())
     };
 
-    // Streams keep their events in the same cache, so the key says what it is for.
     let visibility = tree.visibility(&caller.authority, &selection.namespace);
-    let key = (hash(&("list", &selection, healthy_only, visibility)), version);
+    let key = (hash(&(&selection, healthy_only, visibility)), version);
     let lists = &server.0.lists;
 
     let head = match lists.get(key) {

@@ -16,7 +16,7 @@ pub(crate) mod receipts;
 pub(crate) mod registrations;
 mod run_id;
 pub(crate) mod stream;
-mod stream_events;
+pub(crate) mod stream_events;
 pub(crate) mod subscribers;
 pub(crate) mod versions;
 

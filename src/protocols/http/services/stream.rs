@@ -11,13 +11,13 @@ use utoipa::ToSchema;
 use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription};
 use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
-use roost_core::registry::{Layouts, List, health_record_target};
+use roost_core::registry::{Layouts, List, health_record_target, native_directory};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, Zxid};
+use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::Message;
 
 use super::receipts::ReceiptId;
-use super::stream_events::ServiceEvent;
+use super::stream_events::{EncodedEvent, ServiceEvent};
 use crate::http::long_reads::PendingResponse;
 use crate::http::watch::events::{EventSource, append_fmt, write_progress, write_reset};
 use crate::http::watch::staleness::Staleness;
@@ -28,6 +28,9 @@ use crate::http::{
 use crate::services::discovery::access::{ServiceAccess, has_readability_changed, needs_full_list};
 use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
 use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
+
+/// The length of the `id` line with the largest zxid.
+const ID_BYTES_MAX: usize = 25;
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct WatchServices {
@@ -83,11 +86,13 @@ pub(crate) async fn watch_services(
     let mut services = Vec::with_capacity(body.services.len());
     let mut watched = vec![layout_watch()];
     let mut lists = Vec::new();
+    let mut native_lists = NativeLists(Vec::new());
     for WatchedService { name, namespace, since } in body.services {
         let selection = Selection::new(&namespace, &name).resolve(&tree);
         view::authorize_subscriber(server.node(), &caller, &tree, &selection, Right::Follow)?;
         // Reject a name that is invalid in every layout, because it could never have instances.
         tree.layouts().instance_lists(&namespace, &name)?;
+        native_lists.0.push(native_directory(&namespace, &name, "providers").ok());
         watched.extend(selection.watches());
         lists.extend(selection.lists(&tree).into_iter().map(|(path, _)| path));
         match ServiceView::new(&tree, &caller.authority, selection.clone()) {
@@ -119,6 +124,7 @@ pub(crate) async fn watch_services(
         subscription,
         authority: Arc::from(caller.authority),
         services,
+        native_lists,
         layouts: tree.layouts().clone(),
         uses_custom_layout: false,
         permissions: None,
@@ -136,6 +142,7 @@ struct ServicesStream {
     authority: Arc<[AclId]>,
     /// The watched services, each with the zxid up to which the client has its changes.
     services: Vec<(Arc<Selection>, Option<Zxid>)>,
+    native_lists: NativeLists,
     /// The layouts that the subscription's watches were derived from.
     layouts: Layouts,
     /// Whether the stream has sent an instance in a custom layout, which a `layout` policy
@@ -149,6 +156,19 @@ struct ServicesStream {
     unsent: Option<PendingResponse<PendingServices>>,
     /// The registrations that have changed since the last event, by index into `services`.
     changed: BTreeMap<usize, Vec<RecentChange>>,
+}
+
+/// The provider list in roost's own layout for each of a stream's services. Most changes are in one
+/// of these, and comparing a path with them is much cheaper than finding its layout.
+struct NativeLists(Vec<Option<ZnodePath>>);
+
+impl NativeLists {
+    /// Yields the indexes of the services that have `path` in their native list.
+    fn services_of(&self, path: &ZnodePath) -> impl Iterator<Item = usize> {
+        let parent = path.parent_str().unwrap_or_default();
+        let lists = self.0.iter().enumerate();
+        lists.filter_map(move |(index, list)| (list.as_ref()?.as_str() == parent).then_some(index))
+    }
 }
 
 /// Everything besides the registrations that determines the events of a stream.
@@ -236,7 +256,10 @@ impl ServicesStream {
 
         // A list that is created or deleted can be one that the client may not read.
         let has_list_event = |message: &Message| {
-            message.events().any(|(_, event)| tree.layouts().list_at(event.path.as_str()).is_some())
+            message.events().any(|(_, event)| {
+                self.native_lists.services_of(&event.path).next().is_none()
+                    && tree.layouts().list_at(event.path.as_str()).is_some()
+            })
         };
         let has_other_lists = match delivery {
             Delivery::Snapshot { .. } => return false,
@@ -377,6 +400,23 @@ impl ServicesStream {
 
         for message in messages {
             for (_, event) in message.events() {
+                let mut record = |index: usize, path: &ZnodePath| {
+                    if permits(&event.parent_acl, &self.authority, Perms::READ) {
+                        let (zxid, is_silent) = (message.change.zxid(), event.is_silent);
+                        let change = RecentChange { zxid, path: path.clone(), is_silent };
+                        self.changed.entry(index).or_default().push(change);
+                    }
+                };
+
+                let mut is_native = false;
+                for index in self.native_lists.services_of(&event.path) {
+                    record(index, &event.path);
+                    is_native = true;
+                }
+                if is_native {
+                    continue;
+                }
+
                 if affects_membership(&event.path, current.layouts()) {
                     if is_layout_policy(&event.path) && !self.update_layouts(current) {
                         continue;
@@ -395,15 +435,9 @@ impl ServicesStream {
                 let Some((list, _)) = current.layouts().entry_at(path) else { continue };
                 self.uses_custom_layout |= current.layouts().read_since(list.layout) > Zxid(0);
 
-                if !permits(&event.parent_acl, &self.authority, Perms::READ) {
-                    continue;
-                }
-
-                let (zxid, is_silent) = (message.change.zxid(), event.is_silent);
                 for (index, (selection, _)) in self.services.iter().enumerate() {
                     if selection.includes_list(&list) {
-                        let change = RecentChange { zxid, path: path.clone(), is_silent };
-                        self.changed.entry(index).or_default().push(change);
+                        record(index, path);
                     }
                 }
             }
@@ -427,9 +461,9 @@ impl ServicesStream {
                 continue;
             }
 
-            let (encoded, position) = event.for_changes(&self.server, changes).await?;
+            let EncodedEvent { text, position } = event.for_changes(&self.server, changes).await?;
             self.services[index].1 = position;
-            events.push(encoded);
+            events.push(text);
         }
 
         events.retain(|event| !event.is_empty());
@@ -440,6 +474,9 @@ impl ServicesStream {
         };
 
         // Only the last event of the batch gets an ID.
+        out.reserve(
+            events.iter().map(|event| event.len()).sum::<usize>() + last.len() + ID_BYTES_MAX,
+        );
         for event in &events {
             out.extend_from_slice(event);
         }

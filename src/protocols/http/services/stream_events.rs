@@ -16,13 +16,28 @@ use roost_core::types::{AclId, Code, Zxid, hash};
 use super::json::ServiceDelta;
 use crate::http::watch::events::write_event;
 use crate::http::{HttpServer, ServiceError};
-use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost};
+use crate::http_server::{BUILD_MEMORY_FACTOR, BuildCost, CachedResponse};
 use crate::services::discovery::delta::RecentChanges;
 use crate::services::discovery::{Selection, ServiceView, view};
 
 /// The first field of a `snapshot` that is the same for every client. Quotes within a JSON string
 /// are escaped, so a service's name cannot contain this text.
 const SHARED_FIELDS: &[u8] = br#","full":"#;
+
+/// An event as clients share it.
+#[derive(Clone)]
+pub(crate) struct EncodedEvent {
+    /// Empty if the service has not changed.
+    pub(super) text: Bytes,
+    /// The client's [position](position_after) once it has the event.
+    pub(super) position: Option<Zxid>,
+}
+
+impl CachedResponse for EncodedEvent {
+    fn bytes(&self) -> usize {
+        self.text.len()
+    }
+}
 
 /// The next event about one service for one client.
 #[derive(Clone)]
@@ -55,13 +70,13 @@ impl ServiceEvent {
                     (position, (self.request_hash(None), service.version()), service.entry_count())
                 }
                 _ => {
-                    out.extend_from_slice(&self.encode(service, past));
+                    out.extend_from_slice(&self.encode(service, past).text);
                     return Ok(position);
                 }
             }
         };
 
-        let list = match server.0.lists.get(key) {
+        let list = match server.0.service_events.get(key) {
             Some(list) => list,
             None => {
                 let selections = slice::from_ref(&*self.selection);
@@ -79,29 +94,27 @@ impl ServiceEvent {
             &ServiceDelta::empty(&self.selection, self.since, self.to),
         );
         out.extend_from_slice(&own[..shared_fields_offset(&own)]);
-        out.extend_from_slice(&list[shared_fields_offset(&list)..]);
+        out.extend_from_slice(&list.text[shared_fields_offset(&list.text)..]);
         Ok(position)
     }
 
     /// Returns the event for `changes`, which are all changes to the service's registrations since
-    /// the last event, and the client's new [position](position_after). The event is empty if the
-    /// client sees none of them.
+    /// the last event.
     pub(super) async fn for_changes(
         &self,
         server: &HttpServer,
         changes: Vec<RecentChange>,
-    ) -> Result<(Bytes, Option<Zxid>), ServiceError> {
-        let position = position_after(&self.view(), self.to);
+    ) -> Result<EncodedEvent, ServiceError> {
         let key = (self.request_hash(self.since), self.to.0);
-        if let Some(event) = server.0.lists.get(key) {
-            return Ok((event, position));
+        if let Some(event) = server.0.service_events.get(key) {
+            return Ok(event);
         }
 
         // The subscriber's mailbox limits the size of a delta, so it needs no reservation.
         let cost = BuildCost { items: changes.len(), bytes: 0 };
         let past = RecentChanges { changes, is_complete: true };
         let encode = move |event: &ServiceEvent| event.encode(event.view(), Some(&past));
-        Ok((self.build(server, key, cost, encode).await?, position))
+        self.build(server, key, cost, encode).await
     }
 
     fn view(&self) -> ServiceResult<'_> {
@@ -120,9 +133,9 @@ impl ServiceEvent {
         server: &HttpServer,
         key: (u64, u64),
         cost: BuildCost,
-        encode: impl FnOnce(&ServiceEvent) -> Bytes + Send + 'static,
-    ) -> Result<Bytes, ServiceError> {
-        let cache = &server.0.lists;
+        encode: impl FnOnce(&ServiceEvent) -> EncodedEvent + Send + 'static,
+    ) -> Result<EncodedEvent, ServiceError> {
+        let cache = &server.0.service_events;
         if cost.items <= SMALL_MAX {
             return Ok(cache.insert(key, encode(self)));
         }
@@ -136,8 +149,9 @@ impl ServiceEvent {
     }
 
     /// Encodes the event, which is empty if the service has not changed.
-    fn encode(&self, service: ServiceResult<'_>, past: Option<&RecentChanges>) -> Bytes {
+    fn encode(&self, service: ServiceResult<'_>, past: Option<&RecentChanges>) -> EncodedEvent {
         let (selection, since, to) = (&*self.selection, self.since, self.to);
+        let position = position_after(&service, to);
         let mut out = Vec::new();
 
         let delta = match (&service, past) {
@@ -153,7 +167,7 @@ impl ServiceEvent {
                 let code = Code::NoAuth.name();
                 let error = json!({ "service": service, "namespace": namespace, "code": code });
                 write_event(&mut out, "error", &error);
-                return out.into();
+                return EncodedEvent { text: out.into(), position };
             }
         };
 
@@ -164,7 +178,7 @@ impl ServiceEvent {
 
         // The cache counts an event by its length.
         out.shrink_to_fit();
-        out.into()
+        EncodedEvent { text: out.into(), position }
     }
 }
 
