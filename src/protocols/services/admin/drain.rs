@@ -33,8 +33,9 @@ use super::site_drain::{site_progress, unreachable_sites};
 use crate::services::incidents::OverviewCache;
 use crate::services::{Caller, ServiceError, write};
 
-/// The interval between checks of a drain's progress.
-const PROGRESS_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The bounds of the interval between checks of a drain's progress, in microseconds.
+const POLL_INTERVAL_US_MIN: u64 = 50_000;
+const POLL_INTERVAL_US_MAX: u64 = 500_000;
 
 /// What is known about the consumers of a draining instance.
 #[derive(Default)]
@@ -190,7 +191,8 @@ async fn wait_until_notified(
     wait_ms: u64,
 ) -> (DrainProgress, UnconnectedConsumers) {
     let list = draining.path.parent_str().unwrap_or_default();
-    let deadline_us = node.now_micros() + wait_ms.min(POLL_ANSWERED_MS_MAX) * 1_000;
+    let started_us = node.now_micros();
+    let deadline_us = started_us + wait_ms.min(POLL_ANSWERED_MS_MAX) * 1_000;
     loop {
         let (unconnected, mut progress) =
             join(node.watching().unconnected(list), node.instances().drain_progress(draining))
@@ -206,7 +208,12 @@ async fn wait_until_notified(
         if is_complete || remaining_us == 0 {
             return (progress, unconnected);
         }
-        tokio::time::sleep(PROGRESS_POLL_INTERVAL.min(Duration::from_micros(remaining_us))).await;
+
+        // Each check asks every member. Thousands of drains that kept the shortest interval would
+        // take the CPU from the subscribers that they are waiting for.
+        let waited_us = node.now_micros().saturating_sub(started_us);
+        let interval_us = (waited_us / 2).clamp(POLL_INTERVAL_US_MIN, POLL_INTERVAL_US_MAX);
+        tokio::time::sleep(Duration::from_micros(interval_us.min(remaining_us))).await;
     }
 }
 
