@@ -89,8 +89,12 @@ impl<P> Backlog<P> {
         }
 
         self.urgent_in_a_row = 0;
-        let next = self.ordinary.pop_back().or_else(|| self.unsorted.pop_back())?;
-        Some((next, RequestPriority::Ordinary))
+        if let Some(next) = self.ordinary.pop_back() {
+            return Some((next, RequestPriority::Ordinary));
+        }
+
+        // A request that has not been examined may be a final one.
+        Some((self.unsorted.pop_back()?, RequestPriority::Final))
     }
 
     /// Closes one connection at the far end of the longest queue.
