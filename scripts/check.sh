@@ -174,8 +174,9 @@ external() {
 
     # Building a release takes minutes, so only the long run tests the ones before the latest. The comparisons with ZooKeeper
     # are at full length only there, too. Filling a node with labels keeps a core busy for minutes, which starves the suites
-    # that run beside it. So does the full sweep of reads.
-    local skipped=(--skip older_release --skip a_state_full_of_labels --skip no_size_and_no_number) requests=2500
+    # that run beside it. So do the full sweeps of reads.
+    local skipped=(--skip older_release --skip a_state_full_of_labels --skip no_size_and_no_number --skip at_every_other_size)
+    local requests=2500
     [ -z "$long" ] || skipped=() requests=10000
 
     beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"

@@ -505,6 +505,8 @@ fn status_warnings(cluster: &Cluster) -> String {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use roost_client::client::model::{Payload, Stat};
     use roost_client::client::{Error, Refusal};
 

@@ -32,7 +32,9 @@ async fn listed_ids(cluster: &Cluster) -> Vec<String> {
         Err(error) if error.is("no_node") => Vec::new(),
         service => service.unwrap().providers,
     };
-    providers.into_iter().map(|provider| provider.id).collect()
+
+    // The znode of an etcd key starts with an equals sign.
+    providers.iter().map(|provider| provider.id.trim_start_matches('=').to_owned()).collect()
 }
 
 /// Steps through a rolling deployment with drains, and restarts the node before the verification.

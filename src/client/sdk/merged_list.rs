@@ -178,7 +178,7 @@ mod tests {
         #[test]
         fn readers_at_any_pace_get_the_result_of_a_complete_merge(
             is_union in any::<bool>(),
-            steps in proptest::collection::vec((0_usize..2, 0..9, 0..4, 0..3, 0_u32..3), 1..50),
+            steps in proptest::collection::vec((0_usize..2, 0_u8..9, 0_u8..4, 0_u8..3, 0_u32..3), 1..50),
             pace in 1_u64..6,
         ) {
             let rule = if is_union { MergeRule::Union } else { MergeRule::FirstWithTraffic };

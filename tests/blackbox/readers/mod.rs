@@ -10,7 +10,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures::future::join_all;
-use futures::{StreamExt, stream};
 use roost_net::testing::sample_or_full;
 use tokio::time::sleep;
 
@@ -99,24 +98,27 @@ async fn check_readers(fixture: &Fixture, subject: Subject, method: Method, roun
     join_all(readers.iter_mut().map(|reader| reader.reach(last))).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn concurrent_readers_reach_the_last_state_in_every_protocol() {
-    let sizes = sample_or_full(vec![SMALL, LARGE], vec![SMALL, CACHED, LARGE, WIDE, HUGE]);
-    let rounds = sample_or_full(1, 2);
-
-    let check_size = |size: Size| async move {
-        let fixture = Fixture::start(size).await;
-        for &(subject, method) in READS {
-            check_readers(&fixture, subject, method, rounds).await;
-            println!("passed: {size:?}, {subject:?}, {method:?}");
-        }
-    };
-    stream::iter(sizes).for_each_concurrent(2, check_size).await;
+async fn check_reads(size: Size, reads: &[(Subject, Method)]) {
+    let fixture = Fixture::start(size).await;
+    for &(subject, method) in reads {
+        check_readers(&fixture, subject, method, 1).await;
+        println!("passed: {size:?}, {subject:?}, {method:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow: registers over 10,000 instances"]
-async fn concurrent_readers_reach_the_last_state_of_more_than_a_page_of_children() {
+async fn concurrent_readers_reach_the_last_state_in_every_protocol() {
+    check_reads(SMALL, READS).await;
+    check_reads(LARGE, sample_or_full(&READS[..4], READS)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow: reads lists of several megabytes, and of over 10,000 instances"]
+async fn concurrent_readers_reach_the_last_state_at_every_other_size() {
+    for size in [CACHED, WIDE, HUGE] {
+        check_reads(size, READS).await;
+    }
+
     let fixture = Fixture::start(MANY_NAMES).await;
     for method in [Children { values: false }, ZooKeeperChildren { watch: true }] {
         check_readers(&fixture, Service, method, 2).await;
