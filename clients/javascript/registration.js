@@ -63,11 +63,6 @@ export class Registration extends Stream {
     return this.chosen && !this.body.host && !isHere(this.address);
   }
 
-  shouldWait() {
-    // An open session could expire meanwhile.
-    return !this.token && super.shouldWait();
-  }
-
   async fields() {
     if (this.hasMoved()) {
       // Nobody can reach the provider at that host any more. The registry has to choose another one.

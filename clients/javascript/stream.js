@@ -238,6 +238,8 @@ export class Registry {
 export class Stream {
   /** How many attempts in a row have timed out. */
   timeouts = 0;
+  /** Whether any node has accepted the request yet. */
+  wasServed = false;
 
   constructor(method, path, silence) {
     this.registry = new Registry();
@@ -251,10 +253,12 @@ export class Stream {
    * A busy node is as silent as one that hangs, but a working cluster only has a minority of hung nodes. Once that many
    * have timed out in a row, moving on would only add to the load. A single endpoint may be a load balancer, which can
    * lead to the same hung node again.
+   *
+   * Only a new client waits. One that has a list or a session must leave a hung node before those are outdated.
    */
   shouldWait() {
     const minority = Math.floor(this.registry.endpoints.length / 2);
-    return minority > 0 && this.timeouts >= minority;
+    return !this.wasServed && minority > 0 && this.timeouts >= minority;
   }
 
   /** Begins the request at the present node. */
@@ -267,7 +271,7 @@ export class Stream {
       const timeout = this.shouldWait() ? BUSY_ANSWER_MS : ANSWER_MS;
       const options = { body, headers, silence, began, timeout, connectTimeout: ANSWER_MS };
       const response = await this.registry.send(this.method, this.path, options);
-      this.timeouts = 0;
+      this.wasServed = true;
       this.onResponse(response);
       return response;
     } catch (error) {

@@ -512,20 +512,20 @@ const rareAnswers = {
     await withNodes(answer, program, { count: 3, version });
   },
 
-  async 'a subscriber keeps its position, and waits once a minority has timed out'() {
+  async 'a subscriber keeps its position, and waits longer only for its first list'() {
     const service = roost.service('js-queued');
     const attempts = [];
     const answer = (request) => {
-      attempts.push([request.body.services[0].since, service.feed.request.socket.timeout]);
-      if (attempts.length === 1) request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9, 'a'));
+      attempts.push([request.body.services[0].since ?? null, service.feed.request.socket.timeout]);
+      if (attempts.length === 2) request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9, 'a'));
     };
 
     await withNodes(answer, async () => {
       await service.pick();
-      await waitFor(() => attempts.length >= 3, 'the attempt after the timeout');
+      await waitFor(() => attempts.length >= 4, 'the attempt after the timeout');
       service.close();
     }, { count: 3 });
-    assert.deepEqual(attempts.slice(1, 3), [[9, 3_000], [9, 10_000]]);
+    assert.deepEqual(attempts.slice(0, 4), [[null, 3_000], [null, 10_000], [9, 3_000], [9, 3_000]]);
   },
 
   async 'a late heartbeat moves to another node without a new registration'() {

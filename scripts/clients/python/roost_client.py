@@ -991,22 +991,23 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                     registration.drain(grace=0)
             self.assertEqual(registration._token, "")
 
-    def test_a_subscriber_keeps_its_position_and_waits_once_a_minority_has_timed_out(self) -> None:
+    def test_a_subscriber_keeps_its_position_and_waits_longer_only_for_its_first_list(self) -> None:
         service = roost.service("py-queued")
         attempts: list[tuple[object, float]] = []
 
         def answer(request: Request) -> None:
             attempts.append((request.body["services"][0].get("since"), service._feed._socket.gettimeout()))
-            if len(attempts) > 1:
+            if len(attempts) != 2:
                 return request.wait_until_client_leaves()
             request.begin({"Roost-Cluster": "same"})
             request.send_list(9, "a")
 
         with nodes(answer, count=3):
             service.pick()
-            wait_for(lambda: len(attempts) >= 3, "the attempt after the timeout")
+            wait_for(lambda: len(attempts) >= 4, "the attempt after the timeout")
             service.close()
-        self.assertEqual(attempts[1:3], [(9, roost._stream.ANSWER_S), (9, roost._stream.BUSY_ANSWER_S)])
+        short, long = roost._stream.ANSWER_S, roost._stream.BUSY_ANSWER_S
+        self.assertEqual(attempts[:4], [(None, short), (None, long), (9, short), (9, short)])
 
     def test_a_late_heartbeat_moves_to_another_node_without_a_new_registration(self) -> None:
         registrations: list[Request] = []

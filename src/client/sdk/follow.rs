@@ -158,10 +158,9 @@ impl RegistrySubscriber {
     fn open(&self, services: &[String], positions: &Positions) -> Feed {
         let mut client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
 
-        // The first failure marks the lists as stale, and lets the application start from its disk
-        // cache. It must not be delayed if there are such lists.
-        let has_lists = !positions.zxids.is_empty() || self.shared.cache.is_some();
-        if !has_lists || self.backoff.failures() > 0 {
+        // Lists that are in use must not wait for a node that may hang. Nor may a start from the
+        // disk cache, which follows the first failure.
+        if positions.zxids.is_empty() && self.shared.cache.is_none() {
             client = client.waiting_if_busy();
         }
 

@@ -94,10 +94,6 @@ class Registration(Stream):
         """Returns whether this machine has lost the address from which the registry chose the host."""
         return bool(self._chosen) and "host" not in self._body and not _is_here(self._address)
 
-    def _should_wait(self) -> bool:
-        # An open session could expire meanwhile.
-        return not self._token and super()._should_wait()
-
     def _fields(self) -> dict[str, object]:
         if self._has_moved():
             # Nobody can reach the provider at that host any more. The registry has to choose another one.

@@ -384,8 +384,9 @@ class Stream:
         self._answered, self._closed, self._outdated = threading.Event(), threading.Event(), threading.Event()
         self._wake = threading.Event()
         self._problem: Optional[Exception] = None
-        # How many attempts in a row have timed out.
+        # How many attempts in a row have timed out, and whether any node has accepted the request yet.
         self._timeouts = 0
+        self._was_served = False
 
     def _note_socket(self, found: Any) -> None:
         self._socket = found
@@ -395,8 +396,10 @@ class Stream:
 
         A busy node is as silent as one that hangs, but a working cluster only has a minority of hung nodes. Once that many
         have timed out in a row, moving on would only add to the load. A single endpoint may be a load balancer, which can
-        lead to the same hung node again."""
-        return 0 < len(self._registry.endpoints) // 2 <= self._timeouts
+        lead to the same hung node again.
+
+        Only a new client waits. One that has a list or a session must leave a hung node before those are outdated."""
+        return not self._was_served and 0 < len(self._registry.endpoints) // 2 <= self._timeouts
 
     def _events(self) -> Generator[tuple[str, Any], None, None]:
         self._outdated.clear()
@@ -412,7 +415,7 @@ class Stream:
             if not error.is_temporary or is_timeout(error) and "Roost-Cluster" not in self._headers:
                 self._forget_position()
             raise
-        self._timeouts = 0
+        self._was_served = True
         with response:
             if self._outdated.is_set():
                 return
