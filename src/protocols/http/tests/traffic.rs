@@ -243,6 +243,9 @@ async fn deregistration_deletes_the_znodes_under_an_instance_unless_one_may_be_a
     let lock = format!("POST {list}/b/lock?mode=ephemeral");
     assert_eq!(api.send(&lock, &[("roost-session", &token)], "").await.status, 201);
 
+    let preview = api.post("/v1/deregister", r#"{"ip":"10.0.0.5","dry_run":true}"#).await.json();
+    assert_eq!(preview["removed"].as_array().unwrap().len(), 2, "{preview}");
+
     let block = r#"{"ip":"10.0.0.5","block_ms":600000}"#;
     let partial = api.post("/v1/deregister", block).await;
     let expected = "1 of 2 registrations and set the block, but /services/web/providers/b remains";

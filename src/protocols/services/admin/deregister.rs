@@ -244,8 +244,6 @@ async fn deregister_selected(
 
         if removal.dry_run {
             permitted?;
-            candidates
-                .retain(|(path, _)| find_obstacle(&view.tree, &caller.authority, path).is_none());
             let paths: Vec<_> = candidates.into_iter().map(|(path, _)| path).collect();
             return Ok(Deregistered {
                 removed: shown_paths(&view.tree, caller, &removal, &paths),
