@@ -207,6 +207,9 @@ async fn every_write_is_applied_once_and_in_order_across_leader_failures() {
         assert_ne!(successor, leader, "another node is the leader");
         acks(200).await;
         if is_killed {
+            // A start replays the whole log. If the writers continued meanwhile, each start would
+            // make the next one several times as long.
+            progress.should_stop.store(true, Ordering::Relaxed);
             drop(cluster.boot(leader).await)
         } else {
             cluster.rejoin(leader)
