@@ -16,4 +16,16 @@ mod request;
 #[path = "../../src/protocols/eureka/testing.rs"]
 mod testing;
 
+/// Replaces the server's writer, whose compression depends on the rest of the server.
+mod body {
+    #[derive(Default)]
+    pub(super) struct BodyWriter {
+        pub(super) text: String,
+    }
+
+    impl BodyWriter {
+        pub(super) fn compress_chunk(&mut self) {}
+    }
+}
+
 fuzz_target!(|request: &[u8]| testing::check(request));
