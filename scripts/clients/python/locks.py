@@ -337,6 +337,12 @@ class Waiting(ProcessTest):
         with theirs:
             self.assertRaises(TimeoutError, roost.lock(self.path, timeout=0).acquire)
 
+        # kazoo never creates the folder again, so the folder has to outlast that of a lock that was released later.
+        unshared = new_path()
+        roost.lock(unshared).acquire().release()
+        wait_for(lambda: not client.exists(unshared), "the removal of an unused lock's folder")
+        self.assertTrue(theirs.acquire(blocking=False))
+
 
 class Values(ProcessTest):
     def test_python_follows_keys_znodes_and_holders(self):

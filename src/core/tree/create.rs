@@ -77,6 +77,7 @@ impl Tree {
         }
         if mode.is_sequential() {
             self.make_folder_permanent(parent_path);
+            self.keep_container_for_kazoo(parent_path, name);
         }
         let stat = self.create_with_overrides(&pending, rules);
         Ok(Reply::Created { path, stat })

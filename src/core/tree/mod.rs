@@ -84,6 +84,7 @@
 //! # Differences from ZooKeeper
 //!
 //! - Whether a container or TTL znode is due is checked again when its deletion is applied.
+//! - A container becomes persistent when a kazoo client uses it as a lock.
 //! - TTLs are based on the cluster clock instead of `mtime`.
 //! - A repeated idempotency key returns the original result.
 //! - Data, lists and results have size limits (see `limits`), which the tree enforces too.

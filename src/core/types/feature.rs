@@ -220,6 +220,8 @@ table! {
         /// Only its size limits a multi, which can have more than
         /// [`MULTI_OPS_MAX`](crate::limits::MULTI_OPS_MAX) ops.
         LongMultis = 9,
+        /// A container becomes persistent when a kazoo client uses it as a lock.
+        KazooLockFolders = 9,
     }
 
     /// Returns the feature level that activates the feature.

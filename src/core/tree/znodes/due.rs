@@ -5,6 +5,9 @@ use crate::limits::REAPED_BYTES_MAX;
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{CONSUL_KEYS, Feature, KEYS, Reply, ZnodePath};
 
+/// What precedes the sequence number in the names of kazoo's write locks and read locks.
+const KAZOO_LOCK_SUFFIXES: [&str; 2] = ["__lock__", "__rlock__"];
+
 impl Tree {
     /// Returns the container and TTL znodes that a `Reap` should delete at `cluster_ms`, in path
     /// order.
@@ -91,6 +94,20 @@ impl Tree {
         self.unlink(path)
     }
 
+    /// Makes the container at `path` persistent if its new sequential child, whose name starts with
+    /// `prefix`, belongs to a kazoo lock.
+    ///
+    /// kazoo checks only once that a lock's folder exists, and fails from then on if the folder is
+    /// removed. Had kazoo come first, it would have created a persistent folder itself.
+    pub(in crate::tree) fn keep_container_for_kazoo(&mut self, path: &ZnodePath, prefix: &str) {
+        if self.has(Feature::KazooLockFolders)
+            && KAZOO_LOCK_SUFFIXES.iter().any(|suffix| prefix.ends_with(*suffix))
+            && self.get(path.as_str()).is_some_and(|znode| znode.lifetime == Lifetime::Container)
+        {
+            self.update(path.as_str(), |znode| znode.lifetime = Lifetime::Persistent);
+        }
+    }
+
     /// Returns whether a `Reap` may delete `znode` by the tree's clock.
     ///
     /// How long a container has been empty is checked only by the leader, because a replica that
@@ -107,8 +124,32 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::testing::{apply_op, create};
-    use crate::types::{CreateMode, SessionId};
+    use crate::tree::testing::{apply_op, create, open_test_session};
+    use crate::types::{CreateMode, Op, SessionId};
+
+    #[test]
+    fn a_container_stays_once_kazoo_has_used_it_as_a_lock() {
+        let current = Feature::KazooLockFolders.level();
+        for (level, prefix, stays) in [
+            (current, "/job/1f__lock__", true),
+            (current, "/job/1f__rlock__", true),
+            (current, "/job/_c_1f-lock-", false),
+            (current - 1, "/job/1f__lock__", false),
+        ] {
+            let mut tree = Tree { level, ..Tree::new() };
+            let session = open_test_session(&mut tree);
+            apply_op(&mut tree, session, create("/job", "", CreateMode::Container)).unwrap();
+
+            let acquire = create(prefix, "", CreateMode::EphemeralSequential);
+            let Ok(Reply::Created { path, .. }) = apply_op(&mut tree, session, acquire) else {
+                panic!("cannot create {prefix}");
+            };
+            apply_op(&mut tree, session, Op::Delete { path, version: None }).unwrap();
+
+            assert_eq!(tree.reapable(u64::MAX, 0, 1).is_empty(), stays, "{prefix} at {level}");
+            assert_eq!(tree.digest(), tree.recomputed_digest());
+        }
+    }
 
     #[test]
     fn a_batch_of_reapable_paths_fits_in_a_transaction() {
@@ -135,8 +176,7 @@ mod tests {
                 (path, created)
             });
             let candidates = candidates.collect();
-            apply_op(&mut tree, SessionId::NONE, crate::types::Op::Deregister { candidates })
-                .unwrap();
+            apply_op(&mut tree, SessionId::NONE, Op::Deregister { candidates }).unwrap();
         }
 
         assert_eq!(reaped, 30);
