@@ -135,7 +135,14 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     let mut dev = Dev::start(&ports, dir.path(), &[]).await;
     let create = Create { path: "/kept".into(), data: b"1".to_vec(), ..Create::default() };
     dev.client.create(&create).await.unwrap();
+
+    // A node has a file with its process ID only while it runs.
+    let pid_file = dir.path().join("data/dev/2/pid");
+    let pid: u32 = fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap();
+    assert!(dev.children()[&pid].contains("data/dev/2/node.toml"));
     dev.interrupt(Signal::SIGTERM).await;
+    assert!(!pid_file.exists());
+
     assert!(dir.path().join("data/dev/1/node.toml").exists());
     assert_private(&dir.path().join("data"));
 

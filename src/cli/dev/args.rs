@@ -47,7 +47,7 @@ pub struct DevArgs {
     /// password are stored in the cluster's directory.
     #[arg(long)]
     pub secure: bool,
-    /// Directory for data and logs.
+    /// Directory for data and logs. While node N runs, its process ID is in the file `N/pid`.
     #[arg(long, default_value = "./data/dev")]
     pub dir: PathBuf,
 }

@@ -5,6 +5,7 @@
 //! killed.
 
 mod args;
+mod pid_file;
 mod ports;
 mod secure;
 mod sites;
@@ -24,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use args::DevArgs;
+use pid_file::PidFile;
 use secure::DevLogin;
 
 use roost_client::client::model::{ClusterMode, Member, NewAddresses};
@@ -525,6 +527,7 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
         let reason = match spawn_node(&node) {
             Err(err) => format!("failed to start: {err}"),
             Ok((mut child, stdin)) => {
+                let _pid_file = child.id().map(|pid| PidFile::create(&node.dir, pid));
                 let status = tokio::select! {
                     status = child.wait() => status,
                     () = phase.stop.cancelled() => return stop_node(child, stdin, id).await,
