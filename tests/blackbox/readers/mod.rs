@@ -41,6 +41,7 @@ const READS: &[(Subject, Method)] = &[
     (Service, Since("/v1/poll?watch=children_data:/services/web/providers&wait_ms=60000&")),
     (Service, Events("/v1/services/web?watch=true")),
     (Service, Events("/v1/watch?watch=children_data:/services/web/providers")),
+    (Service, Events("/v1/children/services/web/providers?watch=true&values=true")),
     (Service, WatchServices),
     (ServiceInBatches, WatchServices),
     (Service, Children { values: true }),

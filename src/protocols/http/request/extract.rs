@@ -49,11 +49,20 @@ impl<S: Sync> FromRequestParts<S> for ZnodeParam {
 }
 
 /// Returns the part of a URL after `/v1/<collection>`, percent-decoded and with its leading slash.
+///
+/// That slash may be doubled, which happens when a client appends a path from a response to
+/// `/v1/<collection>/`.
 pub(crate) fn path_after_collection(uri: &Uri) -> Result<Cow<'_, str>, ServiceError> {
     let url = uri.path();
     let start = url.match_indices('/').nth(2).map_or(url.len(), |(index, _)| index);
     let decoded = percent_decode_str(&url[start..]).decode_utf8();
-    decoded.map_err(|_| ServiceError::bad_arguments("the path in the URL is not valid UTF-8"))
+    let path = decoded
+        .map_err(|_| ServiceError::bad_arguments("the path in the URL is not valid UTF-8"))?;
+
+    if path.starts_with("//") {
+        return Ok(Cow::Owned(path[1..].to_owned()));
+    }
+    Ok(path)
 }
 
 /// Extracts a route's path parameters. Like axum's `Path`, but fails with a `ServiceError`.
@@ -482,6 +491,9 @@ mod tests {
             ("/v1/znodes/services/web", "/services/web"),
             ("/v1/children/a%20b/%C3%A9", "/a b/é"),
             ("/v1/acl/a%2Fb", "/a/b"),
+            ("/v1/locks//locks/a", "/locks/a"),
+            ("/v1/znodes/%2Fa%2Fb", "/a/b"),
+            ("/v1/children//", "/"),
         ] {
             assert_eq!(extract::<ZnodeParam>(get(uri)).await.unwrap().0.as_str(), path);
         }
@@ -489,6 +501,7 @@ mod tests {
         for uri in [
             "/v1/znodes/a/",
             "/v1/znodes/a//b",
+            "/v1/znodes///a",
             "/v1/znodes/a/..",
             "/v1/znodes/%FF",
             "/v1/znodes/%00",

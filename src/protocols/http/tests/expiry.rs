@@ -7,7 +7,8 @@ use roost_net::testing::PollDeadline;
 use super::TestApi;
 
 /// Every streaming route that reports changes to the service `web`.
-const STREAMS: [&str; 5] = [
+const STREAMS: [&str; 6] = [
+    "GET /v1/children/services/web/providers?watch=true",
     "GET /v1/watch?watch=subtree:/services/web",
     "GET /v1/services/web/subscribe",
     "GET /v1/services/web?watch=true",

@@ -17,13 +17,15 @@ const DEADLINE: Duration = Duration::from_secs(60);
 const POLL: &str = "/v1/poll?watch=children:/";
 const SERVICES: &str = r#"{"services":[{"name":"web"}]}"#;
 /// Every kind of stream. Each URL ends where another parameter can follow.
-const STREAMS: [&str; 6] = [
+const STREAMS: [&str; 8] = [
     "GET /v1/watch?watch=children:/&",
     "POST /v1/watch?",
     "GET /v1/services/web?watch=true&",
     "GET /v1/services/web/subscribe?",
     "GET /v1/ns/red/services/web/subscribe?",
     "GET /v1/version/watch?",
+    "GET /v1/znodes/?watch=true&",
+    "GET /v1/children/?watch=true&",
 ];
 
 /// Two voters, so that neither has a quorum without the other. The API is that of a follower.
@@ -100,12 +102,17 @@ impl Pair {
             let response = self.api.send_streaming(&request, &headers, body).await;
 
             // Released clients give up on these streams after a 503.
-            let watches_znodes = stream.contains("watch=children") || stream.contains("subscribe");
+            let watches_znodes =
+                ["children", "znodes", "subscribe"].iter().any(|word| stream.contains(word));
             if watches_znodes && query.is_empty() {
                 let events = TestResponse::read(response).await;
                 assert_eq!(events.text().matches("event: ").count(), 1, "{request}");
                 assert!(events.text().contains("event: stale") && !events.text().contains("id: "));
-                assert_eq!(self.request(stream, &format!("since={later}")).await.status(), 503);
+
+                let accepts_since = !stream.contains("watch=true");
+                if accepts_since {
+                    assert_eq!(self.request(stream, &format!("since={later}")).await.status(), 503);
+                }
             } else {
                 assert_eq!(response.status(), 503, "{request}");
             }

@@ -8,12 +8,14 @@ use serde_json::json;
 use super::{TestApi, next_event};
 
 const SERVICES: &str = r#"{"services":[{"name":"web"}]}"#;
-const STREAMS: [(&str, &str); 5] = [
+const STREAMS: [(&str, &str); 7] = [
     ("GET /v1/watch?watch=subtree:/services", ""),
     ("GET /v1/services/web/subscribe", ""),
     ("POST /v1/watch", SERVICES),
     ("GET /v1/services/web?watch=true", ""),
     ("GET /v1/version/watch", ""),
+    ("GET /v1/znodes/services?watch=true", ""),
+    ("GET /v1/children/services?watch=true", ""),
 ];
 
 #[tokio::test]

@@ -75,6 +75,61 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
 }
 
 #[tokio::test]
+async fn a_read_with_watch_sends_the_same_events_as_a_watch_and_resumes() {
+    for (url, watch, changes) in [
+        ("/v1/znodes/w/a?watch=true", "data:/w/a", 3),
+        ("/v1/children/w?watch=true", "children:/w", 3),
+        ("/v1/children//w?watch=true&values=true", "children_data:/w", 4),
+    ] {
+        let api = TestApi::new().await;
+        let request = format!("GET {url}");
+        let read = api.send_streaming(&request, &[], "").await;
+        let watched = api.send_streaming(&format!("GET /v1/watch?watch={watch}"), &[], "").await;
+        assert_eq!(read.status(), 200, "{url}");
+
+        let mut streams = [read, watched]
+            .map(|response| (response.into_body().into_data_stream(), String::new()));
+        for (stream, buffer) in &mut streams {
+            assert_eq!(next_event(stream, buffer).await.0, "snapshot", "{url}");
+        }
+
+        api.post("/v1/znodes/w", "").await;
+        api.post("/v1/znodes/w/a", "1").await;
+        api.send("PUT /v1/znodes/w/a", &[], "2").await;
+        api.send("DELETE /v1/znodes/w/a", &[], "").await;
+
+        let [(read, read_buffer), (watched, watched_buffer)] = &mut streams;
+        for _ in 0..changes {
+            let event = next_event(read, read_buffer).await;
+            assert_eq!(event.0, "change", "{url}");
+            assert_eq!(event, next_event(watched, watched_buffer).await, "{url}");
+        }
+
+        let resumed = api.send_streaming(&request, &[("last-event-id", "3")], "").await;
+        let mut stream = resumed.into_body().into_data_stream();
+        let (_, _, data) = next_event(&mut stream, &mut String::new()).await;
+        assert_eq!(data["changes"], json!([{"kind": "deleted", "path": "/w/a"}]), "{url}");
+    }
+}
+
+#[tokio::test]
+async fn a_read_with_watch_rejects_what_only_an_ordinary_read_accepts() {
+    let api = TestApi::new().await;
+    for (request, last_event_id) in [
+        ("GET /v1/znodes/?raw=true", ""),
+        ("GET /v1/children/?limit=1", ""),
+        ("GET /v1/children/?after=a", ""),
+        ("GET /v1/children/?values=true", "yesterday"),
+    ] {
+        let headers = [("last-event-id", last_event_id)];
+        assert_eq!(api.send(request, &headers, "").await.status, 200, "{request}");
+
+        let watched = api.send_streaming(&format!("{request}&watch=true"), &headers, "").await;
+        assert_eq!(watched.status(), 400, "{request}");
+    }
+}
+
+#[tokio::test]
 async fn a_watch_of_children_alone_carries_no_data() {
     let api = TestApi::new().await;
     api.post("/v1/znodes/w", "").await;

@@ -174,6 +174,26 @@ async fn open_stream(
     Ok(staleness.stream(retry_field(), events))
 }
 
+/// The headers of a read that `watch=true` can turn into a stream. An ordinary read ignores them,
+/// even if they are invalid.
+pub(crate) type WatchHeaders =
+    (Result<StreamHeaders, ServiceError>, Result<LastEventId, ServiceError>);
+
+/// Responds to a read that has `watch=true` with the same stream as [`watch`].
+pub(crate) async fn watch_path(
+    server: &HttpServer,
+    caller: Caller,
+    consistency: ReadParams,
+    (headers, last_event_id): WatchHeaders,
+    filter: Filter,
+) -> HttpResult {
+    let LastEventId(last_event_id) = last_event_id?;
+
+    // Box the future, so that ordinary reads do not pay for its size.
+    Box::pin(open_stream(server, caller, consistency, headers?, vec![filter], None, last_event_id))
+        .await
+}
+
 /// Watches znodes, and streams their changes as server-sent events.
 #[utoipa::path(get, path = "/v1/watch", tag = "watch",
     params(WatchParams, ReadParams, StreamHeaders,

@@ -21,11 +21,14 @@ use roost_core::api::{AclOf, AclRule, Changed, Created, Done, Encoding, Mode, St
 use roost_core::policy::Reach;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{self, AclId, Code, CreateMode, Op, Perms, Reply, ZnodePath};
+use roost_core::watch::{Filter, WatchKind};
 
 use super::answer::{self, OCTETS, etag, exact_etag, with_etag, with_exact_etag};
 use super::dto::{CreateOptions, EncodedData, acl_from_rules, acl_from_text, acl_out};
 use super::request::extract::path_after_collection;
 use super::request::read;
+use super::watch::stream_headers::StreamHeaders;
+use super::watch::{WatchHeaders, watch_path};
 use super::{
     Accept, BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, QueryRequest,
     RawData, ReadParams, ReadRequest, ServiceError, ZnodeParam,
@@ -39,6 +42,10 @@ pub(crate) struct GetParams {
     /// Return only the raw data, like `Accept: application/octet-stream`.
     #[serde(default)]
     raw: bool,
+    /// Stream the znode and its changes as server-sent events, like `GET /v1/watch` with the kind
+    /// `data`. The znode need not exist.
+    #[serde(default)]
+    watch: bool,
 }
 
 /// A [`Znode`] that borrows its data instead of copying it.
@@ -74,17 +81,29 @@ fn check_etag(
 
 /// Reads a znode.
 #[utoipa::path(get, path = "/v1/znodes/{*path}", tag = "znodes",
-    params(GetParams, ReadParams,
+    params(GetParams, ReadParams, StreamHeaders,
+        ("Last-Event-ID" = Option<u64>, Header, description = "With `watch`: the last zxid received"),
         ("If-None-Match" = Option<String>, Header, description = "The ETag of an earlier response")),
     responses((status = 200, description = "The znode. The ETag header contains its version", content(
-        (Znode = "application/json"), (Vec<u8> = "application/octet-stream"))),
+        (Znode = "application/json"), (Vec<u8> = "application/octet-stream"),
+        (String = "text/event-stream"))),
         (status = 304, description = "The data has not changed since the earlier response")))]
 pub(crate) async fn get_znode(
     ZnodeParam(path): ZnodeParam,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<GetParams>,
     if_none_match: IfNoneMatch,
     Accept(accepted): Accept,
+    watch_headers: WatchHeaders,
 ) -> HttpResult {
+    if params.watch {
+        if params.raw {
+            let message = "raw cannot be combined with watch, because events are always JSON";
+            return Err(ServiceError::bad_arguments(message));
+        }
+        let filter = Filter { kind: WatchKind::Data, path };
+        return watch_path(&server, caller, fresh, watch_headers, filter).await;
+    }
+
     let view = fresh.view(&server).await?;
     let znode = read::get_readable(&view, path.as_str(), &caller)?;
     read::admit_subscription(&server, &caller, path.as_str(), Reach::Znode)?;
@@ -313,6 +332,11 @@ pub(crate) struct ChildrenParams {
     /// are hidden because they are out of service.
     #[serde(default)]
     stats: bool,
+    /// Stream the children and their changes as server-sent events, like `GET /v1/watch` with the
+    /// kind `children`, or `children_data` if `values` is set. The znode need not exist. Events
+    /// always include metadata, so `stats` has no effect.
+    #[serde(default)]
+    watch: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -347,12 +371,26 @@ pub(crate) struct ChildrenBody<'a> {
 }
 
 /// Lists the children of a znode.
-#[utoipa::path(get, path = "/v1/children/{*path}", tag = "znodes", params(ChildrenParams, ReadParams),
-    responses((status = 200, description = "One page of children", body = ChildrenBody)))]
+#[utoipa::path(get, path = "/v1/children/{*path}", tag = "znodes",
+    params(ChildrenParams, ReadParams, StreamHeaders,
+        ("Last-Event-ID" = Option<u64>, Header, description = "With `watch`: the last zxid received")),
+    responses((status = 200, description = "One page of children, or a stream of their changes", content(
+        (ChildrenBody = "application/json"), (String = "text/event-stream")))))]
 pub(crate) async fn get_children(
     ZnodeParam(path): ZnodeParam,
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<ChildrenParams>,
+    watch_headers: WatchHeaders,
 ) -> HttpResult {
+    if params.watch {
+        if params.limit.is_some() || params.after.is_some() {
+            let message =
+                "limit and after cannot be combined with watch, which reports all children";
+            return Err(ServiceError::bad_arguments(message));
+        }
+        let kind = if params.values { WatchKind::ChildrenData } else { WatchKind::Children };
+        return watch_path(&server, caller, fresh, watch_headers, Filter { kind, path }).await;
+    }
+
     let limit = read::page_limit(params.limit)?;
     let after = params.after.map(|after| path.child(&after)).transpose()?;
 
