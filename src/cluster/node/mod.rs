@@ -16,13 +16,14 @@
 //! A node consists of a shared core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`,
 //! `time`) and six parts, each in its own folder. A part owns its state and its tasks, and may use
 //! only the core and the parts listed before it in `parts!`. `start`, `serve`, `capacity`,
-//! `progress` and `housekeeping` tie the parts together.
+//! `fairness`, `progress` and `housekeeping` tie the parts together.
 
 mod access;
 mod apply;
 mod barrier;
 mod capacity;
 mod compaction;
+mod fairness;
 mod housekeeping;
 mod instances;
 mod journal;
@@ -52,16 +53,17 @@ use tokio_util::task::TaskTracker;
 
 use access::AccessState;
 use apply::applier::{Applier, Progress};
-use apply::flows::{Charge, Flow};
 use apply::outbox::{self, Waiter};
-use apply::write_window::{scan_cost, write_cost};
 use barrier::Barrier;
 use capacity::CapacityState;
 use capacity::admission::SpaceClaim;
+use fairness::FairnessState;
+use fairness::flows::{Charge, Flow};
+use fairness::usage::describe_write;
+use fairness::write_window::{scan_cost, write_cost};
 use instances::InstancesState;
 use membership::ClusterState;
 use monitoring::MonitoringState;
-use monitoring::usage::describe_write;
 use peers::Peers;
 use sessions::SessionsState;
 use watching::staleness::Staleness;
@@ -90,6 +92,14 @@ pub use access::login::{NewToken, Purpose, SASL_REALM, md5, new_secret, sasl_has
 pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;
 pub use apply::channels::{CloseReason, Inbox};
+pub use fairness::read_memory::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
+pub use fairness::request_meter::{
+    ClientMeter, RequestMeter, attribute_request, charge_request, keep_turn, requesting_client,
+    take_kept_turn,
+};
+pub use fairness::schedule::Work;
+pub use fairness::turns::WorkTurn;
+pub use fairness::usage::ClientUsage;
 pub use instances::import_progress::ImportProgress;
 pub use instances::overrides::drain::{
     ActiveDrain, DrainProgress, DrainRequest, find_drain, may_drain, may_drain_in_session,
@@ -113,20 +123,12 @@ pub use membership::automatic::{
 pub use membership::identity::Identity;
 pub use monitoring::checkup::ProcessInfo;
 pub use monitoring::gauges::NodeStats;
-pub use monitoring::request_meter::{
-    ClientMeter, RequestMeter, attribute_request, charge_request, keep_turn, requesting_client,
-    take_kept_turn,
-};
 pub use monitoring::samples::{SAMPLE_INTERVAL_MS, SAMPLED, Sample};
-pub use monitoring::usage::ClientUsage;
 pub use roost_core::overrides::preview as planned_effects;
 pub use roost_core::tree::FINGERPRINT_SEPARATOR;
-pub use sessions::admission::WorkTurn;
 pub use sessions::confirmation::ConnectionHeartbeats;
 pub use sessions::disconnect::grace_ms;
 pub use sessions::protection::StillSilent;
-pub use sessions::read_memory::{EvictableCache, EvictionCandidate, MemoryCharge, ReadMemory};
-pub use sessions::schedule::Work;
 pub use start::{NodeOptions, StartError, Storage};
 pub use watching::channel::{Channel, ChannelWatches};
 pub use watching::consumers::{SubscriberInfo, SubscriberList};
@@ -244,6 +246,7 @@ struct Inner {
     peers: Arc<Peers>,
     barrier: Barrier,
     capacity: CapacityState,
+    fairness: FairnessState,
     watchdog: Arc<Watchdog>,
     progress: progress::ProgressState,
     /// The reference point from which the cluster clock advances.

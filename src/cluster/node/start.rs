@@ -31,6 +31,7 @@ use super::access::founder::Founder;
 use super::apply::applier::Applier;
 use super::barrier::Barrier;
 use super::capacity::{self, CapacityState};
+use super::fairness::FairnessState;
 use super::instances::InstancesState;
 use super::journal::audit_file::{AuditFile, Writer};
 use super::journal::{Journal, persistence, sharing};
@@ -265,6 +266,7 @@ impl Node {
                 peers,
                 barrier,
                 capacity: CapacityState::new(directory, options.surroundings.state_bytes_max),
+                fairness: FairnessState::new(),
                 watchdog: Arc::new(watchdog),
                 progress: Default::default(),
                 anchor: Mutex::default(),

@@ -6,7 +6,6 @@
 //! | `applier` | publishes the new state, and drives all other effects of an entry |
 //! | `deadlines` | when each session times out |
 //! | `outbox` | holds each transaction until this node has applied it |
-//! | `flows`, `write_window` | make the clients that write the most wait for the others |
 //! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
 //! | `channels`, `withheld` | connections of protocols that respond in request order |
 //! | `replay` | skips needless roots while a starting node replays its log |
@@ -18,11 +17,9 @@ pub(super) mod applier;
 pub(super) mod channels;
 mod deadlines;
 pub(super) mod drains;
-pub(super) mod flows;
 pub(super) mod outbox;
 pub(super) mod receipts;
 mod replay;
 pub(super) mod spread;
 pub(super) mod subscribers;
 mod withheld;
-pub(super) mod write_window;

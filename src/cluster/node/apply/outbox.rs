@@ -8,7 +8,8 @@
 //! - Slots are removed only from the front, once their transaction has been applied.
 //!
 //! The writes of a client that exceeds its share wait outside the queue, and have no sequence
-//! number yet (see [`flows`](super::flows)). They count towards the limits of the outbox.
+//! number yet (see [`flows`](crate::node::fairness::flows)). They count towards the limits of the
+//! outbox.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -24,8 +25,8 @@ use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
-use crate::node::apply::flows::{Charge, Flow, FlowTable};
 use crate::node::capacity::admission::SpaceClaim;
+use crate::node::fairness::flows::{Charge, Flow, FlowTable};
 
 /// A pending write takes this multiple of its size, for its copies in the request, the op, the
 /// queue and the log entry.

@@ -14,7 +14,7 @@ use roost_core::limits::HEAVIEST_CLIENTS_MAX;
 use roost_core::types::{AclId, NodeId};
 
 use super::checkup::QUERY_TIMEOUT;
-use super::usage::{ClientUsage, PERIOD_S, UsageTotals};
+use crate::node::fairness::usage::{ClientUsage, PERIOD_S, UsageTotals};
 use crate::node::{Node, NodeMonitoring};
 use crate::peer::CallKind;
 
@@ -92,7 +92,7 @@ impl NodeMonitoring<'_> {
     }
 
     fn local_clients(self) -> Vec<LocalClient> {
-        let totals = self.node.inner.monitoring.usage.totals(self.node.now_ms() / 1_000);
+        let totals = self.node.inner.fairness.usage.totals(self.node.now_ms() / 1_000);
         let mut clients: Vec<_> = totals.into_iter().collect();
         clients.sort_by_key(|(_, totals)| Reverse((totals.usage.work_us, totals.usage.requests)));
 

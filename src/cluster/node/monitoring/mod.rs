@@ -3,8 +3,6 @@
 //! | file | task |
 //! |---|---|
 //! | `busy` | detects clients that repeat a request in a tight loop |
-//! | `usage` | counts what each client has cost this node recently |
-//! | `request_meter` | measures the CPU time of connections and requests |
 //! | `heaviest` | collects the heaviest clients of all nodes |
 //! | `gauges` | the values for `/metrics` |
 //! | `samples` | the last hour of selected metrics |
@@ -15,9 +13,7 @@ pub(crate) mod busy;
 pub(crate) mod checkup;
 pub(crate) mod gauges;
 pub(crate) mod heaviest;
-pub(crate) mod request_meter;
 pub(crate) mod samples;
-pub(crate) mod usage;
 pub(crate) mod vitals;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -32,7 +28,6 @@ use super::journal::departures::check_empty_services;
 #[derive(Default)]
 pub(super) struct MonitoringState {
     requests: busy::RequestSampler,
-    usage: usage::UsageTable,
     /// The number of problems of each kind that the leader's last checkup found, excluding those
     /// that have their own metric.
     problems: Mutex<BTreeMap<&'static str, u64>>,

@@ -31,7 +31,7 @@ impl NodeSessions<'_> {
         for gate in [&state.zk_gate, &state.request_gate] {
             gate.allow_up_to(SESSIONS_OPENING_MAX * pools.admission_factor);
         }
-        state.admission.scale(pools.client_threads);
+        self.node.inner.fairness.turns.scale(pools.client_threads);
         self.node.access().allow_more_hashes(pools.password_hashes.saturating_sub(1));
     }
 

@@ -10,11 +10,7 @@
 //! | `expiry` | expires timed-out sessions on the leader |
 //! | `overdue` | carries the remaining time of sessions over to the next leader |
 //! | `protection` | keeps providers listed when a service would lose too many at once |
-//! | `shares` | fairly divides the resources that the clients of all protocols share |
-//! | `read_memory` | limits the memory for parsed instances and responses |
-//! | `admission`, `schedule` | make the clients that use the most CPU time take turns |
 
-pub(crate) mod admission;
 pub(crate) mod arrivals;
 pub(crate) mod confirmation;
 pub(crate) mod disconnect;
@@ -22,9 +18,6 @@ pub(crate) mod expiry;
 pub(crate) mod liveness;
 pub(crate) mod overdue;
 pub(crate) mod protection;
-pub(crate) mod read_memory;
-pub(crate) mod schedule;
-pub(crate) mod shares;
 pub(crate) mod stalls;
 
 use std::time::Duration;
@@ -53,8 +46,6 @@ pub(super) struct SessionsState {
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
     read_queue: ReadQueue,
-    pub(super) admission: admission::Admission,
-    shares: shares::ClientShares,
 }
 
 impl SessionsState {
@@ -64,11 +55,9 @@ impl SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
             read_queue: ReadQueue::default(),
-            admission: admission::Admission::new(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
             overdue: overdue::OverdueState::default(),
-            shares: shares::ClientShares::default(),
             timeouts_ms,
         }
     }

@@ -20,10 +20,10 @@ use crate::node::Node;
 use crate::node::access::admit::reach_of_watch;
 use crate::node::access::permit::may_subscribe;
 use crate::node::apply::channels::{self, Inbox};
-use crate::node::apply::flows::Flow;
 use crate::node::apply::outbox::{QUEUE_FULL, Waiter};
 use crate::node::apply::subscribers::Subscribers;
-use crate::node::monitoring::usage::{ClientUsage, describe_write};
+use crate::node::fairness::flows::Flow;
+use crate::node::fairness::usage::{ClientUsage, describe_write};
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
 /// alive.

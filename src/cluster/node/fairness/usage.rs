@@ -15,7 +15,7 @@ use roost_core::types::{AclId, KeyRequest, Op};
 use crate::node::NodeMonitoring;
 
 /// The number of seconds that are kept, including the current one.
-pub(super) const PERIOD_S: u64 = 10;
+pub(crate) const PERIOD_S: u64 = 10;
 /// Threads count in separate tables, so that they rarely wait for each other.
 const SHARDS: usize = 8;
 /// One in this many records has its path counted. It is prime, so that a client that alternates
@@ -36,7 +36,7 @@ pub(crate) struct UsageKey {
 }
 
 impl UsageKey {
-    pub(super) fn client_id(&self) -> ClientId {
+    pub(crate) fn client_id(&self) -> ClientId {
         self.user.clone().map_or(ClientId::Address(self.network), ClientId::User)
     }
 }
@@ -70,8 +70,8 @@ impl ClientUsage {
 
 /// The usage of one client, with how often each of its frequent paths was sampled.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct UsageTotals {
-    pub(super) usage: ClientUsage,
+pub(crate) struct UsageTotals {
+    pub(crate) usage: ClientUsage,
     paths: Vec<(String, u64)>,
     #[serde(skip)]
     records: u64,
@@ -89,7 +89,7 @@ impl UsageTotals {
         }
     }
 
-    pub(super) fn merge(&mut self, other: &UsageTotals) {
+    pub(crate) fn merge(&mut self, other: &UsageTotals) {
         self.usage.add(other.usage);
         for (path, count) in &other.paths {
             self.count_path(path, *count);
@@ -97,7 +97,7 @@ impl UsageTotals {
     }
 
     /// Returns the paths, most frequent first.
-    pub(super) fn into_paths(mut self) -> Vec<String> {
+    pub(crate) fn into_paths(mut self) -> Vec<String> {
         self.paths.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         self.paths.into_iter().map(|(path, _)| path).collect()
     }
@@ -107,7 +107,7 @@ type TotalsByClient = BTreeMap<UsageKey, UsageTotals>;
 
 /// For each shard, the totals of the latest seconds, oldest first.
 #[derive(Default)]
-pub(super) struct UsageTable([Mutex<VecDeque<(u64, TotalsByClient)>>; SHARDS]);
+pub(crate) struct UsageTable([Mutex<VecDeque<(u64, TotalsByClient)>>; SHARDS]);
 
 impl UsageTable {
     fn record(
@@ -143,7 +143,7 @@ impl UsageTable {
     }
 
     /// Returns each client's totals for the period that ends with the second `now_s`.
-    pub(super) fn totals(&self, now_s: u64) -> TotalsByClient {
+    pub(crate) fn totals(&self, now_s: u64) -> TotalsByClient {
         let mut all = TotalsByClient::new();
         for shard in &self.0 {
             let seconds = shard.lock();
@@ -208,9 +208,9 @@ impl NodeMonitoring<'_> {
         path: impl FnOnce() -> Option<String>,
     ) {
         if usage.work_us > 0 {
-            self.node.inner.sessions.admission.charge(&key.client_id(), usage.work_us);
+            self.node.inner.fairness.turns.charge(&key.client_id(), usage.work_us);
         }
-        self.node.inner.monitoring.usage.record(self.node.now_ms() / 1_000, key, usage, path);
+        self.node.inner.fairness.usage.record(self.node.now_ms() / 1_000, key, usage, path);
     }
 }
 

@@ -39,7 +39,7 @@ impl NodeSessions<'_> {
     /// If `peer` has used up its share, or too few descriptors are left, the connection is kept
     /// only for an operator. `None` means that it must be closed immediately.
     pub fn admit(self, peer: IpAddr, socket: &impl AsRawFd) -> Option<(ConnectionClass, Permit)> {
-        let ClientShares { connections, operators, .. } = &self.node.inner.sessions.shares;
+        let ClientShares { connections, operators, .. } = &self.node.inner.fairness.shares;
 
         // Read the limit each time, because an operator can change that of a running process.
         let limit = descriptors_max().unwrap_or(u64::MAX);
@@ -62,16 +62,16 @@ impl NodeSessions<'_> {
 
     /// Returns the memory limit for responses that clients have not read yet, in bytes.
     pub fn unread_responses(self) -> FairLimit {
-        self.node.inner.sessions.shares.unread.clone()
+        self.node.inner.fairness.shares.unread.clone()
     }
 
     /// Returns the memory for parsed instances and responses.
     pub fn read_memory(self) -> ReadMemory {
-        self.node.inner.sessions.shares.read_memory.clone()
+        self.node.inner.fairness.shares.read_memory.clone()
     }
 
     pub(crate) fn memory_gauges(self) -> [Gauge; 4] {
-        let ClientShares { unread, read_memory, .. } = &self.node.inner.sessions.shares;
+        let ClientShares { unread, read_memory, .. } = &self.node.inner.fairness.shares;
         [
             ("roost_read_memory_bytes", read_memory.used_bytes() as f64),
             ("roost_read_memory_max_bytes", read_memory.bytes_max() as f64),

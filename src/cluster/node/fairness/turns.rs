@@ -1,9 +1,9 @@
-//! Admits the reads of all protocols by one rule: a client that has used little CPU time is served
+//! Orders the reads of all protocols by one rule: a client that has used little CPU time is served
 //! at once, and one that has used much takes turns with the others.
 //!
-//! The [meters](crate::node::monitoring::request_meter) charge each client for what its connections
+//! The [meters](super::request_meter) charge each client for what its connections
 //! really used, and the [`Schedule`] decides who is next. Writes have a queue of their own, and
-//! heartbeats and probes never ask for admission.
+//! heartbeats and probes never ask for a turn.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -16,16 +16,16 @@ use roost_core::identity::ClientId;
 use roost_net::process::count_budget;
 use roost_net::threads::spawn;
 
+use super::request_meter::settle;
 use super::schedule::{Schedule, Ticket, Work};
-use crate::node::monitoring::request_meter::settle;
 use crate::node::{ClientUsage, NodeSessions, charge_request};
 
 /// The memory that one long job counts as, in bytes. A small node with many cores runs fewer.
 const LONG_JOB_BYTES: usize = 64 << 20;
 
-/// The node's point of admission. Clones share the same state.
+/// Hands out the node's turns. Clones share the same state.
 #[derive(Clone)]
-pub(crate) struct Admission(Arc<Inner>);
+pub(crate) struct TurnQueue(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
@@ -41,7 +41,7 @@ struct State {
 /// Permission to do work, until it is dropped. Do not wait for anything while holding it.
 pub struct WorkTurn {
     /// `None` if the turn occupies nothing.
-    admission: Option<Admission>,
+    queue: Option<TurnQueue>,
     client: ClientId,
     work: Work,
 }
@@ -54,22 +54,22 @@ impl WorkTurn {
 
     /// Returns a turn that delays nobody.
     pub(crate) fn free(client: ClientId) -> WorkTurn {
-        WorkTurn { admission: None, client, work: Work::Short }
+        WorkTurn { queue: None, client, work: Work::Short }
     }
 }
 
 impl Drop for WorkTurn {
     fn drop(&mut self) {
-        if let Some(admission) = self.admission.take() {
-            admission.update(|state| state.schedule.finish(&self.client, self.work));
+        if let Some(queue) = self.queue.take() {
+            queue.update(|state| state.schedule.finish(&self.client, self.work));
         }
     }
 }
 
-impl Admission {
-    pub(crate) fn new() -> Admission {
+impl TurnQueue {
+    pub(crate) fn new() -> TurnQueue {
         let state = Mutex::new(State { schedule: Schedule::new(), is_round_pending: false });
-        Admission(Arc::new(Inner { state, is_open: AtomicBool::new(true) }))
+        TurnQueue(Arc::new(Inner { state, is_open: AtomicBool::new(true) }))
     }
 
     /// Adapts the limits to the number of client `threads`.
@@ -123,9 +123,8 @@ impl Admission {
         waiter: oneshot::Sender<WorkTurn>,
     ) {
         // If the request was cancelled, its turn must not take the lock that is held here.
-        if let Err(mut turn) = waiter.send(WorkTurn { admission: Some(self.clone()), client, work })
-        {
-            turn.admission = None;
+        if let Err(mut turn) = waiter.send(WorkTurn { queue: Some(self.clone()), client, work }) {
+            turn.queue = None;
             state.schedule.finish(&turn.client, work);
         }
     }
@@ -146,7 +145,7 @@ impl NodeSessions<'_> {
     /// no client has to wait.
     pub fn has_credit(self, client: impl FnOnce() -> ClientId) -> bool {
         settle(self.node);
-        let Inner { state, is_open } = &*self.node.inner.sessions.admission.0;
+        let Inner { state, is_open } = &*self.node.inner.fairness.turns.0;
         is_open.load(Relaxed) || {
             let client = client();
             state.lock().schedule.has_credit(&client, false)
@@ -157,8 +156,8 @@ impl NodeSessions<'_> {
     /// has no [credit](Self::has_credit).
     pub async fn wait_for_turn(self, client: ClientId, work: Work) -> WorkTurn {
         settle(self.node);
-        let admission = &self.node.inner.sessions.admission;
-        let (ticket, mut receiver) = admission.enqueue(&client, work, None);
+        let queue = &self.node.inner.fairness.turns;
+        let (ticket, mut receiver) = queue.enqueue(&client, work, None);
         if work == Work::Long
             && let Ok(turn) = receiver.try_recv()
         {
@@ -174,10 +173,10 @@ impl NodeSessions<'_> {
 
             // The requests that were woken before this one may have used up the credit.
             settle(self.node);
-            if admission.0.state.lock().schedule.has_credit(&client, true) {
+            if queue.0.state.lock().schedule.has_credit(&client, true) {
                 return WorkTurn::free(client);
             }
-            (_, receiver) = admission.enqueue(&client, work, Some(ticket));
+            (_, receiver) = queue.enqueue(&client, work, Some(ticket));
         }
     }
 
@@ -204,7 +203,7 @@ mod tests {
         let turn = |name| Box::pin(node.sessions().work_turn(user(name)));
 
         let running = [turn("heavy").await, turn("heavy").await];
-        node.inner.sessions.admission.charge(&user("heavy"), 1_000);
+        node.inner.fairness.turns.charge(&user("heavy"), 1_000);
         let mut waiting: Vec<_> = ["heavy", "heavy", "light"].map(turn).into();
         for request in &mut waiting {
             assert!(poll!(request).is_pending());
@@ -225,7 +224,7 @@ mod tests {
         let node = Node::in_memory().await;
         let has_credit = |name| node.sessions().has_credit(|| user(name));
 
-        node.inner.sessions.admission.charge(&user("heavy"), 60_000_000);
+        node.inner.fairness.turns.charge(&user("heavy"), 60_000_000);
         assert!(!has_credit("heavy") && has_credit("light"));
 
         node.sessions().wait_for_turn(user("heavy"), Work::Short).await;

@@ -1,4 +1,4 @@
-//! Decides whose work runs next. This is the pure part of [`admission`](super::admission).
+//! Decides whose work runs next. This is the pure part of [`turns`](super::turns).
 //!
 //! It is fair queueing in virtual time. A client's time advances with the CPU time that it uses.
 //! The node's time advances in *rounds*, and a round passes whenever the runtime has run the tasks
