@@ -16,7 +16,7 @@
 //! A node consists of a shared core (`apply`, `journal`, `writing`, `barrier`, `peers`, `tasks`,
 //! `time`) and six parts, each in its own folder. A part owns its state and its tasks, and may use
 //! only the core and the parts listed before it in `parts!`. `start`, `serve`, `capacity`,
-//! `fairness`, `progress` and `housekeeping` tie the parts together.
+//! `fairness`, `health` and `housekeeping` tie the parts together.
 
 mod access;
 mod apply;
@@ -24,13 +24,13 @@ mod barrier;
 mod capacity;
 mod compaction;
 mod fairness;
+mod health;
 mod housekeeping;
 mod instances;
 mod journal;
 mod membership;
 mod monitoring;
 mod peers;
-mod progress;
 mod serve;
 mod sessions;
 mod start;
@@ -61,12 +61,12 @@ use fairness::FairnessState;
 use fairness::flows::{Charge, Flow};
 use fairness::usage::describe_write;
 use fairness::write_window::{scan_cost, write_cost};
+use health::HealthState;
 use instances::InstancesState;
 use membership::ClusterState;
 use monitoring::MonitoringState;
 use peers::Peers;
 use sessions::SessionsState;
-use watching::staleness::Staleness;
 use watching::subscription::SubscriptionBudget;
 
 use roost_core::identity::ClientId;
@@ -248,7 +248,7 @@ struct Inner {
     capacity: CapacityState,
     fairness: FairnessState,
     watchdog: Arc<Watchdog>,
-    progress: progress::ProgressState,
+    health: HealthState,
     /// The reference point from which the cluster clock advances.
     anchor: Mutex<time::Anchor>,
     /// The last time that this node, as a follower, read the leader's cluster clock.
@@ -266,7 +266,6 @@ struct Inner {
     instances: InstancesState,
     sessions: SessionsState,
     watching: SubscriptionBudget,
-    staleness: Staleness,
     polls: Mutex<watching::unconnected::RecentPolls>,
     monitoring: MonitoringState,
 

@@ -15,10 +15,10 @@ use roost_core::types::SessionId;
 
 use super::Node;
 use super::capacity::voters;
+use super::health::reports;
 use super::journal::sharing;
 use super::membership::{automatic, claim, level, members, newer_members};
 use super::monitoring::{checkup, heaviest};
-use super::progress::reports;
 use super::sessions::{expiry, liveness, overdue, protection, stalls};
 use super::writing::batcher::Chunk;
 use super::writing::forward;
@@ -56,7 +56,7 @@ impl PeerDispatcher {
     /// consensus.
     fn require_participant(&self, caller: &Hello) -> Result<Node, String> {
         let node = self.require_member(caller)?;
-        node.inner.monitoring.vitals.check_data()?;
+        node.inner.health.vitals.check_data()?;
         node.inner.cluster.membership.check_start(caller.from, caller.start)?;
         node.inner.cluster.participation.check()?;
         Ok(node)
@@ -108,7 +108,7 @@ impl Handler for PeerDispatcher {
     }
 
     fn receiving(&self) {
-        self.node.inner.progress.transfer_steps.fetch_add(1, Relaxed);
+        self.node.inner.health.transfer_steps.fetch_add(1, Relaxed);
     }
 
     fn call(

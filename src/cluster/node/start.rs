@@ -32,6 +32,7 @@ use super::apply::applier::Applier;
 use super::barrier::Barrier;
 use super::capacity::{self, CapacityState};
 use super::fairness::FairnessState;
+use super::health::HealthState;
 use super::instances::InstancesState;
 use super::journal::audit_file::{AuditFile, Writer};
 use super::journal::{Journal, persistence, sharing};
@@ -45,10 +46,9 @@ use super::peers::Peers;
 use super::serve::PeerDispatcher;
 use super::sessions::SessionsState;
 use super::time::MonotonicTime;
-use super::watching::staleness::Staleness;
 use super::writing::batcher;
 use super::writing::forward;
-use super::{Inner, Node, barrier, compaction, housekeeping, progress};
+use super::{Inner, Node, barrier, compaction, health, housekeeping};
 use crate::blocking;
 use crate::peer::{self, Acceptor, Net, Router};
 use crate::raft::{self, Consensus, Dial, LogStore, Snapshots, StateMachine};
@@ -268,7 +268,7 @@ impl Node {
                 capacity: CapacityState::new(directory, options.surroundings.state_bytes_max),
                 fairness: FairnessState::new(),
                 watchdog: Arc::new(watchdog),
-                progress: Default::default(),
+                health: HealthState::new(clock.now_ms(), restarted_ms.is_some()),
                 anchor: Mutex::default(),
                 leader_reading: Mutex::default(),
                 proposals: Mutex::default(),
@@ -283,7 +283,6 @@ impl Node {
                 instances: InstancesState { prober: options.prober, ..Default::default() },
                 sessions: SessionsState::new(&clock, options.timeouts_ms),
                 watching: Default::default(),
-                staleness: Staleness::new(clock.now_ms(), restarted_ms.is_some()),
                 polls: Mutex::default(),
                 monitoring: MonitoringState::new(options.surroundings, start_ms),
                 #[cfg(any(test, feature = "testing"))]
@@ -314,7 +313,7 @@ impl Node {
         node.sessions().start(tick);
         node.watching().start();
         node.monitoring().start();
-        if let Err(err) = progress::start(&node) {
+        if let Err(err) = health::start(&node) {
             node.stop().await;
             return Err(format!("cannot start the thread for the watchdog: {err}").into());
         }

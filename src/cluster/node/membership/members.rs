@@ -20,15 +20,16 @@ use roost_core::types::{
 
 use super::addresses::{self, Addresses};
 use super::own::invite;
-use super::{level, links, mode};
+use super::{level, mode};
 use crate::blocking;
+use crate::node::health::links;
 use crate::node::journal::sharing;
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
 use crate::raft::MembershipChange;
 
 /// The timeout for an invitation, or for a request that the leader can serve immediately.
-pub(super) const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for another member to report that its disk is empty.
 const EMPTY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The message for a node that has never belonged to a cluster.

@@ -14,8 +14,6 @@
 //! | `claim` | distinguishes a node's real process from one that runs on a copy of its data directory |
 //! | `level` | raises the feature level once all members support it |
 //! | `mode` | gives a new cluster its mode, and changes it |
-//! | `links` | monitors the links to the other members, and the round trip to the leader |
-//! | `isolation` | disconnects clients when this node has withdrawn |
 
 pub(crate) mod addresses;
 pub(crate) mod audited;
@@ -23,9 +21,7 @@ pub(crate) mod automatic;
 pub(crate) mod change;
 pub(crate) mod claim;
 pub(crate) mod identity;
-pub(crate) mod isolation;
 pub(crate) mod level;
-pub(crate) mod links;
 pub(crate) mod members;
 mod mode;
 pub(crate) mod newer_members;
@@ -45,7 +41,6 @@ use roost_core::types::NodeId;
 use roost_net::probe::NodeFinder;
 
 use super::NodeCluster;
-use crate::ordered_watch;
 
 pub(super) struct ClusterState {
     pub(super) membership: Arc<own::Membership>,
@@ -56,9 +51,6 @@ pub(super) struct ClusterState {
     automatic: automatic::AutomaticState,
     newer_members: newer_members::NewerMembers,
     versions: level::MemberVersions,
-    pub(super) round_trips: links::RoundTrips,
-    /// The latest verdict of the `isolation` task.
-    is_isolated: ordered_watch::Sender<bool>,
     /// Held while this node initializes a cluster from a backup. `true` once that has been
     /// attempted.
     restoring: tokio::sync::Mutex<bool>,
@@ -82,8 +74,6 @@ impl ClusterState {
             automatic: Default::default(),
             newer_members: Default::default(),
             versions: Default::default(),
-            round_trips: Default::default(),
-            is_isolated: ordered_watch::channel(false).0,
             restoring: Default::default(),
             servers,
             changes: Arc::new(Semaphore::new(CLUSTER_CHANGES_MAX)),
@@ -105,12 +95,6 @@ impl NodeCluster<'_> {
 
         let raising = level::run(node.clone(), tick / 2);
         node.spawn_essential("the feature level task", raising);
-
-        node.spawn_essential("the link monitoring task", links::track_members(node.clone()));
-        node.spawn_essential("the leader ping task", links::ping_leaders(node.clone()));
-
-        let isolating = isolation::run(node.clone());
-        node.spawn_essential("the isolation detection task", isolating);
 
         participation::start(node).await?;
         let participating = participation::run(node.clone());

@@ -176,7 +176,7 @@ impl NodeMonitoring<'_> {
 }
 
 /// Converts a boolean to 0 or 1, following the Prometheus convention.
-pub(super) fn flag(is_true: bool) -> f64 {
+pub(crate) fn flag(is_true: bool) -> f64 {
     f64::from(u8::from(is_true))
 }
 

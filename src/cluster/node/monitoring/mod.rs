@@ -6,7 +6,6 @@
 //! | `heaviest` | collects the heaviest clients of all nodes |
 //! | `gauges` | the values for `/metrics` |
 //! | `samples` | the last hour of selected metrics |
-//! | `vitals` | checks that the node's tasks are running, its process gets CPU time, and its files are still in place |
 //! | `checkup` | collects facts from all members and examines the cluster |
 
 pub(crate) mod busy;
@@ -14,7 +13,6 @@ pub(crate) mod checkup;
 pub(crate) mod gauges;
 pub(crate) mod heaviest;
 pub(crate) mod samples;
-pub(crate) mod vitals;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -37,7 +35,6 @@ pub(super) struct MonitoringState {
     /// The lists of services that still have subscribers although their last instance has
     /// deregistered.
     pub(super) empty_with_subscribers: Mutex<BTreeSet<ZnodePath>>,
-    pub(super) vitals: vitals::Vitals,
     surroundings: checkup::ProcessInfo,
     /// How long the node took to start, in milliseconds.
     start_ms: u64,
@@ -53,9 +50,6 @@ impl NodeMonitoring<'_> {
     pub(super) fn start(self) {
         let node = self.node;
         node.spawn_essential("the metrics history task", samples::run(node.clone()));
-        node.spawn_essential("the stall detection task", vitals::watch_process(node.clone()));
-        let watching = vitals::watch_files(node.clone());
-        node.spawn_essential("the data directory monitor", watching);
         node.spawn(check_empty_services(node.clone()));
     }
 }

@@ -5,7 +5,6 @@
 //! | `channel` | a connection of a protocol that responds in request order, such as ZooKeeper's |
 //! | `receipts` | delivers the receipts of clients that need time to put a change into effect |
 //! | `recent` | the latest changes, for clients that poll for deltas |
-//! | `staleness` | tells subscribers when no quorum confirms this node's state |
 //! | `subscription` | delivers changes to one subscriber, or a snapshot if it has fallen too far behind |
 //! | `consumers` | lists the subscribers of a znode across all nodes |
 //! | `unconnected` | the consumers that have no subscription, because they poll or are reconnecting |
@@ -14,7 +13,6 @@ pub(super) mod channel;
 pub(super) mod consumers;
 mod receipts;
 pub(super) mod recent;
-pub(super) mod staleness;
 pub(super) mod subscription;
 pub(super) mod unconnected;
 
@@ -33,7 +31,6 @@ impl NodeWatching<'_> {
     pub(super) fn start(self) {
         self.node
             .spawn_essential("the delayed notification task", release_delayed(self.node.clone()));
-        self.node.spawn_essential("the staleness check task", staleness::run(self.node.clone()));
         self.node
             .spawn_essential("the permission change task", announce_permissions(self.node.clone()));
         self.node.spawn(evict_oversized(self.node.clone()));

@@ -44,7 +44,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
                     send_to_local_batcher(applier, &batcher).await
                 }
                 Some(leader) => {
-                    let round_trips = &node.inner.cluster.round_trips;
+                    let round_trips = &node.inner.health.round_trips;
                     round_trips.record_connecting(node.monotonic_time());
                     let opening = async { peers.peer(leader)?.open_stream(CallKind::Submit).await };
                     match opening.await {

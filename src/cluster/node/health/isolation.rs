@@ -14,6 +14,9 @@ use crate::node::apply::channels::CloseReason;
 use crate::node::{Node, NodeCluster};
 use crate::watchdog::{Health, Withdrawal};
 
+/// The name under which log filters know this module.
+const LOG_TARGET: &str = "roost_cluster::node::membership::isolation";
+
 /// How many consecutive checks must find no leader. After a process pause, the first few checks run
 /// before the leader's next message arrives.
 const CONSECUTIVE_CHECKS: u32 = 3;
@@ -44,7 +47,7 @@ impl NodeCluster<'_> {
         let mut age_ms = self.node.consensus().leader_age_ms().unwrap_or(u64::MAX);
         if leader != self.node.id() {
             age_ms =
-                age_ms.max(self.node.inner.cluster.round_trips.age_ms(self.node.monotonic_time()));
+                age_ms.max(self.node.inner.health.round_trips.age_ms(self.node.monotonic_time()));
         }
 
         // Right after a leader change, the last heartbeat and the last round trip may be old.
@@ -58,7 +61,7 @@ impl NodeCluster<'_> {
     }
 
     /// Returns whether a leader with a quorum reaches this node, but not the other way around.
-    pub(super) fn only_hears_leader(self) -> bool {
+    pub(crate) fn only_hears_leader(self) -> bool {
         let heard_ms = self.node.consensus().leader_age_ms();
         heard_ms.is_some_and(|heard_ms| heard_ms <= self.lease_ms())
             && self.leaderless_ms() > self.lease_ms()
@@ -91,7 +94,7 @@ impl NodeCluster<'_> {
     /// Returns whether this node has withdrawn, so that its clients should move to another node.
     pub fn is_isolated(self) -> bool {
         // The node may have recovered since the last check.
-        *self.node.inner.cluster.is_isolated.borrow()
+        *self.node.inner.health.is_isolated.borrow()
             && matches!(self.node.health(), Health::Withdrawn(_))
     }
 
@@ -115,7 +118,7 @@ impl NodeCluster<'_> {
 
     /// Waits until this node [is isolated](NodeCluster::is_isolated).
     pub async fn wait_until_isolated(self) {
-        let mut isolation = self.node.inner.cluster.is_isolated.subscribe();
+        let mut isolation = self.node.inner.health.is_isolated.subscribe();
         while isolation.wait_for(|is_isolated| *is_isolated).await.is_ok() {
             if self.is_isolated() || isolation.changed().await.is_err() {
                 return;
@@ -136,7 +139,7 @@ impl NodeCluster<'_> {
 
 /// Periodically checks whether the node is isolated, and closes its client connections while it is.
 pub(crate) async fn run(node: Node) {
-    let sender = &node.inner.cluster.is_isolated;
+    let sender = &node.inner.health.is_isolated;
     let mut checks = 0;
 
     loop {
@@ -165,13 +168,15 @@ pub(crate) async fn run(node: Node) {
 
 fn log_change(withdrawal: Option<Withdrawal>) {
     match withdrawal {
-        Some(Withdrawal::Stuck(_)) => {
-            tracing::warn!("this node is stuck: sending its clients to other nodes")
-        }
+        Some(Withdrawal::Stuck(_)) => tracing::warn!(
+            target: LOG_TARGET,
+            "this node is stuck: sending its clients to other nodes"
+        ),
         Some(Withdrawal::NoLeader(_)) => tracing::warn!(
+            target: LOG_TARGET,
             "this node has no leader: sending its clients to other nodes. Run `roost status` to \
              find the cause"
         ),
-        None => tracing::info!("this node has a leader again"),
+        None => tracing::info!(target: LOG_TARGET, "this node has a leader again"),
     }
 }

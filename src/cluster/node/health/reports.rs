@@ -51,7 +51,7 @@ pub(crate) fn serve(node: &Node) -> Result<Bytes, String> {
     let local_stages = Stage::ALL.into_iter().filter(|stage| stage.is_local());
     let waiting_ms = local_stages.map(|stage| node.inner.watchdog.wait_ms(stage)).fold(0, u64::max);
 
-    let gave_way_at = *node.inner.progress.gave_way_at.lock();
+    let gave_way_at = *node.inner.health.gave_way_at.lock();
     let has_recovered =
         gave_way_at.is_none_or(|at| node.monotonic_time() >= at + RECOVERY_FACTOR * stuck_ms);
     let may_lead = has_recovered && node.cluster().is_participating() && node.fatal().is_none();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use roost_core::types::{BrokenLink, Error, NodeId};
 
-use super::members::PEER_REQUEST_TIMEOUT;
+use crate::node::membership::members::PEER_REQUEST_TIMEOUT;
 use crate::node::time::{AtomicMonotonicTime, MonotonicTime};
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
@@ -55,7 +55,7 @@ impl NodeCluster<'_> {
 
 /// Fails if this node, as the leader, would lose its quorum without the connections that `member`
 /// relays. A leader that is being removed leaves this check to its successor.
-pub(super) fn check_not_needed_as_relay(node: &Node, member: NodeId) -> Result<(), Error> {
+pub(crate) fn check_not_needed_as_relay(node: &Node, member: NodeId) -> Result<(), Error> {
     if member == node.id() {
         return Ok(());
     }
@@ -133,7 +133,7 @@ async fn ping(node: &Node, leader: NodeId) {
 
         // An older version does not know the call, but its rejection completes the round trip too.
         if response.err().is_none_or(|err| err.is_unknown_kind()) {
-            node.inner.cluster.round_trips.completed_at.advance_to(node.monotonic_time());
+            node.inner.health.round_trips.completed_at.advance_to(node.monotonic_time());
         } else {
             peers.router.check_links();
         }

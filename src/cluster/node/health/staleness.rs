@@ -134,23 +134,23 @@ impl NodeWatching<'_> {
     /// Waits until [`is_stale`](NodeWatching::is_stale) returns `is_stale`. This method is cancel
     /// safe.
     pub async fn wait_for_staleness(self, is_stale: bool) {
-        let staleness = &self.node.inner.staleness;
+        let staleness = &self.node.inner.health.staleness;
         staleness.wait_for(|verdict| (*verdict != Verdict::Current) == is_stale).await;
     }
 
     /// Returns the milliseconds since this node's state was last known to be current, or `None` if
     /// it has not been since the node started.
     pub fn state_age_ms(self) -> Option<u64> {
-        let mut history = self.node.inner.staleness.history.lock();
+        let mut history = self.node.inner.health.staleness.history.lock();
         history.check(self.node);
         history.current_at_ms.map(|at_ms| self.node.now_ms().saturating_sub(at_ms))
     }
 
     /// Returns the milliseconds since a restart or an outage last kept subscribers away from this
     /// node, which is 0 while it still does. Returns `None` if that has never happened.
-    pub(super) fn since_outage_ms(self) -> Option<u64> {
+    pub(crate) fn since_outage_ms(self) -> Option<u64> {
         let is_stale = self.is_stale();
-        let history = self.node.inner.staleness.history.lock();
+        let history = self.node.inner.health.staleness.history.lock();
         if is_stale {
             return history.has_served.then_some(0);
         }
@@ -162,7 +162,7 @@ impl NodeWatching<'_> {
     /// This is a linearizable read that outlasts an election, but fails with `NoLeader` as soon as
     /// the node has lost its quorum, so that a new subscriber can try another node.
     pub async fn catch_up(self) -> Result<(), Error> {
-        let staleness = &self.node.inner.staleness;
+        let staleness = &self.node.inner.health.staleness;
         if self.latest_verdict() == Verdict::NoQuorum {
             return Err(Error::NoLeader);
         }
@@ -184,7 +184,7 @@ impl NodeWatching<'_> {
 
     /// Returns the verdict, including a recovery that the task has not published yet.
     fn latest_verdict(self) -> Verdict {
-        let staleness = &self.node.inner.staleness;
+        let staleness = &self.node.inner.health.staleness;
         if staleness.verdict() != Verdict::Current {
             let mut history = staleness.history.lock();
             let verdict = history.check(self.node);
@@ -198,7 +198,7 @@ impl NodeWatching<'_> {
 
 /// Periodically checks how current the node's state is, and publishes the verdict.
 pub(super) async fn run(node: Node) {
-    let staleness = &node.inner.staleness;
+    let staleness = &node.inner.health.staleness;
     loop {
         tokio::time::sleep(node.timing().check).await;
 

@@ -9,9 +9,12 @@ use parking_lot::Mutex;
 use roost_net::overload::LastMinute;
 use roost_net::process;
 
-use super::gauges::flag;
 use crate::blocking;
+use crate::node::monitoring::gauges::flag;
 use crate::node::{Gauge, Node, NodeMonitoring};
+
+/// The name under which log filters know this module.
+const LOG_TARGET: &str = "roost_cluster::node::monitoring::vitals";
 
 /// How often the node checks that its files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +59,7 @@ impl Node {
     /// task has exited.
     pub fn fatal(&self) -> Option<String> {
         let task_exited = |name| format!("{name} has exited");
-        let lost_data = self.inner.monitoring.vitals.check_data().err();
+        let lost_data = self.inner.health.vitals.check_data().err();
         let consensus = || self.inner.consensus.fatal_error();
         let excluded = || self.inner.cluster.participation.exclusion_reason();
         // Consensus only notices failures of its own writes, and a leader without a quorum may not
@@ -75,7 +78,7 @@ impl Node {
 /// Detects stalls of the process, and reports them so that they do not count against sessions.
 pub(crate) async fn watch_process(node: Node) {
     let interval_ms = STALL_CHECK_INTERVAL.as_millis() as u64;
-    let vitals = &node.inner.monitoring.vitals;
+    let vitals = &node.inner.health.vitals;
     let mut last_ms = node.now_ms();
 
     loop {
@@ -92,6 +95,7 @@ pub(crate) async fn watch_process(node: Node) {
         stalls.record_overload(vitals.client_stall_ms(now_ms).saturating_sub(late_ms));
         if late_ms >= STALL_WARNING_MS {
             tracing::warn!(
+                target: LOG_TARGET,
                 late_ms,
                 "this process stalled: it was suspended or starved of CPU time"
             );
@@ -115,6 +119,7 @@ pub(crate) async fn watch_files(node: Node) {
 
         let reason = format!("its data has disappeared: {file} is missing");
         tracing::error!(
+            target: LOG_TARGET,
             file,
             "this node's data has disappeared, so the node has stopped acknowledging writes. \
                  Remount the data volume. If the data is lost, replace the node: \
@@ -122,7 +127,7 @@ pub(crate) async fn watch_files(node: Node) {
         );
 
         // This is reached only once, so the cell is still empty.
-        let _ = node.inner.monitoring.vitals.lost_data.set(reason.clone());
+        let _ = node.inner.health.vitals.lost_data.set(reason.clone());
         node.inner.wal.fail(reason);
         node.consensus().shutdown().await;
         return std::future::pending().await;
@@ -140,18 +145,18 @@ impl NodeMonitoring<'_> {
     /// be heard does not count against their sessions.
     pub fn record_client_tick(self) {
         let now_ms = self.node.now_ms();
-        self.node.inner.monitoring.vitals.client_tick_ms.store(now_ms, Relaxed);
+        self.node.inner.health.vitals.client_tick_ms.store(now_ms, Relaxed);
     }
 
     /// Returns the percentage of the last minute during which this process was stalled. Stalls may
     /// be the sole cause of its other problems.
     pub fn stalled_percent(self) -> u64 {
-        self.node.inner.monitoring.vitals.stalls.lock().percent(self.node.now_ms())
+        self.node.inner.health.vitals.stalls.lock().percent(self.node.now_ms())
     }
 
     /// Returns the resource usage and limits of this process.
-    pub(super) fn vital_gauges(self) -> Vec<Gauge> {
-        let vitals = &self.node.inner.monitoring.vitals;
+    pub(crate) fn vital_gauges(self) -> Vec<Gauge> {
+        let vitals = &self.node.inner.health.vitals;
         let stalled_ms = vitals.stalls.lock().total_ms();
         let disk = self.node.disk_bytes();
         let resources = [

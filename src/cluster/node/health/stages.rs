@@ -62,7 +62,7 @@ impl SampledWork<'_> {
 /// Returns a number that changes whenever a part of a large message or of a snapshot arrives.
 fn transfer_position(node: &Node) -> u64 {
     let snapshot_chunks = node.inner.snapshots.receiving().completed();
-    snapshot_chunks + node.inner.progress.transfer_steps.load(Relaxed)
+    snapshot_chunks + node.inner.health.transfer_steps.load(Relaxed)
 }
 
 /// Like [`transfer_position`], and also for every log entry.
@@ -73,7 +73,7 @@ pub(super) fn receiving_position(node: &Node) -> u64 {
 /// Returns a number that changes whenever the leader gets closer to a commit. Its own appends do
 /// not count, because it can append without end.
 fn commit_position(node: &Node) -> u64 {
-    let follower_steps = node.inner.progress.follower_steps.load(Relaxed);
+    let follower_steps = node.inner.health.follower_steps.load(Relaxed);
     follower_steps + node.consensus().committed_index().unwrap_or(0)
 }
 

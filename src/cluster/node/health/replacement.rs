@@ -10,6 +10,9 @@ use super::reports::{Voters, poll_voters};
 use crate::node::Node;
 use crate::watchdog::{Stage, StuckStage};
 
+/// The name under which log filters know this module.
+const LOG_TARGET: &str = "roost_cluster::node::progress::replacement";
+
 /// Runs until the node stops. A node whose work is getting done sends nothing.
 pub(super) async fn run(node: Node) {
     let watchdog = &node.inner.watchdog;
@@ -60,7 +63,7 @@ fn record_follower_progress(node: &Node, voters: &Voters, positions: &mut BTreeM
     let previous = std::mem::replace(positions, voters.positions());
     let has_moved = |(voter, now): (&NodeId, &u64)| previous.get(voter).is_some_and(|it| it != now);
     if positions.iter().any(has_moved) {
-        node.inner.progress.follower_steps.fetch_add(1, Relaxed);
+        node.inner.health.follower_steps.fetch_add(1, Relaxed);
     }
 }
 
@@ -78,7 +81,11 @@ fn reason_to_give_way(node: &Node) -> Option<StuckStage> {
 }
 
 async fn give_way(node: &Node, stuck: StuckStage, successor: NodeId) {
-    tracing::warn!(successor, "giving up the leadership, because this node is {stuck}");
-    *node.inner.progress.gave_way_at.lock() = Some(node.monotonic_time());
+    tracing::warn!(
+        target: LOG_TARGET,
+        successor,
+        "giving up the leadership, because this node is {stuck}"
+    );
+    *node.inner.health.gave_way_at.lock() = Some(node.monotonic_time());
     node.consensus().resign(node.leadership().term, successor).await;
 }
