@@ -56,7 +56,7 @@ use apply::applier::{Applier, Progress};
 use apply::outbox::{self, Waiter};
 use barrier::Barrier;
 use capacity::CapacityState;
-use capacity::admission::SpaceClaim;
+use capacity::space::SpaceClaim;
 use fairness::FairnessState;
 use fairness::flows::{Charge, Flow};
 use fairness::usage::describe_write;
@@ -82,7 +82,7 @@ use crate::watchdog::Watchdog;
 
 pub use crate::compat::node::ResponseMemory;
 pub use crate::watchdog::{Stage, StuckStage};
-pub use access::admit::reach_of;
+pub use access::admission::reach_of;
 pub use access::anonymous_clients::{
     AccessChange, AllAnonymousClients, AnonymousClient, ClientStream,
 };

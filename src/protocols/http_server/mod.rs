@@ -3,7 +3,7 @@
 //!
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
-//! (`unread`). It makes reads wait for admission, but never probes, writes or heartbeats
+//! (`unread`). It makes reads wait for their turn, but never probes, writes or heartbeats
 //! (`priority`). A handler whose read follows a wait calls [`admit`] or [`admit_read`] again.
 //! It turns away clients that an operator has blocked (`blocked`). It adds these extensions to each
 //! request:
@@ -27,7 +27,6 @@
 //! h2's limits. [`PollOnWake`] keeps a stream from polling its timers and signals for each message.
 //! `greeting` joins the first writes of a connection.
 
-mod admission;
 mod authorization;
 mod blocked;
 mod body;
@@ -56,13 +55,10 @@ mod socket;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod turns;
 mod unread;
 mod wake;
 
-pub(crate) use admission::{
-    BUILD_MEMORY_FACTOR, admit, admit_read, build_response, reserve_read_memory,
-    reserve_response_memory, work_for,
-};
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use blocked::check_unblocked;
 pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
@@ -78,4 +74,8 @@ pub(crate) use priority::SESSION;
 pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
 pub(crate) use serve::{BusyStatus, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
+pub(crate) use turns::{
+    BUILD_MEMORY_FACTOR, admit, admit_read, build_response, reserve_read_memory,
+    reserve_response_memory, work_for,
+};
 pub(crate) use wake::PollOnWake;

@@ -1,4 +1,4 @@
-//! Decides which requests wait for their client's [admission](super::admit), and which may also
+//! Decides which requests wait for their client's [turn](super::admit), and which may also
 //! wait in the [`ReadQueue`](roost_net::overload::ReadQueue) while the runtime is saturated.
 //!
 //! Time in these queues does not extend any session, because a dead client would then keep its
@@ -21,7 +21,7 @@ const PROBE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 const OPERATOR_PREFIXES: [&str; 2] = ["/v1/cluster", "/v1/access"];
 
 /// Returns whether `request` is a read that waits if its client has used more than its share.
-pub(super) fn needs_admission<B>(request: &Request<B>) -> bool {
+pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {
     let path = request.uri().path();
     request.method().is_safe()
         && !request.headers().contains_key(SESSION)
@@ -66,7 +66,7 @@ impl ConnectionPriority {
         // The first request has already waited for its turn, in the acceptor.
         self.has_sent_request.swap(true, Relaxed)
             && !self.may_carry_heartbeats.load(Relaxed)
-            && needs_admission(request)
+            && needs_turn(request)
     }
 }
 

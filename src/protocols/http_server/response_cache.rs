@@ -19,7 +19,7 @@ use roost_core::types::Error;
 use roost_net::panics::for_one_client;
 use roost_net::process::memory_budget;
 
-use super::admission::{BUILD_MEMORY_FACTOR, admit, run_admitted, work_for};
+use super::turns::{BUILD_MEMORY_FACTOR, admit, run_admitted, work_for};
 use crate::services::ServiceError;
 
 /// An entry that has not been requested for this long is evicted.

@@ -38,16 +38,16 @@ use roost_net::panics::for_one_client;
 use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
-use super::admission::admit;
 use super::blocked::{blocked_response, is_blockable};
 use super::browser;
 use super::final_request::{finish_if_cancelled, is_final_request};
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
-use super::priority::{ConnectionPriority, classify, needs_admission};
+use super::priority::{ConnectionPriority, classify, needs_turn};
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
+use super::turns::admit;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
 use super::wake::PollOnWake;
 use crate::services::ServiceError;
@@ -385,7 +385,7 @@ async fn open_connection(
         let request_bytes = request.body().size_hint().lower().min(BODY_BYTES_MAX as u64);
 
         let is_queued = priority.may_queue(&request) && node.sessions().read_queue().is_saturated();
-        let is_read = needs_admission(&request);
+        let is_read = needs_turn(&request);
         let is_grpc = grpc::has_grpc_content_type(request.headers());
         let request = request.map(|body| match &call_bodies {
             Some(bodies) if is_grpc => {

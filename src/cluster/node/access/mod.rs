@@ -5,12 +5,12 @@
 //! | `login` | verifies passwords and tokens |
 //! | `founder` | creates the first administrator of a new cluster from the configuration |
 //! | `permit` | decides which permission an op or a subscription requires |
-//! | `admit` | checks a request against permissions and policies before it reaches the log |
+//! | `admission` | checks a request against permissions and policies before it reaches the log |
 //! | `blocks` | tells the protocols which clients an operator has blocked |
-//! | `keys` | breaks an etcd transaction into parts that `permit` and `admit` can check |
+//! | `keys` | breaks an etcd transaction into parts that `permit` and `admission` can check |
 //! | `anonymous_clients`, `rejections` | track unauthenticated and recently rejected clients |
 
-pub(crate) mod admit;
+pub(crate) mod admission;
 pub(crate) mod anonymous_clients;
 pub(crate) mod blocks;
 mod consul;

@@ -11,7 +11,7 @@ use roost_core::system::{Drain, Effect, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath, is_consul_path};
 
-use super::admit::check_each;
+use super::admission::check_each;
 use super::consul::missing_consul_permission;
 use super::keys::TxnAccesses;
 use super::{Actor, AuditedAction};

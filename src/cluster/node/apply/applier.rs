@@ -34,7 +34,7 @@ use super::replay::Replay;
 use super::spread;
 use super::subscribers::{AppliedTxn, Subscribers, changes_policy};
 use crate::node::TxnResult;
-use crate::node::capacity::admission::StateLimit;
+use crate::node::capacity::space::StateLimit;
 use crate::node::fairness::write_window::WriteWindow;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;

@@ -25,7 +25,7 @@ use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
-use crate::node::capacity::admission::SpaceClaim;
+use crate::node::capacity::space::SpaceClaim;
 use crate::node::fairness::flows::{Charge, Flow, FlowTable};
 
 /// A pending write takes this multiple of its size, for its copies in the request, the op, the

@@ -3,7 +3,7 @@
 //! | file | task |
 //! |---|---|
 //! | `voters` | derives the limit on the state from the resources of the voters |
-//! | `admission` | rejects the writes that would exceed that limit |
+//! | `space` | rejects the writes that would exceed that limit |
 //! | `demand` | tells the client that fills the reserves from the others |
 //! | `disk` | keeps the log from taking the space that the next snapshot needs |
 //!
@@ -11,9 +11,9 @@
 //! where even a rejected transaction would take disk space. Whatever is in the log or in a snapshot
 //! is always applied, so a state of any size can be opened.
 
-pub(super) mod admission;
 mod demand;
 pub(super) mod disk;
+pub(super) mod space;
 #[cfg(test)]
 mod tests;
 pub(super) mod voters;
@@ -86,7 +86,7 @@ impl Node {
     /// Limits the state of a node in memory.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_state_bytes_max(&self, bytes_max: u64) {
-        use admission::StateLimit;
+        use space::StateLimit;
 
         let baseline_bytes = self.local().state_bytes().max(bytes_max);
         *self.inner.applier.state_limit.lock() =

@@ -3,8 +3,8 @@ use futures::future::join_all;
 use roost_core::tree::WritePriority;
 use roost_core::types::{AclId, CreateMode, Data, Error, Op, SessionId, Txn};
 
-use super::admission::StateLimit;
 use super::disk::{DiskCondition, DiskMonitor};
+use super::space::StateLimit;
 use super::voters::{CapacityReport, LimitSource, VoterReports};
 use crate::node::Node;
 use crate::node::testing::{create, path};

@@ -16,7 +16,7 @@ use roost_core::limits::{
 use roost_core::types::{Feature, NodeId};
 use roost_net::process;
 
-use super::admission::{StateLimit, UNKNOWN_BASELINE};
+use super::space::{StateLimit, UNKNOWN_BASELINE};
 use crate::node::Node;
 use crate::peer::CallKind;
 use crate::storage::DiskUsage;

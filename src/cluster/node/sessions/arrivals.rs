@@ -1,4 +1,4 @@
-//! Admission control for new sessions and connections, which keeps a reconnect storm from
+//! Paces new sessions and connections, which keeps a reconnect storm from
 //! overloading the node.
 
 use std::time::Duration;

@@ -17,7 +17,7 @@ use roost_core::watch::{WatchMode, WatcherId, Watches, WatchesFull};
 
 use crate::fair_limit::{ClientNetwork, Permit};
 use crate::node::Node;
-use crate::node::access::admit::reach_of_watch;
+use crate::node::access::admission::reach_of_watch;
 use crate::node::access::permit::may_subscribe;
 use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::outbox::{QUEUE_FULL, Waiter};

@@ -12,7 +12,7 @@ use roost_core::api::{DiscoveredNode, DiscoveredNodes};
 use roost_core::types::{ClusterId, Member, NodeId};
 
 use super::DiscoveryCall;
-use super::admission::highest_id;
+use super::newcomers::highest_id;
 use crate::node::{Node, NodeCluster};
 use crate::peer::Peer;
 

@@ -5,7 +5,7 @@
 //! | `discovery` | asks the nodes behind the join addresses what they are |
 //! | `joining` | asks the leader for an id, or whether this node has been removed |
 //! | `removal` | checks that a leader has really removed this node |
-//! | `admission` | answers those requests on the leader |
+//! | `newcomers` | answers those requests on the leader |
 //! | `history` | works out how long a member has been working or failing |
 //! | `plan` | decides on the next change of the voters, as a pure function |
 //! | `upkeep` | watches the members from the leader, and carries out the plan |
@@ -19,13 +19,13 @@
 //! No node decides that a cluster is new, or that a quorum is lost for good. From the inside, both
 //! look the same as a partition.
 
-mod admission;
 mod advice;
 mod departure;
 mod discovery;
 mod founding;
 mod history;
 mod joining;
+mod newcomers;
 mod plan;
 pub(super) mod removal;
 mod upkeep;
@@ -132,18 +132,18 @@ pub(crate) async fn serve(node: Node, caller: Hello, payload: Bytes) -> Result<B
             founding::accept_id(&node, &disk, id).await.map(|()| to_json(&()))
         }
         DiscoveryCall::Admit(member) => {
-            let admitted = admission::admit(&node, &caller, member).await;
+            let admitted = newcomers::admit(&node, &caller, member).await;
             admitted.map(|ids| to_json(&ids)).map_err(|err| err.to_string())
         }
         DiscoveryCall::IsMember(cluster, id) => {
-            let answer = admission::is_member(&node, cluster, id).await;
+            let answer = newcomers::is_member(&node, cluster, id).await;
             answer.map(|is_member| to_json(&is_member)).map_err(|err| err.to_string())
         }
         DiscoveryCall::EntryChecksum(index) => {
             removal::entry_checksum(&node, index).await.map(|checksum| to_json(&checksum))
         }
         DiscoveryCall::Move(cluster, member) => {
-            let moved = admission::update_addresses(&node, &caller, cluster, member).await;
+            let moved = newcomers::update_addresses(&node, &caller, cluster, member).await;
             moved.map(|()| to_json(&())).map_err(|err| err.to_string())
         }
     }

@@ -1,6 +1,6 @@
 //! Admits the reads of HTTP and gRPC handlers, and reserves the memory for their responses.
 //!
-//! A handler asks for admission right before it reads, and is admitted until it next waits. A
+//! A handler asks for a turn right before it reads, and is admitted until it next waits. A
 //! result is therefore encoded, and counted as an unread response, before the next one is read.
 
 use roost_cluster::blocking::{SMALL_MAX, in_place};

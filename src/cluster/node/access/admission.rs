@@ -21,6 +21,9 @@ use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 use crate::node::journal::audit::identity_names;
 
+/// The name under which log filters know this module.
+const LOG_TARGET: &str = "roost_cluster::node::access::admit";
+
 /// Returns the scope of the changes that a subscription of the given `kind` receives.
 pub fn reach_of(kind: WatchKind) -> Reach {
     match kind {
@@ -128,7 +131,7 @@ impl NodeAccess<'_> {
             (&applier.counters.observed, "a policy in observe mode would deny the request")
         };
         counter.fetch_add(1, Ordering::Relaxed);
-        tracing::info!(op, rule, path, who = ?identity_names(who.1), why, "{what}");
+        tracing::info!(target: LOG_TARGET, op, rule, path, who = ?identity_names(who.1), why, "{what}");
 
         if !is_enforced {
             return Ok(());
