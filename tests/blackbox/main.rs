@@ -31,6 +31,7 @@ mod harness;
 mod histories;
 mod hostile;
 mod kv;
+mod layouts;
 mod ledger;
 mod links;
 mod load;
