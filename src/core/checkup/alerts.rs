@@ -4,6 +4,7 @@
 /// The finding codes that have no dedicated metric. The leader counts them in `roost_problems`,
 /// which has an alert.
 pub const COUNTED: &[&str] = &[
+    "address_conflict",
     "certificate_authorities",
     "certificate_names",
     "clients_ahead",

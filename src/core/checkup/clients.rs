@@ -30,10 +30,13 @@ const LOCK_TIMEOUT_LEASES: u64 = 5;
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let (ahead, rejected): (Vec<_>, Vec<_>) =
         rejected_clients(cluster).into_iter().partition(|client| client.why == CLIENT_IS_AHEAD);
+    let (displaced, rejected): (Vec<_>, Vec<_>) =
+        rejected.into_iter().partition(|client| client.contested_path().is_some());
 
     let findings = [
         check_rejected_clients(cluster, &rejected),
         check_clients_ahead(cluster, &ahead),
+        check_address_conflicts(cluster, &displaced),
         check_blocks(cluster),
         check_busy_clients(cluster),
         check_published_addresses(cluster),
@@ -54,6 +57,31 @@ fn check_clients_ahead(cluster: &Cluster<'_>, clients: &[RejectedClient]) -> Opt
     let remedy = "restart the applications at these addresses. They were connected to another \
                   cluster, or to this one before it was rebuilt";
     about(Urgency::Warning, "clients_ahead", what, &descriptions, remedy)
+}
+
+/// Reports the processes that are not listed because another one has registered the same address.
+fn check_address_conflicts(cluster: &Cluster<'_>, clients: &[RejectedClient]) -> Option<Finding> {
+    let descriptions: Vec<String> =
+        clients.iter().filter_map(|client| describe_conflict(cluster, client)).collect();
+
+    let what = "several live processes register the same address, and only one of them is listed";
+    let remedy = "set `host` in each application to an address at which consumers reach it. Behind \
+                  a proxy or NAT, the default can be the same for all of them: \
+                  docs/TROUBLESHOOTING.md#an-instance-has-the-wrong-ip-address";
+    about(Urgency::Warning, "address_conflict", what, &descriptions, remedy)
+}
+
+/// Returns `None` if the contested registration is gone, or may not be revealed.
+fn describe_conflict(cluster: &Cluster<'_>, client: &RejectedClient) -> Option<String> {
+    let path = ZnodePath::parse(client.contested_path()?).ok()?;
+    let owner = cluster.tree.get(path.as_str())?.ephemeral_owner()?;
+    if !cluster.is_visible(&path) {
+        return None;
+    }
+
+    let address = &client.address;
+    let when = format_time_ago(cluster.now_ms, client.last_ms);
+    Some(format!("{path} (held by session {owner}; a process at {address} waited for it {when})"))
 }
 
 /// Reports that `/zookeeper/config` has client addresses, each of which follows a semicolon.

@@ -96,6 +96,18 @@ pub struct RejectedClient {
     pub last_ms: u64,
 }
 
+impl RejectedClient {
+    /// The reason why a client cannot register, followed by the path of the registration. Nodes
+    /// report it to each other, so the wording must not change.
+    pub const ADDRESS_CONFLICT: &'static str = "another live process has registered ";
+
+    /// Returns the path of the registration for which the client competes with another process,
+    /// or `None` if it was rejected for another reason.
+    pub fn contested_path(&self) -> Option<&str> {
+        self.why.strip_prefix(Self::ADDRESS_CONFLICT)
+    }
+}
+
 /// A client that repeats a request in a tight loop.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

@@ -70,7 +70,8 @@ fn remedy_for_excluded_clients(cluster: &Cluster<'_>) -> Option<&'static str> {
     if cluster.tree.access().blocks().any(|_| true) {
         return Some(BLOCKED_CLIENTS_REMEDY);
     }
-    let has_rejected = cluster.reported_facts().any(|(_, facts)| !facts.refused.is_empty());
+    let mut clients = cluster.reported_facts().flat_map(|(_, facts)| &facts.refused);
+    let has_rejected = clients.any(|client| client.contested_path().is_none());
     has_rejected.then_some(REJECTED_CLIENTS_REMEDY)
 }
 

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use roost_core::access::{self, Access, Right};
+use roost_core::checkup::RejectedClient;
 use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
 use roost_core::registry::Category;
@@ -200,7 +201,15 @@ impl NodeAccess<'_> {
     /// Returns whether this node has rejected any client for its credentials or permissions within
     /// the last hour.
     pub fn has_recent_rejections(self) -> bool {
-        !self.node.inner.access.refusals.latest(self.node.wall_ms()).is_empty()
+        let latest = self.node.inner.access.refusals.latest(self.node.wall_ms());
+        latest.iter().any(|client| client.contested_path().is_none())
+    }
+
+    /// Records, for `roost doctor`, that the client at `address` cannot register at `path` because
+    /// another live process has registered the same address there.
+    pub fn record_address_conflict(self, address: &str, path: &ZnodePath) {
+        let reason = format!("{}{path}", RejectedClient::ADDRESS_CONFLICT);
+        self.node.inner.access.refusals.record(address, &reason, self.node.wall_ms());
     }
 
     /// Records, for the audit log and `roost doctor`, that a client was rejected for its

@@ -7,10 +7,11 @@
 //! A request proves that it owns a registration with either the session's token or its idempotency
 //! key. The latter works because the session's password is derived from the key.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::http::Uri;
+use axum::http::{HeaderMap, Uri};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -19,10 +20,12 @@ use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::{Consistency, Delivery, Subscription};
 use roost_core::api::Registration;
+use roost_core::identity::client_address;
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Data, Error, Event, EventKind, Password, SessionId, Zxid};
 use roost_core::watch::{Filter, WatchKind};
 
+use super::default_host::{default_host, local_address};
 use super::run_id::RunId;
 use super::{ServiceUrl, check_fields};
 use crate::http::request::extract::parse_body;
@@ -38,6 +41,10 @@ use crate::services::registration::{
 
 /// The default session timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;
+
+/// A session that is in the way for this many of its timeouts belongs to a live process. One
+/// timeout would not prove that, because a leader failover can delay an expiry.
+const CONFLICT_TIMEOUTS: u32 = 2;
 
 /// Registers an instance for as long as the request stays open, and for the session timeout after
 /// that.
@@ -57,6 +64,8 @@ const TIMEOUT_MS_DEFAULT: u32 = 15_000;
         ("Idempotency-Key" = Option<String>, Header, description = "A random string. Repeating the request with the same key resumes the registration, \
              on any node"),
         ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
+        ("Roost-Local-Address" = Option<String>, Header, description = "The IP address of the client's end of its connection. It is the default for `host` if the request evidently came through a proxy"),
+        ("Roost-Remote-Address" = Option<String>, Header, description = "The IP address that the client has connected to. A request that also arrives from this address came through a proxy"),
         ("Roost-Session" = Option<String>, Header, description = "The session that owns the registration. Default: a new session")),
     request_body(content = Registration, description = "As JSON, as a form, or in the query. Default for `host`: the client's address"),
     responses((status = 200, description = "Events `registered`, `alive`, `waiting`, `problem` and `ended`",
@@ -64,13 +73,14 @@ const TIMEOUT_MS_DEFAULT: u32 = 15_000;
 pub(crate) async fn register_live(
     server: HttpServer,
     PathParam(url): PathParam<ServiceUrl>,
-    uri: Uri,
+    (uri, headers): (Uri, HeaderMap),
     wire: Option<Extension<SocketHandle>>,
     presence: Option<Extension<Presence>>,
     (mut caller, run_id): (Caller, RunId),
     RawData(body): RawData,
 ) -> HttpResult {
-    let (registration, timeout_ms) = parse_request(parse_query(&uri, Ok)?, &body, &caller)?;
+    let (registration, timeout_ms) =
+        parse_request(parse_query(&uri, Ok)?, &body, &headers, &caller)?;
     check_fields(&server, &registration).await?;
     let registration = run_id.add_to(url.apply_to(registration)?);
     let entry = NewRegistration::for_provider(server.node(), registration).await?;
@@ -92,6 +102,8 @@ pub(crate) async fn register_live(
         entry,
         timeout_ms,
         incarnation: None,
+        local_address: local_address(&headers),
+        waiting_for: None,
         next_heartbeat: Instant::now(),
         out: Vec::new(),
         is_finished: false,
@@ -109,6 +121,7 @@ pub(crate) async fn register_live(
 fn parse_request(
     query: Vec<(String, String)>,
     body: &[u8],
+    headers: &HeaderMap,
     caller: &Caller,
 ) -> Result<(Registration, u32), ServiceError> {
     let reject = |err: FieldError| {
@@ -129,7 +142,7 @@ fn parse_request(
     if let Some(address) = address
         && fields.get("host").is_none_or(Value::is_null)
     {
-        fields.insert("host".to_owned(), Value::String(address.id.clone()));
+        fields.insert("host".to_owned(), Value::String(default_host(headers, &address.id)));
     }
 
     let registration = fields::from_value(Value::Object(fields)).map_err(reject)?;
@@ -160,6 +173,10 @@ struct LiveRegistration {
     timeout_ms: u32,
     /// The incarnation of the registration, or `None` while the instance is not registered.
     incarnation: Option<u64>,
+    /// The address that the client states as its own.
+    local_address: Option<IpAddr>,
+    /// The last session whose registration was in the way, and when the wait for it began.
+    waiting_for: Option<(SessionId, Instant)>,
     next_heartbeat: Instant,
     /// Events that have not been sent yet.
     out: Vec<u8>,
@@ -426,12 +443,37 @@ impl LiveRegistration {
         );
         let code = Code::NodeExists.name();
         self.emit("waiting", &json!({ "id": self.entry.id, "code": code, "message": message }));
+        self.detect_conflict(owner);
 
         if !self.caller.session.is_none() {
             self.server.node().sessions().touch(self.caller.session);
         }
         self.next_heartbeat = Instant::now() + self.heartbeat_interval();
         true
+    }
+
+    /// Tells `roost doctor` if `owner`, whose registration is in the way, has turned out to be
+    /// another live process rather than an earlier run.
+    fn detect_conflict(&mut self, owner: SessionId) {
+        let since = match self.waiting_for {
+            Some((session, since)) if session == owner => since,
+            _ => Instant::now(),
+        };
+        self.waiting_for = Some((owner, since));
+
+        let node = self.server.node();
+        let tree = node.local();
+        let Some(record) = tree.session(owner) else { return };
+        let timeout = Duration::from_millis(u64::from(record.timeout_ms()));
+        if since.elapsed() < timeout * CONFLICT_TIMEOUTS {
+            return;
+        }
+
+        let client = match self.local_address {
+            Some(address) => address.to_string(),
+            None => client_address(&self.caller.authority).to_owned(),
+        };
+        node.access().record_address_conflict(&client, &self.entry.path);
     }
 
     /// Renews the session and emits `alive`, or `problem` if the leader may not hear of the renewal

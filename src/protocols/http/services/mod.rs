@@ -1,6 +1,7 @@
 //! The service API: providers register instances, consumers discover them, and operators remove
 //! them. The rules live in [`crate::services`]. The `json` module converts its values to JSON.
 
+mod default_host;
 pub(crate) mod discovery;
 pub(crate) mod drain;
 pub(crate) mod json;

@@ -161,6 +161,41 @@ async fn a_request_waits_until_the_previous_runs_session_expires() {
 }
 
 #[tokio::test]
+async fn clients_behind_a_proxy_are_registered_at_their_own_addresses() {
+    let api = TestApi::new().await;
+    for host in ["127.0.0.5", "127.0.0.6"] {
+        let headers = [("roost-local-address", host), ("via", "1.1 balancer")];
+        let mut live = LiveStream::open(&api, "/v1/services/web/live", &headers, "port=1").await;
+        assert_eq!(live.expect_registered().await["host"], host);
+    }
+}
+
+#[tokio::test]
+async fn the_doctor_names_live_processes_that_register_the_same_address() {
+    let api = TestApi::new().await;
+    let uri = "/v1/services/web/live";
+    let mut first = LiveStream::open(&api, uri, &[], "port=9001").await;
+    let owner = session_id(&first.expect_registered().await);
+    let headers = [("roost-local-address", "127.0.0.6")];
+    let mut second = LiveStream::open(&api, uri, &headers, "port=9001").await;
+
+    let checkup = api.get("/v1/cluster/checkup").await.json().to_string();
+    assert!(!checkup.contains("address_conflict"), "it may be a mere restart: {checkup}");
+
+    tokio::time::pause();
+    for _ in 0..12 {
+        assert_eq!(first.next().await.0, "alive");
+        assert_eq!(second.next().await.0, "waiting");
+    }
+    tokio::time::resume();
+
+    let checkup = api.get("/v1/cluster/checkup").await.json().to_string();
+    let expected = format!("127.0.0.1:9001 (held by session {owner}; a process at 127.0.0.6 ");
+    assert!(checkup.contains(&expected), "{checkup}");
+    assert!(!checkup.contains("refused_clients"), "{checkup}");
+}
+
+#[tokio::test]
 async fn a_request_stops_waiting_once_the_previous_run_is_marked_dead() {
     let api = TestApi::new().await;
     let uri = "/v1/services/web/live?timeout_ms=60000";
