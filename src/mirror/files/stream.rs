@@ -18,6 +18,8 @@ const SNAPPY_HEADER_BYTES: usize = 16;
 const VALUE_BYTES_MAX: usize = 256 << 20;
 /// The maximum size of a compressed block. A larger one means that the file is corrupt.
 const BLOCK_BYTES_MAX: usize = 16 << 20;
+/// Snappy's best compression ratio, rounded up: three bytes can stand for 64.
+const SNAPPY_RATIO_MAX: usize = 22;
 
 pub(super) struct Stream {
     reader: Box<dyn Read>,
@@ -184,62 +186,15 @@ impl<R: Read> Read for SnappyDecoder<R> {
     }
 }
 
-/// Decompresses one Snappy block, which holds the uncompressed length followed by literals and
-/// back-references. Returns `None` if the block is corrupt.
+/// Decompresses one Snappy block. Returns `None` if the block is corrupt.
 fn decompress(compressed: &[u8]) -> Option<Vec<u8>> {
-    let mut rest = compressed;
-    let mut length = 0usize;
-    let mut shift = 0;
-
-    // The length is a varint.
-    loop {
-        let (&byte, tail) = rest.split_first()?;
-        rest = tail;
-        length |= usize::from(byte & 0x7f) << shift;
-        shift += 7;
-        if byte & 0x80 == 0 {
-            break;
-        }
-        if shift > 28 {
-            return None;
-        }
+    // The decoder allocates as much memory as the block claims to need.
+    let length = snap::raw::decompress_len(compressed).ok()?;
+    if length > compressed.len() * SNAPPY_RATIO_MAX {
+        return None;
     }
 
-    let mut out = Vec::new();
-    let little_endian =
-        |bytes: &[u8]| bytes.iter().rev().fold(0, |sum, byte| sum << 8 | usize::from(*byte));
-
-    while let Some((&tag, tail)) = rest.split_first() {
-        rest = tail;
-        let high = usize::from(tag >> 2);
-        if tag & 3 == 0 {
-            // A literal. Long ones store their length in extra bytes.
-            let extra = high.saturating_sub(59);
-            let (extra_bytes, tail) = rest.split_at_checked(extra)?;
-            let count = if extra == 0 { high } else { little_endian(extra_bytes) } + 1;
-            let (bytes, tail) = tail.split_at_checked(count)?;
-            out.extend_from_slice(bytes);
-            rest = tail;
-        } else {
-            // A back-reference, with an offset of 1, 2 or 4 bytes.
-            let extra = [0, 1, 2, 4][usize::from(tag & 3)];
-            let (extra_bytes, tail) = rest.split_at_checked(extra)?;
-            rest = tail;
-            let (count, offset) = match tag & 3 {
-                1 => ((high & 7) + 4, usize::from(tag >> 5) << 8 | little_endian(extra_bytes)),
-                _ => (high + 1, little_endian(extra_bytes)),
-            };
-            let start = out.len().checked_sub(offset).filter(|_| offset > 0)?;
-            for index in start..start + count {
-                out.push(out[index]);
-            }
-        }
-
-        if out.len() > length {
-            return None;
-        }
-    }
-    (out.len() == length).then_some(out)
+    snap::raw::Decoder::new().decompress_vec(compressed).ok()
 }
 
 #[cfg(test)]
@@ -254,5 +209,12 @@ mod tests {
         for damaged in [&packed[..7], &[3, 0, b'a'], &[4, (5 << 2) | 1, 3], &[0x80; 9]] {
             assert_eq!(decompress(damaged), None, "{damaged:?}");
         }
+    }
+
+    #[test]
+    fn a_block_with_the_best_compression_ratio_is_accepted() {
+        let zeros = vec![0; 1 << 16];
+        let packed = snap::raw::Encoder::new().compress_vec(&zeros).unwrap();
+        assert_eq!(decompress(&packed), Some(zeros));
     }
 }
