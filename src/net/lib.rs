@@ -12,6 +12,7 @@ mod compat;
 pub mod log_queue;
 #[cfg(feature = "server")]
 pub mod log_throttle;
+pub mod name_cache;
 #[cfg(feature = "server")]
 pub mod overload;
 #[cfg(feature = "server")]

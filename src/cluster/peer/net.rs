@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -186,10 +186,9 @@ impl Net for TcpNet {
 
     fn resolve(&self, host: &str) -> BoxFuture<'static, Vec<IpAddr>> {
         let host = host.to_owned();
-        let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
+        let resolver = self.resolver.clone();
         async move {
-            let addresses = timeout(connect_timeout, lookup_host((host, 0))).await;
-            let addresses = addresses.ok().and_then(Result::ok).into_iter().flatten();
+            let addresses = resolver.resolve_host(&host).await.into_iter().flatten();
             addresses.map(|address| address.ip().to_canonical()).collect()
         }
         .boxed()

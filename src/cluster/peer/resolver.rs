@@ -12,13 +12,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
-use futures::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use roost_core::limits::{PEER_ADDRESSES_MAX, PEER_CONNECT_MS_MAX};
-use roost_net::threads::spawn;
+use roost_net::name_cache::NameCache;
 
 use crate::blocking;
 
@@ -26,20 +24,9 @@ use crate::blocking;
 /// connections, so this is well below the election timeout.
 const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
 
-/// The addresses of a name, or the reason why it cannot be resolved.
-type Resolved = Result<Vec<SocketAddr>, String>;
-/// Looks up a `host:port`. Tests replace the system's resolver.
-type LookUp = Arc<dyn Fn(String) -> BoxFuture<'static, Resolved> + Send + Sync>;
-
 /// What is known about one `host:port`.
 #[derive(Default)]
 struct Name {
-    /// The lookup in progress, and when it began. All connections share it, because a lookup
-    /// occupies a thread until the name server responds, and cannot be cancelled.
-    pending: Option<(Shared<BoxFuture<'static, Resolved>>, Instant)>,
-    /// The result of the latest lookup, if it succeeded. It may have been too late for the
-    /// connection that started it.
-    latest: Option<Vec<SocketAddr>>,
     /// The address of the latest connection.
     connected: Option<SocketAddr>,
     /// The latest address at which the expected member has completed a handshake.
@@ -48,7 +35,7 @@ struct Name {
 }
 
 pub(super) struct Resolver {
-    look_up: LookUp,
+    cache: NameCache,
     names: Mutex<BTreeMap<String, Name>>,
     /// The file that keeps the verified addresses across restarts. It is locked during a write.
     file: Option<Mutex<PathBuf>>,
@@ -71,21 +58,23 @@ impl Resolver {
         };
 
         Resolver {
-            look_up: Arc::new(|name| look_up_with_system(name).boxed()),
+            cache: NameCache::default(),
             names: Mutex::new(text.lines().filter_map(parse_line).collect()),
             file: file.map(Mutex::new),
         }
     }
 
     /// Returns the addresses to connect to for `addr`, which is `host:port`.
-    pub(super) async fn resolve(self: &Arc<Self>, addr: &str) -> io::Result<Vec<SocketAddr>> {
+    pub(super) async fn resolve(&self, addr: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = addr.parse() {
             return Ok(vec![literal]);
         }
 
-        let (lookup, started) = self.join_lookup(addr);
+        self.record_use(addr);
         if self.fallback(addr).is_some() {
-            let _ = timeout_at(started + LOOKUP_PATIENCE, lookup).await;
+            let (host, _) = split_port(addr)?;
+            let lookup = self.cache.look_up(host);
+            let _ = timeout_at(lookup.started_at + LOOKUP_PATIENCE, lookup.wait()).await;
             if let Some(addresses) = self.fallback(addr) {
                 return Ok(addresses);
             }
@@ -94,32 +83,34 @@ impl Resolver {
     }
 
     /// Like `resolve`, but fails unless the name server responds.
-    pub(super) async fn resolve_afresh(
-        self: &Arc<Self>,
-        addr: &str,
-    ) -> io::Result<Vec<SocketAddr>> {
+    pub(super) async fn resolve_afresh(&self, addr: &str) -> io::Result<Vec<SocketAddr>> {
         if let Ok(literal) = addr.parse() {
             return Ok(vec![literal]);
         }
 
-        let (lookup, _) = self.join_lookup(addr);
-        let deadline = Instant::now() + Duration::from_millis(PEER_CONNECT_MS_MAX);
+        let (host, port) = split_port(addr)?;
+        Ok(with_port(self.resolve_host(host).await?, port))
+    }
+
+    /// Asks the name server for the addresses of `host`. Their port is 0.
+    pub(super) async fn resolve_host(&self, host: &str) -> io::Result<Vec<SocketAddr>> {
+        let lookup = self.cache.look_up(host).wait();
+        let limit = Duration::from_millis(PEER_CONNECT_MS_MAX);
         let timed_out = |_| Err("the name server did not respond in time".to_owned());
-        timeout_at(deadline, lookup).await.unwrap_or_else(timed_out).map_err(io::Error::other)
+        timeout(limit, lookup).await.unwrap_or_else(timed_out).map_err(io::Error::other)
     }
 
     /// Returns the best addresses that are known without waiting.
     fn fallback(&self, addr: &str) -> Option<Vec<SocketAddr>> {
-        let names = self.names.lock();
-        let name = names.get(addr)?;
-        name.latest.clone().or_else(|| name.verified.map(|verified| vec![verified]))
+        let (host, port) = split_port(addr).ok()?;
+        match self.cache.latest(host) {
+            Some(latest) => Some(with_port(latest.addresses, port)),
+            None => self.names.lock().get(addr)?.verified.map(|verified| vec![verified]),
+        }
     }
 
-    /// Returns the lookup of `addr` that is in progress, or starts one.
-    fn join_lookup(
-        self: &Arc<Self>,
-        addr: &str,
-    ) -> (Shared<BoxFuture<'static, Resolved>>, Instant) {
+    /// Keeps track of `addr`, if necessary in place of the name that was used least recently.
+    fn record_use(&self, addr: &str) {
         let mut names = self.names.lock();
         if names.len() >= PEER_ADDRESSES_MAX && !names.contains_key(addr) {
             let unused = names.iter().min_by_key(|(_, name)| name.used_at);
@@ -129,22 +120,6 @@ impl Resolver {
 
         let name = names.entry(addr.to_owned()).or_default();
         name.used_at = Some(Instant::now());
-        let pending = name.pending.get_or_insert_with(|| {
-            // The lookup continues if nobody waits for it, so that a late result is not lost.
-            let lookup = self.clone().run_lookup(addr.to_owned()).boxed().shared();
-            spawn(lookup.clone().map(drop));
-            (lookup, Instant::now())
-        });
-        pending.clone()
-    }
-
-    async fn run_lookup(self: Arc<Self>, addr: String) -> Resolved {
-        let resolved = (self.look_up)(addr.clone()).await;
-        if let Some(name) = self.names.lock().get_mut(&addr) {
-            name.pending = None;
-            name.latest = resolved.clone().ok();
-        }
-        resolved
     }
 
     /// Records that a connection for `addr` went to `socket_addr`.
@@ -184,14 +159,24 @@ impl Resolver {
     }
 }
 
-async fn look_up_with_system(addr: String) -> Resolved {
-    let addresses = tokio::net::lookup_host(addr).await.map_err(|err| err.to_string())?;
-    Ok(addresses.collect())
+fn split_port(addr: &str) -> io::Result<(&str, u16)> {
+    addr.rsplit_once(':')
+        .and_then(|(host, port)| Some((host, port.parse().ok()?)))
+        .ok_or_else(|| io::Error::other("invalid socket address"))
+}
+
+fn with_port(mut addresses: Vec<SocketAddr>, port: u16) -> Vec<SocketAddr> {
+    for address in &mut addresses {
+        address.set_port(port);
+    }
+    addresses
 }
 
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use futures::FutureExt;
 
     use super::*;
 
@@ -215,9 +200,10 @@ mod tests {
             let (delay, addr) = *server.response.lock();
             // This sleeps in simulated time.
             let delayed = tokio::time::sleep(delay);
-            delayed.map(move |()| addr.map(|addr| vec![addr]).ok_or("no such host".into())).boxed()
+            let addresses = addr.map(|addr| with_port(vec![addr], 0));
+            delayed.map(move |()| addresses.ok_or("no such host".to_owned())).boxed()
         };
-        Arc::new(Resolver { look_up: Arc::new(look_up), ..Resolver::new(file) })
+        Arc::new(Resolver { cache: NameCache::with_name_server(look_up), ..Resolver::new(file) })
     }
 
     /// Resolves the name and completes a handshake at its address.

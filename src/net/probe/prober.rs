@@ -12,9 +12,10 @@ use tokio::time::timeout;
 use roost_core::identity::Network;
 
 use super::http::HttpRequest;
-use super::names::{HostLookup, NameLookups};
+use super::names::{HostLookup, start_lookup};
 use super::secure::{ProbeTls, TrustStore};
 use super::{Probe, ProbeFailure};
+use crate::name_cache::NameCache;
 use crate::process::ConnectionClass;
 
 /// The outcome of a probe.
@@ -90,7 +91,7 @@ pub struct NetProber {
     /// Whether clients may be probed at the addresses that they connect from.
     probes_clients: bool,
     trust: Arc<TrustStore>,
-    names: Arc<NameLookups>,
+    names: NameCache,
 }
 
 impl NetProber {
@@ -105,7 +106,7 @@ impl NetProber {
     ) -> Option<NetProber> {
         let trust = Arc::new(TrustStore::new(ca));
         let is_useful = asks_clients || !networks.is_empty();
-        let names = Arc::default();
+        let names = NameCache::default();
         is_useful.then_some(NetProber { networks, probes_clients: asks_clients, trust, names })
     }
 }
@@ -128,7 +129,7 @@ impl Prober for NetProber {
     }
 
     fn start_lookup(&self, host: &str, client: Option<IpAddr>) -> BoxFuture<'static, HostLookup> {
-        self.names.clone().start(host.to_owned(), client).boxed()
+        start_lookup(self.names.clone(), host.to_owned(), client).boxed()
     }
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {
