@@ -778,6 +778,41 @@ const tests = {
     );
   },
 
+  async 'a write whose response a proxy replaces with an error is applied once, and reported as done'() {
+    await visit(
+      'ui/tree',
+      async (page) => {
+        const statuses = [502, 404];
+        const replaceResponse = async (route) => {
+          await route.fetch();
+          await route.fulfill({ status: statuses.shift(), body: 'The proxy has a problem.' });
+        };
+        await page.route('**/v1/znodes/proxied', replaceResponse, { times: statuses.length });
+
+        await page.getByRole('button', { name: 'Create child…' }).click();
+        await page.locator('#action input[name=name]').fill('proxied');
+        await submit(page.locator('#action'), 'Create');
+        assert.deepEqual(statuses, []);
+        await ask('DELETE', '/v1/znodes/proxied');
+      },
+      { expected: [/status of (502|404)/] },
+    );
+  },
+
+  async 'the stream of changes is opened again when its node hangs'() {
+    await visit('ui/nodes', async (page) => {
+      const stream = '**/v1/version/watch?*';
+      await Promise.all([page.waitForResponse(stream), page.reload()]);
+      await control('pause', 1);
+      try {
+        await page.waitForRequest(stream);
+      } finally {
+        await control('resume', 1);
+        await control('start', 1);
+      }
+    }, { expected: [/status of 503/] });
+  },
+
   async 'an answer that ends too early is asked for again'() {
     await visit('ui/nodes', async (page) => {
       const cut = (route) => route.fulfill({ contentType: 'application/json', body: '{"services": [' });

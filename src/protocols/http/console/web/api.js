@@ -3,6 +3,13 @@
 import { text } from './text.js';
 
 const PATIENCE_MS = 10_000;
+// A request is repeated for this long. That leaves time for another attempt after one that a hung node has never answered.
+const RETRY_FOR_MS = 12_000;
+const RETRY_PAUSE_MS_MIN = 200;
+const RETRY_PAUSE_MS_MAX = 2_000;
+// How often an idle stream gets a keep-alive, and after how much silence it is opened again.
+const KEEP_ALIVE_MS = 1_500;
+const SILENCE_MS_MAX = 4_000;
 const LOGIN = 'roost-login';
 // Pages are in `ui/`, the interface is beside it. A proxy may add a prefix.
 const BASE = new URL('..', new URL('.', location.href));
@@ -79,20 +86,50 @@ const url = (path, params) => `${new URL(path.slice(1), BASE)}${query(params)}`;
 /** Returns the path of a request about a znode: `kind` is `znodes`, `children`, `acl` or `watchers`. */
 export const znodeUrl = (kind, path) => `/v1/${kind}${path.split('/').map(encodeURIComponent).join('/')}`;
 
-async function ask(method, path, { params, body, more } = {}) {
-  let answer, content;
-  const [began, kept] = [Date.now(), login.get()];
-  try {
-    const signal = AbortSignal.timeout(PATIENCE_MS);
-    answer = await fetch(url(path, params), { method, headers: headers(more), body, signal });
-    // The node may stop, or the time may be over, in the middle of an answer. Errors of a proxy may be no JSON.
-    content = await (answer.ok ? answer.json() : answer.json().catch(() => ({})));
-  } catch (error) {
-    // Others may have been answered since: then only this one takes long.
-    contact.failing ||= !(contact.at > began);
-    throw new Refused(0, { message: error.name === 'TimeoutError' ? text.tooSlow : text.unreachable });
+/** Makes one attempt at a request. Returns the response and its JSON, or throws if no node has responded in full. */
+async function attempt(target, request) {
+  const began = Date.now();
+  const answer = await fetch(target, { ...request, signal: AbortSignal.timeout(PATIENCE_MS) });
+  // The node may stop, or the time may be over, in the middle of an answer. Errors of a proxy may be no JSON.
+  const content = await (answer.ok ? answer.json() : answer.json().catch(() => ({})));
+
+  // A proxy's own error says nothing about the cluster, so it does not count as contact with a node.
+  if (answer.ok || answer.headers.has('Roost-Node')) note(answer, began);
+  else if (answer.status === 404 || answer.status >= 500) throw new Error(`a proxy responded with ${answer.status}`);
+  return { answer, content };
+}
+
+/** Repeats a request until a node responds. The console's address may lead to another node each time. */
+async function attemptUntilDeadline(target, request) {
+  const deadline = Date.now() + RETRY_FOR_MS;
+  for (let retries = 0; ; retries += 1) {
+    const began = Date.now();
+    try {
+      return await attempt(target, request);
+    } catch (error) {
+      // One broken connection is not an outage. Neither is a failure while other requests are being answered.
+      const isTimeout = error.name === 'TimeoutError';
+      if (isTimeout || retries > 0) contact.failing ||= !(contact.at > began);
+
+      const pauseMs = Math.min(RETRY_PAUSE_MS_MIN * 2 ** retries, RETRY_PAUSE_MS_MAX);
+      if (Date.now() + pauseMs > deadline) {
+        const cause = isTimeout ? text.tooSlow : text.unreachable;
+        throw new Refused(0, { message: request.method === 'GET' ? cause : text.outcomeUnknown(cause) });
+      }
+      await new Promise((resolve) => setTimeout(resolve, pauseMs));
+    }
   }
-  note(answer, began);
+}
+
+// Browsers offer `crypto.randomUUID` only over HTTPS.
+const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
+
+async function ask(method, path, { params, body, more } = {}) {
+  const kept = login.get();
+  const request = { method, headers: headers(more), body };
+  if (method !== 'GET') request.headers['Idempotency-Key'] = newIdempotencyKey();
+
+  const { answer, content } = await attemptUntilDeadline(url(path, params), request);
   // Another tab may have lent its login since this was sent.
   if (answer.status === 401 && !more?.Authorization && login.get() && login.get() !== kept) {
     return ask(method, path, { params, body, more });
@@ -162,8 +199,12 @@ export async function follow(changed) {
     const ending = new AbortController();
     const hide = () => document.hidden && ending.abort();
     document.addEventListener('visibilitychange', hide);
+
+    // A node that hangs does not close its stream. Behind a load balancer, a new stream can reach another node.
+    let silence = setTimeout(() => ending.abort(), PATIENCE_MS);
     try {
-      const answer = await fetch(url('/v1/version/watch', { consistency: 'stale' }), { headers: headers(), signal: ending.signal });
+      const options = { headers: headers({ 'Roost-Keep-Alive-Ms': KEEP_ALIVE_MS }), signal: ending.signal };
+      const answer = await fetch(url('/v1/version/watch', { consistency: 'stale' }), options);
       // Refused logins are in the audit: this asks again only after the next login.
       if (answer.status === 401) await new Promise((resolve) => addEventListener('login', resolve, { once: true }));
       if (answer.ok) {
@@ -173,7 +214,13 @@ export async function follow(changed) {
       }
       const reader = answer.ok ? answer.body.getReader() : undefined;
       for (let piece; reader && !(piece = await reader.read()).done; ) {
+        clearTimeout(silence);
+        if (answer.headers.has('Roost-Keep-Alive-Ms')) silence = setTimeout(() => ending.abort(), SILENCE_MS_MAX);
+
         const events = new TextDecoder().decode(piece.value);
+        const isKeepAlive = /^[:\n]*$/.test(events);
+        if (isKeepAlive) continue;
+
         const [, notice] = /.*event: (stale|current)\n/s.exec(events) ?? [];
         if (notice) contact.isStale = notice === 'stale';
         const [, zxid] = /.*"zxid":(\d+)}/s.exec(events) ?? [];
@@ -182,6 +229,7 @@ export async function follow(changed) {
     } catch {
       // The node has stopped, or the network is gone. The next request of the page says so.
     }
+    clearTimeout(silence);
     document.removeEventListener('visibilitychange', hide);
     if (!document.hidden) {
       await new Promise((resolve) => setTimeout(resolve, 2_000));

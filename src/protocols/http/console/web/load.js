@@ -39,10 +39,13 @@ class Part {
 
   async #run() {
     const began = Date.now();
+    const announced = this.#wanted;
     [this.#timer, this.#isAsking, this.#isForbidden, this.#wanted, this.#zxid] = [undefined, true, false, 0, 0];
     try {
       const value = await this.#ask();
       this.#zxid = value?.zxid ?? 0;
+      // Behind a load balancer, this node may lag behind the one that announced the change. If so, ask once more.
+      if (Number.isFinite(announced) && value?.zxid < announced) this.#wanted = Infinity;
       this.#arrived?.({ value });
     } catch (error) {
       if (!(error instanceof Refused)) throw error;

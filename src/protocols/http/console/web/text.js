@@ -170,6 +170,7 @@ export const text = {
   partly: 'Only data that you have permission to read is shown.',
   unreachable: 'the node cannot be reached',
   tooSlow: 'the node did not respond within 10 s',
+  outcomeUnknown: (cause) => `${cause}, so it is unknown whether the request took effect`,
   noPage: 'Page not found',
   older: 'Older',
   first: 'First page',
