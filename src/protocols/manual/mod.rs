@@ -95,7 +95,7 @@ macro_rules! all_pages {
     ($($folder:ident $interface:literal)+) => {
         pages! {
             "": "index" = "README.md" "README" "CONCEPTS" "COMPARED";
-            "Operate": "INSTALL" "KUBERNETES" "KUBERNETES_MIRROR" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
+            "Operate": "INSTALL" "LOAD_BALANCER" "KUBERNETES" "KUBERNETES_MIRROR" "SECURITY" "MONITORING" "OPERATIONS" "MEMBERSHIP" "CAPACITY" "BACKUP" "SITES" "TROUBLESHOOTING" "CONSOLE";
             "Develop": "INTEGRATION" "TEXTBOOK" "KEYS" "LOCKS" "TRAFFIC" "OUTAGES" "TESTING" "PYTHON" = "clients/python/README.md"
                 "JAVASCRIPT" = "clients/javascript/README.md" "SDK";
             "Move": "MIGRATION_ZOOKEEPER" "MIGRATION";
