@@ -9,6 +9,7 @@ pub const COUNTED: &[&str] = &[
     "certificate_names",
     "clients_ahead",
     "clocks",
+    "curator_view",
     "disk_room",
     "large_znode",
     "many_children",

@@ -34,7 +34,7 @@ pub use kubernetes::adapt_to_kubernetes;
 pub use links::{LinkReports, between_running_nodes, correct_for_running_nodes, describe_link};
 pub use network::round_trip_ms_max;
 pub use requests::redact_request;
-pub use state::{about_services, service_at};
+pub use state::{about_services, check_curator_view, service_at};
 
 /// A node's report about itself. It is sent as JSON, so later versions can add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -176,6 +176,24 @@ fn check_unhealthy(cluster: &Cluster<'_>) -> Option<Finding> {
     about_services(Urgency::Warning, "unhealthy", summary, map_of(details), remedy)
 }
 
+/// Reports services that Curator's consumers cannot read. `by_default` is as in
+/// [`Tree::client_view`].
+pub fn check_curator_view(cluster: &Cluster<'_>, by_default: bool) -> Option<Finding> {
+    let tree = cluster.tree;
+    let lists = tree.services().occupied().flat_map(|(_, _, lists)| lists.iter());
+    let names = lists
+        .filter(|list| tree.needs_curator_view(list.as_str(), by_default))
+        .filter(|list| cluster.is_visible(list) && !tree.is_copy(list.as_str()))
+        .map(|list| service_at(tree, list.as_str()));
+    let details = map_of(names.map(|name| (name.clone(), name)));
+
+    let summary = "services in which Curator, Spring Cloud and Dubbo 3 consumers fail, because they \
+         find a folder such as providers among the instances";
+    let remedy = "show them the instances of other clients instead of that folder: `roost policy set \
+         curator all '{\"pattern\":\"/**\"}' --reason 'Curator reads all services'`";
+    about_services(Urgency::Warning, "curator_view", summary, details, remedy)
+}
+
 fn check_quotas(cluster: &Cluster<'_>) -> Option<Finding> {
     let exceeded = cluster.tree.quotas().filter(|(_, quota)| quota.is_exceeded());
     let exceeded = exceeded.filter(|(path, _)| cluster.is_visible(path));

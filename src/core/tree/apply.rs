@@ -86,7 +86,12 @@ impl Tree {
             }
             Op::Initialize { level, mode } => {
                 if !self.has(Feature::Modes) && level.level() >= Feature::Modes.level() {
-                    self.settings = Settings { mode: *mode, has_textbook_layout: true };
+                    self.settings = Settings {
+                        mode: *mode,
+                        has_textbook_layout: true,
+                        has_strict_curator_view: level.level()
+                            >= Feature::StrictCuratorView.level(),
+                    };
                     self.raise_level(level.level());
                 }
                 Ok(Reply::Checked)

@@ -181,7 +181,8 @@ impl Tree {
         if self.settings == Settings::default() {
             return Digest(hash);
         }
-        let Settings { mode, has_textbook_layout } = self.settings;
-        Digest(hash_fields([0x53, hash, mode as u64, u64::from(has_textbook_layout)]))
+        let Settings { mode, has_textbook_layout, has_strict_curator_view } = self.settings;
+        let flags = u64::from(has_textbook_layout) | (u64::from(has_strict_curator_view) << 1);
+        Digest(hash_fields([0x53, hash, mode as u64, flags]))
     }
 }

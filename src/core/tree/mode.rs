@@ -32,6 +32,10 @@ pub(super) struct Settings {
     /// Whether `/service/NAME/provider/HOST:PORT` is a layout. An upgrade does not enable it,
     /// because new services would appear in the lists of existing consumers.
     pub(super) has_textbook_layout: bool,
+    /// See [`Feature::StrictCuratorView`]. An upgrade does not enable it, because ZooKeeper clients
+    /// may rely on listing those directories. Snapshots store it in a record of its own.
+    #[serde(skip)]
+    pub(super) has_strict_curator_view: bool,
 }
 
 /// What a change of mode would do to the current state. Each field lists the paths that are
@@ -81,12 +85,7 @@ impl Tree {
 
     /// Returns whether the feature that policies of `kind` control is on at `path`. Without a
     /// policy, it is off in strict mode, and `by_default` decides in protective mode.
-    pub(super) fn is_enabled(
-        &self,
-        kind: Kind,
-        path: &str,
-        by_default: impl FnOnce() -> bool,
-    ) -> bool {
+    fn is_enabled(&self, kind: Kind, path: &str, by_default: impl FnOnce() -> bool) -> bool {
         match self.policies().effective(kind, path) {
             Some((_, policy)) => policy.mode == Mode::Enforce,
             None => !self.mode().is_strict() && by_default(),

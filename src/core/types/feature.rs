@@ -220,6 +220,9 @@ table! {
         /// Only its size limits a multi, which can have more than
         /// [`MULTI_OPS_MAX`](crate::limits::MULTI_OPS_MAX) ops.
         LongMultis = 9,
+        /// In a cluster that is created with this feature, strict mode has the Curator view for the
+        /// services whose directories roost has created.
+        StrictCuratorView = 9,
         /// A container becomes persistent when a kazoo client uses it as a lock.
         KazooLockFolders = 9,
     }

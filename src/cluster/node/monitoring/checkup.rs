@@ -9,7 +9,7 @@ use futures::future::join_all;
 
 use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
-    adapt_to_kubernetes, check_heavy_clients, examine, round_trip_ms_max,
+    adapt_to_kubernetes, check_curator_view, check_heavy_clients, examine, round_trip_ms_max,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
@@ -67,10 +67,16 @@ impl<'a> NodeMonitoring<'a> {
         // wrong.
         let obstacle = status.obstacle.filter(|_| self.node.withdrawn_stage().is_none());
         let zxid = tree.zxid().0;
+        let curator_by_default = self.node.cluster().curator_by_default();
         let examining = blocking::run(move || {
             let tree = &tree;
             let authority = &authority[..];
-            examine(&Cluster { tree, authority, now_ms, obstacle, members })
+            let cluster = Cluster { tree, authority, now_ms, obstacle, members };
+
+            let mut findings = examine(&cluster);
+            findings.extend(check_curator_view(&cluster, curator_by_default));
+            findings.sort_by_key(|finding| finding.urgency);
+            findings
         });
         let mut findings = examining.await.map_err(|_| Error::Stopping)?;
         if let Some(finding) = check_heavy_clients(&heaviest) {

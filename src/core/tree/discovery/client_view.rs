@@ -16,7 +16,9 @@
 //! (see [`textbook`]).
 //!
 //! Policies of the kind `curator` turn the Curator view on and off. The `by_default` parameters
-//! give the setting for services without such a policy, unless the cluster is in strict mode.
+//! give the setting for services without such a policy in protective mode. In strict mode, a
+//! service has the view only if roost has put its directories there. A service that only ZooKeeper
+//! clients use therefore looks exactly as it does on ZooKeeper.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,13 +26,13 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use super::textbook;
-use crate::policy::Kind;
+use crate::policy::{Kind, Mode};
 use crate::registry::{
     CheckedService, Health, HealthRecord, LayoutKind, NativePath, OUT_OF_SERVICE, OWN_DIRECTORIES,
     Protocol, curator_data, has_sequence_number, health_folder_path, health_record_target,
     is_health_path, native_list_path, parse_instance, payload_class, to_native_path,
 };
-use crate::tree::{Tree, Znode};
+use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, Op, SessionId, Stat, ZnodePath, Zxid, bare_host,
     normalize_host,
@@ -89,7 +91,41 @@ impl Tree {
             return false;
         }
 
-        self.is_enabled(Kind::Curator, service, || by_default)
+        match self.policies().effective(Kind::Curator, service) {
+            Some((_, policy)) => policy.mode == Mode::Enforce,
+            None if self.mode().is_strict() => {
+                self.settings.has_strict_curator_view && self.has_generated_directories(service)
+            }
+            None => by_default,
+        }
+    }
+
+    /// Returns whether roost, rather than a client, has created the directories of `service`. The
+    /// oldest one decides, so that a further directory does not change what clients see.
+    fn has_generated_directories(&self, service: &str) -> bool {
+        let oldest = self.directories(service).into_iter().flatten().min_by_key(|it| it.czxid);
+        oldest.is_some_and(|directory| matches!(directory.lifetime, Lifetime::Folder { .. }))
+    }
+
+    /// Returns the directories `providers`, `consumers` and `metadata` of `service`.
+    fn directories(&self, service: &str) -> [Option<&Arc<Znode>>; 3] {
+        OWN_DIRECTORIES.map(|name| self.get(&format!("{service}/{name}")))
+    }
+
+    /// Returns whether Curator's consumers fail on the list at `path`, because they find native
+    /// directories among its instances, and no policy has asked for that.
+    pub(crate) fn needs_curator_view(&self, path: &str, by_default: bool) -> bool {
+        let is_curator_instance = |(child, znode): (&ZnodePath, &Znode)| {
+            self.layouts().entry_at(child).is_some_and(|(list, _)| {
+                list.layout == LayoutKind::Curator
+                    && parse_instance(&list, child.name(), znode.bytes()).is_ok()
+            })
+        };
+
+        self.sample_entries(self.get(path)).any(is_curator_instance)
+            && self.policies().effective(Kind::Curator, path).is_none()
+            && !self.has_curator_view(path, by_default)
+            && self.is_native_service(path)
     }
 
     /// Returns the services in the native layout that have the Curator view in only one of this
@@ -330,8 +366,7 @@ impl Tree {
     /// Returns whether the directories of `service` belong to roost's native layout. That is the
     /// case if a valid provider is found, or if the directories exist and contain nothing foreign.
     fn is_native_service(&self, service: &str) -> bool {
-        let [providers, consumers, metadata] =
-            OWN_DIRECTORIES.map(|name| self.get(&format!("{service}/{name}")));
+        let [providers, consumers, metadata] = self.directories(service);
         let is_provider = |(path, znode): (&ZnodePath, &Znode)| {
             self.provider_for_curator(path.as_str(), znode).is_some()
         };

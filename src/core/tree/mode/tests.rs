@@ -238,6 +238,34 @@ fn policies_survive_a_change_of_mode_and_are_left_out_of_the_preview() {
 }
 
 #[test]
+fn a_new_strict_cluster_hides_only_the_directories_that_roost_has_created() {
+    for (first_level, is_generated, has_view) in
+        [(9, true, true), (9, false, false), (8, true, false)]
+    {
+        let mut tree = Tree::new();
+        let level = Requirement::for_level(first_level).unwrap();
+        apply(&mut tree, SessionId::NONE, Op::Initialize { level, mode: ClusterMode::Strict });
+        let to = Requirement::for_level(9).unwrap();
+        apply(&mut tree, SessionId::NONE, Op::RaiseLevel { to, term: 1 });
+
+        put(&mut tree, SessionId::NONE, "/services/web/c", r#"{"id":"c","address":"h","port":1}"#);
+        if is_generated {
+            apply(&mut tree, SessionId::NONE, create(LIST, "", CreateMode::Folder));
+        }
+        register(&mut tree, LIST, 1);
+
+        let mut tree = via_snapshot(&tree);
+        let expected = if has_view { ["10.0.0.1:1", "c"] } else { ["c", "providers"] };
+        assert_eq!(children(&tree, SERVICE), expected);
+        assert_eq!(tree.needs_curator_view(SERVICE, true), !has_view);
+
+        set_policy(&mut tree, Kind::Curator, "/**", "enforce");
+        assert_eq!(children(&tree, SERVICE), ["10.0.0.1:1", "c"]);
+        assert!(!tree.needs_curator_view(SERVICE, true));
+    }
+}
+
+#[test]
 fn a_folders_policy_selects_what_strict_mode_removes() {
     let mut tree = new_cluster(ClusterMode::Strict);
     for op in tree.create_missing_list_ops([&path(LIST)]) {

@@ -230,7 +230,7 @@ impl Loader {
         let stage = match &record {
             Record::Level(_) => 0,
             Record::Clock { .. } => 1,
-            Record::Settings(_) | Record::Origin { .. } => 2,
+            Record::Settings(_) | Record::StrictCuratorView | Record::Origin { .. } => 2,
             Record::Session { .. } | Record::Source(_) => 3,
             Record::StoredResult { .. } => 4,
             Record::DeletedKey { .. } | Record::WatchHistory { .. } => 5,
@@ -267,6 +267,14 @@ impl Loader {
                     self.tree.level
                 );
                 self.tree.settings = settings;
+            }
+            Record::StrictCuratorView => {
+                ensure!(
+                    self.tree.has(Feature::StrictCuratorView),
+                    "strict mode has no Curator view at feature level {}",
+                    self.tree.level
+                );
+                self.tree.settings.has_strict_curator_view = true;
             }
             Record::Origin { node, incarnation, seq } => {
                 let is_next = self.tree.origins.last().is_none_or(|last| last.node < node);

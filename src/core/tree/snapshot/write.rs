@@ -92,6 +92,8 @@ pub(in crate::tree) enum Record {
     },
     // Follows the clock. Requires `Feature::Modes`.
     Settings(Settings),
+    // Follows the settings. Requires `Feature::StrictCuratorView`.
+    StrictCuratorView,
 }
 
 /// Serializes a tree in chunks, so that the caller can yield in between.
@@ -157,7 +159,12 @@ impl SnapshotWriter {
             (Some(Record::Clock { .. }), _) if self.tree.settings != Settings::default() => {
                 Record::Settings(self.tree.settings)
             }
-            (Some(Record::Clock { .. } | Record::Settings(_)), _) => self.after_origin(0),
+            (Some(Record::Settings(_)), _) if self.tree.settings.has_strict_curator_view => {
+                Record::StrictCuratorView
+            }
+            (Some(Record::Clock { .. } | Record::Settings(_) | Record::StrictCuratorView), _) => {
+                self.after_origin(0)
+            }
             (Some(Record::Origin { node, .. }), _) => self.after_origin(*node),
             (Some(Record::Session { id, .. }), _) => self.after_session(*id),
             (Some(Record::StoredResult { zxid, .. }), _) => self.after_result(*zxid),

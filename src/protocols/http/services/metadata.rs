@@ -84,7 +84,8 @@ pub(crate) async fn put_metadata(
             Err(ServiceError::with_message(Code::NodeExists, message))
         }
         None => {
-            let ops = tree.create_ops(&path, Some(data.clone()), CreateMode::Persistent);
+            let mut ops = tree.create_missing_list_ops(path.parent().as_ref());
+            ops.push(tree.create_op(&path, Some(data.clone()), CreateMode::Persistent));
             Ok(write::combine_ops(ops))
         }
     };
