@@ -33,7 +33,11 @@ pub(super) async fn services(
     let response = fetch_all_pages(["services"], fetch_page).await?;
     let heading = ["SERVICE", "INSTANCES", "CONSUMERS", "STATE", "VERSIONS"];
     context.output.table(&response, "services", heading, |service| {
-        let mut row = cells(service, ["name", "providers", "consumers", "condition"]);
+        let mut row = cells(service, ["name", "providers", "consumers"]);
+        row.push(match number(service, "unparsable") {
+            0 => cell(service, "condition"),
+            count => format!("{} ({count} unparsable)", cell(service, "condition")),
+        });
         row.push(format_versions(&service["instances"]["versions"]));
         row
     })

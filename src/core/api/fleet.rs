@@ -19,7 +19,7 @@ pub enum Condition {
     Degraded,
     /// The service has no known problems.
     Ok,
-    /// The service has no instances, and the last one deregistered itself.
+    /// The service has no instances, and has lost none. It may have entries that cannot be parsed.
     #[default]
     Empty,
 }

@@ -100,6 +100,7 @@ mod tests {
         ("suspects", Ok("RoostProvidersSilent")),
         ("unhealthy", Ok("RoostInstancesUnhealthy")),
         ("unknown_incidents", Err("their notifications have been sent, and remain open")),
+        ("unparsable", Err("the service's own clients may use a private format")),
         ("versions", Err("every upgrade causes it, and `roost status` shows its end")),
         ("voters", Err("it is a decision, and nothing has changed")),
         ("watched_paths", Ok("RoostNearLimit")),

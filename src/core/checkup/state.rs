@@ -100,16 +100,24 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         merged.last_ms = merged.last_ms.max(reported.last_ms);
     }
 
+    // The nodes report each list, and a service can have several.
+    let mut by_service: BTreeMap<_, LostProviders> = BTreeMap::new();
+    for (path, in_list) in lost {
+        if ZnodePath::parse(path).is_ok_and(|path| cluster.is_visible(&path))
+            && let Some(list) = cluster.tree.layouts().list_at(path)
+        {
+            let total = by_service.entry((list.namespace, list.service)).or_default();
+            total.providers += in_list.providers;
+            total.last_ms = total.last_ms.max(in_list.last_ms);
+        }
+    }
+
     let mut emptied = BTreeMap::new();
     let mut degraded = BTreeMap::new();
-    for (path, LostProviders { providers, last_ms }) in lost {
-        if !ZnodePath::parse(path).is_ok_and(|path| cluster.is_visible(&path)) {
-            continue;
-        }
-
-        let remaining = cluster.tree.providers(path, cluster.tree.cluster_ms()).0;
+    for ((namespace, service), LostProviders { providers, last_ms }) in by_service {
+        let remaining = cluster.tree.count_instances(namespace, &service);
         let when = format_time_ago(cluster.now_ms, last_ms);
-        let name = service_at(cluster.tree, path);
+        let name = full_name(namespace, &service);
         let description =
             format!("{name} ({providers} expired, most recently {when}; {remaining} remaining)");
         match remaining {

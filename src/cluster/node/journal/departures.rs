@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use roost_core::checkup::{LostProviders, service_at};
+use roost_core::api::full_name;
+use roost_core::checkup::LostProviders;
 use roost_core::codec;
-use roost_core::registry::{Absence, HealthRecord, health_record_target};
+use roost_core::registry::{Absence, HealthRecord, LayoutKind, health_record_target};
 use roost_core::system::{RETIRED, Remark};
 use roost_core::tree::Tree;
-use roost_core::types::{AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath};
+use roost_core::types::{
+    AclId, AclList, Data, Event, EventKind, SessionId, Silence, ZnodePath, Zxid,
+};
 
 use super::change::Author;
 use super::history::{ChangeCause, Happened, attribute};
@@ -21,7 +24,7 @@ use crate::node::{Node, NodeMonitoring};
 
 /// How long a missing instance is reported, in milliseconds.
 const RETENTION_MS: u64 = 3_600_000;
-/// How long a missing instance is reported while its list is empty, in milliseconds. Otherwise a
+/// How long a missing instance is reported while its service is empty, in milliseconds. Otherwise a
 /// service without any instances would look healthy after an hour.
 pub(super) const RETENTION_IF_EMPTY_MS: u64 = 24 * RETENTION_MS;
 /// The maximum number of services that [`NodeMonitoring::lost_providers`] returns.
@@ -72,17 +75,11 @@ impl Departure {
             + strings.map(String::len).sum::<usize>()
     }
 
-    /// Returns whether the instance is still reported as missing.
-    fn is_missing(&self, tree: &Tree, now_ms: u64) -> bool {
-        let age_ms = now_ms.saturating_sub(self.at_ms);
-        let is_list_empty = || {
-            let list = tree.services().list(self.path.parent_str().unwrap_or_default());
-            list.is_some_and(|list| list.entries == 0)
-        };
-
-        tree.get(self.path.as_str()).is_none()
-            && !self.is_retired(tree)
-            && (age_ms <= RETENTION_MS || age_ms <= RETENTION_IF_EMPTY_MS && is_list_empty())
+    /// Returns whether the service has lost an instance, rather than a lock or some other entry. If
+    /// the entry's data has been purged, it counts as an instance.
+    pub fn is_lost_instance(&self, tree: &Tree) -> bool {
+        tree.is_lost_instance(&self.path, self.data.as_deref())
+            || (self.data.is_none() && !tree.has_history(&self.path, Zxid(self.zxid)))
     }
 
     /// Returns whether an operator has retired the service since this departure.
@@ -150,10 +147,33 @@ fn still_missing(
     now_ms: u64,
 ) -> Vec<Arc<Departure>> {
     let mut seen = HashSet::new();
+    let mut is_vacant_by_list = HashMap::new();
     departures.retain(|departure| {
-        seen.insert(departure.path.clone()) && departure.is_missing(tree, now_ms)
+        let path = &departure.path;
+        if !seen.insert(path.clone())
+            || tree.get(path.as_str()).is_some()
+            || departure.is_retired(tree)
+        {
+            return false;
+        }
+
+        let age_ms = now_ms.saturating_sub(departure.at_ms);
+        age_ms <= RETENTION_MS
+            || (age_ms <= RETENTION_IF_EMPTY_MS
+                && *is_vacant_by_list.entry(path.parent()).or_insert_with(|| is_vacant(tree, path)))
     });
     departures
+}
+
+/// Returns whether the service of the former `instance` has no instances, but has not been deleted
+/// on purpose.
+fn is_vacant(tree: &Tree, instance: &ZnodePath) -> bool {
+    let Some((list, _)) = tree.layouts().entry_at(instance) else { return false };
+
+    // The lists of these layouts disappear with their last instance.
+    let is_transient = matches!(list.layout, LayoutKind::Curator | LayoutKind::Etcd);
+    (is_transient || tree.services().service_for(&list).is_some())
+        && !tree.has_instances(list.namespace, &list.service)
 }
 
 /// The placeholder name for services without providers that the client may not see. The client
@@ -217,51 +237,62 @@ impl NodeMonitoring<'_> {
     }
 
     /// Returns the age in milliseconds beyond which [`NodeMonitoring::departures`] would not report
-    /// any departure. Cost: O(services).
+    /// any departure.
     pub fn departure_age_ms_max(self) -> u64 {
-        let tree = self.node.local();
-        let is_empty = |path: &ZnodePath| {
-            let list = tree.layouts().list_at(path.as_str());
-            list.is_some_and(|list| list.category.is_instances())
-                && tree.services().list(path.as_str()).is_some_and(|list| list.entries == 0)
-        };
-
-        let mut services = tree.services().all_after(None);
-        if services.any(|(.., lists)| lists.iter().any(is_empty)) {
-            RETENTION_IF_EMPTY_MS
-        } else {
-            RETENTION_MS
-        }
+        RETENTION_IF_EMPTY_MS
     }
 
     /// Returns how many providers have expired and are still missing, keyed by the path of their
     /// service's list.
     pub fn lost_providers(self) -> BTreeMap<String, LostProviders> {
-        count_expired_by_list(&self.departures())
+        let mut departures = self.departures();
+        let tree = self.node.local();
+        departures.retain(|it| it.what == Happened::Expired && it.is_lost_instance(&tree));
+        count_expired_by_list(&departures)
     }
 
     /// Returns the services whose providers have expired and are still missing. Services that
     /// `authority` may not see are merged under placeholder names.
     pub fn losing_services(self, authority: &[AclId]) -> Vec<ServiceLoss> {
         let tree = self.node.local();
-        let lost = self.lost_providers();
-        let to_loss = |(path, lost): (String, LostProviders)| ServiceLoss {
-            service: service_at(&tree, &path),
-            lost: lost.providers,
-            left: tree.providers(&path, tree.cluster_ms()).0,
-        };
+        self.losing_services_with(authority, |namespace, name| {
+            tree.count_instances(namespace, name)
+        })
+    }
 
-        let is_visible = |path: &str| {
-            ZnodePath::parse(path).is_ok_and(|path| tree.is_discoverable(&path, authority))
-        };
-        let (visible, hidden): (Vec<_>, Vec<_>) =
-            lost.into_iter().partition(|(path, _)| is_visible(path));
-        let mut losses: Vec<ServiceLoss> = visible.into_iter().map(to_loss).collect();
+    /// Like [`NodeMonitoring::losing_services`], for a caller that already knows the number of
+    /// instances for each namespace and name.
+    pub fn losing_services_with(
+        self,
+        authority: &[AclId],
+        count_instances: impl Fn(&str, &str) -> u64,
+    ) -> Vec<ServiceLoss> {
+        let tree = self.node.local();
+
+        // Add up the lists of each service. One visible list reveals its name.
+        let mut by_service: BTreeMap<String, ServiceLoss> = BTreeMap::new();
+        let mut visible = BTreeSet::new();
+        for (path, lost) in self.lost_providers() {
+            let Some(list) = tree.layouts().list_at(&path) else { continue };
+            let service = full_name(list.namespace, &list.service);
+            if ZnodePath::parse(&path).is_ok_and(|path| tree.is_discoverable(&path, authority)) {
+                visible.insert(service.clone());
+            }
+
+            let loss = by_service.entry(service.clone()).or_insert_with(|| ServiceLoss {
+                service,
+                lost: 0,
+                left: count_instances(list.namespace, &list.service),
+            });
+            loss.lost += lost.providers;
+        }
+        let (mut losses, hidden): (Vec<ServiceLoss>, Vec<ServiceLoss>) =
+            by_service.into_values().partition(|loss| visible.contains(&loss.service));
 
         // Keep the hidden services without providers separate, so that the client still learns that
         // there are some.
         let (empty, others): (Vec<ServiceLoss>, Vec<ServiceLoss>) =
-            hidden.into_iter().map(to_loss).partition(|service| service.left == 0);
+            hidden.into_iter().partition(|service| service.left == 0);
         for (name, services) in [(HIDDEN_EMPTY_SERVICE, empty), (HIDDEN_SERVICES, others)] {
             if !services.is_empty() {
                 losses.push(ServiceLoss {
@@ -294,15 +325,18 @@ pub(crate) async fn check_empty_services(node: Node) {
     }
 }
 
-/// Returns the lists whose last instance has deregistered.
+/// Returns the lists from which the last instances of a service have deregistered.
 fn emptied_lists(node: &Node) -> BTreeSet<ZnodePath> {
     let departures = node.monitoring().departures();
     let tree = node.local();
     let deregistered = departures.iter().filter(|departure| departure.what == Happened::Left);
-    let lists = deregistered.filter_map(|departure| departure.path.parent());
-    let is_empty =
-        |list: &ZnodePath| tree.services().list(list.as_str()).is_none_or(|list| list.entries == 0);
-    lists.filter(is_empty).collect()
+    let mut lists: BTreeSet<ZnodePath> =
+        deregistered.filter_map(|departure| departure.path.parent()).collect();
+    lists.retain(|path| {
+        let list = tree.layouts().list_at(path.as_str());
+        list.is_some_and(|list| !tree.has_instances(list.namespace, &list.service))
+    });
+    lists
 }
 
 /// Counts the expired instances among `departures`, per list.
@@ -396,7 +430,8 @@ mod tests {
         let (mut tree, session) = with_session();
         put(&mut tree, session, "/services/web/providers/a", r#"{"host":"a","port":1}"#);
         put(&mut tree, SessionId::NONE, "/services/db/providers", "");
-        let departures = ["/services/web/providers/b", "/services/db/providers/b"];
+        put(&mut tree, SessionId::NONE, "/services/db/config", "a setting");
+        let departures = ["/services/web/b", "/services/db/providers/b"];
         let departures = departures.map(|gone| (1, gone, Happened::Expired, None));
 
         let missing = |now_ms| {

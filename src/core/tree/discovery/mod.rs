@@ -2,6 +2,7 @@
 //! them, and which of them consumers get to see.
 
 pub(super) mod client_view;
+mod counts;
 mod deregister;
 pub(super) mod folders;
 mod health;

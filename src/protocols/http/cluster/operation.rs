@@ -96,8 +96,7 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
     // Prometheus polls, so it counts as a client that mandatory authentication would cut off.
     node.access().record_poll(&caller.authority);
 
-    let losing = node.monitoring().losing_services(&caller.authority);
-    let outages = server.outages(&caller).await;
+    let (losing, outages) = server.losses_and_outages(&caller).await;
     let cluster = node.cluster_id().map(format_cluster_id);
     let cluster = cluster.as_deref().zip(node.cluster().is_voter());
     let gauges = node.monitoring().gauges().into_iter().chain(server.gauges()).collect();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use roost_cluster::node::{AuditLine, Node};
+use roost_cluster::node::{AuditLine, Node, ServiceLoss};
 use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
 use roost_core::checkup::join_with_and;
 use roost_core::system::{IncidentRecord, Remark};
@@ -388,13 +388,13 @@ fn merge_incidents(
 }
 
 impl HttpServer {
-    /// Returns the services that have no instance receiving traffic, among those that `caller` may
-    /// see.
-    pub(super) async fn outages(&self, caller: &Caller) -> Outages {
+    /// Returns the services that have lost instances, and those that have no instance receiving
+    /// traffic, as far as `caller` may see them.
+    pub(super) async fn losses_and_outages(&self, caller: &Caller) -> (Vec<ServiceLoss>, Outages) {
         let server = self.clone();
         let authority = caller.authority.clone();
         let find_outages = move || {
-            incidents::find_outages(
+            incidents::find_losses_and_outages(
                 server.node(),
                 &server.node().local(),
                 &authority,
@@ -428,6 +428,7 @@ impl HttpServer {
 
             merge_incidents(&mut checkup, &mut outages, node, &fleet, &unresponsive);
             checkup.findings.extend(incidents::outage_finding(outages));
+            checkup.findings.extend(incidents::unparsable_finding(&fleet));
             let unknown = incidents::unknown_incidents(node, &tree, overviews);
             checkup.findings.extend(incidents::unknown_incidents_finding(&unknown));
             checkup.findings.sort_by_key(|finding| finding.urgency);

@@ -74,8 +74,10 @@ pub(crate) struct ServiceStanding<'a> {
     name: &'a str,
     /// The service's current condition.
     condition: Condition,
-    /// The number of registered instances.
+    /// The number of instances, in all layouts.
     providers: u64,
+    /// The number of entries that cannot be parsed. They do not count as instances.
+    unparsable: u64,
     /// The number of registered consumers.
     consumers: u64,
     /// The number of unresponsive instances that removal protection is keeping.
@@ -225,6 +227,7 @@ fn build_overview<'a>(
         name: &service.name,
         condition: service.condition,
         providers: service.providers,
+        unparsable: service.unparsable_count(),
         consumers: service.consumers,
         suspect: service.suspect,
         unhealthy: service.unhealthy,

@@ -137,17 +137,20 @@ pub(crate) async fn list_services(
         let scope = Some((selection.namespace.as_str(), &names[..]));
         let fleet =
             Fleet::with_subset(&departures, tree, &caller.authority, &server.0.overviews, scope);
-        let conditions = fleet.services.iter().map(|service| (&*service.name, service.condition));
-        let conditions: BTreeMap<&str, Condition> = map_of(conditions);
+        let evaluated: BTreeMap<&str, _> =
+            map_of(fleet.services.iter().map(|service| (&*service.name, service)));
 
-        let services = found.into_iter().map(|found| ServiceSummaryBody {
-            condition: conditions.get(found.name).copied().unwrap_or(Condition::Empty),
-            base: ServiceSummary {
-                name: found.name.to_owned(),
-                providers: found.providers as u64,
-                consumers: found.consumers as u64,
-            },
-            layouts: found.layouts,
+        let services = found.into_iter().map(|found| {
+            let service = evaluated.get(found.name);
+            ServiceSummaryBody {
+                condition: service.map_or(Condition::Empty, |service| service.condition),
+                base: ServiceSummary {
+                    name: found.name.to_owned(),
+                    providers: service.map_or(0, |service| service.providers),
+                    consumers: found.consumers as u64,
+                },
+                layouts: found.layouts,
+            }
         });
         let services = services.collect();
         answer::ok(zxid, &Services { services, next, zxid: zxid.0 })

@@ -437,6 +437,15 @@ impl<'a> ServiceView<'a> {
         self.to_registration(&entry, self.instance(&entry)).ok()?
     }
 
+    /// If `path` is a live entry of the service, but not an instance for this client, returns why.
+    pub(crate) fn unparsable_reason(&self, path: &ZnodePath) -> Option<String> {
+        let entry = self.find_entry(path.as_str()).filter(|entry| !entry.is_gone())?;
+        if !entry.may_read {
+            return Some(NOT_PERMITTED.to_owned());
+        }
+        self.to_registration(&entry, self.any_instance(&entry)).err()
+    }
+
     /// Like [`ServiceView::registered_at`], but drops the labels unless `budget` admits them. It
     /// also returns a Consul instance that has no port.
     pub(super) fn trimmed_at(

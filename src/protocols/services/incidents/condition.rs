@@ -22,6 +22,7 @@ pub(crate) struct ServiceCondition<'a> {
     /// The path of one of the service's former lists, if all of them have been deleted.
     deleted_list: Option<ZnodePath>,
     pub(crate) condition: Condition,
+    /// The number of instances that consumers get, in all layouts.
     pub(crate) providers: u64,
     pub(crate) consumers: u64,
     pub(crate) layouts: BTreeSet<&'a str>,
@@ -62,14 +63,19 @@ impl ServiceCondition<'_> {
         self.overview.as_ref().map_or(0, |overview| overview.warning)
     }
 
+    /// Returns the number of entries that cannot be parsed.
+    pub(crate) fn unparsable_count(&self) -> u64 {
+        self.overview.as_ref().map_or(0, |overview| overview.unparsable)
+    }
+
     pub(crate) fn problem_count(&self) -> u64 {
         self.lost + self.suspect + self.unhealthy + self.failed_count() + self.warning_count()
     }
 
-    /// Returns whether the service is in use. Services without instances or consumers would only
+    /// Returns whether the service is in use. Services without entries or consumers would only
     /// clutter the lists.
     pub(crate) fn is_used(&self) -> bool {
-        self.condition != Condition::Empty || self.consumers > 0
+        self.condition != Condition::Empty || self.consumers + self.unparsable_count() > 0
     }
 
     /// Returns whether the service has instances, but none of them receives traffic. If they are
@@ -136,6 +142,8 @@ pub(super) struct InstanceProblem {
 
 /// The namespace, name and lists of a service.
 type NamedLists<'a> = (&'a str, &'a str, Lists<'a>);
+/// The index in [`Fleet::services`] for each namespace and name.
+type ServiceIndexes<'a> = BTreeMap<(Cow<'a, str>, Cow<'a, str>), usize>;
 
 /// The condition of all services that a client may see, at one zxid.
 pub(crate) struct Fleet<'a> {
@@ -261,7 +269,7 @@ impl<'a> Fleet<'a> {
             return;
         }
 
-        let view::EntryCounts { instances: providers, consumers, layouts } =
+        let view::EntryCounts { instances: entries, consumers, layouts } =
             view::counts_for_lists(tree, authority, (namespace, name), service_lists);
 
         // Ignore the instances in lists that the client may not read.
@@ -272,13 +280,17 @@ impl<'a> Fleet<'a> {
         });
         lists.extend(counted.map(|list| (Cow::from(list.as_str()), self.services.len())));
 
+        // An entry that the client may not read is taken for an instance.
+        let overview = if entries > 0 { reader.get(namespace, name) } else { None };
+        let providers = overview.as_ref().map_or(entries as u64, |it| it.total() + it.unreadable);
+
         self.services.push(ServiceCondition {
             namespace: Cow::from(namespace),
             name: Cow::from(name),
-            providers: providers as u64,
+            providers,
             consumers: consumers as u64,
             layouts,
-            overview: if providers > 0 { reader.get(namespace, name) } else { None },
+            overview,
             ..ServiceCondition::default()
         });
     }
@@ -291,7 +303,12 @@ impl<'a> Fleet<'a> {
         lists: &mut BTreeMap<Cow<'a, str>, usize>,
         has_all: bool,
     ) {
-        let existing_count = self.services.len();
+        let mut by_name = ServiceIndexes::new();
+        if !departures.is_empty() {
+            let names = self.services.iter().map(|it| (it.namespace.clone(), it.name.clone()));
+            by_name.extend(names.zip(0..));
+        }
+
         for departure in departures {
             let cause = match departure.what {
                 Happened::Expired if departure.has_died => Cause::Died,
@@ -304,24 +321,22 @@ impl<'a> Fleet<'a> {
             };
 
             let list = departure.path.parent_str().unwrap_or_default();
-            let service = match lists.get(list) {
-                Some(service) => *service,
-                None if cause == Cause::Left || !has_all => continue,
-                None => {
-                    let Some(deleted) = self.deleted_service(&departure.path) else { continue };
-                    let is_same = |other: &ServiceCondition<'_>| {
-                        (&other.namespace, &other.name) == (&deleted.namespace, &deleted.name)
-                    };
-                    let known = self.services[existing_count..].iter().position(is_same);
-                    let service =
-                        known.map_or(self.services.len(), |offset| existing_count + offset);
-                    if known.is_none() {
-                        self.services.push(deleted);
-                    }
-                    lists.insert(Cow::from(list.to_owned()), service);
-                    service
-                }
-            };
+            let known = lists.get(list).copied();
+
+            // Most departures are those of a deployment, and need not be parsed.
+            let is_routine = cause == Cause::Left
+                && known.is_some_and(|service| self.services[service].providers > 0);
+            if is_routine || !departure.is_lost_instance(self.tree) {
+                continue;
+            }
+
+            let may_add = has_all && cause != Cause::Left;
+            let service = known
+                .or_else(|| self.service_of_former_list(&departure.path, &mut by_name, may_add));
+            let Some(service) = service else { continue };
+            if known.is_none() {
+                lists.insert(Cow::from(list.to_owned()), service);
+            }
 
             let Departure { zxid, at_ms, path, session, data, acl, by, reason, .. } = &**departure;
             // Only removals keep their author and reason, because incidents are grouped by them.
@@ -345,28 +360,43 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// Creates the entry for the service of a missing instance whose list has been deleted. Returns
-    /// `None` if the service still has a list, or if the client could not have seen it.
-    fn deleted_service(&self, path: &ZnodePath) -> Option<ServiceCondition<'a>> {
-        let list = path.parent()?;
-        let is_gone = self.tree.readable(list.as_str(), self.authority).err() == Some(Code::NoNode);
-        let place = self.tree.layouts().list_at(list.as_str())?;
-        let namespace = Cow::from(place.namespace.to_owned());
-        let name = Cow::from(place.service.into_owned());
-
-        // The service may still have another list.
-        let has_other_list = self.tree.services().lists(&namespace, &name).iter().next().is_some();
-        if !is_gone || has_other_list || !self.tree.is_discoverable(&list, self.authority) {
+    /// Returns the index of the service of a missing `instance` whose parent is no longer a list,
+    /// or `None` if the client could not have seen it. A service that has no other list is added if
+    /// `may_add` is set.
+    fn service_of_former_list(
+        &mut self,
+        instance: &ZnodePath,
+        by_name: &mut ServiceIndexes<'a>,
+        may_add: bool,
+    ) -> Option<usize> {
+        let tree = self.tree;
+        let list = instance.parent()?;
+        if tree.readable(list.as_str(), self.authority).is_err_and(|code| code != Code::NoNode)
+            || !tree.is_discoverable(&list, self.authority)
+        {
             return None;
         }
 
-        let gone = Some(list.clone());
-        Some(ServiceCondition {
+        let place = tree.layouts().list_at(list.as_str())?;
+        let key = (Cow::from(place.namespace.to_owned()), Cow::from(place.service.to_string()));
+        if let Some(index) = by_name.get(&key) {
+            return Some(*index);
+        }
+
+        let (namespace, name) = key.clone();
+        if !may_add || view::is_service(tree, tree.services().lists(&namespace, &name)) {
+            return None;
+        }
+
+        let index = self.services.len();
+        by_name.insert(key, index);
+        self.services.push(ServiceCondition {
             namespace,
             name,
-            deleted_list: gone,
+            deleted_list: Some(list.clone()),
             ..ServiceCondition::default()
-        })
+        });
+        Some(index)
     }
 
     /// Adds the problems of registered instances: held, unhealthy, and finally dead ones. Consumers
@@ -425,6 +455,9 @@ impl<'a> Fleet<'a> {
         // The instance must be `Gone` exactly when `is_registered` is false. A dead instance
         // therefore counts only as dead, and not also as held or unhealthy.
         if is_registered == (self.tree.health(path, stat.czxid).0 == Health::Gone) {
+            return;
+        }
+        if !is_registered && !self.tree.is_lost_instance(path, znode.bytes()) {
             return;
         }
 

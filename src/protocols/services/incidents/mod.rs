@@ -30,7 +30,9 @@ pub(crate) use condition::{Fleet, ServiceCondition};
 pub(crate) use grouping::{
     INCIDENT_GAP_MS_MAX, Incident, LABELS, cause_from_id, effect_reason, recorded_incidents,
 };
-pub(crate) use outage::{Outages, find_outages, outage_finding};
+pub(crate) use outage::{
+    Outages, find_losses_and_outages, find_outages, outage_finding, unparsable_finding,
+};
 pub(crate) use overview::OverviewCache;
 pub(crate) use prior_change::{PriorChange, changes_before, prior_change};
 pub(crate) use reporter::IncidentTask;

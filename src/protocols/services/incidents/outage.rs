@@ -1,6 +1,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_cluster::node::{HIDDEN_EMPTY_SERVICE, Node};
+use roost_cluster::node::{HIDDEN_EMPTY_SERVICE, Node, ServiceLoss};
 use roost_core::api::{Cause, Condition, Finding, Urgency};
 use roost_core::checkup::about_services;
 use roost_core::identity::superuser;
@@ -28,8 +28,31 @@ pub(crate) fn find_outages(
     // Evaluate as the superuser, because even a client that may not read the instances needs to
     // know about an outage.
     let superuser_authority = [superuser()];
+    outages_in(&Fleet::new(node, tree, &superuser_authority, overviews), authority)
+}
+
+/// Like [`find_outages`], but also returns the services that have lost instances.
+pub(crate) fn find_losses_and_outages(
+    node: &Node,
+    tree: &Tree,
+    authority: &[AclId],
+    overviews: &OverviewCache,
+) -> (Vec<ServiceLoss>, Outages) {
+    let superuser_authority = [superuser()];
     let fleet = Fleet::new(node, tree, &superuser_authority, overviews);
 
+    // The fleet's counts are cached, so a scrape does not parse large services again.
+    let counts: BTreeMap<(&str, &str), u64> =
+        map_of(fleet.services.iter().map(|it| ((&*it.namespace, &*it.name), it.providers)));
+    let losses = node.monitoring().losing_services_with(authority, |namespace, name| {
+        let cached = counts.get(&(namespace, name)).copied();
+        cached.unwrap_or_else(|| tree.count_instances(namespace, name))
+    });
+    (losses, outages_in(&fleet, authority))
+}
+
+fn outages_in(fleet: &Fleet<'_>, authority: &[AclId]) -> Outages {
+    let tree = fleet.tree;
     let mut outages = Outages::new();
     for incident in fleet.incidents().into_iter().filter(|incident| incident.down > 0) {
         // Removal protection can hold the registrations of dead providers, in which case nothing
@@ -69,6 +92,24 @@ pub(crate) fn outage_finding(outages: Outages) -> Option<Finding> {
     let remedy = "run `roost incidents` as a user who may read these services, to see the cause and the \
          suggested actions";
     about_services(Urgency::Critical, "no_traffic", summary, map_of(details), remedy)
+}
+
+/// Reports the services that have entries, none of which can be parsed. This is only a notice,
+/// because their own clients may understand them.
+pub(crate) fn unparsable_finding(fleet: &Fleet<'_>) -> Option<Finding> {
+    let services =
+        fleet.services.iter().filter(|it| it.providers == 0 && it.unparsable_count() > 0);
+    let details = services.map(|service| {
+        let name = service.full_name();
+        let text = format!("{name} ({})", service.unparsable_count());
+        (name, text)
+    });
+
+    let summary =
+        "services that have only unparsable entries, so that their instance lists are empty";
+    let remedy = "`roost service get NAME` shows what is wrong with each entry. If the service's own \
+         clients read these znodes in a private format, they are not affected";
+    about_services(Urgency::Notice, "unparsable", summary, map_of(details), remedy)
 }
 
 #[cfg(test)]

@@ -26,6 +26,10 @@ const RECOUNT_INTERVAL_MS: u64 = 600_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServiceOverview {
     pub(crate) instances: ServiceInstances,
+    /// The number of entries that cannot be parsed, and that consumers therefore do not get.
+    pub(super) unparsable: u64,
+    /// The number of entries that the client may not read.
+    pub(super) unreadable: u64,
     /// The number of out-of-service instances that reported that status themselves.
     pub(crate) failed: u64,
     /// The number of instances that are in service, but have a check that reports a warning.

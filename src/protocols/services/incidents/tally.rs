@@ -8,6 +8,7 @@ use roost_core::types::ZnodePath;
 
 use super::grouping::LABELS;
 use super::overview::ServiceOverview;
+use crate::services::discovery::view::NOT_PERMITTED;
 use crate::services::discovery::{Registered, RegisteredAddresses, ServiceView};
 
 const VERSION: &str = "version";
@@ -74,6 +75,8 @@ pub(super) struct InstanceTally {
     registered: RegisteredAddresses,
     /// The instances, by the path of their main registration.
     counted: BTreeMap<ZnodePath, CountedInstance>,
+    unparsable: BTreeSet<ZnodePath>,
+    unreadable: BTreeSet<ZnodePath>,
     starting: u64,
     wanting_traffic: u64,
     serving_locally: u64,
@@ -108,6 +111,20 @@ impl InstanceTally {
                 self.count(&before, -1);
                 self.overview.failed_checks.remove(&path);
             }
+
+            self.unparsable.remove(&path);
+            self.unreadable.remove(&path);
+            if registered.is_none()
+                && let Some(reason) = service.unparsable_reason(&path)
+            {
+                let entries = if reason == NOT_PERMITTED {
+                    &mut self.unreadable
+                } else {
+                    &mut self.unparsable
+                };
+                entries.insert(path.clone());
+            }
+
             if let Some(alive) = registered.filter(|found| found.health.0 != Health::Gone) {
                 if let Some(at_ms) = alive.checks_failed_at_ms() {
                     self.overview.failed_checks.insert(path.clone(), at_ms);
@@ -118,6 +135,8 @@ impl InstanceTally {
             }
         }
 
+        self.overview.unparsable = self.unparsable.len() as u64;
+        self.overview.unreadable = self.unreadable.len() as u64;
         self.overview.is_starting = self.starting > 0;
         self.overview.is_served = self.starting + self.wanting_traffic > 0;
         self.overview.is_failover_only = self.serving_locally == 0 && self.serving_as_failover > 0;
