@@ -70,7 +70,8 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("kv purge", "Purge the old values of a leaked secret", "roost kv purge app/password"),
     ("kv export", "Export the Consul keys under app/", "roost kv export app/"),
     ("kv import", "Import the output of consul kv export", "roost kv import keys.json"),
-    ("watch", "Watch the instances of web come and go", "roost watch /services/web"),
+    ("watch", "Watch the instances of web come and go", "roost watch web"),
+    ("watch", "Watch a znode and all its descendants", "roost watch /config"),
     (
         "render",
         "Keep an nginx upstream up to date",

@@ -48,7 +48,7 @@ const SUGGESTIONS: &[(&str, &str)] = &[
         "roost service deregister {web} ID",
     ),
     ("delete pod", "roost deregister --instance {ID}"),
-    ("subscribe, watch *", "roost watch /services/{web}"),
+    ("subscribe", "roost watch {web}"),
     ("subscribers", "roost service subscribers {web}"),
     ("find, describe pod", "roost search {web}"),
     (
@@ -271,7 +271,7 @@ mod tests {
             ("delete pod web-1", "roost deregister --instance web-1"),
             ("delete /config/a", "roost rm /config/a"),
             ("ls services", "roost ls /services"),
-            ("watch web", "roost watch /services/web"),
+            ("subscribe web", "roost watch web"),
             ("run web", "roost run --service web --port 9000 -- COMMAND"),
         ] {
             assert_eq!(guess(line).as_deref(), Some(command), "{line}");

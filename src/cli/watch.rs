@@ -12,11 +12,12 @@ use roost_client::client::{Client, Error, StreamUpdate, Watch, WatchFilter, Watc
 use super::Context;
 use super::output::{CliError, change_line, escape_controls};
 use super::parse;
+use super::service::NamespaceArgs;
 use super::signal::interrupted;
 
 #[derive(Debug, clap::Args)]
 pub struct WatchArgs {
-    /// Kind of changes to watch.
+    /// Kind of changes to watch at a path.
     #[arg(long, value_parser = kinds(), default_value = "subtree")]
     pub kind: WatchKind,
     /// Start with the changes after this zxid (decimal, or hex with 0x), instead of with the
@@ -27,9 +28,43 @@ pub struct WatchArgs {
     /// a node has, with a warning. In JSON output, such events have `"stale": true`.
     #[arg(long, conflicts_with = "stale")]
     pub no_stale: bool,
-    /// Path of the znode.
+    #[command(flatten)]
+    pub of: NamespaceArgs,
+    /// Path of a znode, or the name of a service to watch its instances in all layouts.
     #[arg(value_parser = parse::path)]
     pub path: String,
+}
+
+impl WatchArgs {
+    /// Returns the name of the service, unless the command watches a path.
+    fn service(&self) -> Option<&str> {
+        Some(self.path.as_str()).filter(|name| !name.is_empty() && !name.contains('/'))
+    }
+
+    fn validate(&self) -> Result<(), CliError> {
+        let path = &self.path;
+        let problem = match self.service() {
+            Some(_) if self.kind != WatchKind::Subtree => {
+                format!("--kind needs a path, such as /{path}")
+            }
+            None if !path.starts_with('/') => format!("did you mean `roost watch /{path}`?"),
+            None if !self.of.namespace.is_empty() => {
+                "--namespace needs the name of a service".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(CliError::Usage(problem))
+    }
+
+    fn watch(&self, client: &Client) -> Watch {
+        match self.service() {
+            Some(name) => {
+                client.in_namespace(&self.of.namespace).watch_registrations(name, self.since)
+            }
+            None => client
+                .watch(&[WatchFilter { kind: self.kind, path: self.path.clone() }], self.since),
+        }
+    }
 }
 
 /// Parses a watch kind, and lists the possible values in the help.
@@ -160,20 +195,19 @@ async fn open(
     client: &Client,
     args: &WatchArgs,
 ) -> Result<(Watch, StreamUpdate<WatchEvent>), Error> {
-    let filters = [WatchFilter { kind: args.kind, path: args.path.clone() }];
     let start = async |mut watch: Watch| {
         let update = watch.next_update().await?;
         Ok::<_, Error>((watch, update))
     };
 
-    let watch = client.watch(&filters, args.since);
+    let watch = args.watch(client);
     if args.no_stale {
         return start(watch.requiring_quorum()).await;
     }
 
     let fallback = async {
         let newest = client.wait_for_outage().await;
-        start(newest.watch(&filters, args.since)).await
+        start(args.watch(&newest)).await
     };
     tokio::select! {
         opened = start(watch) => opened,
@@ -184,6 +218,8 @@ async fn open(
 /// Prints events until interrupted. If the cluster becomes unreachable or loses its quorum, reports
 /// that once and keeps retrying.
 pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), CliError> {
+    args.validate()?;
+
     let mut shown = PrintedState::default();
     let is_terminal = stdout().is_terminal();
     let stop = interrupted();
@@ -227,6 +263,14 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
             }
             Err(error) => return Err(error.into()),
         };
+
+        if !has_connected
+            && let Some(name) = args.service()
+            && let WatchEvent::Snapshot(snapshot) = &event
+            && snapshot.watches.iter().all(|watch| watch.znodes.is_empty())
+        {
+            eprintln!("roost: waiting for instances of the service {name}");
+        }
 
         has_connected = true;
         if is_disconnected {

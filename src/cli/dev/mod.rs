@@ -489,7 +489,7 @@ fn summary(nodes: &[DevNode], elapsed: Duration) -> (Value, String) {
         let endpoints = endpoints.join(",");
         text += &format!(
             "Try, in another terminal:\n  export ROOST_ENDPOINTS={endpoints}\n{exports}  roost status\n  \
-             roost watch /services/web\n  \
+             roost watch web\n  \
              roost run --service web --addr 127.0.0.1:9001 -- sleep 60\n"
         );
         for (about, addresses) in interfaces.iter().filter(|(_, addresses)| !addresses.is_empty()) {

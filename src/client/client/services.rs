@@ -30,7 +30,7 @@ impl Client {
         }
     }
 
-    fn service_url(&self, name: &str) -> String {
+    pub(super) fn service_url(&self, name: &str) -> String {
         format!("{}/{}", self.services_url(), encode_element(name))
     }
 

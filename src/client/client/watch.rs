@@ -52,6 +52,13 @@ impl Client {
         Stream::new(self, Call::read(format!("/v1/watch?{query}")), since, decode_watch_event)
     }
 
+    /// Like [`watch`](Client::watch), for the znodes of a service's instances in all layouts. Their
+    /// data is in roost's own format.
+    pub fn watch_registrations(&self, service: &str, since: Option<u64>) -> Watch {
+        let call = Call::read(format!("{}/subscribe", self.service_url(service)));
+        Stream::new(self, call, since, decode_watch_event)
+    }
+
     /// Subscribes to up to 200 services, in any layout. For each service, the stream starts with
     /// the full instance list, or with the changes after that service's `since`. It connects on the
     /// first call to [`next`](Stream::next).

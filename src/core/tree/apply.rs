@@ -246,9 +246,13 @@ impl Tree {
         });
         let UpdatedZnode { path, before, after: znode } = changed.ok_or(Code::NoNode)?;
 
-        let may_have_checks = CheckedService::is_candidate_name(path.name())
-            && path.parent_str().is_some_and(|list| list.ends_with("/providers"));
-        let needs_former = path.key().is_some() || may_have_checks || is_health_path(path.as_str());
+        // Subscribers need to know if a check has changed, or if an entry has become an instance.
+        let is_compared = if path.parent_str().is_some_and(|list| list.ends_with("/providers")) {
+            CheckedService::is_candidate_name(path.name())
+        } else {
+            self.layouts().entry_at(&path).is_some()
+        };
+        let needs_former = path.key().is_some() || is_compared || is_health_path(path.as_str());
         let former = needs_former.then(|| Box::new((before.data.clone(), before.stat())));
         let event = self.build_event(EventKind::DataChanged, &path, &znode);
         self.events.push(Event { former, ..event });

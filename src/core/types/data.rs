@@ -134,7 +134,8 @@ pub struct Event {
     /// false if the owner left or a client deleted the znode.
     pub is_silent: bool,
     /// The data and stat before the change. Set only for the update of a [key](super::KEYS), a
-    /// health record, or a registration that may have health checks.
+    /// health record, a registration that may have health checks, or an entry of a list that is not
+    /// named `providers`.
     pub former: Option<Box<(Option<Data>, Stat)>>,
     /// The key's state before and after the change. `None` if both are the default state.
     pub key_states: Option<Box<KeyTransition>>,

@@ -34,6 +34,7 @@ use super::error::ServiceError;
 use super::request::{extract, fields};
 use super::{Caller, HttpServer};
 use crate::services::admin::find_instance;
+use crate::services::discovery::Selection;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
@@ -56,6 +57,10 @@ pub(crate) struct ServiceUrl {
 impl ServiceUrl {
     pub(crate) fn providers_path(&self) -> Result<ZnodePath, PathError> {
         native_directory(&self.namespace, &self.name, "providers")
+    }
+
+    pub(crate) fn selection(&self) -> Selection {
+        Selection::new(&self.namespace, &self.name)
     }
 
     /// Returns the path of the instance in the URL, whichever layout it uses.

@@ -17,12 +17,16 @@ use roost_core::watch::{Filter, Message, WatchKind};
 use super::events::{EventSource, append_fmt, append_json, write_progress, write_reset};
 use crate::http::dto::EncodedData;
 use crate::http::long_reads::{PendingResponse, TooSlow};
+use crate::services::discovery::OtherLayouts;
 use crate::services::discovery::access::may_watch;
+use crate::services::discovery::delta::is_layout_policy;
 
 /// The watches and identities of a subscriber, which determine what its stream contains.
 #[derive(Clone)]
 pub(crate) struct Viewer {
     pub(crate) filters: Vec<Filter>,
+    /// Set if the client subscribes to a service. Its only filter is then the native folder.
+    pub(crate) other_layouts: Option<Arc<OtherLayouts>>,
     pub(crate) authority: Arc<[AclId]>,
     /// The session that the client has sent with its request, or [`SessionId::NONE`].
     pub(crate) session: SessionId,
@@ -50,6 +54,14 @@ impl Viewer {
 
     /// Checks `delivery` against the permissions in `tree`, which is the node's current state.
     pub(crate) fn review(&mut self, delivery: &Delivery, tree: &Tree) -> Review {
+        // A layout decides which znodes are instances.
+        if self.other_layouts.is_some()
+            && let Delivery::Messages { messages, .. } = delivery
+            && messages.iter().any(|it| it.events().any(|(_, event)| is_layout_policy(&event.path)))
+        {
+            return Review::Reset;
+        }
+
         // A watched znode can also be created with a list that hides it.
         let is_hidden = |(_, event): (usize, &Event)| {
             event.kind == EventKind::Created && !permits(&event.acl, &self.authority, Perms::READ)
@@ -90,6 +102,10 @@ impl Viewer {
     /// Returns whether a change to an access control list after `since` has hidden a watched znode
     /// from the client, or revealed one.
     pub(crate) fn has_readability_changed(&self, tree: &Tree, since: Zxid) -> bool {
+        if self.other_layouts.as_ref().is_some_and(|it| it.has_readability_changed(tree, since)) {
+            return true;
+        }
+
         tree.has_readability_changed(since, &self.authority, |path| {
             self.filters.iter().any(|filter| match filter.kind {
                 WatchKind::Data => filter.path == *path,
@@ -131,6 +147,28 @@ impl Viewer {
         in_listing
     }
 
+    /// Encodes `event`, which is at `index` in `message`, or returns `None` if the client does not
+    /// get it.
+    fn encode(&self, message: &Message, index: usize, event: &Event, tree: &Tree) -> Option<Bytes> {
+        let is_native = |folder: &Filter| {
+            is_listing_of(folder, &event.path)
+                || (folder.path == event.path && event.kind != EventKind::DataChanged)
+        };
+        if let Some(other_layouts) = &self.other_layouts
+            && !self.filters.iter().any(is_native)
+        {
+            let event = other_layouts.translate(tree, event).filter(|event| self.may_see(event))?;
+            return Some(encode_event(&event));
+        }
+
+        let kind = self.kind_of(event, tree).filter(|_| self.may_see(event))?;
+        Some(if kind == event.kind {
+            message.change.encoded(index, |_, event| encode_event(event))
+        } else {
+            encode_event(&Event { kind, ..event.clone() })
+        })
+    }
+
     /// Appends the events in `message` that the client may see, as one JSON change. Returns
     /// `false`, and leaves `out` unchanged, if there are none. `tree` is the node's current state.
     pub(crate) fn write_change(&self, message: &Message, tree: &Tree, out: &mut Vec<u8>) -> bool {
@@ -140,19 +178,13 @@ impl Viewer {
 
         let mut has_events = false;
         for (index, event) in message.events() {
-            let Some(kind) = self.kind_of(event, tree).filter(|_| self.may_see(event)) else {
+            let Some(encoded) = self.encode(message, index, event, tree) else {
                 continue;
             };
             if has_events {
                 out.push(b',');
             }
             has_events = true;
-
-            let encoded = if kind == event.kind {
-                message.change.encoded(index, |_, event| encode_event(event))
-            } else {
-                encode_event(&Event { kind, ..event.clone() })
-            };
             write_encoded(&encoded, with_data, out);
         }
 
@@ -348,6 +380,9 @@ pub(crate) struct SnapshotEncoder {
     session: SessionId,
     /// The watches that remain to be written. The first one may be in progress.
     filters: VecDeque<Filter>,
+    other_layouts: Option<Arc<OtherLayouts>>,
+    /// The lists of `other_layouts`, whose instances follow the znodes of the only watch.
+    other_lists: Vec<ZnodePath>,
     /// The position within the first watch, or `None` if it has not been started.
     position: Option<Position>,
 }
@@ -371,9 +406,19 @@ struct ItemBody<'a> {
 impl SnapshotEncoder {
     /// Appends the start of the snapshot to `out`, and returns the encoder for the rest.
     pub(crate) fn begin(tree: Arc<Tree>, viewer: Viewer, out: &mut Vec<u8>) -> SnapshotEncoder {
-        let Viewer { filters, authority, session, .. } = viewer;
+        let Viewer { filters, other_layouts, authority, session, .. } = viewer;
+        let other_lists = other_layouts.as_ref().map_or_else(Vec::new, |it| it.lists(&tree));
+
         append_fmt(out, format_args!("{{\"zxid\":{},\"watches\":[", tree.zxid()));
-        SnapshotEncoder { tree, authority, session, filters: filters.into(), position: None }
+        SnapshotEncoder {
+            tree,
+            authority,
+            session,
+            filters: filters.into(),
+            other_layouts,
+            other_lists,
+            position: None,
+        }
     }
 
     /// Appends the next chunk to `out`. Returns whether more chunks follow.
@@ -387,7 +432,7 @@ impl SnapshotEncoder {
 
             let Some(Position { last, has_written }) = self.position.take() else {
                 // Start the next watch.
-                let exists = self.tree.get(path.as_str()).is_some();
+                let exists = self.tree.get(path.as_str()).is_some() || self.has_other_entries();
                 append_fmt(out, format_args!("{{\"kind\":\"{}\",\"path\":", kind.name()));
                 append_json(out, path.as_str());
                 append_fmt(out, format_args!(",\"exists\":{exists},\"znodes\":["));
@@ -412,8 +457,36 @@ impl SnapshotEncoder {
         true
     }
 
-    /// Returns the znode that follows `after` in the current watch. Takes O(depth · log n) time.
+    fn has_other_entries(&self) -> bool {
+        let state = |list: &ZnodePath| self.tree.services().list(list.as_str());
+        self.other_lists.iter().filter_map(state).any(|state| state.entries > 0)
+    }
+
+    /// Returns the index in `other_lists` of the parent of `path`.
+    fn other_list_of(&self, path: &ZnodePath) -> Option<usize> {
+        self.other_lists.iter().position(|list| path.parent_str() == Some(list.as_str()))
+    }
+
+    /// Returns the znode that follows `after` in the current watch, or else in `other_lists`.
     fn next_path(&self, after: Option<&ZnodePath>) -> Option<ZnodePath> {
+        let (next, later_lists) = match after.and_then(|path| self.other_list_of(path)) {
+            Some(index) => {
+                let list = self.tree.get(self.other_lists[index].as_str())?;
+                (
+                    list.children_after(after?.as_str()).next().cloned(),
+                    &self.other_lists[index + 1..],
+                )
+            }
+            None => (self.next_watched_path(after), &self.other_lists[..]),
+        };
+
+        let first_child =
+            |list: &ZnodePath| self.tree.get(list.as_str())?.children().next().cloned();
+        next.or_else(|| later_lists.iter().find_map(first_child))
+    }
+
+    /// Returns the znode that follows `after` in the current watch. Takes O(depth · log n) time.
+    fn next_watched_path(&self, after: Option<&ZnodePath>) -> Option<ZnodePath> {
         let filter = self.filters.front()?;
         let root = filter.path.as_str();
         match (filter.kind, after) {
@@ -451,16 +524,26 @@ impl SnapshotEncoder {
             return false;
         }
 
-        let with_data = filter.kind != WatchKind::Children;
-        let text = with_data.then(|| EncodedData::new(znode.data()));
-        if !is_first {
-            out.push(b',');
-        }
-
-        let stat = match filter.kind {
+        let mut stat = match filter.kind {
             WatchKind::Subtree => self.tree.stat_in_listing(path, znode, self.session),
             _ => znode.stat(),
         };
+
+        let mut translated = None;
+        if let Some(other_layouts) = &self.other_layouts
+            && !is_listing_of(filter, path)
+        {
+            let is_hidden = znode.key_state().is_hidden();
+            translated = other_layouts.native_data(&self.tree, path, znode.entry(path), is_hidden);
+            let Some(data) = &translated else { return false };
+            stat.data_length = data.len() as u32;
+        }
+
+        let with_data = filter.kind != WatchKind::Children;
+        let text = with_data.then(|| EncodedData::new(translated.as_ref().or(znode.data())));
+        if !is_first {
+            out.push(b',');
+        }
         append_json(out, &ItemBody { path: path.as_str(), text, stat: Stat::from(&stat) });
         true
     }

@@ -24,7 +24,7 @@ use roost_core::limits::{
 };
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Error, ZnodePath, Zxid};
-use roost_core::watch::{Filter, Message, WatchKind};
+use roost_core::watch::{Filter, Message, WatchKind, Watched};
 
 use super::long_reads::{PendingResponse, TooSlow};
 use super::request::read;
@@ -33,6 +33,7 @@ use super::{
     Caller, HttpResult, HttpServer, LastEventId, PathParam, ReadParams, ReadRequest, ServiceError,
     answer, in_range,
 };
+use crate::services::discovery::{OtherLayouts, Selection};
 use encoding::{Review, SnapshotEncoder, Viewer, WatchEvents};
 use events::{append_fmt, append_json, retry_field};
 use staleness::Staleness;
@@ -74,6 +75,13 @@ pub(crate) struct PollParams {
 pub(crate) struct SinceParams {
     /// Start with the changes after this zxid, instead of with a snapshot.
     since: Option<u64>,
+}
+
+/// What a client subscribes to.
+struct WatchScope {
+    filters: Vec<Filter>,
+    /// The service whose native folder is the only filter, if the client has named one.
+    service: Option<Selection>,
 }
 
 fn parse_filters(watches: &[String]) -> Result<Vec<Filter>, ServiceError> {
@@ -122,24 +130,34 @@ fn authorize(
 fn subscribe(
     server: &HttpServer,
     caller: &Caller,
-    filters: Vec<Filter>,
+    WatchScope { filters, service }: WatchScope,
     since: Option<u64>,
     is_from_other_cluster: bool,
 ) -> Result<(Subscription, Viewer), ServiceError> {
     let tree = server.node().local();
     authorize(server, caller, &tree, &filters)?;
 
+    let authority: Arc<[_]> = Arc::from(caller.authority.as_slice());
+    let other_layouts =
+        service.map(|service| Arc::new(OtherLayouts::new(service, authority.clone())));
+    let mut watched: Vec<Watched> = filters.iter().cloned().map(Watched::from).collect();
+    watched.extend(other_layouts.iter().flat_map(|other_layouts| other_layouts.watches()));
+
     let position = since.filter(|_| !is_from_other_cluster).map(Zxid);
-    let subscription = server.node().subscribe(filters.clone(), position, caller.turn())?;
+    let subscription = server.node().subscribe(watched, position, caller.turn())?;
     let mut subscription = subscription
         .after_catch_up()
         .with_permission_changes()
         .with_session(caller.session)
         .with_client(&caller.authority)?;
 
-    let authority = Arc::from(caller.authority.as_slice());
-    let viewer =
-        Viewer { filters, authority, session: caller.session, permissions_checked: tree.zxid() };
+    let viewer = Viewer {
+        filters,
+        other_layouts,
+        authority,
+        session: caller.session,
+        permissions_checked: tree.zxid(),
+    };
     if since.is_some() && is_from_other_cluster {
         subscription.reset(ResetReason::NotReached);
     } else if position.is_some_and(|since| viewer.has_readability_changed(&tree, since)) {
@@ -153,7 +171,7 @@ async fn open_stream(
     caller: Caller,
     consistency: ReadParams,
     headers: StreamHeaders,
-    filters: Vec<Filter>,
+    scope: WatchScope,
     since: Option<u64>,
     last_event_id: Option<u64>,
 ) -> HttpResult {
@@ -169,7 +187,7 @@ async fn open_stream(
     };
 
     server.node().watching().wait_for_changes_after(since.map(Zxid)).await;
-    let (subscription, viewer) = subscribe(server, &caller, filters, since, is_from_other_cluster)?;
+    let (subscription, viewer) = subscribe(server, &caller, scope, since, is_from_other_cluster)?;
     let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive);
     Ok(staleness.stream(retry_field(), events))
 }
@@ -188,10 +206,10 @@ pub(crate) async fn watch_path(
     filter: Filter,
 ) -> HttpResult {
     let LastEventId(last_event_id) = last_event_id?;
+    let scope = WatchScope { filters: vec![filter], service: None };
 
     // Box the future, so that ordinary reads do not pay for its size.
-    Box::pin(open_stream(server, caller, consistency, headers?, vec![filter], None, last_event_id))
-        .await
+    Box::pin(open_stream(server, caller, consistency, headers?, scope, None, last_event_id)).await
 }
 
 /// Watches znodes, and streams their changes as server-sent events.
@@ -205,11 +223,16 @@ pub(crate) async fn watch(
     headers: StreamHeaders,
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
-    let filters = parse_filters(&params.watch)?;
-    open_stream(&server, caller, consistency, headers, filters, params.since, last_event_id).await
+    let scope = WatchScope { filters: parse_filters(&params.watch)?, service: None };
+    open_stream(&server, caller, consistency, headers, scope, params.since, last_event_id).await
 }
 
 /// Watches a service's providers and their data, and streams the changes as server-sent events.
+///
+/// The events are those of a `children_data` watch on `/services/{name}/providers`. They also
+/// contain the service's instances in other layouts that the caller may watch. Each of those has
+/// its own path, and its data is converted to roost's format. A Dubbo interface does not include
+/// the instances of the applications that provide it: use `POST /v1/watch` for those.
 #[utoipa::path(get, path = "/v1/services/{name}/subscribe", tag = "services",
     params(SinceParams, ReadParams, StreamHeaders,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since`")),
@@ -222,8 +245,8 @@ pub(crate) async fn subscribe_service(
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     let filter = Filter { path: url.providers_path()?, kind: WatchKind::ChildrenData };
-    open_stream(&server, caller, consistency, headers, vec![filter], params.since, last_event_id)
-        .await
+    let scope = WatchScope { filters: vec![filter], service: Some(url.selection()) };
+    open_stream(&server, caller, consistency, headers, scope, params.since, last_event_id).await
 }
 
 /// The result of a long poll.
@@ -254,7 +277,7 @@ pub(crate) async fn poll(
 ) -> HttpResult {
     let PollParams { watch, since, wait_ms } = params;
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
-    let filters = parse_filters(&watch)?;
+    let scope = WatchScope { filters: parse_filters(&watch)?, service: None };
 
     // End the poll before a proxy would time it out, even if the client asked to wait longer.
     let mut deadline = Instant::now() + Duration::from_millis(wait_ms.min(POLL_ANSWERED_MS_MAX));
@@ -262,7 +285,7 @@ pub(crate) async fn poll(
     let mut staleness = Staleness::admit(&server, consistency, headers, since).await?;
     server.node().watching().wait_for_changes_after(since.map(Zxid)).await;
     let (mut subscription, mut viewer) =
-        subscribe(&server, &caller, filters, since, is_from_other_cluster)?;
+        subscribe(&server, &caller, scope, since, is_from_other_cluster)?;
     if staleness.is_stale() {
         deadline = deadline.min(Instant::now() + STALE_POLL_WAIT);
     }

@@ -16,7 +16,7 @@ use super::encoding::{Review, Viewer};
 use super::events::{EventSource, append_json, retry_field, write_event};
 use super::staleness::Staleness;
 use super::stream_headers::StreamHeaders;
-use super::{authorize, subscribe};
+use super::{WatchScope, authorize, subscribe};
 use crate::http::{Caller, HttpResult, HttpServer, ReadParams, ServiceError};
 
 /// Turns the states of the watched znodes into events.
@@ -49,7 +49,8 @@ pub(crate) async fn stream_states(
     writer: impl StateWriter,
 ) -> HttpResult {
     let staleness = Staleness::admit(&server, consistency, headers, None).await?;
-    let (subscription, viewer) = subscribe(&server, &caller, vec![filter], None, false)?;
+    let scope = WatchScope { filters: vec![filter], service: None };
+    let (subscription, viewer) = subscribe(&server, &caller, scope, None, false)?;
     let events = StateEvents { server, caller, subscription, viewer, writer };
     Ok(staleness.stream(retry_field(), events))
 }

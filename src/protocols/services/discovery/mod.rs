@@ -7,7 +7,8 @@
 //! | `access` | detects changes of permissions that affect what a subscriber sees |
 //! | `grants` | which grants a client needs for the lists of a service |
 //! | `freshness` | decides whether this node's state is recent enough for a client |
-//! | `view` | one service at one zxid. No other module above the node parses registrations |
+//! | `view` | one service at one zxid. No module outside this folder parses registrations |
+//! | `other_layouts` | presents the instances of other layouts as native znodes |
 //! | `instances` | a service's instances, each with its registrations in all layouts. `addresses` keeps track of them incrementally |
 //! | `consul_ids` | tells apart the Consul instances that share an address |
 //! | `labels` | bounds the memory for the labels of parsed instances |
@@ -26,6 +27,7 @@ mod instances;
 mod labels;
 pub(crate) mod list;
 mod names;
+mod other_layouts;
 mod projection;
 mod recent;
 mod selection;
@@ -37,6 +39,7 @@ pub(crate) use catalogue::{Catalogue, retain_index};
 pub(crate) use index::{IndexedService, ServiceIndex};
 pub(crate) use instances::Registered;
 pub(crate) use labels::{LabelBudget, PackedLabels};
+pub(crate) use other_layouts::OtherLayouts;
 pub(crate) use projection::Projection;
 pub(crate) use selection::{Selection, parse_label};
 pub(crate) use subscriber::{ChangeSubscriber, ServiceSubscriber, layout_watch};

@@ -1,5 +1,5 @@
-//! A view of one service at one zxid, with its instances and consumers in all layouts. No other
-//! module above the node parses registrations.
+//! A view of one service at one zxid, with its instances and consumers in all layouts. Above
+//! the node, only this folder parses registrations.
 
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
