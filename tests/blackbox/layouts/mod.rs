@@ -4,6 +4,8 @@
 //! a native instance, in both modes. The other files add the columns. Each cell must give the same
 //! result as for a native instance, unless its column lists an exception with a reason.
 
+mod counts;
 mod readers;
+mod subscribe;
 mod table;
 mod ways;
