@@ -88,9 +88,9 @@ pub enum AccessCommand {
     Grant {
         /// Permission to grant: read, follow, register, write, steer, operate or administer.
         permission: String,
-        /// Path pattern. * matches one path element, and a trailing ** matches the rest. A lone /
-        /// means the cluster itself. For keys, write consul:app/**, etcd:/config/db or
-        /// nacos:GROUP/**.
+        /// A service, as in service:web, service:* or service/NAMESPACE:web, or a path pattern.
+        /// There, * matches one path element, and a trailing ** matches the rest. A lone / means
+        /// the cluster itself. For keys, write consul:app/**, etcd:/config/db or nacos:GROUP/**.
         #[arg(value_parser = parse::pattern)]
         pattern: String,
         /// Grantee: user:NAME, group:NAME, x509:SUBJECT or anyone. Repeat the flag or separate
@@ -149,7 +149,7 @@ pub enum AccessCommand {
         who: String,
         /// Permission to check: read, follow, register, write, steer, operate or administer.
         permission: String,
-        /// Path to check, or a key such as consul:app/port.
+        /// Path to check, a service such as service:web, or a key such as consul:app/port.
         path: String,
     },
 }

@@ -353,6 +353,7 @@ async fn drain_all(context: &Context, args: &DrainArgs) -> Result<(), CliError> 
     if response.instances.is_empty() && response.refused.is_empty() {
         explain::warn_no_match(args.service.as_slice(), client.namespace());
     }
+    explain::warn_if_incomplete(&client, args.service.as_slice()).await;
 
     let mut drained = Vec::new();
     if !args.no_wait {
@@ -421,6 +422,9 @@ async fn cancel_drains(context: &Context, args: &DrainArgs) -> Result<(), CliErr
         }
     }
 
+    if args.instance.is_none() {
+        explain::warn_if_incomplete(&client, args.service.as_slice()).await;
+    }
     if ended.is_empty() {
         eprintln!("roost: warning: no draining instance matches, so nothing was changed");
     }

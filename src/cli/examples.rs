@@ -316,7 +316,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "access grant",
         "Let a group register instances of web",
-        "roost access grant register '/services/web/**' --to group:web --name web-register",
+        "roost access grant register service:web --to group:web --name web-register",
     ),
     (
         "access test",

@@ -1,8 +1,9 @@
 //! Turns bare server errors into messages that name the object and suggest a fix.
 
-use roost_client::client::{Error, Refusal};
+use roost_client::client::{Client, Error, Refusal};
 use roost_client::sdk::ServiceProvider;
 use roost_core::checkup::{format_command, format_option, shell_word};
+use roost_core::policy::Pattern;
 use roost_core::types::{display_path, is_key_label};
 
 use super::output::CliError;
@@ -160,6 +161,35 @@ pub(super) fn warn_no_match(services: &[String], namespace: &str) {
         _ => "roost services".to_owned(),
     };
     eprintln!("roost: warning: no instance matches: run `{command}` to see what is registered");
+}
+
+/// Warns if the user's grants can hide instances from a command that searches `services`, or all
+/// services if there are none. The cluster does not reveal whether such instances exist.
+pub(super) async fn warn_if_incomplete(client: &Client, services: &[String]) {
+    // The command itself has succeeded, so a failure here must not change its exit status.
+    let Ok(me) = client.who_am_i(None).await else { return };
+    if !me.logins_required {
+        return;
+    }
+
+    let searched: Vec<Pattern> = match services {
+        [] => vec!["service/*:*".parse().expect("the pattern is valid")],
+        _ => services
+            .iter()
+            .filter_map(|name| Pattern::for_service(client.namespace(), name))
+            .collect(),
+    };
+    let granted: Vec<Pattern> =
+        me.patterns.iter().filter_map(|it| it.pattern.parse().ok()).collect();
+
+    for pattern in searched {
+        if !granted.iter().any(|granted| granted.includes_services(&pattern)) {
+            eprintln!(
+                "roost: warning: the result may be incomplete, because it leaves out instances \
+                 that you may not read: a grant on '{pattern}' covers all of them"
+            );
+        }
+    }
 }
 
 #[cfg(test)]

@@ -101,6 +101,12 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
     if response.removed.is_empty() && request.session.is_none() {
         explain::warn_no_match(request.services.as_deref().unwrap_or_default(), client.namespace());
     }
+
+    let has_path = request.instance.as_ref().is_some_and(|instance| instance.starts_with('/'));
+    if !has_path && request.session.is_none() && request.pattern.is_none() {
+        explain::warn_if_incomplete(&client, request.services.as_deref().unwrap_or_default()).await;
+    }
+
     context.output.result(&response, || {
         let [removed, blocked] = if response.dry_run {
             ["would remove", "would block by"]
@@ -147,7 +153,7 @@ pub enum OverrideCommand {
 pub struct OverrideArgs {
     /// Name of the override. Replaces an existing override with the same name.
     pub name: String,
-    /// Apply to the instances of this service, in all layouts that it currently uses.
+    /// Apply to the instances of this service, in any layout.
     #[arg(long, value_name = "NAME")]
     pub service: Option<String>,
     /// Namespace of the service. Defaults to the default namespace.

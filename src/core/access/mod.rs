@@ -5,8 +5,8 @@
 //! structure that the tree keeps in sync with those znodes.
 //!
 //! - There are seven [rights](Right). Each includes most of the preceding ones.
-//! - A [`Grant`] gives users, groups, client certificates or anyone a right on a path pattern.
-//!   Cluster-wide operations require the right on the path `/`.
+//! - A [`Grant`] gives users, groups, client certificates or anyone a right on a path pattern, or
+//!   on the name of a service. Cluster-wide operations require the right on the path `/`.
 //! - Unless authentication is required, every client may do everything, and [`Access::may`] always
 //!   returns `true`.
 //! - A [`Block`] stops an address or a user, whether or not authentication is required.
@@ -28,6 +28,7 @@ use imbl::OrdMap;
 
 use crate::identity::is_super;
 use crate::policy::{Fields, Pattern};
+use crate::registry::{Layouts, is_etcd_path};
 use crate::types::{AclId, Zxid, key_label, key_pattern};
 
 pub use block::{BLOCKS, Block, BlockTarget, Blocks, InvalidBlockTarget, is_block_path};
@@ -99,6 +100,10 @@ pub struct Access {
     by_who: OrdMap<Grantee, OrdMap<Arc<str>, Arc<Grant>>>,
     are_logins_required: bool,
     blocks: Blocks,
+    /// The layouts that give the names of services their paths.
+    layouts: Layouts,
+    /// How many of `grants` name services.
+    service_grants: usize,
 }
 
 impl Access {
@@ -132,6 +137,7 @@ impl Access {
                         let grants = self.by_who.entry(who.clone()).or_default();
                         grants.insert(Arc::clone(&name), Arc::clone(&grant));
                     }
+                    self.service_grants += usize::from(grant.pattern.services().is_some());
                     self.grants.insert(name, grant);
                 }
             }
@@ -147,6 +153,15 @@ impl Access {
     /// Applies the new data of the block at `path`, which is `None` if it was deleted.
     pub(crate) fn apply_block(&mut self, path: &str, data: Option<&[u8]>) {
         self.blocks.apply(path, data);
+    }
+
+    pub(crate) fn set_layouts(&mut self, layouts: &Layouts) {
+        self.layouts = layouts.clone();
+    }
+
+    /// Returns whether any grant names a service.
+    pub fn has_service_grants(&self) -> bool {
+        self.service_grants > 0
     }
 
     /// Returns the blocks that are in force.
@@ -166,6 +181,7 @@ impl Access {
 
     fn remove_grant(&mut self, name: &str) {
         let Some(grant) = self.grants.remove(name) else { return };
+        self.service_grants -= usize::from(grant.pattern.services().is_some());
 
         for who in &grant.to {
             if let Some(grants) = self.by_who.get_mut(who) {
@@ -255,7 +271,20 @@ impl Access {
         !self.are_logins_required || is_super(authority)
     }
 
-    /// Returns whether a client has `right` on `path`.
+    /// Returns whether a client has `right` on the name of the service that `path` belongs to,
+    /// regardless of whether authentication is required. The caller must check that an etcd key is
+    /// a registration.
+    pub fn may_by_name(&self, authority: &[AclId], path: &str, right: Right) -> bool {
+        self.has_service_grants()
+            && self.grants_for(authority).any(|(_, Grant { right: granted, pattern, .. })| {
+                granted.includes(right)
+                    && pattern.services().is_some()
+                    && pattern.matches_in(&self.layouts, path)
+            })
+    }
+
+    /// Returns whether a client has `right` on `path`. The name of a service covers no etcd keys
+    /// here, because only the tree knows which of them are registrations.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.permits_all(authority) || self.find_grant(authority, path, right).is_some()
     }
@@ -263,8 +292,27 @@ impl Access {
     /// Returns whether a client has `right` on `path` and on all of its descendants.
     pub fn may_below(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.has_grant(authority, right, |granted| {
-            !is_access_path(path) && granted.has_rest && granted.matches(path)
+            !is_access_path(path) && self.covers_subtree(granted, path, right)
         })
+    }
+
+    /// Returns whether a grant of `right` on `granted` extends to the whole subtree at `path`.
+    fn covers_subtree(&self, granted: &Pattern, path: &str, right: Right) -> bool {
+        match granted.services() {
+            Some(services) => {
+                self.covers_path(granted, path, right) && self.layouts.is_subtree_of(services, path)
+            }
+            None => granted.has_rest && granted.matches(path),
+        }
+    }
+
+    /// Returns whether a grant of `right` on `granted` extends to `path`.
+    fn covers_path(&self, granted: &Pattern, path: &str, right: Right) -> bool {
+        match granted.services() {
+            Some(services) if services.matches_catalog(path) => Right::Steer.includes(right),
+            Some(_) => !is_etcd_path(path) && granted.matches_in(&self.layouts, path),
+            None => granted.matches(path),
+        }
     }
 
     /// Returns whether a client has `right` on at least one path.
@@ -299,7 +347,9 @@ impl Access {
     ) -> String {
         let (right, pattern) = match scope {
             path if is_access_path(path) => (Right::Administer, "/".to_owned()),
-            path if path == "/" || path.contains('*') => (right, path.to_owned()),
+            path if path == "/" || path.contains('*') || !path.starts_with('/') => {
+                (right, path.to_owned())
+            }
             path => (right, format!("{path}/**")),
         };
 
@@ -323,8 +373,9 @@ impl Access {
     /// Returns whether a client has `right` on `path` or on any of its descendants.
     pub fn may_traverse(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.may(authority, path, right)
-            || self.has_grant(authority, right, |granted| {
-                !is_access_path(path) && granted.can_match_below(path)
+            || self.has_grant(authority, right, |granted| match granted.services() {
+                Some(services) => self.layouts.leads_to(services, path),
+                None => !is_access_path(path) && granted.can_match_below(path),
             })
     }
 
@@ -360,13 +411,56 @@ impl Access {
 
     /// Returns whether a client has `right` on every path that `pattern` matches.
     pub fn covers(&self, authority: &[AclId], pattern: &Pattern, right: Right) -> bool {
-        self.has_grant(authority, right, |granted| {
-            granted.has_rest && granted.matches(&pattern.prefix) || granted == pattern
-        })
+        self.has_grant(authority, right, |granted| self.covers_pattern(granted, pattern, right))
+    }
+
+    /// Returns whether a grant of `right` on `granted` extends to all that `pattern` matches.
+    fn covers_pattern(&self, granted: &Pattern, pattern: &Pattern, right: Right) -> bool {
+        let prefix = &*pattern.prefix;
+        match (granted.services(), pattern.services()) {
+            (None, None) => self.covers_subtree(granted, prefix, right) || granted == pattern,
+            (Some(_), None) => {
+                // Steering only ever affects instances, so it is safe even among etcd keys.
+                let is_in_one_list =
+                    matches!(pattern.as_str().strip_prefix(prefix), Some("" | "/*"));
+                self.covers_subtree(granted, prefix, right)
+                    || (right == Right::Steer
+                        && is_in_one_list
+                        && granted.matches_in(&self.layouts, prefix))
+            }
+            (_, Some(_)) => granted.includes_services(pattern),
+        }
     }
 
     /// Returns the name of a grant that gives `who` the `right` on `path`.
     pub fn find_grant_for(&self, who: &Grantee, path: &str, right: Right) -> Option<&str> {
+        self.first_allowing_grant(self.grants_to(who), path, right)
+    }
+
+    /// Like [`Access::find_grant_for`], for a `path` that is known to be a list of a service or a
+    /// registration.
+    pub fn find_service_grant(&self, who: &Grantee, path: &str, right: Right) -> Option<&str> {
+        let mut grants = self.grants_to(who).filter(|(_, grant)| grant.right.includes(right));
+        grants
+            .find(|(_, grant)| grant.pattern.matches_in(&self.layouts, path))
+            .map(|(name, _)| name)
+    }
+
+    /// Returns the name of a grant that gives `who` the `right` on all that `pattern` matches.
+    pub fn find_covering_grant(
+        &self,
+        who: &Grantee,
+        pattern: &Pattern,
+        right: Right,
+    ) -> Option<&str> {
+        let mut grants = self.grants_to(who).filter(|(_, grant)| grant.right.includes(right));
+        grants
+            .find(|(_, grant)| self.covers_pattern(&grant.pattern, pattern, right))
+            .map(|(name, _)| name)
+    }
+
+    /// Iterates over the grants to `who`, to its groups and to anyone.
+    fn grants_to<'a>(&'a self, who: &Grantee) -> impl Iterator<Item = (&'a str, &'a Grant)> {
         let groups = match who {
             Grantee::User(name) => self.user(name).map(|user| user.groups.iter()),
             _ => None,
@@ -375,7 +469,7 @@ impl Access {
         let grantees = [who.clone()].into_iter().chain(groups).chain([Grantee::Anyone]);
 
         let grants = grantees.filter_map(|who| self.by_who.get(&who)).flatten();
-        first_allowing_grant(grants.map(|(name, grant)| (&**name, &**grant)), path, right)
+        grants.map(|(name, grant)| (&**name, &**grant))
     }
 
     /// Returns the name of a grant that gives a client `right` on `path`, regardless of whether
@@ -386,7 +480,27 @@ impl Access {
         path: &str,
         right: Right,
     ) -> Option<&'a str> {
-        first_allowing_grant(self.grants_for(authority), path, right)
+        self.first_allowing_grant(self.grants_for(authority), path, right)
+    }
+
+    /// Returns the name of the first of `grants` that gives `right` on `path`.
+    fn first_allowing_grant<'a>(
+        &self,
+        mut grants: impl Iterator<Item = (&'a str, &'a Grant)>,
+        path: &str,
+        right: Right,
+    ) -> Option<&'a str> {
+        let (path, right) = if is_access_path(path) {
+            // A client that can modify access records could grant itself every right.
+            ("/", Right::Administer)
+        } else {
+            (path, right)
+        };
+
+        let found = grants.find(|(_, grant)| {
+            grant.right.includes(right) && self.covers_path(&grant.pattern, path, right)
+        });
+        found.map(|(name, _)| name)
     }
 }
 
@@ -394,24 +508,6 @@ impl Access {
 /// descendants. Returns `None` for any other pattern.
 fn subtree_root(pattern: &str) -> Option<&str> {
     pattern.strip_suffix("/**").filter(|path| !path.contains('*'))
-}
-
-/// Returns the name of the first of `grants` that gives `right` on `path`.
-fn first_allowing_grant<'a>(
-    mut grants: impl Iterator<Item = (&'a str, &'a Grant)>,
-    path: &str,
-    right: Right,
-) -> Option<&'a str> {
-    let (path, right) = if is_access_path(path) {
-        // A client that can modify access records could grant itself every right.
-        ("/", Right::Administer)
-    } else {
-        (path, right)
-    };
-
-    let found =
-        grants.find(|(_, grant)| grant.right.includes(right) && grant.pattern.matches(path));
-    found.map(|(name, _)| name)
 }
 
 #[cfg(test)]

@@ -40,7 +40,7 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 14] = [
+    const SOURCES: [&str; 15] = [
         include_str!("../../cluster/node/membership/automatic/advice.rs"),
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("../../protocols/services/incidents/unknown.rs"),
@@ -51,6 +51,7 @@ mod tests {
         include_str!("members.rs"),
         include_str!("mirrors.rs"),
         include_str!("network.rs"),
+        include_str!("patterns.rs"),
         include_str!("resources.rs"),
         include_str!("sites.rs"),
         include_str!("state.rs"),
@@ -69,6 +70,7 @@ mod tests {
         ("copy", Ok("RoostNodeCopied")),
         ("descriptors", Ok("RoostFewFileDescriptors")),
         ("disk", Ok("RoostDiskAlmostFull")),
+        ("partial_patterns", Err("a pattern can be meant for one layout")),
         ("exposed_services", Err("it can be intended, as for Dubbo with a password")),
         ("heavy_clients", Err("a heavy client only delays itself, and may be a busy proxy")),
         ("history_store", Err("no data is at risk, and the other members have the histories")),

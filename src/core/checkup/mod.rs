@@ -12,6 +12,7 @@ mod links;
 mod members;
 mod mirrors;
 mod network;
+mod patterns;
 mod requests;
 mod resources;
 mod sites;
@@ -218,6 +219,7 @@ pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(clients::examine(cluster));
     findings.extend(state::examine(cluster));
     findings.extend(exposure::examine(cluster));
+    findings.extend(patterns::examine(cluster));
     findings.extend(sites::examine(cluster));
     findings.extend(mirrors::examine(cluster));
 

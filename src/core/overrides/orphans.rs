@@ -80,6 +80,10 @@ pub fn find_orphans(tree: &Tree, index: &mut InstanceIndex) -> Vec<OrphanedOverr
 
         let Some(policy) = tree.policies().get(Kind::Overrides, path.name()) else { continue };
         let PolicySpec::Overrides(overrides) = &policy.terms else { continue };
+        if policy.pattern.services().is_some() {
+            continue;
+        }
+
         let pattern = policy.pattern.as_str();
         let is_registered = match BoundInstance::find(path.name(), pattern, &overrides.target) {
             None => continue,

@@ -5,10 +5,8 @@ use std::sync::Arc;
 
 use super::index::InstanceIndex;
 use crate::limits::OVERRIDDEN_SEEN_MAX;
-use crate::policy::{
-    Kind, Mode, Overrides, Policy, PolicySpec, Target, covering_roots, policy_path,
-};
-use crate::registry::Claim;
+use crate::policy::{Kind, Mode, Overrides, Policy, PolicySpec, Target, policy_path};
+use crate::registry::{Claim, is_etcd_path};
 use crate::tree::{Tree, Znode};
 use crate::types::{Feature, ZnodePath};
 
@@ -31,6 +29,27 @@ fn single_instance(target: &Target) -> Option<String> {
     }
 }
 
+/// Returns the registrations under the pattern of `policy` that may have the ID or `host:port`
+/// `instance`.
+fn find_single(
+    tree: &Tree,
+    policy: &Policy,
+    instance: &str,
+    index: &mut InstanceIndex,
+) -> Vec<ZnodePath> {
+    let mut found = Vec::new();
+    for root in tree.pattern_roots([&policy.pattern]) {
+        found.extend(index.find(tree, root, instance));
+        if is_etcd_path(root) {
+            found.extend(index.find(tree, root, &format!("={instance}")));
+        }
+    }
+
+    found.sort();
+    found.dedup();
+    found
+}
+
 /// Returns the instances that the overrides in `mode` select, in increasing order of precedence.
 ///
 /// An override of a single instance costs one lookup in `index`. The znodes under the patterns of
@@ -50,7 +69,7 @@ pub(super) fn select_instances<'a>(
 
         for &rank in ranks {
             let (name, policy, overrides) = all[rank];
-            if policy.pattern.matches(path.as_str())
+            if policy.pattern.matches_in(tree.layouts(), path.as_str())
                 && overrides.selects(&policy.pattern, path.as_str(), &claimed, is_confirmed)
             {
                 let claimed = claimed.clone();
@@ -70,14 +89,14 @@ pub(super) fn select_instances<'a>(
         };
 
         broad_policies.remove(Kind::Overrides, name);
-        for path in index.find(tree, &policy.pattern.prefix, &instance) {
+        for path in find_single(tree, policy, &instance, index) {
             if let Some((path, znode)) = tree.subtree(path.as_str()).next() {
                 select(path, znode, &[rank]);
             }
         }
     }
 
-    let tops = covering_roots(broad_ranks.values().map(|rank| &all[*rank].1.pattern));
+    let tops = tree.pattern_roots(broad_ranks.values().map(|rank| &all[*rank].1.pattern));
     for (path, znode) in
         tops.into_iter().flat_map(|top| tree.subtree(top)).take(OVERRIDDEN_SEEN_MAX)
     {

@@ -5,6 +5,7 @@ use super::index::{Matches, Reach};
 use super::rule::{Rule, RuleAction, Rules, Side};
 use super::{FieldError, Fields, Kind, Mode, NamedPolicy, Policies, PolicySpec};
 use crate::identity::{is_super, may_subscribe_to_all};
+use crate::registry::{Category, LayoutKind, Layouts, ServicePattern, is_etcd_path};
 use crate::types::AclId;
 
 /// Controls which clients may register, what they may register, and who may subscribe, on the paths
@@ -91,6 +92,12 @@ impl Admission {
         }
     }
 
+    /// Returns whether any rule refers to a group.
+    pub(super) fn has_groups(&self) -> bool {
+        let lists = [&self.register, &self.subscribe].into_iter();
+        lists.flat_map(|lists| lists.allow.iter().chain([&lists.deny])).any(Rules::has_groups)
+    }
+
     /// Returns whether the policy has subscription rules.
     pub(super) fn has_subscribe_rules(&self) -> bool {
         self.subscribe != AccessLists::default()
@@ -161,12 +168,18 @@ impl AccessLists {
 /// Evaluates the matching policies. The first enforced denial wins, followed by the first observed
 /// one.
 fn evaluate(
+    policies: &Policies,
     matches: Matches<'_>,
     lists: fn(&Admission) -> &AccessLists,
     authority: &[AclId],
     mismatch: &mut MismatchFn<'_>,
 ) -> Verdict {
     let mut verdict = Verdict { denial: None, compared: matches.steps };
+    if matches.policies.is_empty() {
+        return verdict;
+    }
+
+    let authority = &*policies.with_groups(authority);
     for (name, policy) in matches.policies {
         let PolicySpec::Admission(admission) = &policy.terms else { continue };
         if policy.mode == Mode::Off {
@@ -201,11 +214,27 @@ pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdi
 
     let mut matches = policies.find(Kind::Admission, path);
     let layouts = policies.layouts();
-    let is_registration =
-        || layouts.contains_path(path) || is_ephemeral && layouts.claim(path, data).is_some();
+    let is_registration = || {
+        layouts.contains_path(path)
+            || is_ephemeral && layouts.claim(path, data).is_some()
+            || registers_instance(layouts, proposed)
+    };
+
     // A catch-all pattern such as `/**` only applies to registrations. To restrict other znodes, a
     // pattern must start with a literal segment.
     matches.policies.retain(|(_, policy)| policy.pattern.prefix.len() > 1 || is_registration());
+
+    // A name covers only what adds instances, so that other teams can still register as consumers.
+    // A Dubbo mapping adds those of an application.
+    let named = policies.naming(Kind::Admission, path);
+    let is_mapping = !named.is_empty()
+        && layouts.list_at(path).is_some_and(|list| list.category == Category::Mapping);
+    let mut by_name = Matches::default();
+    if is_mapping {
+        by_name.policies = named;
+    } else if !named.is_empty() && registers_instance(layouts, proposed) {
+        matches.policies.extend(named);
+    }
 
     // Empty persistent znodes are typically the parents of registrations.
     let is_parent = !is_ephemeral && data.is_none_or(<[u8]>::is_empty);
@@ -214,14 +243,42 @@ pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdi
         let claim = cached_claim.get_or_insert_with(|| layouts.read_claim(path, data));
         if !is_parent || !claim.addresses.is_empty() {
             rule.mismatch(side, authority, claim)
-        } else if side == Side::Deny && rule.has_registration_conditions() {
-            Some("a parent znode does not register an instance".to_owned())
         } else {
-            None
+            mismatch_without_instance(rule, side)
         }
     };
 
-    evaluate(matches, |admission| &admission.register, authority, &mut mismatch)
+    let lists: fn(&Admission) -> &AccessLists = |admission| &admission.register;
+    let verdict = evaluate(policies, matches, lists, authority, &mut mismatch);
+    let of_mapping = evaluate(policies, by_name, lists, authority, &mut mismatch_without_instance);
+
+    let denials = verdict.denial.into_iter().chain(of_mapping.denial);
+    Verdict {
+        denial: denials.min_by_key(|denial| !denial.is_enforced),
+        compared: verdict.compared + of_mapping.compared,
+    }
+}
+
+/// The [`MismatchFn`] for a znode that has no hosts or labels, so that only the client counts.
+fn mismatch_without_instance(rule: &Rule, side: Side) -> Option<String> {
+    (side == Side::Deny && rule.has_registration_conditions())
+        .then(|| "a parent znode does not register an instance".to_owned())
+}
+
+/// Returns whether a write puts an entry into a list of instances.
+fn registers_instance(layouts: &Layouts, proposed: &WriteRequest<'_>) -> bool {
+    let WriteRequest { path, data, is_ephemeral, .. } = *proposed;
+    let Some((parent, name)) = path.rsplit_once('/') else { return false };
+    let Some(list) = layouts.list_at(parent) else { return false };
+
+    // A client can read formats that roost cannot, so an entry needs no recognizable address,
+    // except where applications also keep their settings.
+    let may_be_setting =
+        is_etcd_path(path) || (list.layout == LayoutKind::Curator && !is_ephemeral);
+
+    list.category.is_instances()
+        && list.layout.contains_unconditional(name, data, is_ephemeral)
+        && (!may_be_setting || layouts.claim(path, data).is_some())
 }
 
 /// Returns the reason that a write is denied, or `None` if it is allowed. See `evaluate_write`.
@@ -241,11 +298,61 @@ pub fn subscribe_denial(
     reach: Reach,
     authority: &[AclId],
 ) -> Option<Denial> {
-    if policies.has_no_subscribe_rules() || may_subscribe_to_all(authority) {
+    if policies.has_no_subscribe_rules() {
         return None;
     }
-    let matches = policies.find_subscribe_policies(path, reach);
-    evaluate(matches, |admission| &admission.subscribe, authority, &mut |_, _| None).denial
+    evaluate_subscription(policies, policies.find_subscribe_policies(path, reach), authority)
+}
+
+fn evaluate_subscription(
+    policies: &Policies,
+    matches: Matches<'_>,
+    authority: &[AclId],
+) -> Option<Denial> {
+    if may_subscribe_to_all(authority) {
+        return None;
+    }
+    evaluate(policies, matches, |admission| &admission.subscribe, authority, &mut |_, _| None)
+        .denial
+}
+
+/// Returns the reason that a policy that names the service of `list` denies a subscription to it.
+pub(crate) fn subscribe_denial_by_name(
+    policies: &Policies,
+    list: &str,
+    authority: &[AclId],
+) -> Option<Denial> {
+    let mut matches = policies.find_subscribe_policies(list, Reach::Entries);
+    matches.policies.retain(|(_, policy)| policy.pattern.services().is_some());
+    evaluate_subscription(policies, matches, authority)
+}
+
+/// Returns whether the enforced policies with path patterns allow a subscription to `list`.
+pub(crate) fn may_subscribe_by_path(policies: &Policies, list: &str, authority: &[AclId]) -> bool {
+    let mut matches = policies.find_subscribe_policies(list, Reach::Entries);
+    matches.policies.retain(|(_, policy)| policy.pattern.services().is_none());
+    evaluate_subscription(policies, matches, authority).is_none_or(|denial| !denial.is_enforced)
+}
+
+/// Returns the services to which a policy that names them denies a client subscriptions, along
+/// with their copies from other sites.
+pub(crate) fn services_denied_to(policies: &Policies, authority: &[AclId]) -> Vec<ServicePattern> {
+    let mut denied = Vec::new();
+    for named in policies.subscribe_index.services.iter() {
+        let Some(services) = named.1.pattern.services() else { continue };
+        let matches = Matches { policies: vec![named], steps: 0 };
+        if evaluate_subscription(policies, matches, authority).is_none() {
+            continue;
+        }
+
+        denied.push(services.clone());
+        let Some(namespace) = &services.namespace else { continue };
+        denied.extend(policies.linked_sites.iter().map(|site| ServicePattern {
+            namespace: Some(Arc::from(format!("{namespace}@{site}"))),
+            name: services.name.clone(),
+        }));
+    }
+    denied
 }
 
 /// Returns whether the enforced policies allow a client to subscribe to `path`.
@@ -265,7 +372,8 @@ pub fn policies_denying_subscribe<'a>(
 
     let denies = move |(_, policy): &NamedPolicy<'_>| match &policy.terms {
         PolicySpec::Admission(admission) if policy.mode == Mode::Enforce => {
-            admission.subscribe.find_denial(authority, &mut 0, &mut |_, _| None).is_some()
+            let identities = policies.with_groups(authority);
+            admission.subscribe.find_denial(&identities, &mut 0, &mut |_, _| None).is_some()
         }
         _ => false,
     };

@@ -7,6 +7,7 @@ use imbl::OrdMap;
 
 use super::pattern::{Pattern, Segment};
 use super::{NamedPolicy, Policy};
+use crate::registry::{Layouts, ServicePattern};
 
 /// The scope of the changes that a subscriber to a path receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,6 +123,82 @@ impl PatternNode {
                 node.visit(path, None, reach, found);
             }
         }
+    }
+}
+
+/// The policies whose patterns name services, by the name in the pattern, which may be `*`. Cloning
+/// is O(1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PoliciesByService(OrdMap<Arc<str>, PoliciesByName>);
+
+impl PoliciesByService {
+    fn key(services: &ServicePattern) -> &str {
+        services.name.as_deref().unwrap_or("*")
+    }
+
+    fn insert(&mut self, name: &Arc<str>, services: &ServicePattern, policy: &Arc<Policy>) {
+        let policies = self.0.entry(Arc::from(Self::key(services))).or_default();
+        policies.insert(Arc::clone(name), Arc::clone(policy));
+    }
+
+    fn remove(&mut self, name: &str, services: &ServicePattern) {
+        let Some(policies) = self.0.get_mut(Self::key(services)) else { return };
+        policies.remove(name);
+        if policies.is_empty() {
+            self.0.remove(Self::key(services));
+        }
+    }
+
+    /// Iterates over all of the policies.
+    pub(super) fn iter(&self) -> impl Iterator<Item = NamedPolicy<'_>> {
+        self.0.values().flatten().map(|(name, policy)| (name, policy.as_ref()))
+    }
+
+    /// Returns the policies that name the service of `path`. If there are no policies, the path is
+    /// not even parsed.
+    pub(super) fn find(&self, layouts: &Layouts, path: &str) -> Vec<NamedPolicy<'_>> {
+        if self.0.is_empty() {
+            return Vec::new();
+        }
+        let Some(list) = layouts.service_of(path) else { return Vec::new() };
+
+        let own = self.0.get(&*list.service).filter(|_| list.service != "*");
+        let candidates = own.into_iter().chain(self.0.get("*")).flatten();
+        let in_namespace = candidates.filter(|(_, policy)| {
+            policy.pattern.services().is_some_and(|it| it.matches_namespace(list.namespace))
+        });
+        in_namespace.map(|(name, policy)| (name, policy.as_ref())).collect()
+    }
+}
+
+/// An index of policies with either form of pattern. Cloning is O(1).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct PatternIndex {
+    pub(super) paths: PatternNode,
+    pub(super) services: PoliciesByService,
+}
+
+impl PatternIndex {
+    pub(super) fn insert(&mut self, name: &Arc<str>, policy: &Arc<Policy>) {
+        match policy.pattern.services() {
+            Some(services) => self.services.insert(name, services, policy),
+            None => self.paths.insert(name, policy),
+        }
+    }
+
+    pub(super) fn remove(&mut self, name: &str, pattern: &Pattern) {
+        match pattern.services() {
+            Some(services) => self.services.remove(name, services),
+            None => self.paths.remove(name, pattern),
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        let PatternNode { policies, literals, wildcard } = &self.paths;
+        policies.is_empty()
+            && literals.is_empty()
+            && wildcard.is_none()
+            && self.services.0.is_empty()
     }
 }
 

@@ -52,10 +52,12 @@ pub use admission::{
     Admission, Denial, Verdict, WriteRequest, evaluate_write, may_subscribe,
     policies_denying_subscribe, subscribe_denial, write_denial,
 };
+pub(crate) use admission::{may_subscribe_by_path, services_denied_to, subscribe_denial_by_name};
 pub use fields::{FieldError, Fields};
 pub use index::Reach;
 pub use notify::{Notify, Urgency};
 pub use overrides::{Overrides, Target, VALUES_SUFFIX, pointer_to};
+pub(crate) use pattern::outermost;
 pub use pattern::{Pattern, PatternError, covering_roots};
 pub use probe::{ContinuousProbe, ProbeKind, ProbePolicy};
 pub use removal::Removal;
@@ -298,8 +300,20 @@ impl Policy {
             is_built_in: false,
         };
 
+        if kind == Kind::History && policy.pattern.services().is_some() {
+            let reason = "a history policy applies to znodes and keys, so it cannot name a service";
+            return Err(FieldError::new("pattern", reason));
+        }
+
         fields.finish()?;
         Ok(policy)
+    }
+
+    /// Returns whether the policy names a service or a group, which requires
+    /// [`Feature::ServiceNames`].
+    pub fn uses_names(&self) -> bool {
+        self.pattern.services().is_some()
+            || matches!(&self.terms, PolicySpec::Admission(admission) if admission.has_groups())
     }
 
     /// Returns whether the policy has subscription rules.

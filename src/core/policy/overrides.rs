@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::{FieldError, Fields, Pattern};
-use crate::registry::{Claim, STATUSES};
+use crate::registry::{Claim, STATUSES, is_etcd_path};
 use crate::types::{is_ip_address, parse_address};
 
 /// The maximum weight, which is the highest that Nacos clients can register.
@@ -92,14 +92,23 @@ impl Overrides {
     ///
     /// A znode that is not confirmed to be an instance could be a lock, so it is only selected if
     /// the pattern names its folder instead of starting with a wildcard.
-    pub(crate) fn selects(
+    pub fn selects(
         &self,
         pattern: &Pattern,
         path: &str,
         claim: &Claim,
         is_confirmed: bool,
     ) -> bool {
-        (is_confirmed || pattern.has_literal_prefix()) && self.target.selects(path, claim)
+        // A name spans all layouts, so its ID cannot have the `=` of the znodes of etcd keys.
+        let is_named_key = || match (&self.target, path.rsplit_once("/=")) {
+            (Target::Instance(id), Some((_, key))) => {
+                pattern.services().is_some() && is_etcd_path(path) && key == id
+            }
+            _ => false,
+        };
+
+        (is_confirmed || pattern.has_literal_prefix())
+            && (self.target.selects(path, claim) || is_named_key())
     }
 
     /// Returns a rank for the override with this name and pattern. If several overrides set the

@@ -4,6 +4,7 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use crate::limits::PARENT_PATH_BYTES_MAX;
+use crate::registry::{Layouts, ServicePattern};
 use crate::types::{PathError, ZnodePath};
 
 /// One segment of a pattern.
@@ -20,6 +21,9 @@ pub(super) enum Segment {
 ///
 /// For example, `/services/*/providers/**` matches `/services/web/providers` and all of its
 /// descendants, and `/**` matches everything.
+///
+/// A pattern can name services instead: `service:NAME` or `service/NAMESPACE:NAME`, where either
+/// part can be `*`. Its paths depend on the layouts, so only [`Pattern::matches_in`] finds them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pattern {
     text: Arc<str>,
@@ -30,6 +34,8 @@ pub struct Pattern {
     pub(super) segments: Vec<Segment>,
     /// Whether the pattern ends with `**`.
     pub has_rest: bool,
+    /// The services that the pattern names, unless it is a path pattern.
+    services: Option<Arc<ServicePattern>>,
 }
 
 /// Why a pattern could not be parsed.
@@ -56,6 +62,12 @@ impl FromStr for Pattern {
     type Err = PatternError;
 
     fn from_str(text: &str) -> Result<Pattern, PatternError> {
+        if let Some((scheme, name)) = text.split_once(':')
+            && (scheme == "service" || scheme.starts_with("service/"))
+        {
+            return parse_services(text, scheme.strip_prefix("service/"), name);
+        }
+
         // Patterns allow the same characters as paths.
         ZnodePath::parse(text).map_err(PatternError::InvalidPath)?;
         if text.len() > PARENT_PATH_BYTES_MAX {
@@ -78,11 +90,88 @@ impl FromStr for Pattern {
         let prefix: String = literal.flat_map(|name| ["/", name]).collect();
         let prefix = if prefix.is_empty() { "/" } else { &prefix };
 
-        Ok(Pattern { text: Arc::from(text), prefix: Arc::from(prefix), segments: parts, has_rest })
+        Ok(Pattern {
+            text: Arc::from(text),
+            prefix: Arc::from(prefix),
+            segments: parts,
+            has_rest,
+            services: None,
+        })
     }
 }
 
+/// Parses the pattern `text`, which consists of a service's `name` and an optional `namespace`.
+fn parse_services(
+    text: &str,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<Pattern, PatternError> {
+    if text.len() > PARENT_PATH_BYTES_MAX {
+        return Err(PatternError::TooLong(text.len()));
+    }
+
+    let is_valid = |part: &str| {
+        part == "*" || !(part.is_empty() || part.contains('*') || part.contains(char::is_control))
+    };
+    if !is_valid(name) || namespace.is_some_and(|it| !is_valid(it) || it.contains('/')) {
+        let reason = format!(
+            "{text:?} does not name a service: expected service:NAME or service/NAMESPACE:NAME, \
+             where * can replace a whole name"
+        );
+        return Err(PatternError::InvalidPath(PathError { reason }));
+    }
+
+    let literal = |part: &str| (part != "*").then(|| Arc::<str>::from(part));
+    let services =
+        ServicePattern { namespace: literal(namespace.unwrap_or_default()), name: literal(name) };
+    Ok(Pattern {
+        text: Arc::from(text),
+        prefix: Arc::from("/"),
+        segments: Vec::new(),
+        has_rest: false,
+        services: Some(Arc::new(services)),
+    })
+}
+
 impl Pattern {
+    /// Returns the pattern that names exactly one service, or `None` if no pattern can, because a
+    /// name contains `*` for example. The default namespace is the empty string.
+    pub fn for_service(namespace: &str, name: &str) -> Option<Pattern> {
+        let separator = if namespace.is_empty() { "" } else { "/" };
+        let text = format!("service{separator}{namespace}:{name}");
+        if text.contains('*') || namespace.contains(':') {
+            return None;
+        }
+        text.parse().ok()
+    }
+
+    /// Returns the services that the pattern names, or `None` for a path pattern.
+    pub fn services(&self) -> Option<&ServicePattern> {
+        self.services.as_deref()
+    }
+
+    /// Returns whether this pattern covers the services that `other` names, in all layouts. A path
+    /// pattern does so only if it matches their whole namespace.
+    pub fn includes_services(&self, other: &Pattern) -> bool {
+        let Some(wanted) = other.services() else { return false };
+        if let Some(own) = self.services() {
+            return own.includes(wanted);
+        }
+
+        let root = match wanted.namespace.as_deref() {
+            None | Some("") => "/".to_owned(),
+            Some(namespace) => format!("/ns/{namespace}"),
+        };
+        self.has_rest && self.matches(&root)
+    }
+
+    /// Like [`Pattern::matches`], but a name matches the paths of its service in `layouts`. The
+    /// caller must check that an etcd key is a registration.
+    pub fn matches_in(&self, layouts: &Layouts, path: &str) -> bool {
+        let Some(services) = self.services() else { return self.matches(path) };
+        layouts.service_of(path).is_some_and(|list| services.matches(list.namespace, &list.service))
+    }
+
     /// Returns the pattern as it was written.
     pub fn as_str(&self) -> &str {
         &self.text
@@ -91,6 +180,10 @@ impl Pattern {
     /// Matches `path` against the start of the pattern and returns the remaining segments. Returns
     /// `None` on a mismatch. Runs in O(length).
     pub(super) fn rest_after(&self, path: &str) -> Option<&[Segment]> {
+        if self.services.is_some() {
+            return None;
+        }
+
         let mut parts = &self.segments[..];
         for name in path.split('/').filter(|name| !name.is_empty()) {
             parts = match parts.split_first() {
@@ -119,7 +212,21 @@ impl Pattern {
 
     /// Returns a sort key for patterns that match the same path. A more specific pattern has a
     /// greater key.
+    ///
+    /// `service:web` ranks like `/services/web/providers/*`, and `service:*` just below
+    /// `/services/**`.
     pub fn specificity(&self) -> (usize, usize, bool) {
+        if let Some(ServicePattern { namespace, name }) = self.services() {
+            return match (namespace.as_deref(), name.is_some()) {
+                (None, false) => (0, 1, false),
+                (Some(""), false) => (1, 0, false),
+                (Some(_), false) => (3, 2, false),
+                (None, true) => (3, 4, false),
+                (Some(""), true) => (3, 4, true),
+                (Some(_), true) => (5, 6, true),
+            };
+        }
+
         let names = self.segments.iter().filter(|part| matches!(part, Segment::Literal(_))).count();
         (names, self.segments.len(), !self.has_rest)
     }
@@ -128,7 +235,11 @@ impl Pattern {
 /// Returns the roots of disjoint subtrees that together contain every path that `patterns` can
 /// match.
 pub fn covering_roots<'a>(patterns: impl Iterator<Item = &'a Pattern>) -> Vec<&'a str> {
-    let prefixes: BTreeSet<&str> = patterns.map(|pattern| &*pattern.prefix).collect();
+    outermost(&patterns.map(|pattern| &*pattern.prefix).collect())
+}
+
+/// Returns those of `prefixes` that are not under another one.
+pub(crate) fn outermost<'a>(prefixes: &BTreeSet<&'a str>) -> Vec<&'a str> {
     let is_nested = |path: &str| {
         let mut ancestors = path.match_indices('/').map(|(index, _)| &path[..index.max(1)]);
         ancestors.any(|ancestor| ancestor != path && prefixes.contains(ancestor))

@@ -6,6 +6,9 @@ use crate::identity::{Network, normalize_acl};
 use crate::registry::Claim;
 use crate::types::{Acl, AclId, Perms};
 
+/// The scheme of the identities that stand for a user's groups. No client can authenticate with it.
+pub(super) const GROUP_SCHEME: &str = "group";
+
 /// An ordered list of admission rules, indexed by the clients that they apply to. The indexes store
 /// positions in `rules`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,6 +80,12 @@ impl Rules {
         }
 
         self.rules.push(rule);
+    }
+
+    /// Returns whether any rule refers to a group.
+    pub(super) fn has_groups(&self) -> bool {
+        let mut principals = self.rules.iter().flat_map(|rule| &rule.who);
+        principals.any(|who| matches!(who, Principal::Identity(id) if id.scheme == GROUP_SCHEME))
     }
 
     /// Returns the rules that apply to a client, in order. Adds the number of comparisons to
@@ -200,7 +209,7 @@ impl Rule {
 }
 
 impl Principal {
-    /// Parses `anyone`, a network, or `scheme:id` as in an ACL.
+    /// Parses `anyone`, a network, a site, a group, or `scheme:id` as in an ACL.
     fn parse(text: &str) -> Result<Principal, String> {
         if text == "anyone" {
             return Ok(Principal::Anyone);
@@ -213,6 +222,10 @@ impl Principal {
             return Ok(Principal::Identity(Acl::site(site).id));
         }
 
+        if let Some(group) = text.strip_prefix("group:").filter(|group| !group.is_empty()) {
+            return Ok(Principal::Identity(AclId::new(GROUP_SCHEME, group)));
+        }
+
         // Reuse the ACL validation to check that the identity is well formed.
         let (scheme, id) = text.split_once(':').unwrap_or(("", text));
         let scheme = if scheme == "user" { "sasl" } else { scheme };
@@ -221,7 +234,7 @@ impl Principal {
         match normalize_acl(&[rule], &[], true) {
             Ok(_) if matches!(scheme, "digest" | "x509" | "sasl") => Ok(Principal::Identity(id)),
             _ => Err(format!(
-                "{text:?} is not one of anyone, ADDRESS, ADDRESS/BITS, digest:NAME:HASH, x509:NAME, user:NAME"
+                "{text:?} is not one of anyone, ADDRESS, ADDRESS/BITS, digest:NAME:HASH, x509:NAME, user:NAME, group:NAME"
             )),
         }
     }

@@ -1,13 +1,15 @@
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use imbl::OrdSet;
+use imbl::{OrdMap, OrdSet};
 
-use super::index::{Matches, PatternNode, PoliciesByName};
+use super::index::{Matches, PatternIndex, PoliciesByName};
+use super::rule::GROUP_SCHEME;
 use super::{Kind, Mode, Policy, PolicySpec, Reach, Removal};
 use crate::limits::LAYOUTS_MAX;
-use crate::registry::{CustomLayout, Layouts};
-use crate::types::{ClusterMode, Zxid};
+use crate::registry::{CustomLayout, Layouts, is_etcd_path};
+use crate::types::{AclId, ClusterMode, Zxid};
 
 /// A policy paired with its name.
 pub type NamedPolicy<'a> = (&'a Arc<str>, &'a Policy);
@@ -37,7 +39,7 @@ const ETCD_POLICY_NAME: &str = "default-etcd";
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct KindIndex {
     by_name: PoliciesByName,
-    by_pattern: PatternNode,
+    by_pattern: PatternIndex,
 }
 
 /// All policies, including the built-in ones. Cloning is O(1).
@@ -46,13 +48,15 @@ pub struct Policies {
     /// One index per kind, in the order of [`Kind::ALL`].
     kinds: Arc<[KindIndex; Kind::ALL.len()]>,
     /// The admission policies that have subscription rules.
-    subscribe_index: PatternNode,
+    pub(super) subscribe_index: PatternIndex,
     /// The layouts defined by `layout` policies, and the zxid at which they last changed.
     layouts: Layouts,
     /// The cluster's mode. Strict mode has no built-in policies.
     mode: ClusterMode,
     /// The sites whose copies are subject to the subscription rules for their original paths.
     pub(super) linked_sites: OrdSet<String>,
+    /// The groups of each user that has any, as the identities that admission rules refer to.
+    groups: OrdMap<String, Vec<AclId>>,
 }
 
 impl Default for Policies {
@@ -60,10 +64,11 @@ impl Default for Policies {
     fn default() -> Policies {
         let mut policies = Policies {
             kinds: Arc::default(),
-            subscribe_index: PatternNode::default(),
+            subscribe_index: PatternIndex::default(),
             layouts: Layouts::default(),
             mode: ClusterMode::default(),
             linked_sites: OrdSet::new(),
+            groups: OrdMap::new(),
         };
         policies.set_mode(ClusterMode::default());
         policies
@@ -170,6 +175,26 @@ impl Policies {
         self.layouts.has_third_edition = is_active;
     }
 
+    /// Records the groups that `user` belongs to.
+    pub(crate) fn set_groups<'a>(&mut self, user: &str, groups: impl Iterator<Item = &'a String>) {
+        let groups: Vec<AclId> = groups.map(|it| AclId::new(GROUP_SCHEME, it.as_str())).collect();
+        if groups.is_empty() {
+            self.groups.remove(user);
+        } else {
+            self.groups.insert(user.to_owned(), groups);
+        }
+    }
+
+    /// Returns a client's identities, followed by those of its groups.
+    pub(super) fn with_groups<'a>(&self, authority: &'a [AclId]) -> Cow<'a, [AclId]> {
+        let mut identities = Cow::Borrowed(authority);
+        let users = authority.iter().filter(|id| id.scheme == "sasl");
+        for groups in users.filter_map(|user| self.groups.get(&user.id)) {
+            identities.to_mut().extend_from_slice(groups);
+        }
+        identities
+    }
+
     /// Returns the layouts as of the last call to `rebuild_layouts`.
     pub fn layouts(&self) -> &Layouts {
         &self.layouts
@@ -195,7 +220,12 @@ impl Policies {
 
     /// Returns whether no policy restricts subscriptions.
     pub fn has_no_subscribe_rules(&self) -> bool {
-        self.subscribe_index == PatternNode::default()
+        self.subscribe_index.is_empty()
+    }
+
+    /// Returns whether any policy that names a service restricts subscriptions.
+    pub(crate) fn restricts_subscribing_by_name(&self) -> bool {
+        self.subscribe_index.services.iter().next().is_some()
     }
 
     /// Iterates over the policies of `kind` whose pattern matches `path`. Runs in O(trie nodes that
@@ -206,18 +236,50 @@ impl Policies {
 
     pub(super) fn find<'a>(&'a self, kind: Kind, path: &str) -> Matches<'a> {
         let mut found = Matches::default();
-        self.kind_index(kind).by_pattern.find(path, Reach::Znode, &mut found);
+        self.kind_index(kind).by_pattern.paths.find(path, Reach::Znode, &mut found);
+
+        // Most kinds only ever act on instances. For the others, the caller adds the names once it
+        // knows that the znode is a registration.
+        let needs_registration = match kind {
+            Kind::Admission | Kind::Disconnect => true,
+            Kind::Notify => is_etcd_path(path),
+            _ => false,
+        };
+        if !needs_registration {
+            found.policies.extend(self.naming(kind, path));
+        }
         found
+    }
+
+    /// Returns the policies of `kind` that name the service of `path`.
+    pub(crate) fn naming(&self, kind: Kind, path: &str) -> Vec<NamedPolicy<'_>> {
+        self.kind_index(kind).by_pattern.services.find(&self.layouts, path)
     }
 
     /// Finds the policies that decide whether a client may subscribe to `path`.
     pub(super) fn find_subscribe_policies<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();
-        self.subscribe_index.find(path, reach, &mut found);
+        self.add_subscribe_policies(path, reach, &mut found);
         for original in self.original_paths(path, reach) {
-            self.subscribe_index.find(&original, reach, &mut found);
+            self.add_subscribe_policies(&original, reach, &mut found);
         }
         found
+    }
+
+    fn add_subscribe_policies<'a>(&'a self, path: &str, reach: Reach, found: &mut Matches<'a>) {
+        let PatternIndex { paths, services } = &self.subscribe_index;
+        paths.find(path, reach, found);
+
+        // The readers of a service ask for the entries of its lists. Whether any other read of etcd
+        // keys reveals a registration is for `Tree::subscribe_denial` to decide.
+        if reach == Reach::Entries || !is_etcd_path(path) {
+            found.policies.extend(services.find(&self.layouts, path));
+        }
+        if reach == Reach::Subtree {
+            found.policies.extend(services.iter().filter(|(_, policy)| {
+                policy.pattern.services().is_some_and(|named| self.layouts.leads_to(named, path))
+            }));
+        }
     }
 
     /// Returns the policy of `kind` that takes precedence at `path`, for kinds of which only one
@@ -227,6 +289,11 @@ impl Policies {
     /// to the most specific pattern, and then to the first name.
     pub fn effective<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
         self.matching(kind, path).max_by(by_precedence)
+    }
+
+    /// Like [`Policies::effective`], for a `path` that is known to be a registration or its list.
+    pub fn effective_in_service<'a>(&'a self, kind: Kind, path: &str) -> Option<NamedPolicy<'a>> {
+        self.matching(kind, path).chain(self.naming(kind, path)).max_by(by_precedence)
     }
 
     /// Returns the kind-specific fields of the effective policy at `path`, if that policy is

@@ -2,6 +2,7 @@
 //! parse them.
 
 use super::edition::Edition;
+use super::names::ServicePattern;
 use super::parse::{EntryFormat, ValueSource};
 use super::place::{
     Category, DIRECTORIES, LayoutKind, List, PROVIDERS, ROOTS, decode_service_name, etcd_list_at,
@@ -124,6 +125,26 @@ impl Template {
     /// version did not support.
     pub fn is_in_services(&self) -> bool {
         *self.root == *SERVICES
+    }
+
+    /// Returns whether one of `services` can have a list under `path`, which is within
+    /// `outer_namespace`.
+    fn leads_to(&self, services: &ServicePattern, outer_namespace: &str, path: &str) -> bool {
+        let is_in_namespace = if self.has_namespace() {
+            outer_namespace.is_empty()
+        } else {
+            services.matches_namespace(outer_namespace)
+        };
+
+        let mut elements = self.elements.iter();
+        let is_prefix = path.split('/').skip(1).all(|name| match elements.next() {
+            None => false,
+            Some(Element::Name(expected)) => **expected == *name,
+            Some(Element::Service) => services.matches_segment(name),
+            Some(Element::Namespace) => services.matches_namespace(name),
+            Some(Element::Any | Element::Group) => true,
+        });
+        is_in_namespace && is_prefix && elements.next().is_some()
     }
 
     /// Returns whether the template captures the namespace. If not, the layout is repeated in each
@@ -311,7 +332,7 @@ impl Layouts {
 
     /// Returns whether `path` is certain to be outside all layouts. A write classifies its path
     /// several times, and this spares it the parsing if it has nothing to do with services.
-    fn rules_out(&self, path: &str) -> bool {
+    pub(super) fn rules_out(&self, path: &str) -> bool {
         let Some(relative) = path.strip_prefix('/') else { return false };
         let initial = relative.as_bytes().first();
         let starts_with =
@@ -386,6 +407,13 @@ impl Layouts {
         let (namespace, path) = split_off_namespace(path)?;
         let (root, _) = path.strip_prefix('/')?.split_once('/')?;
         self.custom.get(root)?.iter().find_map(|layout| layout.list_at(namespace, path))
+    }
+
+    /// Like [`Layouts::leads_to`], for the custom layouts and the textbook layout.
+    pub(super) fn leads_to_custom_list(&self, services: &ServicePattern, path: &str) -> bool {
+        let Some((namespace, within)) = split_off_namespace(path) else { return false };
+        let mut layouts = self.custom.values().flatten().map(Arc::as_ref).chain(self.textbook());
+        layouts.any(|layout| layout.template.leads_to(services, namespace, within))
     }
 
     /// Returns whether `list`, which looks like a Curator service, is really a folder of a custom
@@ -480,7 +508,7 @@ impl Layouts {
 
 /// Splits `path` into its namespace, which is empty for the default one, and the path within it.
 /// Returns `None` for the folder of a namespace itself.
-fn split_off_namespace(path: &str) -> Option<(&str, &str)> {
+pub(super) fn split_off_namespace(path: &str) -> Option<(&str, &str)> {
     match path.strip_prefix("/ns/") {
         None => Some(("", path)),
         Some(rest) => Some(rest.split_at(rest.find('/')?)),

@@ -30,6 +30,7 @@ mod endpoint;
 mod error;
 mod health;
 mod instance;
+mod names;
 mod parse;
 mod place;
 mod role;
@@ -56,6 +57,7 @@ pub use instance::{
     Consumer, EUREKA, Instance, MIRROR_CLUSTER, MIRROR_CLUSTER_ID, NACOS_CLUSTER, Protocol,
     STATUS_DEFAULT, STATUSES, WEIGHT_DEFAULT, addr, is_protocol_specific_key,
 };
+pub use names::{ServicePattern, is_etcd_path};
 pub use parse::{
     DUBBO_APPLICATION, DubboRule, DubboRules, EntryFormat, JsonFields, Keys, RULE_STATUS,
     ValueSource, escape_parameter, is_reserved_parameter, parse_consumer, parse_instance,

@@ -128,7 +128,8 @@ fn pattern_mistake(tree: &Tree, policy: &Policy) -> Option<String> {
     let (_, prefix) = split_namespace(&pattern.prefix);
     let is_general = ["", "/", "/ns"].contains(&prefix)
         || tree.policies().service_roots().any(|root| root == prefix);
-    let is_suspicious = policy.mode == Mode::Enforce && !is_general;
+    let has_name = pattern.services().is_some_and(|services| services.name.is_some());
+    let is_suspicious = policy.mode == Mode::Enforce && (has_name || !is_general);
     is_suspicious.then(|| format!("{pattern} matches no registered service"))
 }
 

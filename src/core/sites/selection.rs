@@ -26,7 +26,7 @@ fn selectors<'p>(tree: &Tree, list: &'p str) -> impl Iterator<Item = &'p str> + 
 
 /// Returns whether `pattern` selects `list`.
 pub(super) fn selects(tree: &Tree, pattern: &Pattern, list: &str) -> bool {
-    selectors(tree, list).any(|path| pattern.matches(path))
+    selectors(tree, list).any(|path| pattern.matches_in(tree.layouts(), path))
 }
 
 /// Returns the policy of `kind` that takes precedence for `list`.

@@ -9,6 +9,7 @@
 use serde_json::Value;
 
 use super::Tree;
+use crate::access::Grant;
 use crate::policy::{Policy, PolicySpec};
 use crate::registry::{Claim, Edition, StoredEntry};
 use crate::system::{EFFECTS, Effect, InstanceJson};
@@ -25,11 +26,20 @@ pub(super) fn edition(tree: &Tree) -> Edition {
     }
 }
 
-/// Returns whether `policy` is a layout under the services root, which is invalid before
-/// [`Feature::FrameworkReadings`].
+/// Returns whether older members cannot parse `policy`. A layout under the services root is invalid
+/// before [`Feature::FrameworkReadings`], and names are before [`Feature::ServiceNames`].
 pub(super) fn ignores_policy(tree: &Tree, policy: &Policy) -> bool {
-    !tree.has(Feature::FrameworkReadings)
-        && matches!(&policy.terms, PolicySpec::Layout(layout) if layout.template.is_in_services())
+    let is_in_services =
+        matches!(&policy.terms, PolicySpec::Layout(layout) if layout.template.is_in_services());
+
+    (is_in_services && !tree.has(Feature::FrameworkReadings))
+        || (policy.uses_names() && !tree.has(Feature::ServiceNames))
+}
+
+/// Returns whether `data` is a grant that names a service before [`Feature::ServiceNames`].
+pub(super) fn ignores_grant(tree: &Tree, data: &[u8]) -> bool {
+    !tree.has(Feature::ServiceNames)
+        && Grant::parse(data).is_ok_and(|grant| grant.pattern.services().is_some())
 }
 
 /// Returns whether the leader must leave a session alone because its instance outlives its

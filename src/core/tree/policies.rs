@@ -1,9 +1,9 @@
 //! Keeps the parsed policies and permissions in sync with their znodes.
 
 use super::{Lifetime, Tree, legacy};
-use crate::access::{self, Access, Record, Right};
+use crate::access::{self, Access, AccessZnode, Record, Right};
 use crate::policy::{self, Kind, Policies, Policy};
-use crate::registry::{Edition, Layouts};
+use crate::registry::{Edition, Layouts, is_etcd_path};
 use crate::system::LINKS;
 use crate::types::{AclId, Feature, ZnodePath, Zxid};
 
@@ -49,6 +49,13 @@ impl Tree {
             let before = self.layouts().clone();
             self.policies.rebuild_layouts(self.last_layout_change(), self.has(Feature::Keys));
             if before != *self.layouts() {
+                self.access.set_layouts(self.policies.layouts());
+                if self.access.has_service_grants() || self.policies.restricts_subscribing_by_name()
+                {
+                    // A name now covers other paths.
+                    self.record_rule_change();
+                }
+
                 self.record_layout_change(&before);
                 self.on_layouts_change(&before);
                 // The layout decides whether an entry is a provider.
@@ -125,6 +132,7 @@ impl Tree {
         if self.settings.has_textbook_layout {
             self.policies.enable_textbook_layout(self.has(Feature::TextbookDetails));
         }
+        self.access.set_layouts(self.policies.layouts());
 
         for path in &self.paths_below(LINKS) {
             self.reload_link(path);
@@ -143,6 +151,9 @@ impl Tree {
     /// required.
     pub fn may(&self, authority: &[AclId], path: &str, right: Right) -> bool {
         self.access.may(authority, path, right)
+            || (is_etcd_path(path)
+                && self.access.may_by_name(authority, path, right)
+                && self.name_covers_key(path, right))
     }
 
     /// Updates the permissions after the znode at `path` was created, changed or deleted.
@@ -159,7 +170,14 @@ impl Tree {
             created: znode.czxid,
             changed: znode.mzxid,
         });
+        let is_grant = matches!(place, AccessZnode::Grant(_));
+        let record = record.filter(|it| !is_grant || !legacy::ignores_grant(self, it.data));
         self.access.apply(place, record);
+
+        if let AccessZnode::User(name) = place {
+            let groups = self.access.user(name).into_iter().flat_map(|user| &user.groups);
+            self.policies.set_groups(name, groups);
+        }
         self.record_rule_change();
     }
 }

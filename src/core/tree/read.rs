@@ -60,9 +60,9 @@ impl Tree {
             return false;
         }
 
-        let admits = |path: &str, reach| may_subscribe(&self.policies, path, reach, authority);
         let list = path.parent_str().filter(|parent| self.services().list(parent).is_some());
-        admits(path.as_str(), Reach::Znode) && list.is_none_or(|list| admits(list, Reach::Entries))
+        may_subscribe(&self.policies, path.as_str(), Reach::Znode, authority)
+            && list.is_none_or(|list| self.admits_child(list, path.as_str(), authority))
     }
 
     /// Returns true if no earlier znode can have existed at `path`, because none of its ancestors

@@ -223,6 +223,9 @@ table! {
         /// In a cluster that is created with this feature, strict mode has the Curator view for the
         /// services whose directories roost has created.
         StrictCuratorView = 9,
+        /// The pattern of a policy, a grant or a block can name services, as in `service:web`, and
+        /// an admission rule can name a group. Earlier versions ignore such records.
+        ServiceNames = 9,
         /// A container becomes persistent when a kazoo client uses it as a lock.
         KazooLockFolders = 9,
     }

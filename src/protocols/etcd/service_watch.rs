@@ -239,7 +239,7 @@ impl ServiceWatch {
             current.iter().map(|kv| (&kv.key[..], kv)).collect();
         let deleted = paths
             .iter()
-            .filter(|path| tree.may(&self.caller.authority, path.as_str(), Right::Read))
+            .filter(|path| tree.may_in_service(&self.caller.authority, path.as_str(), Right::Read))
             .map(|path| instance_key(&self.selection.service, path.as_str()))
             .filter(|key| self.range.contains(key) && !current.contains_key(&key[..]));
         Some(self.make_events(deleted, current.values().copied(), fallback))

@@ -38,15 +38,15 @@ pub(crate) fn may_read(tree: &Tree, authority: &[AclId], line: &AuditLine) -> bo
         is_permitted(&subject)
             || line.set_by.as_ref().is_some_and(|author| tree.manages_override(author, authority))
     };
-    is_permitted(&path) && override_subject(line).is_none_or(may_see_override)
+    is_permitted(&path) && override_subject(tree, line).is_none_or(may_see_override)
 }
 
 /// If `line` sets or removes an override, returns the znode at or under which that selects its
 /// instances. The line outlives the override.
-fn override_subject(line: &AuditLine) -> Option<ZnodePath> {
+fn override_subject(tree: &Tree, line: &AuditLine) -> Option<ZnodePath> {
     policy::parse_path(&line.path).filter(|(kind, _)| *kind == Kind::Overrides)?;
     let pattern: Pattern = line.policy.as_ref()?.get("pattern")?.as_str()?.parse().ok()?;
-    ZnodePath::parse(&pattern.prefix).ok()
+    tree.pattern_subject(&pattern)
 }
 
 #[cfg(test)]

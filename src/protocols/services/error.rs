@@ -101,7 +101,7 @@ impl ServiceError {
         path: &str,
         right: Right,
     ) -> ServiceError {
-        let message = if tree.access().may(authority, path, right) {
+        let message = if tree.may(authority, path, right) {
             let path = display_path(path);
             format!(
                 "you may not perform this operation on {path}: denied by its access control list"

@@ -8,9 +8,9 @@ use std::sync::atomic::Ordering;
 
 use roost_core::access;
 use roost_core::identity::{client_address, is_super};
-use roost_core::policy::{self, Denial, Kind, Reach, WriteRequest};
+use roost_core::policy::{self, Denial, Kind, Policy, Reach, WriteRequest};
 use roost_core::sites;
-use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site};
+use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
 use roost_core::types::{AclId, Error, Feature, Op, Requirement, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
@@ -89,7 +89,7 @@ impl NodeAccess<'_> {
         reach: Reach,
     ) -> Result<(), Error> {
         let root = self.node.local();
-        let denial = |path: &str| policy::subscribe_denial(root.policies(), path, reach, authority);
+        let denial = |path: &str| root.subscribe_denial(path, reach, authority);
 
         // The view presented to Curator consumers is subject to the same restrictions as the
         // providers behind it.
@@ -163,6 +163,13 @@ pub(super) fn check_each(
     let is_multi = matches!(op, Op::Multi(_));
     let mut parts = op.parts().iter().zip(0..);
     parts.try_for_each(|(op, index)| check(op, is_multi.then_some(index)))
+}
+
+/// Returns whether `data` at `path` is a policy or a block that names a service or a group.
+fn uses_names(path: &str, data: Option<&[u8]>) -> bool {
+    let parsed = policy::parse_path(path).and_then(|(kind, _)| Policy::parse(kind, data?).ok());
+    parsed.is_some_and(|policy| policy.uses_names())
+        || tombstone_scope(path).is_some_and(|scope| scope.services().is_some())
 }
 
 /// Returns the path and the denial if a policy denies `op`. Fails if the write is invalid
@@ -256,6 +263,10 @@ fn find_denial(
             .is_ok_and(|fields: serde_json::Value| fields.get(field).is_some())
     {
         return invalid(&format!("{field}: this field requires roost 0.7.0 on every member"));
+    }
+
+    if !root.has(Feature::ServiceNames) && uses_names(&path, data) {
+        return invalid("service:NAME and group:NAME require roost 0.10.0 on every member");
     }
 
     let proposed = WriteRequest { path: &path, data, is_ephemeral, authority };

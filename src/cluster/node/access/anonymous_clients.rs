@@ -151,8 +151,11 @@ fn would_lose_access<'a>(
     authority: &[AclId],
     ephemerals: impl Iterator<Item = &'a ZnodePath>,
 ) -> bool {
-    let may_register =
-        |access: &Access, path: &str| access.find_grant(authority, path, Right::Register).is_some();
+    let may_register = |access: &Access, path: &str| {
+        access.find_grant(authority, path, Right::Register).is_some()
+            || (access.may_by_name(authority, path, Right::Register)
+                && root.is_key_registration(path))
+    };
     let loses = |path: &ZnodePath| {
         before.is_none_or(|before| may_register(before, path.as_str()))
             && !may_register(after, path.as_str())
@@ -170,7 +173,7 @@ fn would_lose_access<'a>(
         _ if ephemerals.peek().is_some() => ephemerals.any(loses),
         Some(before) => before.grants_for(authority).any(|(_, grant)| {
             // A grant for a path that does not exist cannot be in use.
-            let is_used = root.get(&grant.pattern.prefix).is_some();
+            let is_used = root.pattern_candidates(&grant.pattern).next().is_some();
             is_used && !after.covers(authority, &grant.pattern, Right::Read)
         }),
         None => after.grants_for(authority).next().is_none(),

@@ -2,6 +2,7 @@ use std::collections::HashSet;
 
 use roost_core::access::Right;
 use roost_core::limits::KEY_NEW_DIRECTORIES_MAX;
+use roost_core::registry::StoredEntry;
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{
     CreateMode, Error, KEYS, KeyRange, KeyRequest, KeyTxn, Op, SessionId, ZnodePath,
@@ -46,6 +47,12 @@ impl TxnAccesses {
                     if *wants_former {
                         self.ops.push(Op::Check { path: path.clone(), version: None });
                     }
+
+                    // A lease can turn a plain value into a registration, which needs admission.
+                    let gains_lease = is_persistent && lease.is_some_and(|lease| !lease.is_none());
+                    let registration = gains_lease
+                        .then(|| root.create_op(&path, data.clone(), CreateMode::Ephemeral));
+
                     self.ops.push(match lease {
                         Some(SessionId::NONE) if !is_persistent => {
                             root.create_op(&path, data, CreateMode::Persistent)
@@ -58,6 +65,7 @@ impl TxnAccesses {
                         }
                         _ => Op::SetData { path, data, version: None },
                     });
+                    self.ops.extend(registration);
                 }
                 KeyRequest::Delete { range, wants_former } => {
                     if *wants_former {
@@ -78,6 +86,31 @@ impl TxnAccesses {
             None => self.ranges.push((enclosing_path(range), Right::Read)),
         }
     }
+}
+
+/// Stands for the lease of a new key. The tree checks the write again with the real one.
+const ANY_LEASE: SessionId = SessionId(1);
+
+/// Returns whether the etcd key at `path` is a registration both before and after `op`, as a grant
+/// on the name of a service requires.
+pub(super) fn writes_registration(root: &Tree, op: &Op, path: &str, is_key_txn: bool) -> bool {
+    // A missing key can be anything by the time that the op is applied, and the tree only repeats
+    // this check for etcd transactions.
+    let existing = root.get(path);
+    if existing.is_none() && !is_key_txn {
+        return false;
+    }
+
+    let (data, owner) = match op {
+        Op::Create { data, mode, .. } => (data, mode.is_ephemeral().then_some(ANY_LEASE)),
+        Op::SetData { data, .. } => (data, existing.and_then(|znode| znode.ephemeral_owner())),
+        Op::Delete { .. } | Op::Deregister { .. } => return root.is_registration_write(path, None),
+        _ => return false,
+    };
+
+    let owner = owner.unwrap_or_default();
+    let after = StoredEntry { path, data: data.as_deref(), owner, is_conditional: false };
+    root.is_registration_write(path, Some(&after))
 }
 
 /// Returns an upper bound on the number of directories that `txn` creates: each byte of a key could
@@ -198,7 +231,7 @@ mod tests {
 
         assert_eq!(needs(put("new", Some(lease))), ["Ephemeral"]);
         assert_eq!(needs(put("new", Some(SessionId::NONE))), ["Persistent"]);
-        assert_eq!(needs(put("lasting", Some(lease))), ["set /etcd/=lasting"]);
+        assert_eq!(needs(put("lasting", Some(lease))), ["set /etcd/=lasting", "Ephemeral"]);
         assert_eq!(needs(put("leased", Some(SessionId::NONE))), ["Persistent"]);
         assert_eq!(needs(put("leased", None)), ["set /etcd/=leased"]);
         // This key has expired along with its lease.

@@ -7,14 +7,14 @@ use roost_core::access::{self, Access, Right};
 use roost_core::checkup::RejectedClient;
 use roost_core::identity::{client_address, is_super};
 use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
-use roost_core::registry::Category;
+use roost_core::registry::{Category, native_directory};
 use roost_core::system::{Drain, Effect, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath, is_consul_path};
 
 use super::admission::check_each;
 use super::consul::missing_consul_permission;
-use super::keys::TxnAccesses;
+use super::keys::{TxnAccesses, writes_registration};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 
@@ -76,9 +76,10 @@ impl NodeAccess<'_> {
             return Err(self.reject_not_permitted((session, authority), action, right, None));
         }
 
+        let is_key_txn = matches!(op, Op::Keys(_));
         let mut rejected: Option<RejectedOp> = None;
         check_each(&root, op, |op, index| {
-            let Some((path, right)) = missing_permission(&root, authority, op) else {
+            let Some((path, right)) = missing_permission(&root, authority, op, is_key_txn) else {
                 return Ok(());
             };
             let index = match &rejected {
@@ -244,12 +245,20 @@ pub fn may_subscribe(access: &Access, authority: &[AclId], path: &str, reach: Re
 }
 
 /// Returns the path and the permission that `op` requires but the client lacks, if any.
-fn missing_permission(root: &Tree, authority: &[AclId], op: &Op) -> Option<(String, Right)> {
+/// `is_key_txn` is whether the op stands for a part of an etcd transaction.
+fn missing_permission(
+    root: &Tree,
+    authority: &[AclId],
+    op: &Op,
+    is_key_txn: bool,
+) -> Option<(String, Right)> {
     let access = root.access();
     let need = |path: &str, right: Right| RequiredPermission {
         path: path.to_owned(),
         right,
-        is_met: access.may(authority, path, right),
+        is_met: access.may(authority, path, right)
+            || (access.may_by_name(authority, path, right)
+                && writes_registration(root, op, path, is_key_txn)),
     };
     let ephemeral_need = |path: &str| need(path, Right::for_ephemeral(path));
     let is_registration = |path: &ZnodePath| {
@@ -348,6 +357,27 @@ fn is_dubbo_rule(root: &Tree, path: &str) -> bool {
     list.is_some_and(|list| matches!(list.category, Category::Configurator | Category::Router))
 }
 
+/// If `pattern` names one service, and a client may steer all of its current instances, returns the
+/// patterns of the lists that the client may steer.
+///
+/// Such a client may remove the service's overrides, whether they were stored by name or by path.
+fn steered_lists(root: &Tree, authority: &[AclId], pattern: &Pattern) -> Option<Vec<Pattern>> {
+    let services = pattern.services()?;
+    let namespace = services.namespace.as_deref()?;
+    let native = native_directory(namespace, services.name.as_deref()?, "providers").ok();
+
+    let mut steered = Vec::new();
+    for list in root.instance_lists_of(services).into_iter().chain(&native) {
+        let children: Pattern = format!("{list}/*").parse().ok()?;
+        if root.access().covers(authority, &children, Right::Steer) {
+            steered.push(children);
+        } else if root.holds_instances(list) {
+            return None;
+        }
+    }
+    (!steered.is_empty()).then_some(steered)
+}
+
 /// Returns the permission required to write a system znode, or `None` if `path` is not one.
 ///
 /// For a policy or a record, the permission must cover everything that it applies to, both before
@@ -361,7 +391,7 @@ fn system_znode_permission(
 ) -> Option<RequiredPermission> {
     let access = root.access();
     let need = |path: &str, right: Right| {
-        let is_met = access.may(authority, path, right);
+        let is_met = root.may(authority, path, right);
         Some(RequiredPermission { path: path.to_owned(), right, is_met })
     };
 
@@ -386,7 +416,12 @@ fn system_znode_permission(
         if kind == Kind::Overrides {
             right = Right::Steer;
         }
-        let current = root.policies().get(kind, name).map(|policy| policy.pattern.clone());
+        let current = root.policies().get(kind, name).map(|policy| &policy.pattern);
+        let by_path = current
+            .filter(|pattern| right == Right::Steer && !access.covers(authority, pattern, right))
+            .and_then(|pattern| steered_lists(root, authority, pattern));
+        let current = by_path.unwrap_or_else(|| current.into_iter().cloned().collect());
+
         let proposed = data.and_then(|data| Policy::parse(kind, data).ok());
         patterns.extend(current.into_iter().chain(proposed.map(|policy| policy.pattern)));
     }

@@ -2,6 +2,7 @@
 //! to clients in waves.
 
 use roost_core::policy::{Kind, Mode, Notify, Policies, PolicySpec, Urgency};
+use roost_core::registry::is_etcd_path;
 use roost_core::system::{DRAINS, EFFECTS};
 use roost_core::tree::{Tree, health_record_target};
 use roost_core::types::{Event, Op, ZnodePath};
@@ -41,17 +42,33 @@ pub(crate) fn waves(
         let instance = health_record_target(event.path.as_str());
         let path = instance.as_ref().unwrap_or(&event.path);
         let paths = [Some(path.as_str()), path.parent_str()];
-        let notify =
-            paths.into_iter().flatten().find_map(|path| enforced_notify_policy(policies, path))?;
+
+        // Among etcd keys, the name of a service covers only the registrations.
+        let is_key_registration = is_etcd_path(path.as_str())
+            && (instance.is_some() || policies.layouts().list_for_event(event).is_some());
+        let notify = paths
+            .into_iter()
+            .flatten()
+            .find_map(|path| enforced_notify_policy(policies, path, is_key_registration))?;
         notify.should_stagger(urgency, events_per_s).then_some(waves_from_policy(notify))
     };
     events.iter().map(waves_of).collect()
 }
 
 /// Returns the notification policy that is enforced at `path`.
-fn enforced_notify_policy<'a>(policies: &'a Policies, path: &str) -> Option<&'a Notify> {
-    match policies.enforced(Kind::Notify, path)? {
-        PolicySpec::Notify(notify) => Some(notify),
+fn enforced_notify_policy<'a>(
+    policies: &'a Policies,
+    path: &str,
+    is_key_registration: bool,
+) -> Option<&'a Notify> {
+    let (_, policy) = if is_key_registration {
+        policies.effective_in_service(Kind::Notify, path)?
+    } else {
+        policies.effective(Kind::Notify, path)?
+    };
+
+    match &policy.terms {
+        PolicySpec::Notify(notify) if policy.mode == Mode::Enforce => Some(notify),
         _ => None,
     }
 }
@@ -113,7 +130,7 @@ impl Subscribers {
         let wait = |path: &ZnodePath| {
             let instance = health_record_target(path.as_str());
             let path = instance.as_ref().unwrap_or(path);
-            let notify = enforced_notify_policy(tree.policies(), path.as_str())?;
+            let notify = enforced_notify_policy(tree.policies(), path.as_str(), false)?;
             notify.is_active(events_per_s).then(|| waves_from_policy(notify).wait(cluster_ms, turn))
         };
         paths.map(wait).collect()

@@ -4,7 +4,8 @@
 use std::net::IpAddr;
 
 use roost_core::limits::EPHEMERALS_SEEN_MAX;
-use roost_core::policy::{Kind, Mode, PolicySpec};
+use roost_core::policy::{Kind, Mode, NamedPolicy, PolicySpec};
+use roost_core::registry::EntryRole;
 use roost_core::tree::Tree;
 use roost_core::types::{Owner, SessionId, ZnodePath};
 
@@ -72,6 +73,20 @@ pub fn grace_ms(tree: &Tree, session: SessionId) -> Option<u32> {
     shortest_grace(tree, session, Mode::Enforce).map(|(grace_ms, ..)| grace_ms)
 }
 
+/// Returns the `disconnect` policy for the znode at `path`. The name of a service does not cover
+/// the locks in its folders.
+fn disconnect_policy<'a>(tree: &'a Tree, path: &ZnodePath) -> Option<NamedPolicy<'a>> {
+    let found = tree.policies().effective_in_service(Kind::Disconnect, path.as_str())?;
+    if found.1.pattern.services().is_none() {
+        return Some(found);
+    }
+
+    match tree.role(&tree.get(path.as_str())?.entry(path)) {
+        EntryRole::Instance | EntryRole::Consumer => Some(found),
+        _ => tree.policies().effective(Kind::Disconnect, path.as_str()),
+    }
+}
+
 /// Returns the shortest grace period that a policy in `mode` gives `session`, along with the
 /// policy's name and the znode that it matched.
 fn shortest_grace(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &str, &ZnodePath)> {
@@ -81,7 +96,7 @@ fn shortest_grace(tree: &Tree, session: SessionId, mode: Mode) -> Option<(u32, &
     }
 
     let grace_for = |path| {
-        let (name, policy) = policies.effective(Kind::Disconnect, ZnodePath::as_str(path))?;
+        let (name, policy) = disconnect_policy(tree, path)?;
         match policy.terms {
             PolicySpec::Disconnect { grace_ms } if policy.mode == mode => {
                 Some((grace_ms, &**name, path))

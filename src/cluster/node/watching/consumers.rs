@@ -182,7 +182,7 @@ impl NodeWatching<'_> {
     /// entries needs.
     pub fn listeners(self, pattern: &Pattern) -> (usize, usize) {
         let tree = self.node.local();
-        let is_wanted = |path: &str| pattern.matches(path);
+        let is_wanted = |path: &str| pattern.matches_in(tree.layouts(), path);
         let services = tree.services().all_after(None);
         let services =
             services.filter(|(_, _, lists)| lists.iter().any(|list| is_wanted(list.as_str())));

@@ -160,7 +160,8 @@ impl Tree {
             for tombstone in tombstones.children_after(&prefix) {
                 let Some(encoded_scope) = tombstone.as_str().strip_prefix(&prefix) else { break };
                 if let Some(scope) = parse_scope(encoded_scope)
-                    && scope.matches(entry.path)
+                    && (scope.services().is_none() || self.has(Feature::ServiceNames))
+                    && scope.matches_in(self.layouts(), entry.path)
                     && (!needs_named_folder || scope.has_literal_prefix())
                 {
                     return Some(tombstone);

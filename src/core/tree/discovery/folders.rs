@@ -102,6 +102,13 @@ impl<'a> PolicyReferences<'a> {
         let path = root.as_str();
         let position = path.matches('/').count();
 
+        let kinds = Kind::ALL.into_iter().filter(|kind| *kind != Kind::Folders);
+        let mut by_name = kinds.flat_map(|kind| self.tree.policies().naming(kind, path));
+        if by_name.any(|(_, policy)| policy.pattern.services().is_some_and(|it| it.name.is_some()))
+        {
+            return true;
+        }
+
         let mut patterns = self.by_segment.get(&(position, root.name())).into_iter().flatten();
         patterns.any(|pattern| pattern.matches(path) || pattern.can_match_below(path))
     }

@@ -78,7 +78,13 @@ impl Tree {
 
     fn is_named_by_removal_policy(&self, folder: &str) -> bool {
         let mut policies = self.policies().matching(Kind::Removal, folder);
-        policies.any(|(_, policy)| !policy.is_built_in && policy.pattern.has_literal_prefix())
+
+        // The name of a service stands for its lists, but confirms no other folder under them.
+        let names_folder = |pattern: &Pattern| match pattern.services() {
+            Some(_) => self.layouts().is_textbook_list(folder),
+            None => pattern.has_literal_prefix(),
+        };
+        policies.any(|(_, policy)| !policy.is_built_in && names_folder(&policy.pattern))
     }
 
     /// Returns the role of a znode. An unconfirmed znode counts as an instance if a removal policy

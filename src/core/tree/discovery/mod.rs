@@ -10,6 +10,7 @@ mod hiding;
 mod instances;
 mod mirrors;
 pub(super) mod overriding;
+pub(super) mod patterns;
 mod protect;
 mod registered;
 pub(super) mod services;

@@ -36,6 +36,12 @@ impl ListState {
         self.consul_candidates > 0
     }
 
+    /// Returns how many keys of this list, which must be a directory of etcd keys, are entries.
+    pub(in crate::tree) fn registrations(&self) -> usize {
+        // `registered` is not counted for a custom layout.
+        self.registered.max(self.entries)
+    }
+
     /// Counts a child that was created (1) or deleted (-1).
     fn count_child(&mut self, layout: LayoutKind<'_>, name: &str, delta: isize) {
         // The directories of a native service are children of its Curator list.

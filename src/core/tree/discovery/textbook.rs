@@ -78,7 +78,8 @@ impl Tree {
 
         let policy = self.policies().get(Kind::Overrides, name)?;
         let PolicySpec::Overrides(overrides) = &policy.terms else { return None };
-        let is_in_force = policy.mode == Mode::Enforce && policy.pattern.matches(path.as_str());
+        let is_in_force = policy.mode == Mode::Enforce
+            && policy.pattern.matches_in(self.layouts(), path.as_str());
         (is_in_force && overrides.stops_traffic()).then(|| overrides.clone())
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use crate::limits::{
     KEY_DELETIONS_PER_TXN_MAX, KEY_RANGE_BYTES_MAX, KEYS_PER_TXN_MAX, PAGE_BYTES_MAX,
 };
+use crate::registry::StoredEntry;
 use crate::tree::apply::{OpClient, check_permitted};
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
@@ -259,6 +260,19 @@ impl Tree {
             None => None,
         };
 
+        if self.access().has_service_grants()
+            && let Ok(path) = ZnodePath::from_key(key)
+        {
+            let before = self.get(path.as_str()).map(|znode| znode.entry(&path));
+            let after = StoredEntry {
+                path: path.as_str(),
+                data: value.map(|value| &value[..]).or(before.and_then(|entry| entry.data)),
+                owner: lease.or(before.map(|entry| entry.owner)).unwrap_or_default(),
+                is_conditional: client.is_conditional,
+            };
+            self.check_write_by_name(client.authority, path.as_str(), Some(&after))?;
+        }
+
         // A put that replaces a failover instance passes the same checks as one for a new key.
         if let Some((path, znode)) = self.get_key(key).filter(|(_, znode)| znode.site().is_none()) {
             let path = path.clone();
@@ -315,6 +329,7 @@ impl Tree {
         let mut found = Vec::new();
         for (key, path) in self.keys.within(range) {
             budget.spend_deletion(self)?;
+            self.check_write_by_name(client.authority, path.as_str(), None)?;
             found.push((key.clone(), path.clone()));
         }
 

@@ -4,6 +4,7 @@ pub(super) mod acl_table;
 pub(super) mod changes;
 mod denial;
 pub(super) mod lifted;
+mod named_keys;
 pub(super) mod past;
 pub(super) mod records;
 pub(super) mod visibility;

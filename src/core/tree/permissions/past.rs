@@ -77,18 +77,20 @@ impl Tree {
     /// and those of its ancestors.
     pub fn may_read_past(&self, value: PastValue<'_>, authority: &[AclId]) -> bool {
         let PastValue { path, acl, zxid } = value;
-        let is_granted = |path: &str| self.may(authority, path, Right::Read);
-        let is_admitted = |path: &str, reach| may_subscribe(&self.policies, path, reach, authority);
+
+        // A key that is a registration now may have held anything, so a name does not cover it.
+        let is_granted = |path: &str| self.access().may(authority, path, Right::Read);
         let list = path.parent_str().filter(|parent| self.layouts().list_at(parent).is_some());
 
         permits(acl, authority, Perms::READ)
             && self.has_history(path, zxid)
             && self.acls_permit_since(path, zxid, authority)
             && is_granted(path.as_str())
-            && is_admitted(path.as_str(), Reach::Znode)
+            && may_subscribe(&self.policies, path.as_str(), Reach::Znode, authority)
             && list.is_none_or(|list| {
                 // Any folder of etcd keys counts as a list, but a grant can cover a single key.
-                (is_granted(list) || path.key().is_some()) && is_admitted(list, Reach::Entries)
+                (is_granted(list) || path.key().is_some())
+                    && self.admits_child(list, path.as_str(), authority)
             })
     }
 

@@ -12,8 +12,10 @@ use percent_encoding::percent_decode_str;
 
 use crate::access::Right;
 use crate::identity::{client_display_name, permits};
-use crate::policy::{self, Kind, Policy};
-use crate::registry::{health_record_target, is_health_path};
+use crate::policy::{self, Kind, Pattern, Policy};
+use crate::registry::{
+    ServicePattern, health_record_target, is_health_path, namespaced, native_directory,
+};
 use crate::system::{DRAINS, EFFECTS, TOMBSTONES};
 use crate::tree::Tree;
 use crate::types::{Acl, AclId, AclList, Event, EventKind, Perms, ZnodePath};
@@ -55,7 +57,7 @@ fn override_name(path: &str) -> Option<&str> {
 
 /// Returns the subject of the record that `event` has changed. A deleted override is no longer
 /// among the tree's policies, so this reads the event's data.
-fn event_subject(event: &Event) -> Option<ZnodePath> {
+fn event_subject(tree: &Tree, event: &Event) -> Option<ZnodePath> {
     let path = event.path.as_str();
     if !path.starts_with("/roost/") {
         return None;
@@ -63,16 +65,30 @@ fn event_subject(event: &Event) -> Option<ZnodePath> {
 
     record_subject(path).or_else(|| {
         override_name(path)?;
-        policy_subject(&Policy::parse(Kind::Overrides, event.data.as_deref()?).ok()?)
+        tree.pattern_subject(&Policy::parse(Kind::Overrides, event.data.as_deref()?).ok()?.pattern)
     })
 }
 
-/// Returns the znode at or under which `policy` selects its instances.
-fn policy_subject(policy: &Policy) -> Option<ZnodePath> {
-    ZnodePath::parse(&policy.pattern.prefix).ok()
-}
-
 impl Tree {
+    /// Returns the znode at or under which an override with `pattern` selects its instances. For
+    /// the name of a service, that is a restricted list if the service has one.
+    pub fn pattern_subject(&self, pattern: &Pattern) -> Option<ZnodePath> {
+        let Some(services @ ServicePattern { namespace: Some(namespace), name }) =
+            pattern.services()
+        else {
+            return ZnodePath::parse(&pattern.prefix).ok();
+        };
+        let Some(name) = name else {
+            return namespaced(namespace, &ZnodePath::parse("/services").ok()?).ok();
+        };
+
+        // The native list sorts after its parent, and has the restrictions of both.
+        let mut lists = self.instance_lists_of(services).into_iter();
+        let restricted =
+            lists.rfind(|list| self.nearest_restriction(list, &BTreeMap::new()).is_some());
+        restricted.cloned().or_else(|| native_directory(namespace, name, "providers").ok())
+    }
+
     /// Like [`record_subject`], but also knows the subject of an override that has any other name,
     /// unless the client may see that override regardless.
     pub(in crate::tree) fn subject_of(&self, path: &str, authority: &[AclId]) -> Option<ZnodePath> {
@@ -82,7 +98,8 @@ impl Tree {
 
         record_subject(path).or_else(|| {
             let policy = self.policies().get(Kind::Overrides, override_name(path)?)?;
-            policy_subject(policy).filter(|_| !self.manages_override(&policy.set_by, authority))
+            self.pattern_subject(&policy.pattern)
+                .filter(|_| !self.manages_override(&policy.set_by, authority))
         })
     }
 
@@ -108,7 +125,7 @@ impl Tree {
     pub(in crate::tree) fn restrict_record_events(&mut self) {
         let mut deleted = None;
         for index in 0..self.events.len() {
-            let Some(subject) = event_subject(&self.events[index]) else { continue };
+            let Some(subject) = event_subject(self, &self.events[index]) else { continue };
             let deleted = deleted.get_or_insert_with(|| self.deleted_restrictions());
             let readers = self.nearest_restriction(&subject, deleted);
             let has_subject = self.get(subject.as_str()).is_some();

@@ -27,6 +27,9 @@ impl Tree {
     /// to the client).
     pub fn visibility(&self, authority: &[AclId], namespace: &str) -> Visibility {
         let covers_services = |pattern: &Pattern| {
+            if let Some(services) = pattern.services() {
+                return services.matches_namespace(namespace);
+            }
             if !namespace.is_empty() {
                 return pattern.can_match_below(&format!("/ns/{namespace}"));
             }

@@ -17,6 +17,7 @@ use roost_core::identity::{client_display_name, is_super};
 use roost_core::limits::{
     FORMER_PASSWORDS_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, TTL_MS_MAX,
 };
+use roost_core::policy::Pattern;
 use roost_core::tree::Tree;
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid,
@@ -450,6 +451,14 @@ pub(crate) async fn set_grant(
         return Err(Error::Refused(reason.to_owned()).into());
     }
 
+    if grant.pattern.services().is_some()
+        && !server.node().cluster().wait_for_feature(Feature::ServiceNames).await
+    {
+        let reason = "service:NAME requires roost 0.10.0 on every member: upgrade them first (see \
+                      `roost status`), or use a path pattern";
+        return Err(Error::Refused(reason.to_owned()).into());
+    }
+
     let path = format!("{}/{name}", access::GRANTS);
     let zxid =
         put_record(&server, caller, &path, CreateMode::Persistent, |_| Ok(fields.clone())).await?;
@@ -497,11 +506,23 @@ pub(crate) async fn test_access(
     let who = body.who.parse::<Grantee>().and_then(|who| who.validate().map(|()| who));
     let who = who.map_err(|reason| invalid("who", reason))?;
     let right = body.may.parse::<Right>().map_err(|reason| invalid("may", reason))?;
-    let path = parse_path_or_label(&body.path)?;
 
     let view = server.latest().await?;
     let access = view.tree.access();
-    let grant = access.find_grant_for(&who, path.as_str(), right).map(str::to_owned);
+    let grant = if body.path.starts_with("service") {
+        let pattern = body.path.parse::<Pattern>();
+        let pattern = pattern.map_err(|err| ServiceError::bad_arguments(err.to_string()))?;
+        access.find_covering_grant(&who, &pattern, right)
+    } else {
+        let path = parse_path_or_label(&body.path)?;
+        if view.tree.is_key_registration(path.as_str()) {
+            access.find_service_grant(&who, path.as_str(), right)
+        } else {
+            access.find_grant_for(&who, path.as_str(), right)
+        }
+    };
+
+    let grant = grant.map(str::to_owned);
     let logins_required = access.are_logins_required();
     answer::ok(view.tree.zxid(), &AccessTested { allowed: grant.is_some(), grant, logins_required })
 }

@@ -24,7 +24,7 @@ use roost_core::policy::{self, FieldError, Kind, Mode, Policy, PolicySpec, Write
 use roost_core::registry::{self, LayoutKind, TEXTBOOK_LAYOUT};
 use roost_core::sites;
 use roost_core::tree::{Lifetime, Tree, Znode};
-use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath};
+use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath, display_path};
 
 use super::request::{fields, read};
 use super::{
@@ -192,7 +192,7 @@ pub(super) fn preview_effect(
     match &policy.terms {
         PolicySpec::Overrides(overrides) => {
             let removes_traffic = is_enforced && overrides.stops_traffic();
-            return preview_override_effect(server, authority, drafts, removes_traffic);
+            effect = preview_override_effect(server, authority, drafts, removes_traffic);
         }
         PolicySpec::Admission(_) if is_enforced => {
             let rejected =
@@ -214,7 +214,9 @@ pub(super) fn preview_effect(
                 server.node().id()
             ));
         }
-        PolicySpec::Removal(_) | PolicySpec::Liveness | PolicySpec::Folders => {
+        PolicySpec::Removal(_) | PolicySpec::Liveness | PolicySpec::Folders
+            if policy.pattern.services().is_none() =>
+        {
             let readable = ReadableTree { tree: &tree, authority };
             effect.warnings.extend(wrong_level_warning(&readable, policy));
         }
@@ -222,6 +224,9 @@ pub(super) fn preview_effect(
     }
 
     effect.warnings.extend(sites::policy_mistakes(&tree, policy, authority));
+    if drafts.len() == 1 {
+        effect.warnings.extend(partial_pattern_warning(&tree, authority, policy));
+    }
 
     let kind = match &policy.terms {
         PolicySpec::Export(_) => Kind::Export,
@@ -232,6 +237,18 @@ pub(super) fn preview_effect(
     effect.unserved = impact.unserved();
     effect.harmed = impact.harmed;
     effect
+}
+
+/// Returns a warning if a policy's path pattern covers only some of a service's instances.
+fn partial_pattern_warning(tree: &Tree, authority: &[AclId], policy: &Policy) -> Option<String> {
+    let mut missed = tree.missed_by_policy(policy).into_iter();
+    let list = missed.find(|list| tree.is_discoverable(list.path, authority))?;
+    Some(format!(
+        "{} does not cover the instances in {}: to cover that service in every layout, write {}",
+        policy.pattern,
+        display_path(list.path.as_str()),
+        list.service
+    ))
 }
 
 /// Stores `drafts` in a copy of `tree`.
@@ -369,10 +386,10 @@ pub(super) fn instances_rejected_by(
     let mut policies = tree.policies().clone();
     policies.set(Kind::Admission, name, policy.clone());
 
-    let subtree = tree.subtree(&policy.pattern.prefix).take(POLICY_TEST_ZNODES_MAX);
+    let subtree = tree.pattern_candidates(&policy.pattern).take(POLICY_TEST_ZNODES_MAX);
     let rejected = subtree.filter(|(path, znode)| {
         let path = path.as_str();
-        policy.pattern.matches(path)
+        policy.pattern.matches_in(tree.layouts(), path)
             && readable.may_read(path)
             && is_newly_denied(tree, &policies, path, znode)
     });
@@ -413,7 +430,7 @@ pub(super) async fn prepare_drafts(
     fields: Map<String, Value>,
 ) -> Result<Vec<PolicyDraft>, ServiceError> {
     let mut drafts = Vec::new();
-    for (name, fields) in expand(server, kind, name, fields).await? {
+    for (name, fields) in expand(server, &caller.authority, kind, name, fields).await? {
         drafts.push(prepare_draft(server, caller, (kind, &name), fields)?);
     }
     Ok(drafts)

@@ -157,7 +157,7 @@ pub(crate) async fn test_policy(
 
     for PolicyDraft { name, policy, data, .. } in drafts {
         let name = name.as_str();
-        let matches = find_matches(&readable, &policy.pattern);
+        let matches = find_matches(&readable, kind, &policy.pattern);
         *result.matches.get_or_insert(0) += matches.count;
         *result.more.get_or_insert(false) |= matches.is_truncated;
         result.examples.extend(matches.examples);
@@ -351,13 +351,26 @@ struct PatternMatches {
 }
 
 /// Finds the znodes that match `pattern` and that the client may see.
-fn find_matches(readable: &ReadableTree<'_>, pattern: &Pattern) -> PatternMatches {
-    let mut paths = readable.tree.subtree(&pattern.prefix).map(|(path, _)| path.to_string());
+///
+/// Of a service that is named, those are the instances or their lists, depending on the `kind`.
+fn find_matches(readable: &ReadableTree<'_>, kind: Kind, pattern: &Pattern) -> PatternMatches {
+    let tree = readable.tree;
+    let mut paths = tree.pattern_candidates(pattern);
     let mut count = 0;
     let mut examples = Vec::new();
 
-    for path in paths.by_ref().take(POLICY_TEST_ZNODES_MAX) {
-        if !pattern.matches(&path) || !readable.may_see_name(&path) {
+    for (path, znode) in paths.by_ref().take(POLICY_TEST_ZNODES_MAX) {
+        let is_subject = match kind {
+            _ if pattern.services().is_none() => true,
+            Kind::Admission | Kind::Disconnect | Kind::Overrides => tree.is_instance(path, znode),
+            _ => tree.holds_instances(path),
+        };
+
+        let path = path.to_string();
+        if !is_subject
+            || !pattern.matches_in(tree.layouts(), &path)
+            || !readable.may_see_name(&path)
+        {
             continue;
         }
         count += 1;

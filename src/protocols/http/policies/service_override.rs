@@ -1,14 +1,16 @@
 //! Overrides that name a service instead of a pattern.
 //!
-//! A policy has one pattern, but a service can have instances in several layouts. Such an override
-//! is stored as one policy for each directory of instances: `NAME`, `NAME@list-2`, `NAME@list-3`
-//! and so on. One transaction sets, replaces or removes all of these parts.
+//! Such an override is normally stored with the pattern `service:NAME`. It needs a path pattern for
+//! each directory of instances that the name does not cover, as [`service_patterns`] explains. It
+//! is then stored as several policies: `NAME`, `NAME@list-2`, `NAME@list-3` and so on. One
+//! transaction sets, replaces or removes all of these parts.
 
 use serde_json::{Map, Value};
 
-use roost_core::policy::{self, FieldError, Kind};
+use roost_core::access::Right;
+use roost_core::policy::{self, FieldError, Kind, Pattern};
 use roost_core::tree::Tree;
-use roost_core::types::{KEYS, ZnodePath, parse_address};
+use roost_core::types::{AclId, Feature, KEYS, ZnodePath, parse_address};
 
 use crate::http::{HttpServer, ServiceError};
 use crate::services::admin::list_patterns;
@@ -23,6 +25,7 @@ pub(crate) type PolicyPart = (String, Map<String, Value>);
 /// unless the request is an override with the field `service`.
 pub(crate) async fn expand(
     server: &HttpServer,
+    authority: &[AclId],
     kind: Kind,
     name: &str,
     mut fields: Map<String, Value>,
@@ -44,7 +47,9 @@ pub(crate) async fn expand(
 
     let tree = server.latest().await?.tree;
     let mut parts = Vec::new();
-    for (index, pattern) in list_patterns(&tree, &namespace, &service)?.iter().enumerate() {
+    for (index, pattern) in
+        service_patterns(&tree, authority, &namespace, &service)?.iter().enumerate()
+    {
         let mut part = fields.clone();
         part.insert("pattern".to_owned(), Value::from(pattern.as_str()));
         complete_etcd_id(&tree, &mut part);
@@ -57,6 +62,28 @@ pub(crate) async fn expand(
         parts.push((part_name, part));
     }
     Ok(parts)
+}
+
+/// Returns the patterns that select the instances of a service.
+///
+/// The name cannot be used during an upgrade, or by a client that may only steer certain paths. It
+/// never covers the Dubbo applications that provide an interface, which are services of their own.
+fn service_patterns(
+    tree: &Tree,
+    authority: &[AclId],
+    namespace: &str,
+    service: &str,
+) -> Result<Vec<Pattern>, ServiceError> {
+    let mut patterns = list_patterns(tree, namespace, service)?;
+
+    if let Some(name) = Pattern::for_service(namespace, service)
+        && tree.has(Feature::ServiceNames)
+        && tree.access().covers(authority, &name, Right::Steer)
+    {
+        patterns.retain(|list| !name.matches_in(tree.layouts(), &list.prefix));
+        patterns.insert(0, name);
+    }
+    Ok(patterns)
 }
 
 /// Returns the znodes of the additional parts that the policy `name` has in `tree`.

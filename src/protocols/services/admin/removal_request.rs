@@ -231,7 +231,8 @@ impl RemovalRequest {
     /// services lists the znode.
     fn selects(&self, tree: &Tree, path: &ZnodePath, znode: &Znode, is_listed: bool) -> bool {
         let is_narrowed = !self.services.is_empty() || !self.patterns.is_empty();
-        let pattern = self.patterns.iter().find(|pattern| pattern.matches(path.as_str()));
+        let pattern =
+            self.patterns.iter().find(|pattern| pattern.matches_in(tree.layouts(), path.as_str()));
         if is_narrowed && !is_listed && pattern.is_none() {
             return false;
         }

@@ -3,7 +3,6 @@
 
 use roost_cluster::node::{may_subscribe, reach_of};
 use roost_core::access::Right;
-use roost_core::policy;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Zxid};
 use roost_core::watch::WatchKind;
@@ -16,7 +15,7 @@ use super::view::ServiceView;
 pub(crate) fn may_watch(tree: &Tree, authority: &[AclId], path: &str, kind: WatchKind) -> bool {
     let reach = reach_of(kind);
     may_subscribe(tree.access(), authority, path, reach)
-        && policy::may_subscribe(tree.policies(), path, reach, authority)
+        && tree.subscribe_denial(path, reach, authority).is_none_or(|denial| !denial.is_enforced)
 }
 
 /// How much of a service a client may subscribe to.
@@ -46,9 +45,8 @@ impl ServiceAccess {
             return ServiceAccess::Full;
         }
 
-        // No znode is named `*`, so only a pattern that covers all children matches.
         let lists = view.selection.required_lists(tree);
-        if lists.iter().all(|(list, _)| tree.may(authority, &format!("{list}/*"), Right::Read)) {
+        if lists.iter().all(|(list, _)| view.grants().cover_entries(list, Right::Read)) {
             return ServiceAccess::Full;
         }
         ServiceAccess::Partial(tree.rules_fingerprint(authority))

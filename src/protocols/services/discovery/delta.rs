@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::{Node, RecentChange};
 use roost_core::policy::{self, Kind};
-use roost_core::registry::{Category, Instance, Layouts, List, health_record_target};
+use roost_core::registry::{Category, Instance, Layouts, List, health_record_target, is_etcd_path};
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
@@ -81,7 +81,10 @@ impl RecentChanges {
         let is_relevant = |event: &Event| match health_record_target(event.path.as_str()) {
             // A health record is only deleted together with its instance.
             Some(instance) => event.kind != EventKind::Deleted && is_registration(&instance),
-            None => is_registration(&event.path) || changes_membership(&event.path),
+            None => {
+                (is_registration(&event.path) && !deletes_plain_key(event, layouts))
+                    || changes_membership(&event.path)
+            }
         };
 
         let mut changes = node.watching().events_since(zxid, is_relevant)?;
@@ -112,8 +115,16 @@ fn is_needed_for_delta(
 ) -> bool {
     let is_wanted = |path: &str| layouts.list_at(path).is_some_and(|list| is_wanted(&list));
     let is_in_wanted_list = || event.path.parent_str().is_some_and(is_wanted);
-    event.kind == EventKind::Deleted && is_in_wanted_list()
+    event.kind == EventKind::Deleted && is_in_wanted_list() && !deletes_plain_key(event, layouts)
         || affects_membership(&event.path, layouts)
+}
+
+/// Returns whether `event` deletes an etcd key that is not a registration. The consumers of a
+/// service may not be allowed to know its name.
+fn deletes_plain_key(event: &Event, layouts: &Layouts) -> bool {
+    event.kind == EventKind::Deleted
+        && is_etcd_path(event.path.as_str())
+        && layouts.list_for_event(event).is_none()
 }
 
 /// Returns whether the znode at `path` determines which instances belong to a service. This is true
@@ -206,6 +217,7 @@ impl<'a> Delta<'a> {
                             selection.includes_list(&list) && list.layout.is_entry(path.name())
                         })
                         && service.tree.get(path.as_str()).is_none()
+                        && !service.skips(path)
                 });
             // If a registration was deleted several times, the last deletion wins.
             delta.removed = map_of(

@@ -2,10 +2,11 @@
 //!
 //! Failover can add a list in a layout that no local instance uses. That must not take the service
 //! away from its consumers, so their grants for the service also cover such a list.
+//! Neither must a folder without instances, which any client of another layout can leave behind.
 
 use roost_core::access::Right;
 use roost_core::policy::{self, Reach};
-use roost_core::registry::native_directory;
+use roost_core::registry::{Category, LayoutKind, List, native_directory};
 use roost_core::sites;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Perms, ZnodePath};
@@ -23,16 +24,73 @@ pub(super) struct ServiceGrants<'a> {
 impl ServiceGrants<'_> {
     /// Returns whether the client has `right` on `list`, or does not need it.
     pub(super) fn allow(self, list: &ZnodePath, right: Right) -> bool {
-        self.tree.may(self.authority, list.as_str(), right)
+        self.tree.may_in_service(self.authority, list.as_str(), right)
             || (self.cover_failover(right) && !self.has_local_entries(list))
     }
 
     /// Returns whether the client's grants and the access control list of `list` let it read that
     /// list.
     pub(super) fn allow_reading(self, list: &ZnodePath) -> bool {
+        self.acl_permits(list) && self.allow(list, Right::Read)
+    }
+
+    fn acl_permits(self, list: &ZnodePath) -> bool {
         let znode = self.tree.get(list.as_str());
         znode.is_some_and(|znode| permits(znode.acl(), self.authority, Perms::READ))
-            && self.allow(list, Right::Read)
+    }
+
+    /// Returns whether the client has `right` on every entry that `list` can have.
+    pub(super) fn cover_entries(self, list: &ZnodePath, right: Right) -> bool {
+        // No znode is named `*`, so only a pattern that covers all children matches.
+        self.tree.may(self.authority, &format!("{list}/*"), right)
+            || self.tree.access().may_by_name(self.authority, list.as_str(), right)
+    }
+
+    /// Returns those of a service's `lists` that are closed to the client, but have no instances
+    /// for it to miss. A client that has no `right` on the service at all can skip none.
+    pub(super) fn skippable<'t>(
+        self,
+        lists: &[(&'t ZnodePath, List<'t>)],
+        right: Right,
+    ) -> Vec<&'t ZnodePath> {
+        let mut closed: Vec<&ZnodePath> = Vec::new();
+        let mut has_open_list = false;
+        for (path, list) in lists {
+            // The native lists come after their parent, whose restrictions they share.
+            let is_open = self.acl_permits(path)
+                && self.allow(path, right)
+                && !closed.iter().any(|parent| parent.contains(path.as_str()));
+
+            if is_open {
+                // That parent exists even if no client uses it as a Curator list.
+                has_open_list |= list.category.is_instances()
+                    && (list.layout != LayoutKind::Curator || self.tree.holds_instances(path));
+            } else if self.affects_instances(path, list) {
+                return Vec::new();
+            } else {
+                closed.push(*path);
+            }
+        }
+
+        // With a grant for the native folder, a client can wait for the service's first instance.
+        let may_wait = || {
+            let Selection { namespace, service, .. } = self.selection;
+            let native = native_directory(namespace, service, "providers");
+            closed.iter().all(|list| self.acl_permits(list))
+                && native.is_ok_and(|list| self.tree.may(self.authority, list.as_str(), right))
+        };
+        if has_open_list || may_wait() { closed } else { Vec::new() }
+    }
+
+    /// Returns whether the instances of the service would be different without the list at `path`.
+    fn affects_instances(self, path: &ZnodePath, list: &List<'_>) -> bool {
+        let Some(znode) = self.tree.get(path.as_str()) else { return false };
+        match list.category {
+            Category::Provider | Category::Unavailable => self.tree.holds_instances(path),
+            Category::Configurator => znode.num_children() > 0,
+            Category::Mapping => znode.data_len() > 0,
+            Category::Consumer | Category::Router => false,
+        }
     }
 
     /// Returns whether the client may read the instance list `list`, and policies allow it to
@@ -61,10 +119,8 @@ impl ServiceGrants<'_> {
         let native = native_directory(namespace, service, "providers").ok();
         let existing = tree.services().lists(namespace, service).iter().filter(is_instance_list);
 
-        // No znode is named `*`, so only a pattern that covers all children matches.
         native.iter().chain(existing).any(|list| {
-            tree.may(authority, list.as_str(), right)
-                && tree.may(authority, &format!("{list}/*"), right)
+            tree.may_in_service(authority, list.as_str(), right) && self.cover_entries(list, right)
         })
     }
 

@@ -17,7 +17,7 @@ use roost_core::registry::{
 };
 use roost_core::sites;
 use roost_core::tree::{Lists, Tree, Znode, permits};
-use roost_core::types::{AclId, Code, Perms, Stat, ZnodePath, Zxid, hash, map_of};
+use roost_core::types::{AclId, Code, Error, Perms, Stat, ZnodePath, Zxid, hash, map_of};
 
 use super::grants::ServiceGrants;
 use super::instances::{Address, Instances, Registered, instance_sort_key};
@@ -75,6 +75,9 @@ pub(crate) struct ServiceView<'a> {
     /// What the client requested, with its Dubbo applications resolved.
     pub(crate) selection: Selection,
     lists: Vec<(&'a ZnodePath, List<'a>)>,
+    /// The lists that are left out, because they have no instances and the client may not read
+    /// them.
+    skipped: Vec<&'a ZnodePath>,
     /// The Dubbo rules, keyed by the parent of the list that they apply to. They are parsed on
     /// first use.
     rules: OnceCell<BTreeMap<&'a str, DubboRules>>,
@@ -84,7 +87,7 @@ impl<'a> ServiceView<'a> {
     /// Creates a view of the selected service.
     ///
     /// Fails with `no_node` if the service has no lists. Fails with `no_auth` if the caller may not
-    /// read one of them, because silently omitting a list would look like an outage.
+    /// read one that has instances, because silently omitting it would look like an outage.
     pub(crate) fn new(
         tree: &'a Tree,
         authority: &'a [AclId],
@@ -97,14 +100,20 @@ impl<'a> ServiceView<'a> {
         });
 
         let grants = ServiceGrants { tree, authority, selection: &selection };
+        let mut skipped = Vec::new();
         if let Some((path, _)) = lists.iter().find(|(path, _)| !grants.allow_reading(path)) {
-            return Err(ServiceError::unreadable(tree, authority, path.as_str(), Code::NoAuth));
+            skipped = grants.skippable(&lists, Right::Read);
+            if skipped.is_empty() {
+                return Err(ServiceError::unreadable(tree, authority, path.as_str(), Code::NoAuth));
+            }
         }
+
+        lists.retain(|(path, _)| !skipped.contains(path));
         if lists.is_empty() {
             return Err(selection.not_found_error().with_zxid(tree.zxid()));
         }
 
-        Ok(ServiceView { tree, authority, selection, lists, rules: OnceCell::new() })
+        Ok(ServiceView { tree, authority, selection, lists, skipped, rules: OnceCell::new() })
     }
 
     /// Creates a view for a subscriber. In addition to the errors of `new`, fails with `no_auth` if
@@ -116,7 +125,9 @@ impl<'a> ServiceView<'a> {
     ) -> Result<ServiceView<'a>, ServiceError> {
         let service = ServiceView::new(tree, authority, selection)?;
         let may_subscribe = |(path, list): &(&ZnodePath, List<'_>)| {
-            (is_optional(list) || service.grants().allow(path, Right::Follow))
+            (is_optional(list)
+                || service.grants().allow(path, Right::Follow)
+                || service.grants().skippable(&service.lists, Right::Follow).contains(path))
                 && (!list.category.is_instances() || service.grants().allow_subscribing(path))
         };
         if service.lists.iter().all(may_subscribe) {
@@ -145,6 +156,11 @@ impl<'a> ServiceView<'a> {
 
     pub(super) fn grants(&self) -> ServiceGrants<'_> {
         ServiceGrants { tree: self.tree, authority: self.authority, selection: &self.selection }
+    }
+
+    /// Returns whether `entry` is in a list that the view leaves out.
+    pub(super) fn skips(&self, entry: &ZnodePath) -> bool {
+        self.skipped.iter().any(|list| entry.parent_str() == Some(list.as_str()))
     }
 
     /// Returns the error for a client that may not subscribe to the service.
@@ -271,7 +287,7 @@ impl<'a> ServiceView<'a> {
 
     /// Returns the entry at `path`, if it is in one of the service's instance lists.
     pub(crate) fn entry_at(&self, path: &'a ZnodePath) -> Option<ListEntry<'a>> {
-        let (list, _) = self.tree.layouts().entry_at(path)?;
+        let (list, _) = self.tree.layouts().entry_at(path).filter(|_| !self.skips(path))?;
         let znode = self.tree.get(path.as_str()).filter(|_| self.selection.includes_list(&list))?;
         self.entry(path, list, znode)
     }
@@ -288,7 +304,7 @@ impl<'a> ServiceView<'a> {
         }
 
         let may_read = permits(znode.acl(), self.authority, Perms::READ)
-            && (self.tree.may(self.authority, path.as_str(), Right::Read)
+            && (self.tree.may_in_service(self.authority, path.as_str(), Right::Read)
                 || (znode.site().is_some() && self.grants().cover_failover(Right::Read)));
         let health = self.tree.entry_health(path, list.layout, znode.stat().czxid);
         Some(ListEntry { path, list, health, znode, may_read })
@@ -511,14 +527,15 @@ pub(crate) fn find_denied_path(
     }
 
     let lists = selection.clone().resolve(tree).required_lists(tree);
-    let mut paths: Vec<ZnodePath> = lists.into_iter().map(|(path, _)| path.clone()).collect();
+    let mut paths: Vec<ZnodePath> = lists.iter().map(|(path, _)| (*path).clone()).collect();
     if paths.is_empty() {
         let path = native_directory(&selection.namespace, &selection.service, "providers");
         paths.extend(path.ok().and_then(|path| path.parent()));
     }
 
     let grants = ServiceGrants { tree, authority, selection };
-    paths.into_iter().find(|path| !grants.allow(path, right))
+    let denied = paths.into_iter().find(|path| !grants.allow(path, right));
+    denied.filter(|_| grants.skippable(&lists, right).is_empty())
 }
 
 /// Checks that the caller has `right` on a service, and that policies allow it to subscribe to all
@@ -531,7 +548,14 @@ pub(crate) fn authorize(
     right: Right,
 ) -> Result<(), ServiceError> {
     if let Some(path) = find_denied_path(tree, &caller.authority, selection, right) {
-        node.access().permit_at(caller.session, &caller.authority, path.as_str(), right)?;
+        let permitted =
+            node.access().permit_at(caller.session, &caller.authority, path.as_str(), right);
+
+        // A consumer needs no grant on a whole directory of etcd keys, so suggest the name.
+        permitted.map_err(|_| Error::NotPermitted {
+            why: tree.service_denial_message(&caller.authority, path.as_str(), right),
+            multi_index: None,
+        })?;
     }
 
     let lists = selection.clone().resolve(tree).lists(tree);
@@ -569,7 +593,7 @@ fn authorize_list(node: &Node, caller: &Caller, path: &str) -> Result<(), Servic
 /// Returns whether a client may read the instance list at `path`, and policies allow it to
 /// subscribe. A denial is not recorded in the audit log.
 pub(crate) fn may_subscribe_to_list(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
-    tree.may(authority, path.as_str(), Right::Read)
+    tree.may_in_service(authority, path.as_str(), Right::Read)
         && policy::may_subscribe(tree.policies(), path.as_str(), Reach::Entries, authority)
 }
 

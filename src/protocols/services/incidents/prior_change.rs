@@ -8,6 +8,7 @@ use roost_cluster::node::{AuditLine, Node};
 use roost_core::api::{Cause, IncidentAction};
 use roost_core::policy::{self, Kind, Pattern};
 use roost_core::system::Drain;
+use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, display_path, parse_address};
 
 use super::{Fleet, Incident};
@@ -79,9 +80,9 @@ pub(crate) fn prior_change(
     let times_ms = incident.from_ms.saturating_sub(LOOKBACK_MS)..=incident.from_ms;
 
     // `changes` is sorted newest first, so the first match is the most recent one.
-    let line = changes
-        .iter()
-        .find(|line| times_ms.contains(&line.at_ms) && affects_incident(line, incident))?;
+    let line = changes.iter().find(|line| {
+        times_ms.contains(&line.at_ms) && affects_incident(fleet.tree, line, incident)
+    })?;
 
     // Prefer the author's name to an IP address.
     let is_name = |who: &&String| !who.starts_with("ip:");
@@ -104,7 +105,7 @@ fn is_unexplained(incident: &Incident) -> bool {
 }
 
 /// Returns whether a change affects at least half of an incident's instances.
-fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
+fn affects_incident(tree: &Tree, line: &AuditLine, incident: &Incident) -> bool {
     // These policies only decide in which sites an instance is listed. They cannot make it fail.
     if matches!(policy::parse_path(&line.path), Some((Kind::Export | Kind::Failover, _))) {
         return false;
@@ -133,7 +134,7 @@ fn affects_incident(line: &AuditLine, incident: &Incident) -> bool {
         let selector = field("selector").and_then(Value::as_object);
         return address.is_none_or(|(host, _)| is_host(&host))
             && selector.is_none_or(|labels| labels.iter().all(is_label))
-            && holds_for_most(&|path| pattern.matches(path));
+            && holds_for_most(&|path| pattern.matches_in(tree.layouts(), path));
     }
 
     let Ok(path) = ZnodePath::parse(&line.path) else { return false };

@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 
 use roost_core::limits::FINDINGS_DROPPED_AT_ONCE_MAX;
-use roost_core::policy::{
-    ContinuousProbe, Kind, Mode, Policy, PolicySpec, ProbePolicy, covering_roots,
-};
+use roost_core::policy::{ContinuousProbe, Kind, Mode, Policy, PolicySpec, ProbePolicy};
 use roost_core::tree::Tree;
 use roost_core::types::{ZnodePath, Zxid};
 use roost_net::probe::Prober;
@@ -107,7 +105,9 @@ pub(super) fn probed_roots(tree: &Tree) -> Vec<&str> {
             && matches!(&policy.terms, PolicySpec::Probe(ProbePolicy { rounds: Some(_), .. }))
     };
     let policies = tree.policies().iter().map(|(_, (_, policy))| policy);
-    covering_roots(policies.filter(|policy| is_continuous(policy)).map(|policy| &policy.pattern))
+    tree.pattern_roots(
+        policies.filter(|policy| is_continuous(policy)).map(|policy| &policy.pattern),
+    )
 }
 
 /// Returns the probe policy that is enforced for `list`, if it requests continuous probes.

@@ -134,12 +134,14 @@ impl NodeInstances<'_> {
         let PolicySpec::Overrides(overrides) = &policy.terms else { return Vec::new() };
         let tree = self.node.local();
 
-        let znodes = tree.subtree(&policy.pattern.prefix).take(OVERRIDDEN_SEEN_MAX);
+        let znodes = tree.pattern_candidates(&policy.pattern).take(OVERRIDDEN_SEEN_MAX);
         let selected = znodes.filter(|(path, znode)| {
             let claimed = || tree.selected_claim(path, znode, &policy.pattern);
-            policy.pattern.matches(path.as_str())
+            policy.pattern.matches_in(tree.layouts(), path.as_str())
                 && is_visible(&tree, path.as_str())
-                && claimed().is_some_and(|claim| overrides.target.selects(path.as_str(), &claim))
+                && claimed().is_some_and(|claim| {
+                    overrides.selects(&policy.pattern, path.as_str(), &claim, true)
+                })
         });
         selected.map(|(path, _)| path.clone()).collect()
     }

@@ -1,0 +1,120 @@
+//! Applies the grants and subscription rules that name a service to etcd keys.
+//!
+//! By its path, every directory of keys is a service: `web/password` and Patroni's
+//! `service/web/leader` would both belong to `web`. A name therefore covers a key only while that
+//! key is a registration, which takes the tree to decide.
+
+use crate::access::Right;
+use crate::policy::{self, Denial, Reach};
+use crate::registry::{EntryRole, StoredEntry, is_etcd_path};
+use crate::tree::Tree;
+use crate::types::{AclId, Code, KEYS};
+
+impl Tree {
+    /// Returns whether the etcd key at `path` exists, and is the registration of an instance.
+    pub fn is_key_registration(&self, path: &str) -> bool {
+        self.nodes.get_key_value(path).is_some_and(|(path, znode)| {
+            let is_entry = |layout| self.is_entry(layout, path.name(), znode);
+            self.layouts().entry_at(path).is_some_and(|(list, _)| is_entry(list.layout))
+                && self.layouts().role(&znode.entry(path)) == EntryRole::Instance
+        })
+    }
+
+    /// Like [`Tree::may`], for a `path` that is known to be, or to have been, a list of a service
+    /// or a registration.
+    pub fn may_in_service(&self, authority: &[AclId], path: &str, right: Right) -> bool {
+        self.access.may(authority, path, right) || self.access.may_by_name(authority, path, right)
+    }
+
+    /// Returns whether a grant of `right` on a service's name extends to the etcd key or directory
+    /// at `path`.
+    pub(in crate::tree) fn name_covers_key(&self, path: &str, right: Right) -> bool {
+        if self.layouts().list_at(path).is_none() {
+            // `Write` would allow any new value, so each write is checked with its value instead.
+            return right != Right::Write && self.is_key_registration(path);
+        }
+
+        // Reading a directory reveals the names of all its keys.
+        let children = self.get(path).map_or(0, |znode| znode.num_children());
+        let registrations = self.services().list(path).map_or(0, |list| list.registrations());
+        Right::Steer.includes(right) && children <= registrations && !path.contains('*')
+    }
+
+    /// Fails with `NoAuth` if a client's permission on the key at `path` comes from a name alone,
+    /// and the key is not a registration before and `after` a write. `None` stands for a deletion.
+    ///
+    /// The client's node has checked this already, but a lock may have been acquired since then.
+    pub(in crate::tree) fn check_write_by_name(
+        &self,
+        authority: &[AclId],
+        path: &str,
+        after: Option<&StoredEntry<'_>>,
+    ) -> Result<(), Code> {
+        let needs_name = self.access.may_by_name(authority, path, Right::Register)
+            && !self.access.may(authority, path, Right::Register);
+        if !needs_name || self.is_registration_write(path, after) {
+            Ok(())
+        } else {
+            Err(Code::NoAuth)
+        }
+    }
+
+    /// Returns whether the key at `path` is missing or a registration, both now and `after` a
+    /// write.
+    pub fn is_registration_write(&self, path: &str, after: Option<&StoredEntry<'_>>) -> bool {
+        (self.get(path).is_none() || self.is_key_registration(path))
+            && after.is_none_or(|entry| self.layouts().role(entry) == EntryRole::Instance)
+    }
+
+    /// Like [`policy::subscribe_denial`], but a read of etcd keys must also satisfy the rules that
+    /// name the services whose registrations it would reveal.
+    pub fn subscribe_denial(
+        &self,
+        path: &str,
+        reach: Reach,
+        authority: &[AclId],
+    ) -> Option<Denial> {
+        let denial =
+            |path: &str, reach| policy::subscribe_denial(&self.policies, path, reach, authority);
+        let by_path = denial(path, reach);
+        if !(path.ends_with(KEYS) || is_etcd_path(path))
+            || !self.policies.restricts_subscribing_by_name()
+        {
+            return by_path;
+        }
+
+        let mut lists = Vec::new();
+        if self.is_key_registration(path) {
+            lists.extend(path.rsplit_once('/').map(|(list, _)| list));
+        } else if reach == Reach::Children && self.services().list(path).is_some() {
+            lists.push(path);
+        } else if reach == Reach::Subtree {
+            let denied = policy::services_denied_to(&self.policies, authority);
+            let all = denied.iter().flat_map(|services| self.instance_lists_of(services));
+            let revealed = all.filter(|list| list.self_and_ancestors().any(|above| above == path));
+            lists.extend(revealed.map(|list| list.as_str()));
+        }
+
+        let by_name = lists
+            .into_iter()
+            .filter_map(|list| policy::subscribe_denial_by_name(&self.policies, list, authority));
+        by_path.into_iter().chain(by_name).min_by_key(|denial| !denial.is_enforced)
+    }
+
+    /// Returns whether the subscription rules for `list` let a client see its child at `path`.
+    pub(in crate::tree) fn admits_child(
+        &self,
+        list: &str,
+        path: &str,
+        authority: &[AclId],
+    ) -> bool {
+        if policy::may_subscribe(&self.policies, list, Reach::Entries, authority) {
+            return true;
+        }
+
+        // A deleted key may have been a registration.
+        let is_plain_key =
+            is_etcd_path(path) && self.get(path).is_some() && !self.is_key_registration(path);
+        is_plain_key && policy::may_subscribe_by_path(&self.policies, list, authority)
+    }
+}
