@@ -21,8 +21,8 @@ use crate::harness::{Ports, Process, ROOST, Shell, eventually};
 /// Runs `roost` with the environment that `roost prepare` has written, after the shell commands in
 /// `changes`.
 fn run(dir: &Path, changes: &str, line: &str) -> Output {
-    let script = format!(". '{}' && {changes} exec {ROOST} {line}", dir.join("env").display());
-    Command::new("sh").args(["-c", &script]).output().unwrap()
+    let script = format!(". '{}' && {changes} exec \"$0\" {line}", dir.join("env").display());
+    Command::new("sh").args(["-c", &script, ROOST]).output().unwrap()
 }
 
 fn text(bytes: &[u8]) -> String {
@@ -150,6 +150,7 @@ fn git_ignores_the_prepared_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
 async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
     // These findings depend on the machine that runs the test, and on its load.
     const OF_THE_MACHINE: &[&str] = &[
@@ -228,6 +229,7 @@ async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
 async fn a_prepared_cluster_is_never_open() {
     let parent = tempfile::tempdir().unwrap();
     let ports = Ports::reserve();
@@ -307,4 +309,21 @@ async fn a_prepared_cluster_is_never_open() {
     let restored = run(&dir, &as_root, &restore);
     assert!(restored.status.success(), "{restored:?}");
     assert!(run(&dir, "", "get /a").status.success(), "the current password works again");
+}
+
+#[tokio::test]
+async fn a_node_with_an_ipv6_address_listens_on_ipv6() {
+    let parent = tempfile::tempdir().unwrap();
+    let dir = parent.path().join("cluster");
+    let shell = Shell { endpoints: "127.0.0.1:1".to_owned() };
+    shell.ok(&format!("prepare --dir '{}' 2001:db8::1 b,2001:db8::2 c", dir.display())).await;
+    shell.ok(&format!("prepare --dir '{}' --add 2001:db8::4", dir.display())).await;
+
+    for (name, ip) in [("2001:db8::1", "::"), ("b", "::"), ("c", "0.0.0.0"), ("2001:db8::4", "::")]
+    {
+        let config = Config::load(&dir.join(name).join("node.toml")).unwrap();
+        for listener in [config.http.listen, config.peer.listen, config.zk.listen.unwrap()] {
+            assert_eq!(listener.ip().to_string(), ip, "{name}");
+        }
+    }
 }

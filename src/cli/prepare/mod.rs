@@ -4,6 +4,7 @@
 mod add;
 
 use std::fs;
+use std::net::Ipv6Addr;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
@@ -35,7 +36,8 @@ const NODES_MAX: usize = 7;
 #[derive(Debug, clap::Args)]
 pub struct PrepareArgs {
     /// Host name or IP address at which clients and other nodes reach a node. Append any additional
-    /// names for its certificate, separated by commas. Give one argument per node.
+    /// names for its certificate, separated by commas. Give one argument per node. A node listens
+    /// on IPv6 if one of its names is an IPv6 address.
     #[arg(required_unless_present = "join", value_name = "NAME[,NAME...]", value_parser = parse_node_names)]
     nodes: Vec<NodeNames>,
     /// Turn on automatic membership, and write one directory that all nodes share. The first name
@@ -138,9 +140,15 @@ fn write_node_dir(dir: &Path, names: &[String], settings: &str) -> Result<(), Cl
     let ca_file = dir.join("ca.crt");
     let ca = fs::read_to_string(&ca_file).map_err(path_error(ca_file.display()))?;
 
+    // `[::]` accepts IPv4 too, but cannot be the default, because IPv6 may be disabled.
+    let mut settings = settings.to_owned();
+    if names.iter().any(|name| name.parse::<Ipv6Addr>().is_ok()) {
+        settings = settings.replace("listen = \"0.0.0.0:", "listen = \"[::]:");
+    }
+
     let node = dir.join(&names[0]);
     fs::create_dir(&node).map_err(path_error(node.display()))?;
-    for (name, text) in [("node.toml", settings), ("ca.crt", ca.as_str())] {
+    for (name, text) in [("node.toml", settings.as_str()), ("ca.crt", ca.as_str())] {
         // Group-readable, because the node reads these files through its user's group.
         let path = node.join(name);
         cert::create(&path, text, 0o640).map_err(path_error(path.display()))?;
