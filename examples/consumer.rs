@@ -48,7 +48,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     };
     let pool = pool.with_timeout(Duration::from_secs(2));
 
-    let http = reqwest::Client::new();
+    let http = reqwest::Client::builder().no_proxy().build()?;
     let mut pace = interval(Duration::from_millis(interval_ms.max(1)));
     let mut failed = 0;
     for _ in 0..calls {

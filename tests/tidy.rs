@@ -62,7 +62,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
         &[
             "src/cli/",
             "src/protocols/dns/datagram.rs",
-            "src/net/overload/hangup.rs",
+            "src/net/platform.rs",
             "src/cluster/file_access.rs",
             "src/net/clock.rs",
             "src/net/probe/",
@@ -329,6 +329,7 @@ fn deprecated_names_are_in_compat_modules() {
 }
 
 #[test]
+#[ignore = "needs git"]
 fn every_mutant_patch_applies() {
     let script = read("scripts/mutants.sh");
     for path in files("tests/mutants", ".patch") {

@@ -236,6 +236,11 @@ struct SitesArgs {
 /// could not be checked, and 2 if the suite could not run.
 pub fn main() -> ExitCode {
     let command = Command::parse();
+    if !cfg!(target_os = "linux") {
+        eprintln!("roost-jepsen: the chaos suite needs Linux to inject its faults");
+        return ExitCode::from(2);
+    }
+
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let outcome = match runtime {
         Ok(runtime) => runtime.block_on(execute_until_signal(command)),

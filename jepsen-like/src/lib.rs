@@ -16,6 +16,9 @@
 //!
 //! See also this crate's README.
 
+// Some code is only used by the parts that need Linux.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports, unused_variables))]
+
 pub mod ap;
 pub mod check;
 pub mod cli;
@@ -25,6 +28,8 @@ pub mod fault;
 pub mod history;
 pub mod judge;
 pub mod net;
+#[cfg(not(target_os = "linux"))]
+mod platform;
 pub mod report;
 pub mod run;
 pub mod schedule;

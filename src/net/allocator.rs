@@ -72,8 +72,8 @@ impl CollectionSchedule {
 
 #[cfg(test)]
 mod tests {
-    use std::fs::File;
-    use std::os::unix::fs::FileExt;
+    #[cfg(target_os = "linux")]
+    use std::{fs::File, os::unix::fs::FileExt};
 
     use super::*;
 
@@ -81,6 +81,7 @@ mod tests {
     #[global_allocator]
     static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
+    #[cfg(target_os = "linux")]
     fn page_bytes() -> u64 {
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();
         let mut words = maps.split_whitespace().skip_while(|word| *word != "KernelPageSize:");
@@ -88,6 +89,7 @@ mod tests {
     }
 
     /// Returns how many of `addresses` lie in pages that are in physical memory.
+    #[cfg(target_os = "linux")]
     fn count_resident(addresses: &[usize]) -> usize {
         let page_bytes = page_bytes();
         let pages = File::open("/proc/self/pagemap").unwrap();
@@ -102,6 +104,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn mimalloc_releases_what_other_threads_have_freed_when_a_thread_collects() {
         // Like the buffers of connections, the blocks have many sizes, and are freed elsewhere.
         let blocks: Vec<_> = (0..8_192).map(|index| vec![1_u8; 1_024 + index % 64 * 128]).collect();

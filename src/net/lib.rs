@@ -17,6 +17,8 @@ pub mod name_cache;
 pub mod overload;
 #[cfg(feature = "server")]
 pub mod panics;
+#[cfg(feature = "server")]
+pub mod platform;
 pub mod probe;
 #[cfg(feature = "server")]
 pub mod process;

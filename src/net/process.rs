@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::statvfs::statvfs;
+use nix::sys::utsname::uname;
+
+use crate::platform;
 
 /// The maximum number of descriptors withheld from clients. This is enough for storage, inbound and
 /// outbound peer connections, probes and operators.
@@ -62,14 +65,15 @@ impl ConnectionClass {
     }
 }
 
-/// Raises the soft descriptor limit to the hard limit, and returns the new limit. On failure, the
+/// Raises the soft descriptor limit as far as possible, and returns the new limit. On failure, the
 /// limit is unchanged.
 pub fn raise_descriptors_max() -> io::Result<u64> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
-    if soft < hard {
-        setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
+    let ceiling = platform::descriptors_ceiling(hard);
+    if soft < ceiling {
+        setrlimit(Resource::RLIMIT_NOFILE, ceiling, hard)?;
     }
-    Ok(hard)
+    Ok(soft.max(ceiling))
 }
 
 /// Returns the descriptor limit of this process. It is not cached, because an operator can change
@@ -111,7 +115,9 @@ fn read_proc_bytes(path: &str, key: &str) -> Option<u64> {
 /// Returns the memory available to this process, in bytes: the minimum of the machine's memory, the
 /// cgroup limits and the process's resource limits.
 pub fn memory_bytes_max() -> Option<u64> {
-    let machine = read_proc_bytes("/proc/meminfo", "MemTotal:")?;
+    // Some containers show their own limit in this file. systemd's `ProcSubset=pid` hides it.
+    let machine =
+        read_proc_bytes("/proc/meminfo", "MemTotal:").or_else(platform::machine_memory_bytes)?;
 
     let groups = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limits = limit_files(&groups).into_iter().filter_map(|file| fs::read_to_string(file).ok());
@@ -184,6 +190,16 @@ pub fn disk_bytes(dir: &Path) -> Option<(u64, u64)> {
     Some((free, u64::try_from(used).ok()?.saturating_add(free)))
 }
 
+/// Returns the name of this machine, or an empty string if it is unknown.
+pub fn host_name() -> String {
+    uname().map(|names| names.nodename().to_string_lossy().into_owned()).unwrap_or_default()
+}
+
+/// Returns the version of the kernel, or an empty string if it is unknown.
+pub fn kernel_release() -> String {
+    uname().map(|names| names.release().to_string_lossy().into_owned()).unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -216,6 +232,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
     fn measures_descriptors_memory_and_disk_of_this_process() {
         let before = descriptors().unwrap();
         let files: Vec<_> = (0..50).map(|_| fs::File::open("/dev/null").unwrap()).collect();

@@ -59,6 +59,7 @@ async fn a_file_name_that_looks_like_a_subcommand_gets_a_warning() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
 async fn a_backup_is_complete_and_private_or_not_written_at_all() {
     let mut cluster = Cluster::start_with(1..=1, |node, _| node.more = SUPER.to_owned()).await;
     let client = cluster.client_from(0);

@@ -33,7 +33,11 @@ const SECRET: &str = "a secret of the tests";
 pub(crate) const ROOST: &str = env!("CARGO_BIN_EXE_roost");
 
 /// A command for `roost run` that keeps running until its parent exits, for whatever reason.
-pub(crate) const UNTIL_PARENT_EXITS: [&str; 3] = ["sh", "-c", "exec tail --pid=$PPID -f /dev/null"];
+pub(crate) const UNTIL_PARENT_EXITS: [&str; 3] = if cfg!(target_os = "linux") {
+    ["sh", "-c", "exec tail --pid=$PPID -f /dev/null"]
+} else {
+    ["sh", "-c", "while kill -0 $PPID; do sleep 1; done"]
+};
 
 /// Polls `probe` until it returns a value. Panics with `what` on timeout.
 pub(crate) async fn eventually<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {

@@ -1,11 +1,11 @@
 //! Tests `roost kv`, and the templates of `roost render` that read keys.
 
 use std::fs;
-use std::process::Stdio;
 
 use roost::client::model::{KeyName, KeyStore};
 
-use crate::harness::{Cluster, Process, ROOST, Shell, create_log, eventually};
+use crate::harness::{Cluster, Process, Shell, create_log, eventually};
+use crate::terminal::run_on_terminal;
 
 /// The output of `consul kv export` for a binary value with flags, and for an empty folder.
 const EXPORT: &str = "[
@@ -62,12 +62,8 @@ async fn a_search_names_keys_only_on_a_terminal() {
     let search = "search --below consul:app/ port";
     assert_eq!(shell.ok(search).await, "/consul/kv/app/=port\n");
 
-    // `script` runs a command on a pseudo-terminal.
-    let mut script = tokio::process::Command::new("script");
-    script.args(["--quiet", "--command", &format!("'{ROOST}' {search}"), "/dev/null"]);
-    script.env("ROOST_ENDPOINTS", cluster.endpoints()).stdin(Stdio::null());
-    let output = script.output().await.unwrap();
-    assert_eq!(String::from_utf8(output.stdout).unwrap().trim(), "consul:app/port");
+    let (code, shown) = run_on_terminal(&cluster.endpoints(), search, "").await;
+    assert_eq!((code, shown.trim()), (0, "consul:app/port"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

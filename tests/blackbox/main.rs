@@ -4,20 +4,31 @@
 //! reproduces a run. `ROOST_FULL=1` runs as many rounds as CI does. For longer runs, set
 //! `ROOST_CRASH_ROUNDS=50`, `ROOST_FAILOVERS=200` or `ROOST_DRILLS=20`.
 
+// Some tests need `/proc`, namespaces, or more loopback addresses than 127.0.0.1. They are compiled
+// only on Linux, which leaves their helpers unused elsewhere.
+#![cfg_attr(not(target_os = "linux"), allow(dead_code, unused_imports))]
+
 mod agent;
 mod alive;
 mod automatic;
 mod backup;
 mod bench;
+#[cfg(target_os = "linux")]
 mod block;
+#[cfg(target_os = "linux")]
 mod bounds;
 mod by_service;
+#[cfg(target_os = "linux")]
 mod capacity;
 mod cli;
+#[cfg(target_os = "linux")]
 mod container;
+#[cfg(target_os = "linux")]
 mod copies;
 mod crash;
+#[cfg(target_os = "linux")]
 mod descriptors;
+#[cfg(target_os = "linux")]
 mod dev;
 mod doctor;
 mod drain;
@@ -39,6 +50,7 @@ mod locks;
 mod logging;
 mod manual;
 mod members;
+#[cfg(target_os = "linux")]
 mod memory;
 mod mirror;
 mod mirror_kubernetes;
@@ -59,9 +71,11 @@ mod released;
 mod released_api;
 mod released_scripts;
 mod released_sdk;
+#[cfg(target_os = "linux")]
 mod reserves;
 mod restart;
 mod restore;
+#[cfg(target_os = "linux")]
 mod run;
 mod sdk;
 mod secrets;
@@ -70,13 +84,16 @@ mod sites;
 mod store;
 mod strict;
 mod subscribers;
+mod terminal;
 mod textbook;
 mod threads;
 mod tls;
+#[cfg(target_os = "linux")]
 mod top;
 mod undo;
 mod undo_keys;
 mod undo_locks;
+#[cfg(target_os = "linux")]
 mod undo_random;
 mod upgrade;
 mod watch;

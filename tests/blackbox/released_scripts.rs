@@ -1,15 +1,15 @@
 //! Tests that scripts written for a released version keep working, and that a script can opt in to
 //! having harmful changes refused.
 
-use std::io::Write;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use reqwest::Method;
 use serde_json::Value;
 
 use crate::harness::{Cluster, ROOST, Shell, eventually, roost_with};
 use crate::released::program;
+use crate::terminal::run_on_terminal;
 use crate::upgrade::{start_cluster_with, wait_for_feature_level};
 
 /// Version 0.5.0, which refused some of the commands that all other versions accept.
@@ -240,19 +240,8 @@ async fn a_terminal_gets_a_prompt() {
     let (_cluster, shell, _) = start_with_instance().await;
 
     for (answer, code) in [("n\n", 1), ("y\n", 0)] {
-        // `script` runs the command on a pseudo-terminal, and types its own input there.
-        let mut command = Command::new("script");
-        command.args(["-qec", "\"$ROOST\" rm -r /services/web", "/dev/null"]);
-        command
-            .env("ROOST", ROOST)
-            .env("ROOST_ENDPOINTS", &shell.endpoints)
-            .env("SHELL", "/bin/sh");
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        child.stdin.take().unwrap().write_all(answer.as_bytes()).unwrap();
-
-        let output = child.wait_with_output().unwrap();
-        let text = String::from_utf8_lossy(&output.stdout);
-        assert!(output.status.code() == Some(code) && text.contains("[y/N]"), "{text}");
+        let (status, text) = run_on_terminal(&shell.endpoints, "rm -r /services/web", answer).await;
+        assert!(status == code && text.contains("[y/N]"), "{text}");
         wait_for_traffic(&shell, code != 0).await;
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 use nix::sys::signal::Signal;
 use roost::client::Client;
 use roost::client::model::Provider;
+use tokio::signal::unix::SignalKind;
 
 use crate::harness::{
     Cluster, EXPIRING_SESSION_MS, Process, create_log, eventually, is_running, roost, send,
@@ -101,6 +102,9 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
     assert_eq!(trapping.wait_for_exit().await.code(), Some(42));
     assert!(provider(&client, "127.0.0.1:9002").await.is_none());
 
+    // If the tests run under `nohup`, a handler keeps the command from inheriting that.
+    let _hangups = tokio::signal::unix::signal(SignalKind::hangup()).unwrap();
+
     // The signals that container runtimes and supervisors use also reach the command.
     let trap =
         "for s in HUP QUIT USR1 USR2 WINCH PWR; do trap \"echo got $s\" $s; done; trap 'exit 3' TERM
@@ -114,6 +118,7 @@ async fn a_command_is_registered_while_it_runs_and_its_exit_status_is_passed_on(
         (Signal::SIGUSR1, "USR1"),
         (Signal::SIGUSR2, "USR2"),
         (Signal::SIGWINCH, "WINCH"),
+        #[cfg(target_os = "linux")]
         (Signal::SIGPWR, "PWR"),
     ] {
         signalled.signal(signal);

@@ -6,6 +6,8 @@
 //! system under it, which loses exactly the unsynced data. A failing disk is a file that the test
 //! itself serves to the kernel.
 
+#![cfg(target_os = "linux")]
+
 mod child;
 mod device;
 mod failed_sync;

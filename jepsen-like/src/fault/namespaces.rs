@@ -210,6 +210,7 @@ fn run(line: &str) -> Result<(), String> {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::fs::File;
@@ -224,17 +225,6 @@ mod tests {
     use crate::clock::Clock;
     use crate::net::Links;
     use crate::schedule::{End, Fault, Network};
-
-    /// Creates three namespaces. If that is not possible, returns `None` and prints a notice
-    /// directly to stderr, bypassing the test harness's output capture.
-    fn create(switched: Option<&Links>) -> Option<Namespaces> {
-        let result = Namespaces::create(3, switched);
-        result
-            .inspect_err(|reason| {
-                let _ = writeln!(std::io::stderr(), "SKIPPED: no namespaces ({reason})");
-            })
-            .ok()
-    }
 
     /// Returns whether `from` can reach `to`, by connecting to a closed port. Waits one second if
     /// the link is expected to be cut. Otherwise it waits longer, because an ARP request that was
@@ -257,10 +247,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, iproute2 and nftables"]
     fn partitions_block_packets_until_they_heal() {
         for is_switched in [false, true] {
             let links = Links::default();
-            let Some(mut namespaces) = create(is_switched.then_some(&links)) else { return };
+            let mut namespaces = Namespaces::create(3, is_switched.then_some(&links)).unwrap();
             assert!(reaches(&namespaces, 1, 2, false));
 
             for (faults, is_cut) in [(&["partition n1 | rest"][..], true), (&[], false)] {
@@ -323,9 +314,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, iproute2 and nftables"]
     fn tcp_recovers_when_the_switch_delays_drops_duplicates_and_reorders_packets() {
         let links = Links::seeded(7);
-        let Some(namespaces) = create(Some(&links)) else { return };
+        let namespaces = Namespaces::create(3, Some(&links)).unwrap();
         let bytes: Vec<u8> = (0..400_000_u32).map(|n| (n % 251) as u8).collect();
 
         links.set(network_with(&[

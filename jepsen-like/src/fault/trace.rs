@@ -113,6 +113,7 @@ pub(super) fn unsupported_reason(dir: &Path) -> Option<String> {
     reason
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::io::{BufRead, BufReader, Lines, Write as _};
@@ -134,14 +135,8 @@ mod tests {
     }
 
     impl SyncProcess {
-        /// Starts the process. If tracing does not work on this machine, prints why and returns
-        /// `None`.
-        fn start(dir: &Path) -> Option<SyncProcess> {
-            if let Some(reason) = unsupported_reason(dir) {
-                // Write directly to stderr, bypassing the test harness's output capture.
-                let _ = writeln!(std::io::stderr(), "SKIPPED: nothing can be traced ({reason})");
-                return None;
-            }
+        fn start(dir: &Path) -> SyncProcess {
+            assert_eq!(unsupported_reason(dir), None);
 
             let fork = "if (/fork/) { my $p = fork; exit if !$p; waitpid($p, 0) }";
             let sync = "print defined($f->sync) ? qq(ok\n) : qq(failed\n)";
@@ -153,7 +148,7 @@ mod tests {
             let mut process = perl.spawn().unwrap();
             let stdin = process.stdin.take().unwrap();
             let stdout = process.stdout.take().unwrap();
-            Some(SyncProcess { process, stdin, stdout: BufReader::new(stdout).lines() })
+            SyncProcess { process, stdin, stdout: BufReader::new(stdout).lines() }
         }
 
         fn sync(&mut self, word: &str) -> String {
@@ -173,9 +168,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, strace and perl"]
     fn syncs_fail_only_while_the_process_is_traced() {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
+        let mut syncing = SyncProcess::start(dir.path());
         assert_eq!(syncing.sync("sync"), "ok");
 
         let trace = syncing.fail_syncs(dir.path());
@@ -192,9 +188,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, strace and perl"]
     fn a_hung_sync_is_evidence_and_succeeds_after_the_trace() {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
+        let mut syncing = SyncProcess::start(dir.path());
 
         let trace =
             Trace::attach(syncing.process.id(), Some(HANG), dir.path().join("trace")).unwrap();
@@ -211,9 +208,10 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root, strace and perl"]
     fn a_stuck_tracer_is_killed_and_the_process_continues() {
         let dir = tempfile::tempdir().unwrap();
-        let Some(mut syncing) = SyncProcess::start(dir.path()) else { return };
+        let mut syncing = SyncProcess::start(dir.path());
 
         let trace = syncing.fail_syncs(dir.path());
         kill(Pid::from_raw(trace.child.id().try_into().unwrap()), Signal::SIGSTOP).unwrap();

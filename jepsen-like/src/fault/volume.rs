@@ -7,8 +7,12 @@ use std::process::Command;
 use std::thread::sleep;
 use std::time::Duration;
 
-use nix::fcntl::{FallocateFlags, fallocate};
+#[cfg(target_os = "linux")]
+use nix::fcntl::posix_fallocate;
 use nix::sys::statvfs::statvfs;
+
+#[cfg(not(target_os = "linux"))]
+use crate::platform::posix_fallocate;
 
 /// The size of an image, which is a sparse file.
 const IMAGE_BYTES: u64 = 1 << 30;
@@ -79,17 +83,12 @@ impl Volume {
         let with_path = |err: io::Error| format!("{}: {err}", self.mount_point.display());
         let mut filler = File::create(self.mount_point.join(FILLER)).map_err(with_path)?;
         let stats = statvfs(&self.mount_point).map_err(|err| with_path(err.into()))?;
-        let bytes = stats.blocks_available() * stats.fragment_size();
+        let bytes = u128::from(stats.blocks_available()) * u128::from(stats.fragment_size());
 
         // The file's extent map also needs blocks, so allocate most of the space at once and then
         // write the rest block by block.
         let bulk_bytes = bytes.saturating_sub(bytes / 64);
-        let allocated = fallocate(
-            &filler,
-            FallocateFlags::empty(),
-            0,
-            i64::try_from(bulk_bytes).unwrap_or(i64::MAX),
-        );
+        let allocated = posix_fallocate(&filler, 0, i64::try_from(bulk_bytes).unwrap_or(i64::MAX));
         allocated.map_err(|err| with_path(err.into()))?;
 
         io::Seek::seek(&mut filler, io::SeekFrom::End(0)).map_err(with_path)?;
@@ -176,6 +175,7 @@ fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::fs;
@@ -184,12 +184,9 @@ mod tests {
     use super::{FILLER, Volume, unsupported_reason};
 
     #[test]
+    #[ignore = "needs root, loop devices and scripts/install-test-tools.sh"]
     fn a_power_cut_loses_unsynced_data_and_a_full_disk_rejects_writes() {
-        if let Some(reason) = unsupported_reason() {
-            // Write directly to stderr, bypassing the test harness's output capture.
-            let _ = writeln!(std::io::stderr(), "SKIPPED: no file systems in files ({reason})");
-            return;
-        }
+        assert_eq!(unsupported_reason(), None);
 
         let dir = tempfile::tempdir().unwrap();
         let mount_point = dir.path().join("at");

@@ -143,6 +143,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg(target_os = "linux")]
     async fn a_probe_gets_no_response_across_a_partition() {
         let mut port = AdvertisedPort::bind().await.unwrap();
         let addr = port.addr;

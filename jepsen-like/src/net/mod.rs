@@ -38,12 +38,17 @@ mod advertised;
 mod owner;
 mod ports;
 mod proxy;
+#[cfg(target_os = "linux")]
 mod sock_diag;
+#[cfg(target_os = "linux")]
 mod switch;
 
+#[cfg(not(target_os = "linux"))]
+pub use crate::platform::{HOST, Switch};
 pub use advertised::AdvertisedPort;
 pub use ports::Ports;
 pub use proxy::{Proxy, Source};
+#[cfg(target_os = "linux")]
 pub use switch::{HOST, Switch};
 
 use std::collections::BTreeMap;

@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::sync::{Mutex, PoisonError};
 use std::{fs, io};
 
-use super::sock_diag;
-
 /// The number of requests for the kernel's socket table so far.
 static TABLE_REQUESTS: AtomicU64 = AtomicU64::new(0);
 /// The value of `TABLE_REQUESTS` when the table was last read, and that table.
@@ -39,8 +37,9 @@ fn parse_inode(table: &str, local: SocketAddr) -> Option<u64> {
 /// Returns the inode of a socket. Falls back to the full socket table only if the direct lookup
 /// fails.
 fn find_inode(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
+    #[cfg(target_os = "linux")]
     if let (SocketAddr::V4(local), SocketAddr::V4(remote)) = (local, remote)
-        && let Some(inode) = sock_diag::find_inode(local, remote)
+        && let Some(inode) = super::sock_diag::find_inode(local, remote)
     {
         return Some(inode);
     }
@@ -64,6 +63,7 @@ pub(super) fn find_owner(
     })
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::net::{TcpListener, TcpStream};

@@ -413,6 +413,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg(target_os = "linux")]
     async fn a_block_holds_only_the_connections_that_its_source_has_opened() {
         let (links, proxy, mut stream) = echo_from(Source::Node(2)).await;
         links.set(network("block n1 -> n2"));

@@ -9,9 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nix::fcntl::{
-    FallocateFlags, Flock, PosixFadviseAdvice, fallocate, posix_fadvise, posix_fallocate,
-};
+use nix::fcntl::Flock;
 use parking_lot::Mutex;
 
 use roost_core::limits::LOG_FILE_BYTES;
@@ -19,6 +17,7 @@ use roost_net::process;
 
 use super::error;
 use super::legacy;
+use super::platform;
 use super::reserve;
 use super::sled_store::{is_missing, list_numbered, lock, sync_directory};
 
@@ -184,8 +183,7 @@ impl LogFiles {
         let zeros = content.iter().rev().take_while(|byte| **byte == 0).count();
 
         let file = File::options().write(true).open(self.path(file))?;
-        let mode = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
-        fallocate(&file, mode, (content.len() - zeros) as i64, zeros as i64)?;
+        platform::free_end(&file, (content.len() - zeros) as u64)?;
         file.sync_all()
     }
 
@@ -203,7 +201,7 @@ impl LogFiles {
         existing.set_len(content.len() as u64)?;
         existing.sync_all()?;
 
-        evict_from_page_cache(&existing)?;
+        platform::evict_from_page_cache(&existing)?;
         if self.read(file, 0..u64::MAX)? != content {
             return Err(io::Error::other(
                 "the last commit did not reach the disk: restart the node",
@@ -213,11 +211,6 @@ impl LogFiles {
         // There is no space to write zeros ahead of the commits.
         self.set_newest(file, existing, self.file_bytes())
     }
-}
-
-/// Makes the next reads of `file`, which must be synced, come from the device.
-fn evict_from_page_cache(file: &File) -> io::Result<()> {
-    Ok(posix_fadvise(file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED)?)
 }
 
 impl Disk for LogFiles {
@@ -245,7 +238,7 @@ impl Disk for LogFiles {
         // Preallocation is best effort: without it, the file grows with each commit. On a nearly
         // full disk, it would take the space that opening or writing a snapshot needs.
         if self.free_bytes() >= self.file_bytes() * 3 / 2 {
-            let _ = posix_fallocate(&new, 0, self.file_bytes() as i64);
+            let _ = platform::allocate(&new, self.file_bytes());
         }
         new.write_all(content)?;
         new.sync_all()?;

@@ -58,6 +58,7 @@ mod frame;
 mod history;
 mod legacy;
 mod log;
+mod platform;
 mod reader;
 mod recovery;
 mod reserve;

@@ -3,9 +3,9 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use nix::fcntl::posix_fallocate;
-
 use roost_core::limits::DISK_RESERVE_BYTES;
+
+use super::platform;
 
 /// The reserve is only set aside if the free space is this multiple of it, so that it never causes
 /// a shortage itself.
@@ -28,7 +28,7 @@ pub(super) fn adjust(path: &Path, free_bytes: u64) {
         && free_bytes >= FREE_SPACE_FACTOR * DISK_RESERVE_BYTES
         && let Ok(file) = File::create(path)
     {
-        let _ = posix_fallocate(&file, 0, DISK_RESERVE_BYTES as i64);
+        let _ = platform::allocate(&file, DISK_RESERVE_BYTES);
     }
 }
 

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 
-use super::hangup::has_left;
+use super::has_left;
 
 /// How much of a request is examined, in bytes.
 const PEEKED_BYTES: usize = 128;

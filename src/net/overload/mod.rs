@@ -41,7 +41,6 @@
 mod accept;
 mod backlog;
 mod groups;
-mod hangup;
 mod minute;
 mod newest;
 mod read_queue;
@@ -64,9 +63,9 @@ use crate::threads::spawn;
 
 use groups::ArrivalBatcher;
 
+pub use crate::platform::has_left;
 pub use accept::Acceptor;
 pub use backlog::RequestPriority;
-pub use hangup::has_left;
 pub use minute::LastMinute;
 pub use newest::NewestFirst;
 pub use read_queue::ReadQueue;

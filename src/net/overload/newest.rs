@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 use tokio::task::yield_now;
 
 use super::backlog::{Backlog, RequestPriority};
-use super::hangup::has_left;
+use super::has_left;
 use super::{Acceptor, Gate};
 use crate::clock::Clock;
 use crate::process::ConnectionClass;

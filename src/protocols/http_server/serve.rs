@@ -805,6 +805,7 @@ mod tests {
     }
 
     #[tokio::test]
+    #[cfg(target_os = "linux")]
     async fn the_address_of_the_client_is_its_identity() {
         let (address, stop, server) = start_server(Node::in_memory().await).await;
         for (ip, status) in [("127.0.0.1", "200"), ("127.0.0.2", "403")] {

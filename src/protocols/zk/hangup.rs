@@ -23,6 +23,7 @@ pub(super) fn has_disconnected(stream: &TcpStream) -> bool {
     !is_word
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use std::io::Write;

@@ -244,16 +244,14 @@ pub(super) fn hash(server: &ZkServer, _: &[AclId]) -> String {
 }
 
 pub(super) fn envi(_: &ZkServer, _: &[AclId]) -> String {
-    let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
     let dir = std::env::current_dir().map(|dir| dir.display().to_string()).unwrap_or_default();
     format!(
         "Environment:\nzookeeper.version={VERSION}\nhost.name={}\nos.name={}\nos.arch={}\nos.version={}\n\
          user.dir={dir}\n",
-        host.trim(),
+        roost_net::process::host_name(),
         std::env::consts::OS,
         std::env::consts::ARCH,
-        release.trim(),
+        roost_net::process::kernel_release(),
     )
 }
 
