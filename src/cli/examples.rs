@@ -116,7 +116,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     ("departures", "Find out why instances of web have left", "roost departures web"),
     (
         "lock",
-        "Run a nightly job on only one of several machines",
+        "Run a job, unless it is running on some machine right now",
         "roost lock /locks/report --wait 0 -- ./report.sh",
     ),
     ("lock", "Show who holds a lock, and who waits for it", "roost lock /locks/report"),

@@ -29,8 +29,10 @@ pub(super) mod render;
 mod rendered;
 pub(super) mod run;
 mod shell;
+mod signals;
 mod template;
 mod urgent_pace;
+mod witness;
 
 use roost_client::client::Error;
 use roost_client::sdk::Registry;

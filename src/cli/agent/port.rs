@@ -27,6 +27,7 @@ fn has_listener(table: impl BufRead, port: u16) -> bool {
     })
 }
 
+#[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
     use roost_net::testing::ReservedPort;

@@ -1,20 +1,17 @@
 //! `roost run`: keeps a command registered while it runs. A registry outage never affects the
 //! command.
 
-use std::future::poll_fn;
-use std::io::IsTerminal;
+use std::io::{Write, stderr};
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
+use nix::unistd::{Pid, getpgrp};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
-use tokio::signal::unix::SignalKind;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -29,6 +26,7 @@ use roost_net::threads::spawn;
 use super::super::args::GlobalArgs;
 use super::super::output::{CliError, escape_controls, local};
 use super::args::RunArgs;
+use super::signals::{ReceivedSignal, Signals, TERMINATION_SIGNALS, pass_on_interrupt};
 use super::{check, port, registry};
 
 /// The longest that a termination signal is delayed after the drain, while the command is being
@@ -63,6 +61,8 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
             return Ok(EXIT_NOT_STARTED);
         }
     };
+    signals.include_hangup();
+    signals.watch_group(getpgrp());
 
     let as_json = global.json;
     let command = Arc::new(RegisteredCommand {
@@ -105,13 +105,14 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
 
     let mut registration_error = None;
     let status = tokio::select! {
-        status = signals.forward_until_exit(&mut child, &command) => status,
+        status = forward_until_exit(&mut signals, &mut child, &command) => status,
         failure = deadline_missed => {
             registration_error = Some(failure);
             signal_child(&child, Signal::SIGTERM);
-            signals.forward_until_exit(&mut child, &command).await
+            forward_until_exit(&mut signals, &mut child, &command).await
         }
     };
+    let was_interrupted = signals.unwatch_group();
 
     // The command has exited, so deregister it.
     command.stop.cancel();
@@ -119,7 +120,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
         // The task exits once the token is cancelled. It could only fail by panicking, and then
         // there is nothing to clean up.
         _ = registration_task => {}
-        () = signals.wait_for_hurried_exit() => {
+        () = wait_for_hurried_exit(&mut signals) => {
             let text = format!(
                 "exiting without waiting for the registry; the registration expires within {} ms",
                 args.timeout_ms
@@ -135,7 +136,7 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     let code = exit_code(status?);
     match registration_error {
         Some(failure) => Err(failure),
-        None => Ok(code),
+        None => Ok(pass_on_interrupt(code, was_interrupted)),
     }
 }
 
@@ -185,31 +186,6 @@ async fn registration_deadline(
         "terminated the command because it could not be registered within {limit} ms: {reason}"
     ))
 }
-
-/// The signals that are forwarded to the command. By default, most of them would kill this process
-/// and leave the command running unregistered. Container runtimes and supervisors use several of
-/// them to stop a process.
-const FORWARDED: [Signal; 12] = [
-    Signal::SIGHUP,
-    Signal::SIGINT,
-    Signal::SIGQUIT,
-    Signal::SIGUSR1,
-    Signal::SIGUSR2,
-    Signal::SIGALRM,
-    Signal::SIGTERM,
-    Signal::SIGVTALRM,
-    Signal::SIGPROF,
-    Signal::SIGIO,
-    Signal::SIGWINCH,
-    Signal::SIGPWR,
-];
-/// The signals that a terminal also sends to the command directly. They are not forwarded when
-/// there is a terminal, because a second Ctrl-C often means "quit immediately".
-const TERMINAL_SIGNALS: [Signal; 2] = [Signal::SIGHUP, Signal::SIGINT];
-
-/// The signals that ask the command to exit. The command is drained before it receives them, so
-/// that no consumer calls it after it has closed its port.
-const TERMINATION_SIGNALS: [Signal; 2] = [Signal::SIGINT, Signal::SIGTERM];
 
 /// `Ok` once the command has been registered at least once, and otherwise the reason why not.
 type RegistrationResult = Result<(), String>;
@@ -426,106 +402,76 @@ impl RegisteredCommand {
     }
 }
 
-/// Receives the signals that are meant for the command.
-pub(super) struct Signals {
-    listeners: Vec<(Signal, tokio::signal::unix::Signal)>,
-    has_terminal: bool,
-    /// How many termination signals have arrived since the command was started or has reloaded.
-    terminations: usize,
+/// Waits for the second termination signal, unless it has already arrived, and then just long
+/// enough for a healthy registry to deregister the command.
+async fn wait_for_hurried_exit(signals: &mut Signals) {
+    while signals.terminations < 2 {
+        signals.next().await;
+    }
+    sleep(HURRIED_EXIT_TIMEOUT).await;
 }
 
-impl Signals {
-    pub(super) fn listen() -> Result<Signals, CliError> {
-        let listen =
-            |kind: Signal| match roost_net::signal::listen(SignalKind::from_raw(kind as i32)) {
-                Ok(listener) => Ok((kind, listener)),
-                Err(err) => Err(local(format!("cannot handle {kind}: {err}"))),
-            };
-        let listeners = FORWARDED.into_iter().map(listen).collect::<Result<_, CliError>>()?;
-        Ok(Signals { listeners, has_terminal: std::io::stdin().is_terminal(), terminations: 0 })
-    }
+/// Forwards signals to `child` until it exits.
+async fn forward_until_exit(
+    signals: &mut Signals,
+    child: &mut Child,
+    command: &RegisteredCommand,
+) -> Result<ExitStatus, CliError> {
+    let pid = Pid::from_raw(child.id().unwrap_or_default() as i32);
+    let mut reregister_at = None;
+    // The termination signal that is held back during the drain, and when to stop waiting.
+    let mut held: Option<(Signal, Instant)> = None;
 
-    pub(super) async fn next(&mut self) -> Signal {
-        let listeners = &mut self.listeners;
-        let received = poll_fn(|context| {
-            let received = listeners.iter_mut().find_map(|(kind, listener)| {
-                listener.poll_recv(context).is_ready().then_some(*kind)
-            });
-            received.map_or(Poll::Pending, Poll::Ready)
-        })
-        .await;
-
-        self.terminations += usize::from(TERMINATION_SIGNALS.contains(&received));
-        received
-    }
-
-    /// Waits for a signal that the terminal has not already sent to the command.
-    pub(super) async fn next_to_forward(&mut self) -> Signal {
-        loop {
-            let received = self.next().await;
-            if !(self.has_terminal && TERMINAL_SIGNALS.contains(&received)) {
-                return received;
+    loop {
+        let deadline = held.map_or_else(Instant::now, |(_, deadline)| deadline);
+        let ReceivedSignal { signal, is_shared } = tokio::select! {
+            status = child.wait() => {
+                return status.map_err(|err| local(format!("cannot wait for the command: {err}")));
             }
-        }
-    }
 
-    /// Waits for the second termination signal, unless it has already arrived, and then just long
-    /// enough for a healthy registry to deregister the command.
-    async fn wait_for_hurried_exit(&mut self) {
-        while self.terminations < 2 {
-            self.next().await;
-        }
-        sleep(HURRIED_EXIT_TIMEOUT).await;
-    }
-
-    /// Forwards signals to `child` until it exits.
-    async fn forward_until_exit(
-        &mut self,
-        child: &mut Child,
-        command: &RegisteredCommand,
-    ) -> Result<ExitStatus, CliError> {
-        let mut reregister_at = None;
-        // The termination signal that is held back during the drain, and when to stop waiting.
-        let mut held: Option<(Signal, Instant)> = None;
-
-        loop {
-            let deadline = held.map_or_else(Instant::now, |(_, deadline)| deadline);
-            let received = tokio::select! {
-                status = child.wait() => {
-                    return status.map_err(|err| local(format!("cannot wait for the command: {err}")));
+            // The command has outlived a termination signal, so it may merely have reloaded.
+            () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
+                let is_reregistered = command.reregister_if_listening().await;
+                if is_reregistered {
+                    signals.terminations = 0;
                 }
-
-                // The command has outlived a termination signal, so it may merely have reloaded.
-                () = sleep_until(reregister_at.unwrap_or_else(Instant::now)), if reregister_at.is_some() => {
-                    let is_reregistered = command.reregister_if_listening().await;
-                    if is_reregistered {
-                        self.terminations = 0;
-                    }
-                    reregister_at = (!is_reregistered).then(|| Instant::now() + REREGISTER_DELAY);
+                reregister_at = (!is_reregistered).then(|| Instant::now() + REREGISTER_DELAY);
+                continue;
+            }
+            () = command.wait_until_deregistered(deadline), if held.is_some() => match held {
+                Some((signal, _)) => ReceivedSignal { signal, is_shared: false },
+                None => continue,
+            },
+            received = signals.next_for(pid) => {
+                let ReceivedSignal { signal, is_shared } = received;
+                // An interactive command may keep running after Ctrl-C.
+                if is_shared && signal == Signal::SIGINT && signals.has_terminal {
                     continue;
                 }
-                () = command.wait_until_deregistered(deadline), if held.is_some() => match held {
-                    Some((signal, _)) => signal,
-                    None => continue,
-                },
-                received = self.next_to_forward() => {
-                    // Drain first, so that no consumer calls a closed port.
-                    if TERMINATION_SIGNALS.contains(&received) && held.is_none() && reregister_at.is_none() {
-                        held = Some((received, command.start_drain()));
-                        continue;
-                    }
-                    received
-                }
-            };
 
-            // A second signal replaces the held one, which the command would take for a demand to
-            // quit without finishing its requests.
-            if TERMINATION_SIGNALS.contains(&received) {
-                held = None;
-                command.skips_drain.send_replace(true);
-                reregister_at = Some(Instant::now() + REREGISTER_DELAY);
+                // Drain first, so that no consumer calls a closed port.
+                if TERMINATION_SIGNALS.contains(&signal) && held.is_none() && reregister_at.is_none() {
+                    let deadline = command.start_drain();
+                    if is_shared {
+                        reregister_at = Some(deadline + REREGISTER_DELAY);
+                    } else {
+                        held = Some((signal, deadline));
+                    }
+                    continue;
+                }
+                received
             }
-            signal_child(child, received);
+        };
+
+        // A second signal replaces the held one, which the command would take for a demand to
+        // quit without finishing its requests.
+        if TERMINATION_SIGNALS.contains(&signal) {
+            held = None;
+            command.skips_drain.send_replace(true);
+            reregister_at = Some(Instant::now() + REREGISTER_DELAY);
+        }
+        if !is_shared {
+            signal_child(child, signal);
         }
     }
 }
@@ -538,8 +484,10 @@ fn signal_child(child: &Child, signal: Signal) {
 }
 
 /// Logs `line` as JSON or `text` as plain text. Uses stderr, because stdout belongs to the command.
-fn log_to_stderr(as_json: bool, line: &Value, text: &str) {
-    if as_json { eprintln!("{line}") } else { eprintln!("roost: {text}") }
+pub(super) fn log_to_stderr(as_json: bool, line: &Value, text: &str) {
+    // The command can outlive its terminal, where `eprintln!` would panic.
+    let _ =
+        if as_json { writeln!(stderr(), "{line}") } else { writeln!(stderr(), "roost: {text}") };
 }
 
 /// Waits until the command is healthy and not terminating. The senders outlive the waiting task.

@@ -12,19 +12,29 @@ use std::process::Command;
 use std::time::Duration;
 use std::{fs, io};
 
+use nix::sys::signal::Signal;
+use nix::unistd::Pid;
+use serde_json::json;
 use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::time::{Instant, sleep};
 
 use super::EXIT_LOST;
+use super::platform::UPTIME_CLOCK;
 use super::processes::ProcessTree;
-use crate::cli::agent::run::{EXIT_NOT_STARTED, Signals, exit_code};
+use crate::cli::agent::run::{EXIT_NOT_STARTED, exit_code, log_to_stderr};
+use crate::cli::agent::signals::{Signals, TERMINATION_SIGNALS, pass_on_interrupt};
 use crate::cli::output::{CliError, local};
 
 /// The name of the hidden subcommand, and of the process.
 pub(super) const NAME: &str = "lock-guard";
 /// The longest sleep. Timers do not count the time in which the machine is suspended.
 const SLEEP_MAX: Duration = Duration::from_millis(250);
+/// How long the command's children may keep running after it has exited. A filter on its output
+/// needs a moment to finish, but a daemon must not hold the lock forever.
+const LINGER_MAX: Duration = Duration::from_secs(10);
+/// How many of the stopped children are reported by name.
+const NAMED_MAX: usize = 10;
 
 #[derive(Debug, clap::Args)]
 pub struct GuardArgs {
@@ -40,9 +50,7 @@ pub struct GuardArgs {
 }
 
 fn uptime_ms() -> io::Result<u64> {
-    let text = fs::read_to_string("/proc/uptime")?;
-    let seconds = text.split(' ').next().and_then(|seconds| seconds.parse::<f64>().ok());
-    Ok((seconds.ok_or(io::ErrorKind::InvalidData)? * 1_000.0) as u64)
+    Ok(Duration::from(UPTIME_CLOCK.now()?).as_millis() as u64)
 }
 
 /// Converts `deadline` for the guard. If this process is paused in between, the result is early.
@@ -59,7 +67,7 @@ fn time_until(deadline_ms: u64) -> Duration {
 /// Runs the command, and returns the exit status for `roost lock`.
 pub(in crate::cli) async fn execute(args: GuardArgs, as_json: bool) -> Result<u8, CliError> {
     // The name is only cosmetic.
-    let _ = nix::sys::prctl::set_name(c"lock-guard");
+    let _ = fs::write("/proc/self/comm", NAME);
     let mut signals = Signals::listen()?;
 
     let path = format!("/proc/self/fd/{}", args.deadlines);
@@ -83,29 +91,108 @@ pub(in crate::cli) async fn execute(args: GuardArgs, as_json: bool) -> Result<u8
         }
     };
 
-    let outcome = loop {
-        let patience = time_until(deadline_ms).saturating_sub(grace);
-        tokio::select! {
-            biased;
-            status = processes.wait() => break Ok(exit_code(status)),
+    signals.include_hangup();
+    signals.watch_group(Pid::from_raw(args.process_group));
 
-            // A pipe delivers such a small write in one piece, so this read is cancel safe.
-            received = deadlines.read_u64_le() => match received {
-                Ok(received_ms) => deadline_ms = received_ms,
-                Err(_) => break Err("`roost lock` was killed"),
-            },
-            signal = signals.next() => processes.signal_child(signal),
-            () = sleep(patience.min(SLEEP_MAX)) => if patience.is_zero() {
-                break Err("the lock may be lost");
-            },
-        }
+    let mut was_interrupted = false;
+    let outcome = tokio::select! {
+        biased;
+        code = supervise(&mut processes, &mut signals, &mut was_interrupted) => Ok(code),
+        reason = follow_deadlines(&mut deadlines, &mut deadline_ms, grace) => Err(reason),
     };
+    // The witness is a child too, and would not react to SIGTERM.
+    drop(signals);
 
     // Children that outlive the command must not outlive the lock. Report only afterwards, because
     // stderr may block.
-    processes.stop(grace.min(time_until(deadline_ms))).await;
-    Ok(outcome.unwrap_or_else(|reason| {
-        local(format!("stopped the command, because {reason}")).report(as_json);
-        EXIT_LOST
-    }))
+    let stopped = processes.stop(grace.min(time_until(deadline_ms))).await;
+    match outcome {
+        Ok(code) => {
+            report_stopped(&stopped, as_json);
+            Ok(pass_on_interrupt(code, was_interrupted))
+        }
+        Err(reason) => {
+            local(format!("stopped the command, because {reason}")).report(as_json);
+            Ok(EXIT_LOST)
+        }
+    }
+}
+
+/// Forwards signals until the command exits, and then gives its children time to finish. Returns
+/// the exit status, and sets `was_interrupted` after Ctrl-C.
+async fn supervise(
+    processes: &mut ProcessTree,
+    signals: &mut Signals,
+    was_interrupted: &mut bool,
+) -> u8 {
+    let command = processes.child;
+    let status = loop {
+        tokio::select! {
+            biased;
+            status = processes.wait() => break status,
+            received = signals.next_for(command) => if !received.is_shared {
+                processes.signal_child(received.signal);
+            },
+        }
+    };
+    *was_interrupted = signals.unwatch_group();
+
+    // The children of a command that was killed have no work to complete.
+    if status.code().is_none() {
+        return exit_code(status);
+    }
+
+    let mut linger = std::pin::pin!(sleep(LINGER_MAX));
+    loop {
+        let signal = tokio::select! {
+            biased;
+            () = processes.wait_for_all() => return exit_code(status),
+            () = &mut linger => return exit_code(status),
+            signal = signals.next() => signal,
+        };
+
+        // A job that is cut short must not look successful.
+        if TERMINATION_SIGNALS.contains(&signal) && !signals.is_copy(signal) {
+            *was_interrupted = signal == Signal::SIGINT;
+            return 128 + signal as u8;
+        }
+    }
+}
+
+/// Keeps `deadline_ms` up to date until the command has to be stopped, and returns the reason.
+async fn follow_deadlines(
+    deadlines: &mut pipe::Receiver,
+    deadline_ms: &mut u64,
+    grace: Duration,
+) -> &'static str {
+    loop {
+        let patience = time_until(*deadline_ms).saturating_sub(grace);
+        tokio::select! {
+            biased;
+            // A pipe delivers such a small write in one piece, so this read is cancel safe.
+            received = deadlines.read_u64_le() => match received {
+                Ok(received_ms) => *deadline_ms = received_ms,
+                Err(_) => return "`roost lock` was killed",
+            },
+            () = sleep(patience.min(SLEEP_MAX)) => if patience.is_zero() {
+                return "the lock may be lost";
+            },
+        }
+    }
+}
+
+fn report_stopped(stopped: &[String], as_json: bool) {
+    if stopped.is_empty() {
+        return;
+    }
+
+    let mut names = stopped[..stopped.len().min(NAMED_MAX)].join(", ");
+    if stopped.len() > NAMED_MAX {
+        names += &format!(" and {} more", stopped.len() - NAMED_MAX);
+    }
+    let text = format!(
+        "stopped the processes that the command left running: {names}. If they have to finish, \
+         make the command wait for them"
+    );
+    log_to_stderr(as_json, &json!({ "event": "children_stopped", "message": text }), &text);
 }

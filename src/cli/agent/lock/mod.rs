@@ -6,22 +6,29 @@
 //! stops the command.
 
 pub(in crate::cli) mod guard;
+mod platform;
 mod processes;
 
+use std::cmp::Ordering;
 use std::io::Write;
 use std::os::fd::AsRawFd;
-use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
 use nix::fcntl::{FcntlArg, FdFlag, OFlag, fcntl};
 use nix::sys::signal::Signal;
+use nix::unistd::getpgrp;
+use serde_json::json;
 use tokio::time::Instant;
 
 use roost_client::client::model::{LockCandidate, LockQueue};
 use roost_client::sdk::{Lock, LockOptions};
+use roost_net::process::host_name;
 
-use super::run::Signals;
+use super::run::{exit_code, log_to_stderr};
+use super::signals::{Signals, pass_on_interrupt};
 use crate::cli::args::GlobalArgs;
 use crate::cli::output::{CliError, Output, format_time, local, table_with_heading};
 use crate::cli::parse;
@@ -33,6 +40,8 @@ const EXIT_HELD: u8 = 75;
 const EXIT_LOST: u8 = 76;
 /// The variable in which the command gets the fencing token.
 const TOKEN_VARIABLE: &str = "ROOST_LOCK_TOKEN";
+/// This path still works if the binary has been replaced while this process was waiting.
+const OWN_BINARY: &str = "/proc/self/exe";
 /// The time between SIGTERM and SIGKILL, in percent of the TTL.
 const GRACE_PERCENT: u32 = 15;
 /// The signals that end the wait for the lock.
@@ -46,7 +55,8 @@ pub struct LockArgs {
     /// Value that others see while you hold or wait for the lock. Default: the host name.
     #[arg(long, value_name = "TEXT", requires = "command")]
     value: Option<String>,
-    /// How long the lock outlasts this process if it is killed or cut off from the cluster.
+    /// How long the lock outlasts this process if it is killed or cut off from the cluster. It
+    /// does not limit how long the command runs. By default, nodes allow 1s to 10m.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "15s")]
     ttl: Duration,
     /// Give up if the lock is not free within this time. 0 gives up at once. Default: no limit.
@@ -87,9 +97,17 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
         return Ok(0);
     }
 
+    if !Path::new(OWN_BINARY).exists() {
+        return Err(local(
+            "running a command under a lock needs Linux with /proc, because roost could not \
+             otherwise stop all of the command's processes when the lock is lost",
+        ));
+    }
+
     let value = args.value.unwrap_or_else(host_name).into_bytes();
     let options = LockOptions { value, ttl: args.ttl, wait: args.wait };
     let mut signals = Signals::listen()?;
+    signals.watch_group(getpgrp());
     let interrupt = async {
         loop {
             let signal = signals.next().await;
@@ -99,9 +117,13 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
         }
     };
 
-    let lock = match Lock::acquire_unless(&client, &args.path, &options, interrupt).await {
+    let acquired = Lock::acquire_unless(&client, &args.path, &options, interrupt).await;
+    let was_interrupted = signals.unwatch_group();
+    let lock = match acquired {
         Ok(lock) => lock,
-        Err(NotAcquired::Interrupted(signal)) => return Ok(128 + signal as u8),
+        Err(NotAcquired::Interrupted(signal)) => {
+            return Ok(pass_on_interrupt(128 + signal as u8, was_interrupted));
+        }
         Err(NotAcquired::Failed(error)) if error.is("node_exists") => {
             CliError::Client(error).report(global.json);
             return Ok(EXIT_HELD);
@@ -109,6 +131,7 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
         Err(NotAcquired::Failed(error)) => return Err(error.into()),
     };
 
+    warn_if_ttl_differs(args.ttl, lock.lease().0, global.json);
     let outcome = run_guarded(&lock, &args.command, &mut signals, global.json).await;
 
     // A lock that is lost needs no release, and the cluster is probably unreachable.
@@ -118,16 +141,19 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
         let message = format!("cannot release the lock, which expires within its TTL: {error}");
         CliError::Local(message).report(global.json);
     }
-    outcome
+
+    // The guard dies of SIGINT if Ctrl-C has ended the command.
+    let status = outcome?;
+    Ok(pass_on_interrupt(exit_code(status), status.signal().is_some()))
 }
 
-/// Runs `command` under a guard, and returns once all of its processes have exited.
+/// Runs `command` under a guard, and returns the guard's status once all processes have exited.
 async fn run_guarded(
     lock: &Lock,
     command: &[String],
     signals: &mut Signals,
     as_json: bool,
-) -> Result<u8, CliError> {
+) -> Result<ExitStatus, CliError> {
     let (ttl, mut deadline) = lock.lease();
     let grace = ttl * GRACE_PERCENT / 100;
 
@@ -137,22 +163,22 @@ async fn run_guarded(
     fcntl(&reader, FcntlArg::F_SETFD(FdFlag::empty())).map_err(local)?;
     fcntl(&writer, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).map_err(local)?;
 
-    // This path still works if the binary has been replaced while this process was waiting. The
-    // guard has its own name and process group, so that one `kill` does not hit both processes.
-    let mut guard = Command::new("/proc/self/exe");
+    // The guard has its own name and process group, so that one `kill` does not hit both processes.
+    let mut guard = Command::new(OWN_BINARY);
     guard.arg0(guard::NAME).process_group(0).env(TOKEN_VARIABLE, lock.token().to_string());
     guard.args(as_json.then_some("--json")).arg(guard::NAME);
     guard.args([reader.as_raw_fd().to_string(), grace.as_millis().to_string()]);
-    guard.arg(nix::unistd::getpgrp().to_string()).arg("--").args(command);
+    guard.arg(getpgrp().to_string()).arg("--").args(command);
 
     let mut processes = ProcessTree::spawn(&mut guard).map_err(local)?;
     drop(reader);
+    signals.include_hangup();
 
     loop {
+        let uptime_ms = guard::to_uptime_ms(*deadline.borrow_and_update())
+            .map_err(|err| local(format!("cannot read the clock: {err}")))?;
         // If this fails, the guard stops the command at the last deadline that it knows.
-        if let Ok(uptime_ms) = guard::to_uptime_ms(*deadline.borrow_and_update()) {
-            drop(writer.write_all(&uptime_ms.to_le_bytes()));
-        }
+        drop(writer.write_all(&uptime_ms.to_le_bytes()));
 
         tokio::select! {
             status = processes.wait() => {
@@ -160,17 +186,27 @@ async fn run_guarded(
                     let left = deadline.borrow().duration_since(Instant::now());
                     processes.stop(grace.min(left)).await;
                 }
-                return Ok(super::run::exit_code(status));
+                return Ok(status);
             }
             Ok(()) = deadline.changed() => {}
-            signal = signals.next_to_forward() => processes.signal_child(signal),
+            // The guard knows whether the command has received the signal already.
+            signal = signals.next() => processes.signal_child(signal),
         }
     }
 }
 
-fn host_name() -> String {
-    let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
-    name.trim().to_owned()
+/// Warns if the cluster has granted another TTL than the `requested` one.
+fn warn_if_ttl_differs(requested: Duration, granted: Duration, as_json: bool) {
+    let key = match granted.as_millis().cmp(&requested.as_millis()) {
+        Ordering::Less => "sessions.timeout_ms_max",
+        Ordering::Equal => return,
+        Ordering::Greater => "sessions.timeout_ms_min",
+    };
+    let text = format!(
+        "warning: the lock's TTL is {granted:?} instead of {requested:?}, because of the node's \
+         {key}. The lock is still held for as long as the command runs"
+    );
+    log_to_stderr(as_json, &json!({ "event": "ttl_changed", "message": text }), &text);
 }
 
 fn format_queue(path: &str, queue: &LockQueue) -> String {

@@ -8,12 +8,13 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::errno::Errno;
-use nix::sys::prctl::set_child_subreaper;
 use nix::sys::signal::{Signal, kill};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, getpid};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
+
+use super::platform;
 
 /// How often SIGKILL is repeated, for the processes that were forked in the meantime.
 const KILL_INTERVAL: Duration = Duration::from_millis(20);
@@ -21,7 +22,7 @@ const KILL_INTERVAL: Duration = Duration::from_millis(20);
 /// The descendants of this process. It adopts their orphans, so it has no children only once all of
 /// them have exited.
 pub(super) struct ProcessTree {
-    child: Pid,
+    pub(super) child: Pid,
     /// The child's exit status, once it has exited.
     status: Option<ExitStatus>,
     exits: tokio::signal::unix::Signal,
@@ -29,7 +30,7 @@ pub(super) struct ProcessTree {
 
 impl ProcessTree {
     pub(super) fn spawn(command: &mut Command) -> io::Result<ProcessTree> {
-        set_child_subreaper(true)?;
+        platform::adopt_orphans()?;
         let exits = signal(SignalKind::child())?;
         let child = Pid::from_raw(command.spawn()?.id() as i32);
         Ok(ProcessTree { child, status: None, exits })
@@ -53,21 +54,24 @@ impl ProcessTree {
         }
     }
 
-    /// Sends SIGTERM to all descendants, and SIGKILL after `grace`. Returns when none is left.
-    pub(super) async fn stop(&mut self, grace: Duration) {
+    /// Sends SIGTERM to all descendants, and SIGKILL after `grace`. Returns when none is left,
+    /// with the names and IDs of those that got SIGTERM.
+    pub(super) async fn stop(&mut self, grace: Duration) -> Vec<String> {
         if !self.reap() {
-            return;
+            return Vec::new();
         }
 
-        signal_descendants(Signal::SIGTERM);
+        let stopped = signal_descendants(Signal::SIGTERM);
         let mut patience = grace;
         while timeout(patience, self.wait_for_all()).await.is_err() {
             signal_descendants(Signal::SIGKILL);
             patience = KILL_INTERVAL;
         }
+        stopped
     }
 
-    async fn wait_for_all(&mut self) {
+    /// Waits until all descendants have exited. This method is cancel safe.
+    pub(super) async fn wait_for_all(&mut self) {
         while self.reap() {
             self.exits.recv().await;
         }
@@ -95,29 +99,34 @@ impl ProcessTree {
     }
 }
 
-fn signal_descendants(signal: Signal) {
-    let mut children: BTreeMap<Pid, Vec<Pid>> = BTreeMap::new();
+/// Returns the name and ID of each process that was signalled.
+fn signal_descendants(signal: Signal) -> Vec<String> {
+    let mut children: BTreeMap<Pid, Vec<(Pid, String)>> = BTreeMap::new();
     for entry in fs::read_dir("/proc").into_iter().flatten().flatten() {
         let stat = fs::read(entry.path().join("stat")).unwrap_or_default();
-        if let Some((pid, parent)) = parse_stat(&String::from_utf8_lossy(&stat)) {
-            children.entry(parent).or_default().push(pid);
+        if let Some((pid, name, parent)) = parse_stat(&String::from_utf8_lossy(&stat)) {
+            children.entry(parent).or_default().push((pid, name.to_owned()));
         }
     }
 
     let mut pending = children.remove(&getpid()).unwrap_or_default();
-    while let Some(pid) = pending.pop() {
+    let mut signalled = Vec::new();
+    while let Some((pid, name)) = pending.pop() {
         // The process may have exited by now.
         let _ = kill(pid, signal);
         pending.extend(children.remove(&pid).unwrap_or_default());
+        signalled.push(format!("{} ({pid})", name.escape_debug()));
     }
+    signalled
 }
 
-/// Returns the IDs of a process and its parent, from the contents of `/proc/PID/stat`.
-fn parse_stat(stat: &str) -> Option<(Pid, Pid)> {
+/// Returns a process's ID, its name and its parent's ID, from the contents of `/proc/PID/stat`.
+fn parse_stat(stat: &str) -> Option<(Pid, &str, Pid)> {
     // The name is in parentheses, and can contain any character.
     let (pid, rest) = stat.split_once(" (")?;
-    let parent = rest.rsplit_once(") ")?.1.split(' ').nth(1)?;
-    Some((Pid::from_raw(pid.parse().ok()?), Pid::from_raw(parent.parse().ok()?)))
+    let (name, rest) = rest.rsplit_once(") ")?;
+    let parent = rest.split(' ').nth(1)?;
+    Some((Pid::from_raw(pid.parse().ok()?), name, Pid::from_raw(parent.parse().ok()?)))
 }
 
 #[cfg(test)]
@@ -127,6 +136,6 @@ mod tests {
     #[test]
     fn a_process_name_cannot_forge_a_parent() {
         let parsed = parse_stat("12 (a) S 1 (b) R 7 12 12 0");
-        assert_eq!(parsed, Some((Pid::from_raw(12), Pid::from_raw(7))));
+        assert_eq!(parsed, Some((Pid::from_raw(12), "a) S 1 (b", Pid::from_raw(7))));
     }
 }
