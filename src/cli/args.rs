@@ -51,6 +51,9 @@ use super::znode::{CreateArgs, GetArgs, LsArgs, RmArgs, SetAclArgs, SetArgs};
 /// The worker threads of a command other than `serve`, and of a node on a single core. With two, a
 /// slow request does not hold up all others.
 const WORKER_THREADS: usize = 2;
+/// The most client threads that a node starts by default. Its serial parts cannot keep more of them
+/// busy, and a container on a large machine often has a low limit on tasks.
+const DEFAULT_THREADS_MAX: usize = 16;
 
 const EXIT_CODES: &str = "\
 Exit codes:
@@ -126,7 +129,9 @@ impl Args {
     /// Returns how many worker threads the command needs if the process may use `cores` cores.
     pub fn worker_threads(&self, cores: usize) -> usize {
         match &self.command {
-            Command::Serve(serve) => serve.threads.map_or(cores.max(WORKER_THREADS), usize::from),
+            Command::Serve(serve) => {
+                serve.threads.map_or(cores.clamp(WORKER_THREADS, DEFAULT_THREADS_MAX), usize::from)
+            }
             _ => WORKER_THREADS,
         }
     }
@@ -248,8 +253,8 @@ pub enum Command {
     /// Run a command while holding a lock, or show who holds the lock.
     ///
     /// roost waits for the lock, and starts the command with the fencing token in
-    /// ROOST_LOCK_TOKEN. When the command exits, roost stops any children that it has left, and
-    /// releases the lock.
+    /// ROOST_LOCK_TOKEN. When the command exits, its remaining children get 10 s to finish. roost
+    /// then stops them, reports their names, and releases the lock. Running a command needs Linux.
     ///
     /// If no heartbeat is confirmed for three quarters of the TTL, or if roost itself is killed,
     /// the command and all of its children get SIGTERM. Those that remain get SIGKILL before the
@@ -352,7 +357,7 @@ pub struct ServeArgs {
     #[arg(long)]
     pub stop_on_stdin_eof: bool,
     /// Number of threads that serve clients. Defaults to the number of cores that the process may
-    /// use, but at least 2. The other thread pools are sized in proportion.
+    /// use, from 2 to 16. The other thread pools are sized in proportion.
     #[arg(long, env = "ROOST_THREADS", value_name = "COUNT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub threads: Option<u16>,
@@ -659,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_node_uses_all_cores() {
+    fn only_a_node_uses_more_threads_on_more_cores() {
         assert_eq!(parse("roost status").unwrap().worker_threads(64), 2);
 
         let mut node = parse("roost serve --config node.toml --threads 3").unwrap();
@@ -668,7 +673,7 @@ mod tests {
         // Parsing a line without the option would pick up `ROOST_THREADS`, if the tests have it.
         let Command::Serve(serve) = &mut node.command else { unreachable!() };
         serve.threads = None;
-        assert_eq!([1, 2, 64].map(|cores| node.worker_threads(cores)), [2, 2, 64]);
+        assert_eq!([1, 8, 192].map(|cores| node.worker_threads(cores)), [2, 8, 16]);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use roost::server::{self, NodeExit};
 use roost_net::log_queue;
+use roost_net::threads::explain_shortage;
 use roost_protocols::config::Config;
 
 use super::args::{GlobalArgs, ServeArgs};
@@ -52,7 +53,7 @@ pub(super) async fn execute(args: &ServeArgs, global: &GlobalArgs) -> u8 {
         Err(exit) if exit.is_final && server::is_notifying() => {
             (CliError::Local(exit.why), Some(EXIT_NO_RESTART))
         }
-        Err(exit) => (CliError::Local(exit.why), None),
+        Err(exit) => (CliError::Local(explain_shortage(exit.why)), None),
     };
 
     // Report the error here, so that the process exits even if standard error blocks.

@@ -127,14 +127,22 @@ pub fn finish(print_last_lines: impl FnOnce() + Send + 'static) {
         return;
     }
 
+    // The thread gets its work only once it exists, so that the work is not lost otherwise.
+    let (work, assigned) = mpsc::sync_channel::<Box<dyn FnOnce() + Send>>(1);
     let (done, finished) = mpsc::sync_channel::<()>(0);
     let printing = thread::Builder::new().spawn(move || {
-        print_last_lines();
+        if let Ok(print) = assigned.recv() {
+            print();
+        }
         drop(done);
     });
-    if printing.is_ok() {
-        let _ = finished.recv_timeout(FLUSH_TIMEOUT);
+
+    // A lack of threads may be the very reason for the exit.
+    if printing.is_err() {
+        return print_last_lines();
     }
+    let _ = work.send(Box::new(print_last_lines));
+    let _ = finished.recv_timeout(FLUSH_TIMEOUT);
 }
 
 #[cfg(test)]

@@ -13,6 +13,7 @@ use std::panic;
 use std::thread;
 
 use crate::log_queue::{self, QueuedStderr};
+use crate::threads::explain_shortage;
 
 tokio::task_local! {
     /// Set where a panic should not end the process.
@@ -37,7 +38,7 @@ pub fn exit_on_panic() {
         let place = panic.location().map(|location| format!(" at {location}")).unwrap_or_default();
         let thread = thread::current();
         let name = thread.name().unwrap_or("<unnamed>");
-        let reason = panic_message(panic.payload());
+        let reason = explain_shortage(panic_message(panic.payload()));
         let mut report = format!("thread {name} panicked{place}: {reason}\n");
 
         let trace = Backtrace::capture();

@@ -89,6 +89,18 @@ pub struct ThreadsError {
     pub cause: io::Error,
 }
 
+/// Adds advice to the `reason` for a node's exit, if it quotes the error with which the system
+/// refuses a new thread. Libraries report that error only as the text of a panic.
+pub fn explain_shortage(reason: String) -> String {
+    if !reason.contains("Resource temporarily unavailable") {
+        return reason;
+    }
+    format!(
+        "{reason}. The node has probably reached a limit on threads: raise it (TasksMax, pids.max \
+         or ulimit -u), or lower --threads"
+    )
+}
+
 /// A dedicated thread pool that runs tasks. Dropping it stops the threads as soon as their blocking
 /// work has finished.
 #[derive(Debug)]

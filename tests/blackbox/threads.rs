@@ -31,3 +31,34 @@ async fn zero_client_threads_are_a_usage_error() {
     let output = roost_with("", &[("ROOST_THREADS", "0")], &args).await;
     assert!(output.code == 2 && output.err.contains("--threads"), "{output:?}");
 }
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+#[ignore = "needs root and prlimit, to run a node as a user who has no other processes"]
+async fn a_node_that_cannot_start_its_threads_says_so() {
+    use std::os::unix::fs::chown;
+    use std::os::unix::process::CommandExt;
+
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let node = Node::new(1, dir.path(), &ports);
+    let config = node.write_config(&node.config());
+
+    // The user may not be allowed to enter the directory of the original binary.
+    let user = 40_000 + u32::from(node.http) / 2;
+    let binary = dir.path().join("roost");
+    assert!(Command::new("cp").arg(ROOST).arg(&binary).status().unwrap().success());
+    for path in [dir.path(), node.dir.as_path()] {
+        chown(path, Some(user), None).unwrap();
+    }
+
+    for limit in 2..=7 {
+        let mut command = Command::new("prlimit");
+        command.uid(user).arg(format!("--nproc={limit}")).arg(&binary);
+        command.args(["serve", "--config", &config, "--threads=2"]);
+        let mut process = Process::spawn(command, &node.dir.join(format!("log-{limit}")));
+
+        assert_eq!(process.wait_for_exit().await.code(), Some(1), "{limit}");
+        assert!(process.output().contains("limit on threads"), "{limit}");
+    }
+}
