@@ -17,7 +17,6 @@ mutants='
 M01 simulation no_seed acknowledged before the log is synced
 M02 powercut - a commit ends without fdatasync
 M03 simulation voted the vote is not saved
-M04 simulation no_seed a leader that restarts goes on leading
 M05 simulation no_seed a linearizable read of the local state
 M05 process roost:register:stale a linearizable read of the local state
 M06 simulation stood_still a linearizable read under a lease

@@ -2,17 +2,16 @@
 //!
 //! A write's commit is only persisted together with the next write. After a power failure, the
 //! commit index on a leader's disk can therefore be lower than the index of writes that it has
-//! acknowledged. If the node resumes leadership (`enable_leader_restore`, openraft's default), its
-//! read index is the greater of that commit index and the first entry of its term. A quorum of
-//! heartbeats confirms its leadership, and it serves stale state until a follower acknowledges the
-//! first append and so reveals what is committed.
+//! acknowledged. If the node resumed leadership, its read index would be the greater of that commit
+//! index and the first entry of its term. A quorum of heartbeats would confirm its leadership, and
+//! it would serve stale state until a follower acknowledged the first append.
 //!
 //! That window usually lasts about one heartbeat. But appends use their own connection, and this
 //! test stalls it for a large append: `ThrottledNet` passes a limited number of bytes per
 //! connection, which is enough for heartbeats.
 //!
-//! The fix is not to resume leadership. A leader of a later term serves no reads until an entry of
-//! its own term is committed.
+//! A restarted leader therefore has to win a new term, in which it serves no reads until an entry
+//! of that term is committed.
 
 use std::io;
 use std::pin::Pin;
@@ -110,10 +109,9 @@ async fn read_after_restart(
     is_wide.store(true, Ordering::SeqCst);
 
     // Followers replace a leader whose port refuses connections as soon as one heartbeat is missed.
-    // To resume, the leader has to be back before then, and it then responds immediately. A leader
-    // that does not resume waits for an election and serves nothing until then.
-    let (heartbeat_ms, election_ms_min, early_ms) =
-        if restore_leader { (3_000, 9_000, 30_000) } else { (100, 3_000, 1_000) };
+    // To campaign first, the leader has to be back before then.
+    let (heartbeat_ms, election_ms_min) =
+        if restore_leader { (3_000, 9_000) } else { (100, 3_000) };
     let raft = raft::Options {
         heartbeat_ms,
         election_ms_min,
@@ -143,14 +141,21 @@ async fn read_after_restart(
     must_succeed(&node, request(set("/register", &new, None))).await;
 
     is_wide.store(false, Ordering::SeqCst);
+    let old_term = node.leadership().term;
     cluster.crash(leader, 0).await;
     let node = cluster.boot(leader).await;
+
+    // A node that campaigns immediately can win, and commit the write again, while it starts.
+    let has_campaigned = restore_leader && node.leadership().term > old_term;
     let recovered = node.local().get("/register").map(|znode| znode.data().unwrap().to_vec());
-    assert!(recovered.as_deref() == Some(b"old"), "the commit index survived the power failure");
+    assert!(
+        has_campaigned || recovered.as_deref() == Some(b"old"),
+        "the commit index survived the power failure"
+    );
 
     let mut reading =
         tokio::spawn(async move { node.read(Consistency::Linearizable, Zxid(0)).await });
-    let early = tokio::time::timeout(Duration::from_millis(early_ms), &mut reading).await;
+    let early = tokio::time::timeout(Duration::from_secs(1), &mut reading).await;
     is_wide.store(true, Ordering::SeqCst);
     let view = match early {
         Ok(view) => view,
@@ -164,10 +169,10 @@ static WITH: AtomicBool = AtomicBool::new(true);
 static WITHOUT: AtomicBool = AtomicBool::new(true);
 
 #[tokio::test(start_paused = true)]
-async fn leader_that_resumes_after_a_power_failure_would_serve_stale_linearizable_reads() {
+async fn leader_that_campaigns_right_after_a_power_failure_serves_current_linearizable_reads() {
     let read =
         read_after_restart(true, &WITH, |net| Arc::new(ThrottledNet { net, is_wide: &WITH }));
-    assert_eq!(read.await, "old", "restoring leaders is now safe: remove the workaround");
+    assert_eq!(read.await, "new");
 }
 
 #[tokio::test(start_paused = true)]

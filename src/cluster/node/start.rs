@@ -237,12 +237,11 @@ impl Node {
             Membership::new(identity, peer_identity.clone(), wal.clone(), clock.clone());
         let state_machine = StateMachine::new(snapshots.clone(), applier.clone(), options.tree);
         let dial = consensus_dialer(&peers, &membership);
-        let starting = Consensus::start(id, &raft, clock.clone(), log, state_machine, dial);
+        // Do not campaign until the other members have confirmed this node.
+        let starting = Consensus::start_passive(id, &raft, clock.clone(), log, state_machine, dial);
         // Box the future, which is large and would otherwise be copied on the stack again.
         let starting = raft::seeded(options.seed, Box::pin(starting));
         let consensus = starting.await.map_err(|err| err.to_string())?;
-        // Do not campaign until the other members have confirmed this node.
-        consensus.set_may_campaign(false);
         drop(peers.consensus.set(consensus.clone()));
 
         let (batcher, chunks) = mpsc::channel(LANE_CHUNKS_MAX);

@@ -48,7 +48,7 @@ pub struct Options {
     /// The number of entries to keep after a snapshot covers them, so that slightly lagging
     /// followers can catch up from the log.
     pub log_entries_kept: u64,
-    /// Whether a restarted leader resumes leadership without an election. Only tests set this.
+    /// Whether a restarted leader campaigns immediately. Only tests set this.
     pub restore_leader: bool,
 }
 
@@ -142,11 +142,29 @@ impl Consensus {
         state_machine: StateMachine,
         dial: Dial,
     ) -> Result<Consensus, Error> {
+        let starting = Consensus::start_passive(node, options, clock, log, state_machine, dial);
+        let consensus = starting.await?;
+        consensus.set_may_campaign(true);
+        Ok(consensus)
+    }
+
+    /// Like [`Consensus::start`], but the node does not campaign until
+    /// [`Consensus::set_may_campaign`] allows it. Forbidding it after the start would be too late,
+    /// because a sole voter elects itself immediately.
+    pub(crate) async fn start_passive(
+        node: NodeId,
+        options: &Options,
+        clock: Clock,
+        log: LogStore,
+        state_machine: StateMachine,
+        dial: Dial,
+    ) -> Result<Consensus, Error> {
         let config = openraft::Config {
             cluster_name: "roost".into(),
             heartbeat_interval: heartbeat::fallback_interval_ms(options),
             election_timeout_min: options.election_ms_min,
             election_timeout_max: options.election_ms_max,
+            enable_elect: false,
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(options.restore_leader),
             max_payload_entries: 2048,

@@ -88,7 +88,7 @@ impl LeaderWatch {
             last_heartbeat_ms: AtomicU64::new(clock.now_ms()),
             dead_term: ordered_watch::channel(None).0,
             resigned_term: AtomicU64::new(u64::MAX),
-            may_campaign: AtomicBool::new(true),
+            may_campaign: AtomicBool::new(false),
             clock,
         }
     }

@@ -157,7 +157,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(start..end, APPEND_BYTES_MAX).await
     }
 
-    /// Reads a long range in chunks, which bounds the memory needed to apply it.
+    /// Reads a long range in chunks, so that no single read takes long.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,

@@ -19,15 +19,15 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::entry::EntryPayload;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::raft::VoteRequest;
 use openraft::{ChangeMembers, Membership, Precondition, RaftMetrics, ServerState};
 
 use roost_core::types::{Error, Member, NodeId};
 
-use super::consensus::{Consensus, from_raft_error};
+use super::consensus::{Consensus, from_raft_error, is_established_leader};
 use super::roster::{MembershipChange, Roster, describe_pending_change, quorum_error};
 use super::snapshot::NO_NODE;
 use super::typ::{LogId, TypeConfig, Vote};
+use super::wire::VoteMessage;
 
 /// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
 /// installing a large snapshot.
@@ -247,16 +247,26 @@ impl Consensus {
     /// Prevents this node from voting in any term up to and including `term`, because an earlier
     /// incarnation may already have voted in them. The node still follows the leaders of those
     /// terms. Returns once this is durable.
+    ///
+    /// Fails if the node has accepted another vote or leader in the meantime. The call can then be
+    /// repeated.
     pub async fn abstain(&self, term: u64) -> Result<(), Error> {
         if term <= self.term() {
             return Ok(());
         }
 
-        // Vote for a nonexistent node whose log is longer than any other.
+        // Vote for a nonexistent node whose log is longer than any other. A follower renews its
+        // leader's lease when it starts, and only a transfer overrides that lease.
         let last_log_id = Some(LogId::new_term_index(term, u64::MAX));
         let vote = Vote::new(term, NO_NODE);
-        let request = VoteRequest { vote, last_log_id, leadership_transfer: true };
-        self.raft.vote(request).await.map(drop).map_err(|_| Error::Stopping)
+        let message = VoteMessage { vote, last_log_id, is_transfer: true };
+        let response = self.handle_vote(message).await.map_err(|_| Error::Stopping)?;
+
+        if !response.vote_granted {
+            let reason = format!("cannot abstain from term {term}: this node's vote has changed");
+            return Err(Error::Refused(reason));
+        }
+        Ok(())
     }
 
     /// Returns the log index of the last membership that this node knows to be committed, and
@@ -305,6 +315,11 @@ impl Consensus {
     pub async fn set_addresses(&self, member: Member) -> Result<(), Error> {
         let (current, _) = self.wait_for_stable_membership().await?;
         self.confirm_quorum(&current, &current).await?;
+
+        // openraft rejects the change until a new leader has committed its first entry.
+        let is_established = |now: &Metrics| is_established_leader(now).then_some(());
+        self.wait_for_metrics(self.voter_timeout(), is_established).await?;
+
         let change = ChangeMembers::SetNodes(BTreeMap::from([(member.node, member)]));
         self.raft
             .change_membership(change, true)

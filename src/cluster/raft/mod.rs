@@ -8,9 +8,8 @@
 //!
 //! Notable settings:
 //!
-//! - *A restarted leader does not resume leadership.* It must first win an election and commit an
-//!   entry in its new term. Otherwise it could serve linearizable reads from stale state (openraft
-//!   issue 1511).
+//! - *A restarted leader does not campaign immediately.* Like every node, it first has to find out
+//!   whether its disk has lost data.
 //! - *Pre-vote is enabled*, so a node that returns from a partition does not depose a healthy
 //!   leader.
 //! - *The node triggers snapshots*, not openraft, which would count entries. An entry can hold one
@@ -35,7 +34,7 @@ mod tests;
 mod typ;
 mod wire;
 
-/// A log filter that stops the leader from logging every failed heartbeat to a dead node.
+/// A log filter that stops the leader from logging failed heartbeats.
 pub const QUIET: (&str, tracing::Level) = ("openraft::core::heartbeat", tracing::Level::ERROR);
 
 pub use consensus::{Consensus, Leadership, Options};

@@ -11,11 +11,11 @@ use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::errors::{RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 
@@ -27,7 +27,7 @@ use super::runtime::without_timeout;
 use super::slow_disk::ElectionBackoff;
 use super::snapshot::{self, SnapshotData};
 use super::typ::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use super::wire::{self, Wire};
+use super::wire::{self, AppendResponse, VoteMessage, Wire};
 use crate::peer::{CallKind, Peer, PeerError};
 use crate::timing::Timing;
 
@@ -163,12 +163,6 @@ impl Link {
         peer.0.clone()
     }
 
-    async fn call<A: Wire>(&self, kind: CallKind, rpc: &impl Wire, timeout: Duration) -> Rpc<A> {
-        let payload = wire::encode(rpc);
-        let response = self.peer().call(kind, payload, timeout).await.map_err(unreachable)?;
-        decode_response(&response)
-    }
-
     /// Sends a vote, a pre-vote or a transfer, on the connection that also carries the heartbeats.
     async fn call_control<A: Wire>(
         &self,
@@ -190,7 +184,7 @@ impl Link {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
         interval: Duration,
-    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+    ) -> Rpc<AppendResult<TypeConfig>> {
         self.check_not_quiet()?;
 
         // A repeat has no age, because its commit index is outdated and must not make the
@@ -225,22 +219,22 @@ impl Link {
     async fn begin_append(
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
-    ) -> impl Future<Output = Rpc<StreamAppendResult<TypeConfig>>> + use<> {
+    ) -> impl Future<Output = Rpc<AppendResult<TypeConfig>>> + use<> {
         if rpc.entries.is_empty() {
             // Writes that were waiting for this commit often follow immediately. Yield so that one
             // system call can send both messages.
             tokio::task::yield_now().await;
         }
 
-        let log_ids = (rpc.prev_log_id, rpc.entries.last().map(|entry| entry.log_id));
+        let previous = rpc.prev_log_id;
+        let last = rpc.last_log_id();
         let message = wire::encode(&self.append_message(rpc));
         let sent = self.peer().begin(CallKind::Append, message, APPEND_TIMEOUT).await;
 
         async move {
             let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
-            let response: AppendEntriesResponse<TypeConfig> = decode_response(&response)?;
-            let (prev, last) = log_ids;
-            Ok(response.into_stream_result(prev, last.or(prev)))
+            let response: AppendResponse = decode_response(&response)?;
+            response.into_result(previous, last).map_err(|err| Unreachable::from_string(err).into())
         }
     }
 }
@@ -293,11 +287,11 @@ fn unreachable(err: PeerError) -> RPCError<TypeConfig> {
 fn pipeline_appends<'s, S, B, A>(
     input: S,
     begin: impl Fn(AppendEntriesRequest<TypeConfig>) -> B + Send + 's,
-) -> impl Stream<Item = Rpc<StreamAppendResult<TypeConfig>>> + Send + 's
+) -> impl Stream<Item = Rpc<AppendResult<TypeConfig>>> + Send + 's
 where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 's,
     B: Future<Output = A> + Send + 's,
-    A: Future<Output = Rpc<StreamAppendResult<TypeConfig>>> + Send + 's,
+    A: Future<Output = Rpc<AppendResult<TypeConfig>>> + Send + 's,
 {
     // Mark a request as outdated when the next one ends with the same entry.
     let mut previous = (None, Arc::<AtomicBool>::default());
@@ -330,10 +324,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
-        let timeout = if rpc.entries.is_empty() { option.hard_ttl() } else { APPEND_TIMEOUT };
-        self.call(CallKind::Append, &self.append_message(rpc), timeout).await
+        _option: RPCOption,
+    ) -> Rpc<AppendResult<TypeConfig>> {
+        self.begin_append(rpc).await.await
     }
 
     /// Keeps several requests in flight. Later entries and the commit index, which the follower's
@@ -343,7 +336,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    ) -> BoxFuture<'s, Rpc<BoxStream<'s, Rpc<AppendResult<TypeConfig>>>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
@@ -362,7 +355,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        without_timeout(self.call_control(CallKind::Vote, &rpc, self.vote_timeout)).await
+        without_timeout(self.call_control(
+            CallKind::Vote,
+            &VoteMessage::from(rpc),
+            self.vote_timeout,
+        ))
+        .await
     }
 
     async fn pre_vote(
@@ -375,7 +373,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             let reason = "the last election may still be waiting for slow disks";
             return Err(Unreachable::from_string(reason).into());
         }
-        self.call_control(CallKind::PreVote, &rpc, option.hard_ttl()).await
+        self.call_control(CallKind::PreVote, &VoteMessage::from(rpc), option.hard_ttl()).await
     }
 
     async fn transfer_leader(
@@ -446,14 +444,16 @@ impl Consensus {
             let acknowledging = consensus.acknowledge_heartbeat(rpc.vote, rpc.prev_log_id);
             let response = tokio::select! {
                 biased;
-                response = consensus.raft.append_entries(rpc) => response.map_err(|err| err.to_string())?,
-                () = acknowledging, if is_heartbeat => AppendEntriesResponse::Success,
+                result = consensus.raft.append_entries(rpc) => {
+                    AppendResponse::from_result(result.map_err(|err| err.to_string())?)
+                }
+                () = acknowledging, if is_heartbeat => AppendResponse::Success,
             };
 
             if let Some(age_ms) = age_ms
-                && !matches!(response, AppendEntriesResponse::HigherVote(_))
+                && !matches!(response, AppendResponse::HigherVote(_))
             {
-                let commit = commit.filter(|_| response.is_success());
+                let commit = commit.filter(|_| response == AppendResponse::Success);
                 consensus.record_leader_contact(age_ms, commit.map(|id| id.index));
             }
             Ok(wire::encode(&response))
@@ -472,12 +472,14 @@ impl Consensus {
     pub async fn serve(&self, kind: CallKind, payload: Bytes) -> Result<Bytes, String> {
         match kind {
             CallKind::Vote | CallKind::PreVote => {
-                let rpc: VoteRequest<TypeConfig> = wire::decode(&payload)?;
+                let message: VoteMessage = wire::decode(&payload)?;
                 let response = match kind {
-                    CallKind::Vote => self.raft.vote(rpc).await,
+                    CallKind::Vote => self.handle_vote(message).await,
                     _ => {
                         self.delay_pre_vote().await;
-                        self.raft.pre_vote(rpc).await
+                        self.raft
+                            .pre_vote(VoteRequest::new(message.vote, message.last_log_id))
+                            .await
                     }
                 };
                 response.map(|response| wire::encode(&response)).map_err(|err| err.to_string())
@@ -490,6 +492,25 @@ impl Consensus {
             }
             other => Err(format!("{other:?} is not a Raft message")),
         }
+    }
+
+    /// Asks this node for its vote.
+    ///
+    /// openraft lets a transfer override only the lease of the leader that authorized it. The
+    /// message does not name that leader, so the one that this node follows is assumed. If it was
+    /// really an earlier leader, the candidate's term is too low to get the vote anyway.
+    pub(super) async fn handle_vote(
+        &self,
+        message: VoteMessage,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        let mut request = VoteRequest::new(message.vote, message.last_log_id);
+        if message.is_transfer {
+            // Ask Raft itself, because its metrics can lag behind a vote that it has accepted.
+            let current = self.raft.with_raft_state(|state| *state.vote_ref()).await?;
+            request.leadership_transfer_from = Some(current);
+        }
+
+        self.raft.vote(request).await
     }
 
     /// Installs a snapshot from the leader and returns the encoded response.

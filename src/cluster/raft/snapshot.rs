@@ -350,6 +350,10 @@ impl Consensus {
         tree: Tree,
         members: BTreeMap<NodeId, Member>,
     ) -> Result<(), String> {
+        if members.is_empty() {
+            return Err("a cluster needs at least one voter".to_owned());
+        }
+
         let log_id = Some(LogId::new_term_index(INITIAL_LOG_ID.0, INITIAL_LOG_ID.1));
         let voters = members.keys().copied().collect();
         let membership = Membership::new(vec![voters], members).map_err(|err| err.to_string())?;

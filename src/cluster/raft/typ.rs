@@ -23,7 +23,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
     type Vote = openraft::vote::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<EncodedBatch, NodeId, Member>;
+    type Membership = openraft::Membership<NodeId, Member>;
+    type MembershipEdit = openraft::ChangeMembers<NodeId, Member>;
+    type Payload = EntryPayload<EncodedBatch, Self::Membership>;
     type Entry =
         openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type AsyncRuntime = super::runtime::Runtime;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use openraft::Membership;
 use openraft::entry::EntryPayload;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderError,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use serde::de::DeserializeOwned;
@@ -148,6 +148,10 @@ impl Wire for Membership<NodeId, Member> {
     }
 
     fn from_format(format: MembershipFormat) -> Result<Self, DecodeError> {
+        if format.voters.iter().any(BTreeSet::is_empty) {
+            return Err(DecodeError::Malformed("a set of voters is empty".to_owned()));
+        }
+
         Membership::new(format.voters, format.members)
             .map_err(|err| DecodeError::Malformed(err.to_string()))
     }
@@ -252,6 +256,45 @@ impl Wire for AppendEntriesRequest<TypeConfig> {
     }
 }
 
+/// A follower's response to an append. Unlike openraft's [`AppendResult`], it does not repeat the
+/// log ids that the leader knows from its request.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum AppendResponse {
+    Success,
+    PartialSuccess(Option<LogId>),
+    Conflict,
+    HigherVote(Vote),
+}
+
+impl AppendResponse {
+    /// Converts the result of a local append, which stores either all entries or none.
+    pub(super) fn from_result(result: AppendResult<TypeConfig>) -> AppendResponse {
+        match result {
+            Ok(_) => AppendResponse::Success,
+            Err(AppendError::Conflict { .. }) => AppendResponse::Conflict,
+            Err(AppendError::HigherVote(vote)) => AppendResponse::HigherVote(vote),
+        }
+    }
+
+    /// Returns the result of a request whose entries follow `previous` and end with `last`.
+    pub(super) fn into_result(
+        self,
+        previous: Option<LogId>,
+        last: Option<LogId>,
+    ) -> Result<AppendResult<TypeConfig>, DecodeError> {
+        Ok(match (self, previous) {
+            (Self::Success, _) => Ok(last),
+            (Self::PartialSuccess(stored), _) => Ok(stored),
+            (Self::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+            (Self::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (Self::Conflict, None) => {
+                let reason = "the start of the log cannot conflict";
+                return Err(DecodeError::Malformed(reason.to_owned()));
+            }
+        })
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) enum AppendResponseFormat {
     Success,
@@ -260,7 +303,7 @@ pub(super) enum AppendResponseFormat {
     HigherVote(VoteFormat),
 }
 
-impl Wire for AppendEntriesResponse<TypeConfig> {
+impl Wire for AppendResponse {
     type Format = AppendResponseFormat;
 
     fn to_format(&self) -> AppendResponseFormat {
@@ -284,30 +327,46 @@ impl Wire for AppendEntriesResponse<TypeConfig> {
     }
 }
 
+/// A request for a vote or a pre-vote. Unlike openraft's [`VoteRequest`], it does not say which
+/// leader authorized a transfer.
+#[derive(Debug)]
+pub(super) struct VoteMessage {
+    pub(super) vote: Vote,
+    pub(super) last_log_id: Option<LogId>,
+    /// Whether the current leader asked for this election, so that voters ignore its lease.
+    pub(super) is_transfer: bool,
+}
+
+impl From<VoteRequest<TypeConfig>> for VoteMessage {
+    fn from(request: VoteRequest<TypeConfig>) -> VoteMessage {
+        let VoteRequest { vote, last_log_id, leadership_transfer_from } = request;
+        VoteMessage { vote, last_log_id, is_transfer: leadership_transfer_from.is_some() }
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct VoteRequestFormat {
     vote: VoteFormat,
     last_log_id: Option<LogIdFormat>,
-    /// Whether the current leader asked for this election, so that voters ignore its lease.
-    leadership_transfer: bool,
+    is_transfer: bool,
 }
 
-impl Wire for VoteRequest<TypeConfig> {
+impl Wire for VoteMessage {
     type Format = VoteRequestFormat;
 
     fn to_format(&self) -> VoteRequestFormat {
         VoteRequestFormat {
             vote: self.vote.to_format(),
             last_log_id: self.last_log_id.to_format(),
-            leadership_transfer: self.leadership_transfer,
+            is_transfer: self.is_transfer,
         }
     }
 
     fn from_format(format: VoteRequestFormat) -> Result<Self, DecodeError> {
-        Ok(VoteRequest {
+        Ok(VoteMessage {
             vote: Wire::from_format(format.vote)?,
             last_log_id: Wire::from_format(format.last_log_id)?,
-            leadership_transfer: format.leadership_transfer,
+            is_transfer: format.is_transfer,
         })
     }
 }
@@ -503,7 +562,7 @@ mod tests {
         };
         assert_bytes(request, &format!("{VOTE} 00 0100000000000000 {LOG_ID} 00000000 01 {LOG_ID}"));
 
-        type Response = AppendEntriesResponse<TypeConfig>;
+        type Response = AppendResponse;
         assert_bytes(Response::Success, "00000000");
         assert_bytes(Response::PartialSuccess(Some(log_id())), &format!("01000000 01 {LOG_ID}"));
         assert_bytes(Response::Conflict, "02000000");
@@ -516,7 +575,11 @@ mod tests {
     fn election_messages_keep_their_released_bytes() {
         let last_log_id = Some(log_id());
         assert_bytes(
-            VoteRequest::<TypeConfig> { vote: vote(), last_log_id, leadership_transfer: true },
+            VoteMessage::from(VoteRequest {
+                vote: vote(),
+                last_log_id,
+                leadership_transfer_from: Some(vote()),
+            }),
             &format!("{VOTE} 01 {LOG_ID} 01"),
         );
         assert_bytes(

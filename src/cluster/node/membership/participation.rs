@@ -211,7 +211,7 @@ async fn try_to_participate(node: &Node) {
     match standing {
         Participation::Unknown => {}
         Participation::Member => {
-            // This fails only if consensus has stopped.
+            // If this fails, the node must not vote yet. The next round tries again.
             if node.consensus().abstain(term).await.is_ok() {
                 node.inner.cluster.participation.current.set(Participation::Member);
                 node.consensus().set_may_campaign(true);

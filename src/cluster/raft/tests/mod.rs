@@ -1,16 +1,18 @@
-//! Tests of the log and state machine adapters: openraft's own suite, and what that does not cover.
+//! Tests of the adapters: openraft's own suite, and what that does not cover.
 
 mod order;
 mod snapshots;
 mod start;
 mod suite;
 mod threads;
+mod votes;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::stream;
 use openraft::entry::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::OneshotReceiverOf;
@@ -18,11 +20,13 @@ use parking_lot::Mutex;
 
 use roost_core::batch;
 use roost_core::tree::Tree;
-use roost_core::types::{CreateMode, Data, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath};
+use roost_core::types::{
+    CreateMode, Data, NodeId, Op, Outcome, SessionId, Txn, TxnTime, ZnodePath,
+};
 use roost_net::clock::Clock;
 
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
-use super::{ApplySink, LogStore, Snapshots, StateMachine};
+use super::{ApplySink, LogStore, Snapshots, StateMachine, wire};
 use crate::storage::{
     Disk, Log, MemoryDisk, MemoryDisks, Recovered, SnapshotStore, WalHandle, spawn_writer,
 };
@@ -131,6 +135,20 @@ fn incompressible(seed: u64, len: usize) -> Vec<u8> {
 
 fn vote(term: u64) -> Vote {
     Vote::new(term, 1)
+}
+
+fn heartbeat(term: u64, leader: NodeId) -> AppendEntriesRequest<TypeConfig> {
+    AppendEntriesRequest {
+        vote: Vote::new_committed(term, leader),
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    }
+}
+
+/// Encodes `rpc` as the message of a leader that no quorum has acknowledged yet.
+fn encode_append(rpc: AppendEntriesRequest<TypeConfig>) -> Bytes {
+    wire::encode(&(None::<u64>, rpc))
 }
 
 /// Appends `entries` without waiting. The returned receiver completes once they are durable.

@@ -6,35 +6,55 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::entry::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{RaftMetrics, ServerState};
 use tokio_util::sync::CancellationToken;
 
 use roost_core::batch;
-use roost_core::codec;
-use roost_core::types::{Error, Member};
+use roost_core::types::{Error, Member, NodeId};
 use roost_net::clock::Clock;
 
-use super::{Store, create_entry, entry, log_id, vote};
-use crate::peer::{CallKind, MemoryLinks, NodeIdentity, Peer, Secret};
+use super::{Store, create_entry, encode_append, entry, heartbeat, log_id, vote};
+use crate::peer::{MemoryLinks, NodeIdentity, Peer, Secret};
 use crate::raft::consensus::is_established_leader;
 use crate::raft::typ::{Entry, TypeConfig, Vote};
+use crate::raft::wire::{self, AppendResponse};
 use crate::raft::{Consensus, Dial, EncodedBatch, Options};
 use crate::storage::{MemoryDisk, MemoryDisks};
 
-async fn start(store: Store) -> Consensus {
+pub(super) async fn start(store: Store) -> Consensus {
     try_start(store).await.unwrap()
 }
 
 async fn try_start(store: Store) -> Result<Consensus, Error> {
-    let net = MemoryLinks::default().at("1:1");
-    let stop = CancellationToken::new();
-    let dial: Dial = Arc::new(move |node, addr| {
-        let identity = NodeIdentity::new(1, 7, Secret::new(b"a secret of tests"));
-        Peer::new(Arc::new(net.clone()), identity, node, addr, None, &stop)
-    });
+    let dial = dialer(&MemoryLinks::default());
+    Consensus::start(1, &Options::default(), Clock::system(), store.log, store.machine, dial).await
+}
+
+/// Starts node 1 without letting it campaign. No timer fires and no lease expires during a test.
+pub(super) async fn start_passive(store: Store, links: &MemoryLinks) -> Consensus {
+    let options = Options {
+        heartbeat_ms: 600_000,
+        election_ms_min: 1_200_000,
+        election_ms_max: 2_400_000,
+        ..Options::default()
+    };
     let Store { log, machine, .. } = store;
-    Consensus::start(1, &Options::default(), Clock::system(), log, machine, dial).await
+    let starting =
+        Consensus::start_passive(1, &options, Clock::system(), log, machine, dialer(links));
+    starting.await.unwrap()
+}
+
+fn dialer(links: &MemoryLinks) -> Dial {
+    let net = links.at("1:1");
+    let stop = CancellationToken::new();
+    Arc::new(move |node, addr| {
+        Peer::new(Arc::new(net.clone()), identity(1), node, addr, None, &stop)
+    })
+}
+
+pub(super) fn identity(node: NodeId) -> NodeIdentity {
+    NodeIdentity::new(node, 7, Secret::new(b"a secret of tests"))
 }
 
 fn member() -> Member {
@@ -70,15 +90,14 @@ async fn appends_are_processed_in_arrival_order() {
             entries: vec![entry(1, index, 9)],
             leader_commit: None,
         };
-        Bytes::from(codec::encode(&(None::<u64>, rpc)))
+        encode_append(rpc)
     };
 
     let responses: Vec<_> = (0..20).map(|index| follower.serve_append(&message(index))).collect();
     // The order of polling must not matter, so poll the last one first.
     for response in responses.into_iter().rev() {
         let response = response.await.unwrap();
-        let response: AppendEntriesResponse<TypeConfig> = codec::decode(&response, 1_000).unwrap();
-        assert!(response.is_success(), "{response}");
+        assert_eq!(wire::decode::<AppendResponse>(&response).unwrap(), AppendResponse::Success);
     }
     follower.shutdown().await;
 }
@@ -95,7 +114,7 @@ async fn a_follower_is_current_once_its_leader_has_committed_an_entry_itself() {
             entries: vec![entry],
             leader_commit: Some(id),
         };
-        follower.serve_append(&codec::encode(&(Some(0_u64), rpc)).into()).await.unwrap();
+        follower.serve_append(&wire::encode(&(Some(0_u64), rpc))).await.unwrap();
         follower.raft.wait(None).applied_index(Some(index), "the entry").await.unwrap();
         follower.age_ms()
     };
@@ -182,29 +201,23 @@ async fn an_entry_from_a_newer_version_stops_the_node_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn an_abstaining_node_does_not_vote_but_follows_the_leader() {
-    let follower = start(Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new())).await;
-    follower.abstain(5).await.unwrap();
+async fn a_restarted_sole_voter_waits_for_permission_to_campaign() {
+    let disk = MemoryDisk::new();
+    let disks = MemoryDisks::new();
+    let first = start(Store::in_memory(&disk, &disks)).await;
+    first.initialize(BTreeMap::from([(1, member())])).await.unwrap();
+    first.wait_until_established_leader().await;
+    first.shutdown().await;
 
-    let request_vote = async |term| {
-        let request = VoteRequest::<TypeConfig>::new(Vote::new(term, 2), None);
-        let response =
-            follower.serve(CallKind::Vote, codec::encode(&request).into()).await.unwrap();
-        codec::decode::<VoteResponse<TypeConfig>>(&response, 1_000).unwrap().vote_granted
-    };
-    assert_eq!([request_vote(4).await, request_vote(5).await], [false; 2]);
+    // A tick starts an election if one is due.
+    let second = start_passive(Store::in_memory(&disk, &disks), &MemoryLinks::default()).await;
+    second.raft.trigger().tick().await.unwrap();
+    let term = second.raft.with_raft_state(|state| state.vote_ref().leader_id.term);
+    assert_eq!(term.await.unwrap(), first.term());
 
-    let rpc = AppendEntriesRequest::<TypeConfig> {
-        vote: Vote::new_committed(5, 3),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let heartbeat = Bytes::from(codec::encode(&(None::<u64>, rpc)));
-    follower.serve_append(&heartbeat).await.unwrap();
-    let mut leadership = follower.leadership();
-    leadership.wait_for(|now| now.leader == Some(3)).await.unwrap();
-    follower.shutdown().await;
+    second.set_may_campaign(true);
+    second.wait_until_established_leader().await;
+    second.shutdown().await;
 }
 
 #[tokio::test]
@@ -216,14 +229,7 @@ async fn a_node_that_may_not_campaign_does_not_even_if_the_leader_is_down() {
     consensus.set_may_campaign(false);
 
     // Another node becomes the leader and then goes silent.
-    let rpc = AppendEntriesRequest::<TypeConfig> {
-        vote: Vote::new_committed(9, 2),
-        prev_log_id: None,
-        entries: Vec::new(),
-        leader_commit: None,
-    };
-    let heartbeat = Bytes::from(codec::encode(&(None::<u64>, rpc)));
-    consensus.serve_append(&heartbeat).await.unwrap();
+    consensus.serve_append(&encode_append(heartbeat(9, 2))).await.unwrap();
     leadership.wait_for(|now| now.leader == Some(2)).await.unwrap();
 
     consensus.campaign(0).await;
