@@ -102,7 +102,9 @@ impl Consensus {
             let membership = Membership::new(vec![next.voters], next.members)
                 .map_err(|err| Error::Refused(err.to_string()))?;
             let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: log_id };
-            match self.raft.append_membership(membership, EntryPayload::Blank, [unchanged]).await {
+            let appending =
+                self.raft.append_membership(membership, EntryPayload::Blank, [unchanged]);
+            match Box::pin(appending).await {
                 Ok(_) => break,
                 Err(err) if is_conflict(&err) => {}
                 Err(err) => return Err(from_raft_error(&err)),
@@ -120,7 +122,7 @@ impl Consensus {
         }
 
         let change = ChangeMembers::AddVoterIds(learners.iter().copied().collect());
-        let changed = self.raft.change_membership(change, true).await;
+        let changed = Box::pin(self.raft.change_membership(change, true)).await;
         changed.map(drop).map_err(|err| from_raft_error(&err))
     }
 
@@ -321,8 +323,7 @@ impl Consensus {
         self.wait_for_metrics(self.voter_timeout(), is_established).await?;
 
         let change = ChangeMembers::SetNodes(BTreeMap::from([(member.node, member)]));
-        self.raft
-            .change_membership(change, true)
+        Box::pin(self.raft.change_membership(change, true))
             .await
             .map(drop)
             .map_err(|err| from_raft_error(&err))

@@ -23,7 +23,6 @@ use roost_core::limits::APPENDS_IN_FLIGHT_MAX;
 use roost_core::types::{Member, NodeId};
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
-use super::runtime::without_timeout;
 use super::slow_disk::ElectionBackoff;
 use super::snapshot::{self, SnapshotData};
 use super::typ::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
@@ -342,9 +341,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
     {
         let link = &*self;
         let responses = match link.repeat_interval {
-            Some(interval) => {
-                input.then(move |rpc| without_timeout(link.send_heartbeat(rpc, interval))).boxed()
-            }
+            Some(interval) => input.then(move |rpc| link.send_heartbeat(rpc, interval)).boxed(),
             None => pipeline_appends(input, move |rpc| link.begin_append(rpc)).boxed(),
         };
         Box::pin(async move { Ok(responses) })
@@ -355,12 +352,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        without_timeout(self.call_control(
-            CallKind::Vote,
-            &VoteMessage::from(rpc),
-            self.vote_timeout,
-        ))
-        .await
+        self.call_control(CallKind::Vote, &VoteMessage::from(rpc), self.vote_timeout).await
     }
 
     async fn pre_vote(

@@ -1,12 +1,8 @@
 //! openraft's async runtime: tokio, made deterministic for simulations. Election timeouts are
 //! derived from the node's seed, and tasks that wait on a watch channel wake in order.
-//!
-//! It also lets a call [outlast](without_timeout) the timeout that openraft puts around it.
 
 use std::cell::Cell;
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::{Context, Poll};
+use std::pin::Pin;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -41,50 +37,6 @@ fn next_seed() -> Option<u64> {
     .ok()
 }
 
-thread_local! {
-    /// Set by [`without_timeout`] while it is polled, for the [`Timeout`] that polls it.
-    static IS_EXEMPT: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Waits for `call`, even past the timeout that openraft has put around it. The call must have a
-/// timeout of its own.
-///
-/// openraft gives up on votes and heartbeats after the election timeout, and has no setting for
-/// that. A response that is late because of a slow disk or link is still valid, though.
-pub(super) async fn without_timeout<T>(call: impl Future<Output = T>) -> T {
-    let mut call = pin!(call);
-    poll_fn(|context| {
-        let poll = call.as_mut().poll(context);
-        IS_EXEMPT.set(poll.is_pending());
-        poll
-    })
-    .await
-}
-
-/// A future with a deadline, which does not apply while it waits in [`without_timeout`].
-pub struct Timeout<F> {
-    future: Pin<Box<F>>,
-    deadline: Pin<Box<<TokioRuntime as AsyncRuntime>::Sleep>>,
-}
-
-/// The error of a [`Timeout`] whose deadline has passed.
-#[derive(Debug, thiserror::Error)]
-#[error("the deadline has passed")]
-pub struct Elapsed;
-
-impl<F: Future> Future for Timeout<F> {
-    type Output = Result<F::Output, Elapsed>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        IS_EXEMPT.set(false);
-        match self.future.as_mut().poll(context) {
-            Poll::Ready(output) => Poll::Ready(Ok(output)),
-            Poll::Pending if IS_EXEMPT.take() => Poll::Pending,
-            Poll::Pending => self.deadline.as_mut().poll(context).map(|()| Err(Elapsed)),
-        }
-    }
-}
-
 /// A deterministic tokio runtime for openraft.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
@@ -97,8 +49,11 @@ impl AsyncRuntime for Runtime {
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
     type Instant = <TokioRuntime as AsyncRuntime>::Instant;
-    type TimeoutError = Elapsed;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
+    // Every call into Raft contains a timeout. Without the box, the futures of an application that
+    // awaits such a call would be nested too deeply for the compiler's recursion limit.
+    type Timeout<R, T: Future<Output = R> + OptionalSend> =
+        Pin<Box<<TokioRuntime as AsyncRuntime>::Timeout<R, T>>>;
     type ThreadLocalRng = <Deterministic as AsyncRuntime>::ThreadLocalRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
     type Watch = OrderedWatch;
@@ -131,14 +86,14 @@ impl AsyncRuntime for Runtime {
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout { future: Box::pin(future), deadline: Box::pin(Self::sleep(duration)) }
+        Box::pin(TokioRuntime::timeout(duration, future))
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(
         deadline: Self::Instant,
         future: F,
     ) -> Self::Timeout<R, F> {
-        Timeout { future: Box::pin(future), deadline: Box::pin(Self::sleep_until(deadline)) }
+        Box::pin(TokioRuntime::timeout_at(deadline, future))
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
@@ -226,14 +181,5 @@ mod tests {
     #[test]
     fn passes_the_openraft_runtime_suite() {
         Suite::<Runtime>::test_all();
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn only_an_exempt_call_outlasts_its_timeout() {
-        let limit = Duration::from_secs(1);
-        let call = || tokio::time::sleep(2 * limit);
-
-        assert!(Runtime::timeout(limit, without_timeout(call())).await.is_ok());
-        assert!(Runtime::timeout(limit, call()).await.is_err());
     }
 }
