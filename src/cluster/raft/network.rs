@@ -188,7 +188,7 @@ impl Link {
 
         // A repeat has no age, because its commit index is outdated and must not make the
         // follower's state look fresh.
-        let repeat: AppendMessage = (None, without_foreign_commit(rpc.clone()));
+        let repeat: AppendMessage = (None, rpc.clone());
         let mut response = pin!(self.begin_append(rpc).await);
 
         loop {
@@ -211,7 +211,7 @@ impl Link {
     }
 
     fn append_message(&self, rpc: AppendEntriesRequest<TypeConfig>) -> AppendMessage {
-        (self.raft.get().and_then(quorum_ack_age_ms), without_foreign_commit(rpc))
+        (self.raft.get().and_then(quorum_ack_age_ms), rpc)
     }
 
     /// Queues an append request and returns a future for the response.
@@ -236,23 +236,6 @@ impl Link {
             response.into_result(previous, last).map_err(|err| Unreachable::from_string(err).into())
         }
     }
-}
-
-/// Removes the commit index from `rpc` unless it refers to an entry of the sender's own term.
-///
-/// openraft 0.10.0-alpha.37 first checks that the node is still the leader, and then reads the
-/// commit index (openraft issue 2245). If the thread is descheduled between the two while the
-/// leadership changes, the request combines the old vote with the commit index of a later leader.
-/// A follower that is still in the old term would then apply an entry that was never committed.
-///
-/// An entry of the sender's own term is always in the sender's log, so its index is safe to send.
-/// The only cost is that a new leader sends no commit index until its first entry is committed.
-fn without_foreign_commit(
-    mut rpc: AppendEntriesRequest<TypeConfig>,
-) -> AppendEntriesRequest<TypeConfig> {
-    let term = rpc.vote.leader_id.term;
-    rpc.leader_commit = rpc.leader_commit.filter(|id| id.committed_leader_id().term == term);
-    rpc
 }
 
 /// Returns whether `rpc` names an entry of a later term at an index that is already `committed`.
@@ -525,20 +508,6 @@ mod tests {
 
     use super::*;
     use crate::raft::tests::log_id;
-
-    #[test]
-    fn a_leader_sends_only_a_commit_index_of_its_own_term() {
-        for (commit_term, expected) in [(1, None), (2, Some(log_id(2, 9))), (3, None)] {
-            let rpc = AppendEntriesRequest {
-                vote: Vote::new_committed(2, 1),
-                prev_log_id: None,
-                entries: Vec::new(),
-                leader_commit: Some(log_id(commit_term, 9)),
-            };
-
-            assert_eq!(without_foreign_commit(rpc).leader_commit, expected);
-        }
-    }
 
     #[test]
     fn an_append_must_not_replace_a_committed_entry() {

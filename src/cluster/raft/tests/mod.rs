@@ -1,6 +1,7 @@
 //! Tests of the adapters: openraft's own suite, and what that does not cover.
 
 mod order;
+mod replication;
 mod snapshots;
 mod start;
 mod suite;
