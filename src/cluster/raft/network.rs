@@ -260,12 +260,6 @@ fn unreachable(err: PeerError) -> RPCError<TypeConfig> {
 
 /// Pipelines append requests through `begin` and yields the responses in order. The stream ends at
 /// the first failure, because openraft resends the later requests.
-///
-/// openraft treats a response as acknowledging every request that ends at or before the same log
-/// entry, and assumes that the follower accepted the leader after the last of them was sent. So
-/// when a later request ends with the same entry, only the response to that later request may be
-/// reported. Otherwise an old response that a partition delayed could confirm a deposed leader,
-/// whose clients would then read stale state.
 fn pipeline_appends<'s, S, B, A>(
     input: S,
     begin: impl Fn(AppendEntriesRequest<TypeConfig>) -> B + Send + 's,
@@ -275,28 +269,12 @@ where
     B: Future<Output = A> + Send + 's,
     A: Future<Output = Rpc<AppendResult<TypeConfig>>> + Send + 's,
 {
-    // Mark a request as outdated when the next one ends with the same entry.
-    let mut previous = (None, Arc::<AtomicBool>::default());
-    let sent = input.then(move |rpc| {
-        let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
-        let is_outdated = Arc::<AtomicBool>::default();
-        let (previous_last, previous_is_outdated) =
-            std::mem::replace(&mut previous, (last, is_outdated.clone()));
-        previous_is_outdated.store(previous_last == last, Relaxed);
-        begin(rpc).map(|response| response.map(|response| (response, is_outdated)))
-    });
-
-    // Skip successful responses to outdated requests.
-    let responses = sent.buffered(APPENDS_IN_FLIGHT_MAX).boxed();
+    let responses = input.then(begin).buffered(APPENDS_IN_FLIGHT_MAX).boxed();
     stream::unfold(Some(responses), |responses| async {
         let mut responses = responses?;
-        loop {
-            let (response, is_outdated) = responses.next().await?;
-            let is_success = matches!(response, Ok(Ok(_)));
-            if !is_success || !is_outdated.load(Relaxed) {
-                return Some((response, is_success.then_some(responses)));
-            }
-        }
+        let response = responses.next().await?;
+        let is_success = matches!(response, Ok(Ok(_)));
+        Some((response, is_success.then_some(responses)))
     })
 }
 
@@ -504,8 +482,6 @@ impl Consensus {
 
 #[cfg(test)]
 mod tests {
-    use futures::channel::{mpsc, oneshot};
-
     use super::*;
     use crate::raft::tests::log_id;
 
@@ -522,40 +498,5 @@ mod tests {
 
             assert_eq!(contradicts_commit(&rpc, Some(log_id(2, 9))), expected, "{term}, {index}");
         }
-    }
-
-    #[tokio::test]
-    async fn a_stale_response_does_not_confirm_the_leader() {
-        let (send, input) = mpsc::unbounded();
-        let message = || AppendEntriesRequest {
-            vote: Vote::new(1, 1),
-            prev_log_id: None,
-            entries: Vec::new(),
-            leader_commit: None,
-        };
-        let (waiting, mut begun) = mpsc::unbounded();
-        let begin = |_| {
-            let (answer, answered) = oneshot::channel::<()>();
-            waiting.unbounded_send(answer).unwrap();
-            std::future::ready(answered.map(|_| Ok(Ok(None))))
-        };
-        let mut answers = Box::pin(pipeline_appends(input, begin));
-
-        send.unbounded_send(message()).unwrap();
-        assert!(answers.next().now_or_never().is_none());
-        let first = begun.next().await.unwrap();
-
-        // The first response only arrives after the second request was sent.
-        send.unbounded_send(message()).unwrap();
-        assert!(answers.next().now_or_never().is_none());
-        let second = begun.next().await.unwrap();
-
-        first.send(()).unwrap();
-        assert!(answers.next().now_or_never().is_none(), "it is older than the second message");
-        second.send(()).unwrap();
-        assert!(matches!(answers.next().await, Some(Ok(Ok(None)))));
-
-        drop(send);
-        assert!(answers.next().await.is_none());
     }
 }
