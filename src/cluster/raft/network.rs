@@ -10,7 +10,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
-use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -70,8 +69,8 @@ impl Network {
     fn link(&self, target: NodeId, peer: Peer, member: &Member) -> Link {
         Link {
             target,
-            dial: self.dial.clone(),
-            peer: Mutex::new((peer, member.peer_addr.clone())),
+            addr: member.peer_addr.clone(),
+            peer,
             raft: self.raft.clone(),
             control: self.control.clone(),
             is_quiet: self.is_quiet.clone(),
@@ -128,13 +127,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// A connection to a member. openraft uses one each for replication, heartbeats and snapshots.
+/// A connection to a member. openraft uses one each for replication, heartbeats and snapshots, and
+/// replaces them when the member's address changes.
 pub(super) struct Link {
     target: NodeId,
-    dial: Dial,
-
-    /// The connection, and the address that it was created for.
-    peer: Mutex<(Peer, String)>,
+    addr: String,
+    peer: Peer,
     raft: Arc<OnceLock<Raft>>,
     control: Arc<ControlConnections>,
     is_quiet: Arc<AtomicBool>,
@@ -145,23 +143,6 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Returns the connection to the member, replacing it first if the member's address has
-    /// changed.
-    fn peer(&self) -> Peer {
-        let mut peer = self.peer.lock();
-        if let Some(raft) = self.raft.get() {
-            let metrics = raft.server_metrics();
-            let metrics = metrics.borrow_watched();
-            if let Some(member) = metrics.membership_config.get_node(&self.target)
-                && member.peer_addr != peer.1
-            {
-                let addr = member.peer_addr.clone();
-                *peer = ((self.dial)(self.target, &addr), addr);
-            }
-        }
-        peer.0.clone()
-    }
-
     /// Sends a vote, a pre-vote or a transfer, on the connection that also carries the heartbeats.
     async fn call_control<A: Wire>(
         &self,
@@ -169,8 +150,7 @@ impl Link {
         rpc: &impl Wire,
         timeout: Duration,
     ) -> Rpc<A> {
-        let addr = self.peer.lock().1.clone();
-        let peer = self.control.get(self.target, &addr);
+        let peer = self.control.get(self.target, &self.addr);
         let response = peer.call(kind, wire::encode(rpc), timeout).await.map_err(unreachable)?;
         decode_response(&response)
     }
@@ -197,9 +177,8 @@ impl Link {
             }
             self.check_not_quiet()?;
 
-            let peer = self.peer();
-            peer.check_links();
-            drop(peer.begin(CallKind::Append, wire::encode(&repeat), interval).await);
+            self.peer.check_links();
+            drop(self.peer.begin(CallKind::Append, wire::encode(&repeat), interval).await);
         }
     }
 
@@ -228,7 +207,7 @@ impl Link {
         let previous = rpc.prev_log_id;
         let last = rpc.last_log_id();
         let message = wire::encode(&self.append_message(rpc));
-        let sent = self.peer().begin(CallKind::Append, message, APPEND_TIMEOUT).await;
+        let sent = self.peer.begin(CallKind::Append, message, APPEND_TIMEOUT).await;
 
         async move {
             let response = sent.map_err(unreachable)?.await.map_err(unreachable)?;
@@ -344,8 +323,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let peer = self.peer();
-        let sent = snapshot::send(&peer, vote, snapshot);
+        let sent = snapshot::send(&self.peer, vote, snapshot);
         let response: Bytes = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
