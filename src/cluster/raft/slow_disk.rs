@@ -3,8 +3,8 @@
 //! openraft's timeouts assume that a sync is much faster than an election. Three rules remove that
 //! assumption:
 //!
-//! - A heartbeat does not wait for the syncs of later entries
-//!   ([`Consensus::acknowledge_heartbeat`]), so a leader keeps its quorum while writes are slow.
+//! - A heartbeat does not wait until a snapshot is installed
+//!   ([`Consensus::acknowledge_heartbeat`]), so a leader keeps its quorum in the meantime.
 //! - A candidate waits for a vote until the voter has had time to sync it (`network`).
 //! - A node that was slow to sync a vote gives the others as much time before it starts another
 //!   election ([`ElectionBackoff`]).
@@ -45,9 +45,9 @@ impl Consensus {
     /// Completes if a heartbeat that has been handed to Raft can be acknowledged without waiting
     /// for the disk. Otherwise it never does.
     ///
-    /// openraft responds only once everything that it has accepted is synced. The response to a
-    /// heartbeat promises less: that this node has stored the log up to `previous`, and still
-    /// follows `vote`. Both are checked here.
+    /// openraft holds back all responses while it installs a snapshot. The response to a heartbeat
+    /// only promises that this node has stored the log up to `previous`, and still follows `vote`.
+    /// Both are checked here.
     pub(super) async fn acknowledge_heartbeat(&self, vote: Vote, previous: Option<LogId>) {
         // Usually openraft responds in time, which saves the check.
         sleep(self.timing.heartbeat / 2).await;

@@ -1,12 +1,15 @@
-//! Tests of what roost relies on openraft for when messages are late or inconsistent.
+//! Tests of replication when messages are late or inconsistent, or a follower is busy.
 
+use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
 use openraft::RaftMetrics;
 use openraft::raft::{AppendEntriesRequest, VoteResponse};
+use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::TypeConfigExt;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
@@ -42,6 +45,35 @@ async fn a_commit_index_of_a_later_term_does_not_commit_the_entries_of_a_deposed
         assert_eq!(committed.await.unwrap(), expected, "term {commit_term}");
         follower.shutdown().await;
     }
+}
+
+#[tokio::test]
+async fn a_follower_acknowledges_heartbeats_while_it_installs_a_snapshot() {
+    let mut source = empty_store();
+    source.apply(vec![create_entry(0, 1)]).await;
+    let built = source.machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
+
+    let follower = start(empty_store()).await;
+    let message = encode_append(heartbeat(1, 2));
+    follower.serve_append(&message).await.unwrap();
+
+    // Block the state machine, so that the installation cannot finish.
+    let (resume, resumed) = oneshot::channel::<()>();
+    let mut blocking = pin!(follower.raft.with_state_machine(|_| resumed.boxed()));
+    assert!((&mut blocking).now_or_never().is_none());
+    let mut installing = pin!(follower.install(heartbeat(1, 2).vote, built.meta, built.snapshot));
+    assert!((&mut installing).now_or_never().is_none());
+    follower.raft.wait(None).log_index(Some(0), "the snapshot is accepted").await.unwrap();
+
+    let mut unaided = pin!(follower.raft.append_entries(heartbeat(1, 2)));
+    assert!((&mut unaided).now_or_never().is_none());
+    let response = tokio::time::timeout(Duration::from_secs(60), follower.serve_append(&message));
+    assert_eq!(response.await.unwrap(), Ok(wire::encode(&AppendResponse::Success)));
+    assert!(unaided.now_or_never().is_none(), "openraft responds: remove `acknowledge_heartbeat`");
+
+    resume.send(()).unwrap();
+    installing.await.unwrap();
+    follower.shutdown().await;
 }
 
 /// The index of the first write. It follows the membership and the leader's blank entry.
