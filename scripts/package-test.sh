@@ -18,12 +18,10 @@ if [ "${1:-}" != inside ]; then
     trap 'rm -rf "$dir"' EXIT
     scripts/package.sh --program "$roost" --out "$dir/packages" deb tar
 
-    # The crate: cargo replaces the same crate as here, also where it runs from another directory.
+    # The crate must contain every package of the workspace, and a lock file that matches them.
     scripts/package.sh --out "$dir/packages" crate
     tar --directory="$dir" -xzf "$dir"/packages/*.crate
-    (cd "$dir"/roost-*/ && cargo metadata --locked --format-version 1 >"$dir/metadata")
-    grep -q "\"manifest_path\":\"$dir/roost-[^/\"]*/replaced/base2histogram/Cargo.toml\"" "$dir/metadata" ||
-        { echo "package-test: the crate is built without its base2histogram" >&2; exit 1; }
+    (cd "$dir"/roost-*/ && cargo metadata --locked --format-version 1 >/dev/null)
 
     # All processes and mounts end with the first process.
     unshare --mount --net --pid --fork --kill-child --mount-proc "$0" inside "$dir"

@@ -7,7 +7,6 @@ mod data_dir;
 mod filter;
 mod listeners;
 mod options;
-mod patch_check;
 mod settings;
 mod signals;
 mod sites;
@@ -188,7 +187,6 @@ pub async fn run_once(
     }
 
     warn_if_insecure(&options);
-    patch_check::warn_if_unpatched();
     let started = if config.membership.is_automatic() {
         run_on(&threads, automatic::start(config.clone(), options, replay).boxed()).await?
     } else {
