@@ -10,7 +10,6 @@ use roost::client::model::{Create, Member, Mode, Registration};
 use roost::client::{Client, ReadOptions};
 use roost::sdk::{Registrar, RegistrarOptions, Registry, ServiceProvider};
 use roost::types::FEATURE_LEVEL_MAX;
-use tempfile::TempDir;
 use tokio::sync::RwLock;
 use tokio::task::JoinHandle;
 
@@ -157,10 +156,13 @@ fn member(cluster: &Cluster, node: &Node) -> Member {
 
 /// Starts a three-node cluster that runs the binary `program`.
 pub(crate) async fn start_cluster_with(program: &Path) -> Cluster {
-    let (dir, ports): (TempDir, Ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
-    let nodes = (1..=3).map(|id| Node::new(id, dir.path(), &ports)).collect();
-    let mut cluster = Cluster { nodes, dir, ports };
-    for index in 0..3 {
+    start_mixed_cluster([program; 3], "").await
+}
+
+/// Starts a cluster with one node for each of `programs`, and adds `config` to their configuration.
+async fn start_mixed_cluster(programs: [&Path; 3], config: &str) -> Cluster {
+    let mut cluster = Cluster::configure(1..=3, |node, _| node.more = config.to_owned());
+    for (index, program) in programs.into_iter().enumerate() {
         run(&mut cluster, index, program);
         cluster.nodes[index].wait_until_up().await;
     }
@@ -533,4 +535,55 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
     );
     let status = old.client().impatient().cluster().await.unwrap();
     assert_eq!(status.cluster_id, None, "the node was not asked to join");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn this_version_and_the_latest_release_exchange_votes_transfers_and_snapshots() {
+    let released = program("1331344");
+    lead_another_version(Path::new(ROOST), &released).await;
+    lead_another_version(&released, Path::new(ROOST)).await;
+}
+
+/// Lets node 1, which runs `leader`, take over from and lead two nodes that run `follower`.
+async fn lead_another_version(leader: &Path, follower: &Path) {
+    // The long lease keeps a busy machine from causing elections.
+    let config =
+        "[raft]\nelection_ms_max = 10000\nsnapshot_log_bytes = 1048576\nlog_entries_kept = 0\n";
+    let mut cluster = start_mixed_cluster([leader, follower, follower], config).await;
+    let client = cluster.client_from(0).with_timeout(CALL_TIMEOUT);
+    client.create(&Create { path: "/up".into(), ..Create::default() }).await.unwrap();
+    let load = Arc::new(Load::default());
+    let workers = start_workers(&cluster, &load, 2);
+
+    client.transfer_leader(3).await.unwrap();
+    wait_for_progress(&workers).await;
+
+    // From here on, every quorum consists of one node of each version. Node 1 campaigns first,
+    // and the pause ensures that its log is long enough.
+    let paused = load.gate.write().await;
+    cluster.wait_for_agreement().await;
+    cluster.nodes[2].kill9();
+    drop(paused);
+    wait_for_progress(&workers).await;
+
+    // A leader votes during its own lease only if it recognizes the request as a transfer.
+    for successor in [2, 1] {
+        client.transfer_leader(successor).await.unwrap();
+        wait_for_progress(&workers).await;
+    }
+
+    let missed = cluster.nodes[0].client().cluster().await.unwrap().last_log;
+    eventually("the leader has purged entries that node 3 lacks", async || {
+        client.set("/up", vec![b'x'; 200_000], None).await.unwrap();
+        let status = cluster.nodes[0].client().cluster().await.unwrap();
+        (status.purged > missed).then_some(())
+    })
+    .await;
+    run(&mut cluster, 2, follower);
+    cluster.nodes[2].wait_until_ready().await;
+    assert_eq!(cluster.leader().await, 0, "node 1 has sent the snapshot");
+
+    finish(&client, &load, workers).await;
+    cluster.wait_for_agreement().await;
 }
