@@ -126,26 +126,26 @@ impl PatternNode {
     }
 }
 
-/// The policies whose patterns name services, by the name in the pattern, which may be `*`. Cloning
+/// The policies whose patterns name services, by the name in lower case, which may be `*`. Cloning
 /// is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PoliciesByService(OrdMap<Arc<str>, PoliciesByName>);
+pub(super) struct PoliciesByService(OrdMap<String, PoliciesByName>);
 
 impl PoliciesByService {
-    fn key(services: &ServicePattern) -> &str {
-        services.name.as_deref().unwrap_or("*")
+    fn key(services: &ServicePattern) -> String {
+        services.name.as_deref().unwrap_or("*").to_lowercase()
     }
 
     fn insert(&mut self, name: &Arc<str>, services: &ServicePattern, policy: &Arc<Policy>) {
-        let policies = self.0.entry(Arc::from(Self::key(services))).or_default();
+        let policies = self.0.entry(Self::key(services)).or_default();
         policies.insert(Arc::clone(name), Arc::clone(policy));
     }
 
     fn remove(&mut self, name: &str, services: &ServicePattern) {
-        let Some(policies) = self.0.get_mut(Self::key(services)) else { return };
+        let Some(policies) = self.0.get_mut(&Self::key(services)) else { return };
         policies.remove(name);
         if policies.is_empty() {
-            self.0.remove(Self::key(services));
+            self.0.remove(&Self::key(services));
         }
     }
 
@@ -157,12 +157,19 @@ impl PoliciesByService {
     /// Returns the policies that name the service of `path`. If there are no policies, the path is
     /// not even parsed.
     pub(super) fn find(&self, layouts: &Layouts, path: &str) -> Vec<NamedPolicy<'_>> {
+        let mut found = self.find_ignoring_case(layouts, path);
+        found.retain(|(_, policy)| policy.pattern.matches_in(layouts, path));
+        found
+    }
+
+    /// Like [`PoliciesByService::find`], but the names may differ in case.
+    pub(super) fn find_ignoring_case(&self, layouts: &Layouts, path: &str) -> Vec<NamedPolicy<'_>> {
         if self.0.is_empty() {
             return Vec::new();
         }
         let Some(list) = layouts.service_of(path) else { return Vec::new() };
 
-        let own = self.0.get(&*list.service).filter(|_| list.service != "*");
+        let own = self.0.get(&list.service.to_lowercase()).filter(|_| list.service != "*");
         let candidates = own.into_iter().chain(self.0.get("*")).flatten();
         let in_namespace = candidates.filter(|(_, policy)| {
             policy.pattern.services().is_some_and(|it| it.matches_namespace(list.namespace))

@@ -256,6 +256,12 @@ impl Policies {
         self.kind_index(kind).by_pattern.services.find(&self.layouts, path)
     }
 
+    /// Returns the admission policies that name the service of `path`, in any case. Consul, DNS and
+    /// Eureka clients that look up `web` can get the instances of `WEB`.
+    pub(super) fn owning(&self, path: &str) -> Vec<NamedPolicy<'_>> {
+        self.kind_index(Kind::Admission).by_pattern.services.find_ignoring_case(&self.layouts, path)
+    }
+
     /// Finds the policies that decide whether a client may subscribe to `path`.
     pub(super) fn find_subscribe_policies<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();

@@ -90,7 +90,7 @@ fn failover_instances_leave_the_quota_to_local_ones() {
 
 #[test]
 fn a_pattern_can_name_the_service() {
-    for pattern in ["/services/web", "/services/*"] {
+    for pattern in ["/services/web", "/services/*", "service:web", "service:*"] {
         let (mut east, mut west) = east_and_west();
         east.set_policy("export", "home", json!({"pattern": pattern, "mode": "off"}));
         assert_eq!(east.export((0, None)).upsert, []);

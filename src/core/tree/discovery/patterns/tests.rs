@@ -125,6 +125,7 @@ fn owning_a_service_restricts_only_its_instances() {
 
     for (path, data, is_ephemeral, is_restricted) in [
         ("/services/web/providers/a", "{}", true, true),
+        ("/services/WEB/providers/a", "{}", true, true),
         ("/etcd/service/web/=1", "10.0.0.1:80", true, true),
         ("/etcd/web/=a", ENDPOINT, false, true),
         ("/dubbo/mapping/web", "another-application", false, true),
