@@ -7,12 +7,12 @@ use roost_cluster::blocking::work_on;
 use roost_cluster::node::{Departure, Happened, HistoryEntry, SAMPLE_INTERVAL_MS, SAMPLED};
 use roost_core::registry::{self, List};
 use roost_core::tree::{PastValue, Tree};
-use roost_core::types::{AclId, Code, ZnodePath, Zxid, map_of};
+use roost_core::types::{AclId, ZnodePath, Zxid, map_of};
 
 use crate::http::request::read;
 use crate::http::znodes::search::{SearchTerms, searchable_text};
 use crate::http::{HttpResult, HttpServer, QueryRequest, answer, in_range};
-use crate::services::discovery::view::may_subscribe_to_list;
+use crate::services::discovery::view::{may_find_list, may_read_list, may_subscribe_to_list};
 
 const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
@@ -229,10 +229,8 @@ pub(crate) fn matches_filter(
 
 /// Returns whether a client may see the history of `list`, which may have been deleted.
 pub(crate) fn may_see_history(tree: &Tree, authority: &[AclId], list: &ZnodePath) -> bool {
-    // A deleted list no longer has an ACL, so only `NoAuth` hides it.
-    let is_denied = || tree.readable(list.as_str(), authority).err() == Some(Code::NoAuth);
-    tree.is_discoverable(list, authority)
-        && !is_denied()
+    may_find_list(tree, authority, list)
+        && may_read_list(tree, authority, list)
         && may_subscribe_to_list(tree, authority, list)
 }
 

@@ -13,7 +13,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{AclId, NodeId, ZnodePath};
 
 use super::hidden::is_hidden;
-use crate::services::discovery::view::may_subscribe_to_list;
+use crate::services::discovery::view::{may_find_list, may_read_list, may_subscribe_to_list};
 use crate::services::discovery::{Selection, ServiceView};
 use crate::services::incidents::OverviewCache;
 
@@ -52,7 +52,7 @@ impl Impact {
         self.harmed.retain_mut(|harmed| {
             harmed.ids.clear();
             let mut lists = tree.services().lists(&harmed.namespace, &harmed.service).iter();
-            lists.any(|list| tree.is_discoverable(list, authority))
+            lists.any(|list| may_find_list(tree, authority, list))
         });
     }
 }
@@ -193,8 +193,7 @@ fn redact(tree: &Tree, authority: &[AclId], harmed: HarmedService) -> Option<Har
         let may_read = |list: &ZnodePath| {
             let instance = list.child(id).ok().filter(|path| tree.get(path.as_str()).is_some());
             instance.is_none_or(|path| {
-                tree.readable(list.as_str(), authority).is_ok()
-                    && !is_hidden(tree, authority, &path)
+                may_read_list(tree, authority, list) && !is_hidden(tree, authority, &path)
             })
         };
         is_visible(tree, authority, namespace, service) && lists.iter().all(may_read)
@@ -211,8 +210,7 @@ pub(crate) fn may_know_all_services(tree: &Tree, authority: &[AclId]) -> bool {
 
 fn is_visible(tree: &Tree, authority: &[AclId], namespace: &str, service: &str) -> bool {
     tree.services().lists(namespace, service).iter().any(|list| {
-        tree.readable(list.as_str(), authority).is_ok()
-            && may_subscribe_to_list(tree, authority, list)
+        may_read_list(tree, authority, list) && may_subscribe_to_list(tree, authority, list)
     })
 }
 

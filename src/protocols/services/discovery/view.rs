@@ -597,6 +597,21 @@ pub(crate) fn may_subscribe_to_list(tree: &Tree, authority: &[AclId], path: &Zno
         && policy::may_subscribe(tree.policies(), path.as_str(), Reach::Entries, authority)
 }
 
+/// Returns whether a client's grants and the access control lists let it find the list at `path`,
+/// which may have been deleted. Unlike [`Tree::is_discoverable`], this is about the list's
+/// instances, so the name of their service is enough for any directory of etcd keys.
+pub(crate) fn may_find_list(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+    let mut ancestors = path.self_and_ancestors().skip(1).filter_map(|ancestor| tree.get(ancestor));
+    ancestors.all(|znode| permits(znode.acl(), authority, Perms::READ))
+        && tree.may_in_service(authority, path.as_str(), Right::Read)
+}
+
+/// Like [`may_find_list`], but checks the list's own access control list instead of its ancestors'.
+pub(crate) fn may_read_list(tree: &Tree, authority: &[AclId], path: &ZnodePath) -> bool {
+    tree.get(path.as_str()).is_none_or(|znode| permits(znode.acl(), authority, Perms::READ))
+        && tree.may_in_service(authority, path.as_str(), Right::Read)
+}
+
 /// Returns whether `lists` belong to a real service, rather than just being the ancestors of a
 /// serverset. Runs in O(lists).
 pub(crate) fn is_service(tree: &Tree, lists: Lists<'_>) -> bool {

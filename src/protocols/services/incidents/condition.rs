@@ -8,7 +8,7 @@ use roost_core::identity::permits;
 use roost_core::registry::{Absence, Health, HealthRecord, health_record_path};
 use roost_core::system::SUSPECTS;
 use roost_core::tree::{Lists, Tree};
-use roost_core::types::{AclId, Code, Data, Perms, SessionId, ZnodePath, Zxid};
+use roost_core::types::{AclId, Data, Perms, SessionId, ZnodePath, Zxid};
 
 use super::overview::{OverviewCache, OverviewReader, ServiceOverview};
 use crate::services::admin;
@@ -49,7 +49,7 @@ impl ServiceCondition<'_> {
     pub(super) fn is_visible_to(&self, tree: &Tree, authority: &[AclId]) -> bool {
         let mut lists =
             tree.services().lists(&self.namespace, &self.name).iter().chain(&self.deleted_list);
-        lists.any(|list| tree.is_discoverable(list, authority))
+        lists.any(|list| view::may_find_list(tree, authority, list))
     }
 
     /// Returns the number of instances that report themselves as out of service.
@@ -276,7 +276,7 @@ impl<'a> Fleet<'a> {
         let counted = service_lists.iter().filter(|list| {
             let kind = tree.layouts().list_at(list.as_str());
             kind.is_some_and(|kind| kind.category.is_instances())
-                && tree.readable(list.as_str(), authority).is_ok()
+                && view::may_read_list(tree, authority, list)
         });
         lists.extend(counted.map(|list| (Cow::from(list.as_str()), self.services.len())));
 
@@ -371,8 +371,8 @@ impl<'a> Fleet<'a> {
     ) -> Option<usize> {
         let tree = self.tree;
         let list = instance.parent()?;
-        if tree.readable(list.as_str(), self.authority).is_err_and(|code| code != Code::NoNode)
-            || !tree.is_discoverable(&list, self.authority)
+        if !view::may_read_list(tree, self.authority, &list)
+            || !view::may_find_list(tree, self.authority, &list)
         {
             return None;
         }

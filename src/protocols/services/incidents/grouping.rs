@@ -215,7 +215,7 @@ impl Fleet<'_> {
     /// read it.
     pub(super) fn claim(&self, problem: &InstanceProblem) -> Option<Claim> {
         let may_know = problem.is_permitted
-            && self.tree.may(self.authority, problem.path.as_str(), Right::Read)
+            && self.tree.may_in_service(self.authority, problem.path.as_str(), Right::Read)
             && self.tree.discloses(&problem.path, self.authority);
         if !may_know {
             return None;
