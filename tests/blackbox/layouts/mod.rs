@@ -5,6 +5,8 @@
 //! result as for a native instance, unless its column lists an exception with a reason.
 
 mod counts;
+mod grants;
+mod policies;
 mod readers;
 mod subscribe;
 mod table;
