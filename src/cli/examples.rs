@@ -364,7 +364,7 @@ const EXAMPLES: &[(&str, &str, &str)] = &[
     (
         "policy set",
         "Keep at least two instances of web when many stop sending heartbeats",
-        r#"roost policy set removal web '{"pattern":"/services/web/providers","min_keep":2}' --reason 'small pool'"#,
+        r#"roost policy set removal web '{"pattern":"service:web","min_keep":2}' --reason 'small pool'"#,
     ),
     (
         "policy set",

@@ -936,7 +936,7 @@ const tests = {
           await page.getByText('This instance is receiving traffic.').waitFor();
           assert.ok(await drain.isDisabled());
           await page.goBack();
-          await ask('PUT', '/v1/access/grants/on-call', { may: 'steer', pattern: '/services/**', to: ['user:ann'] }, admin);
+          await ask('PUT', '/v1/access/grants/on-call', { may: 'steer', pattern: 'service:*', to: ['user:ann'] }, admin);
           await page.reload();
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           assert.ok(await drain.isEnabled());
@@ -948,7 +948,7 @@ const tests = {
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           assert.ok(await page.getByRole('button', { name: 'Drain…' }).isEnabled());
           await page.getByRole('link', { name: 'Changes', exact: true }).click();
-          await page.getByText('granted “steer” on /services/** to user ann').waitFor();
+          await page.getByText('granted “steer” on service:* to user ann').waitFor();
           await page.goBack();
           // Another tab takes the login of this one.
           const other = await page.context().newPage();

@@ -4,7 +4,7 @@ import { get } from './api.js';
 import { html } from './lib/lit-html.js';
 import { atMostEvery } from './load.js';
 import { serviceHref, show } from './parts.js';
-import { covers } from './rights.js';
+import { covers, coversService } from './rights.js';
 import { concerned, text } from './text.js';
 import { instanceTimeline } from './timeline.js';
 
@@ -20,14 +20,14 @@ export function historyParts({ name, ns }) {
   };
 }
 
-/** Returns whether an override selects `instance`. */
-function selects({ pattern, ip, instance: id, selector = {} }, instance) {
+/** Returns whether an override selects `instance`, which belongs to the service `name`. */
+function selects({ pattern, ip, instance: id, selector = {} }, instance, { name, ns }) {
   const address = `${instance.host}:${instance.port}`;
 
   return (
-    covers(pattern, instance.path) &&
+    (covers(pattern, instance.path) || coversService(pattern, { namespace: ns ?? '', name })) &&
     (!ip || ip === instance.host || ip === address) &&
-    (!id || id === instance.id || id === address) &&
+    (!id || id === instance.id || `=${id}` === instance.id || id === address) &&
     Object.entries(selector).every(([key, value]) => instance.metadata[key] === value)
   );
 }
@@ -41,7 +41,7 @@ export function historyView({ history, audit, reasons, registeredMs }, instance,
     if (current.includes(override)) return true;
 
     const wasRegistered = line.at_ms >= registeredMs?.value;
-    return wasRegistered && line.policy?.pattern && selects(line.policy, instance);
+    return wasRegistered && line.policy?.pattern && selects(line.policy, instance, params);
   }
 
   const namesInstance = ({ list, ids }) => ids.some((id) => `${list}/${id}` === instance.path);

@@ -96,6 +96,7 @@ const PAGE_OF = {
   site_failover: 'SITES.md#choose-when-to-fail-over',
   site_link: 'SITES.md#maintain-a-link',
   site_omissions: 'SITES.md#find-out-why-a-service-is-missing',
+  partial_patterns: 'PROTECTION.md#name-a-service',
   exposed_services: 'SECURITY.md#restrict-dns-and-xds',
   site_overlap: 'SITES.md#limits',
   site_unreachable: 'SITES.md#when-a-link-is-cut',

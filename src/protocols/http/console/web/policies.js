@@ -33,7 +33,7 @@ const set = () => ({
   fields: {
     kind: { label: words.kind, kind: 'choice', value: KINDS[0], options: KINDS.map((kind) => [kind, kind]) },
     name: { label: words.name, required: true },
-    fields: { label: words.json, kind: 'text', format: () => 'json', value: '{\n  "pattern": "/services/web/providers/*",\n  "weight": 50\n}' },
+    fields: { label: words.json, kind: 'text', format: () => 'json', value: '{\n  "pattern": "service:web",\n  "weight": 50\n}' },
     reason: reasonField,
     ttl: { ...timeField(text.actions.lasts, 3_600, { isOptional: true }) },
   },

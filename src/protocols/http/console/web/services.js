@@ -91,8 +91,8 @@ function groupActions(group, found, me) {
     <span>${words.group(name)}</span>
     ${button(text.actions.out.button, () => takeOutGroup(group, me), somewhere('steer'))}
     ${button(text.actions.weight.button, () => setWeightOfGroup(group, me), somewhere('steer'))}
-    ${button(text.actions.drain.button, () => drainGroup(group), somewhere('steer'))}
-    ${button(text.actions.deregister.button, () => deregisterGroup(group), somewhere('register'))}
+    ${button(text.actions.drain.button, () => drainGroup(group, me), somewhere('steer'))}
+    ${button(text.actions.deregister.button, () => deregisterGroup(group, me), somewhere('register'))}
     ${suspects.length ? button(text.actions.confirm.button, () => confirmDead(suspects), somewhere('operate')) : nothing}
   </div>`;
 }

@@ -101,7 +101,7 @@ function several(paths) {
 
 /** Says which instances a policy is about, in a sentence. */
 function aimOf({ pattern, ip, instance, selector }) {
-  const place = /^\/services\/([^/]+)\/providers\/(.+)$/.exec(pattern ?? '');
+  const place = /^\/services\/([^/]+)\/providers\/(.+)$/.exec(pattern ?? '') ?? /^service:([^*]+)$/.exec(pattern ?? '');
   const [, service, id] = place ?? [];
   const inService = service ? ` of ${own(service)}` : pattern && pattern !== '/**' ? ` in ${pathText(pattern)}` : '';
   if (ip) return `all instances${inService} on ${ip}`;
@@ -963,6 +963,7 @@ export const text = {
     remain: (value) => `${instances(Math.max(value, 0))} will remain.`,
     changes: (value) => `This will affect ${instances(value)}:`,
     noEffect: 'This currently has no effect on any instance.',
+    incomplete: 'This list may be incomplete, because it leaves out instances that you may not read.',
     wildcardPath: 'An override would also affect other services, because this service has * in its path. Drain the instances instead.',
     refused: (value, why) => `${instances(value)} will be skipped: ${why}`,
     matches: (value) => `The pattern matches ${count(value, 'znode')}.`,

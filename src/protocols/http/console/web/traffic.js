@@ -6,7 +6,7 @@ import { reasonField, timeField } from './actions.js';
 import { get, now, read, send, znodeUrl } from './api.js';
 import { facts } from './nodes.js';
 import { addressOf, fullName } from './parts.js';
-import { patternsFor } from './rights.js';
+import { may, patternsFor } from './rights.js';
 import { instanceAt, text } from './text.js';
 
 const words = text.actions;
@@ -116,10 +116,29 @@ const patternsOf = (targets) => pathsOf(targets).map(patternOf);
 /** Selects a group wherever the user may steer. */
 const patternsOfGroup = (group, me) => patternsFor(me, 'steer').map((pattern) => ({ pattern, ...group }));
 
+/**
+ * Adds a warning to the preview of an action on a group if the user's grants can hide some of the group's instances.
+ * @template {{ check: (values: object) => Promise<{ lines: string[] }> }} Action
+ * @param {Action} action
+ * @param {object} me
+ * @returns {Action}
+ */
+function withScopeWarning(action, me) {
+  if (may(me, 'read', 'service/*:*')) return action;
+
+  return {
+    ...action,
+    async check(values) {
+      const preview = await action.check(values);
+      return { ...preview, lines: [...preview.lines, words.incomplete] };
+    },
+  };
+}
+
 export const takeOut = (targets, service) => outOf(patternsOf(targets), service, nameOf(targets));
-export const takeOutGroup = (group, me) => outOf(patternsOfGroup(group, me), undefined, groupName(group));
+export const takeOutGroup = (group, me) => withScopeWarning(outOf(patternsOfGroup(group, me), undefined, groupName(group)), me);
 export const setWeight = (targets, service) => weightOf(patternsOf(targets), service, nameOf(targets), targets[0].weight);
-export const setWeightOfGroup = (group, me) => weightOf(patternsOfGroup(group, me), undefined, groupName(group), 100);
+export const setWeightOfGroup = (group, me) => withScopeWarning(weightOf(patternsOfGroup(group, me), undefined, groupName(group), 100), me);
 
 /** Ends an override before its time. `name` is its name. */
 export const endOverride = (name) => ({
@@ -178,7 +197,7 @@ function drainOf(selection, service, name) {
 }
 
 export const drain = (targets, service) => drainOf({ instances: pathsOf(targets) }, service, nameOf(targets));
-export const drainGroup = (group) => drainOf(group, undefined, groupName(group));
+export const drainGroup = (group, me) => withScopeWarning(drainOf(group, undefined, groupName(group)), me);
 
 export const endDrain = (targets) => ({
   title: words.endDrain.title(nameOf(targets)),
@@ -221,7 +240,8 @@ export function deregister(targets, service) {
   return deregisterOf(selections, service, nameOf(targets), (removed) => (removed.length >= service.count ? [service.name] : darkened(service)));
 }
 
-export const deregisterGroup = (group) => deregisterOf([group], undefined, groupName(group), (removed, [{ harmed }]) => unservedOf(harmed));
+export const deregisterGroup = (group, me) =>
+  withScopeWarning(deregisterOf([group], undefined, groupName(group), (removed, [{ harmed }]) => unservedOf(harmed)), me);
 
 export const confirmDead = (targets) => ({
   title: words.confirm.title(nameOf(targets)),
