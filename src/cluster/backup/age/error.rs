@@ -1,4 +1,4 @@
-use super::header::RECIPIENTS_MAX;
+use super::encrypt::RECIPIENTS_MAX;
 use super::keys::Recipient;
 
 /// Why a file could not be encrypted.

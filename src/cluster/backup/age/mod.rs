@@ -1,8 +1,8 @@
 //! File encryption in the [age format](https://age-encryption.org/v1), compatible with the `age`
 //! command-line tool.
 //!
-//! roost has its own implementation of the format because the `age` crate would add 68
-//! dependencies. The cryptographic primitives come from `ring` and `curve25519-dalek`.
+//! The `age` crate implements the format. This module passes it a file in pieces, and turns its
+//! errors into advice.
 //!
 //! Each file has a random *file key*. The header holds one copy of that key per *recipient*,
 //! encrypted with the recipient's public key. An *identity* is the matching secret key, and
@@ -11,23 +11,24 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `keys`, `bech32` | recipients and identities, and their string encoding |
+//! | `keys` | recipients and identities, and their string encoding |
 //! | `error` | the reasons why encryption or decryption fails |
-//! | `header` | writes and reads the header |
-//! | `payload` | encrypts and decrypts files, incrementally |
+//! | `encrypt`, `decrypt` | encrypt and decrypt files, incrementally |
+//! | `pipe` | the buffer that the `age` crate reads from or writes to |
 //!
 //! Only X25519 keys are supported, which is what `age-keygen` creates by default. This module does
 //! no I/O.
 
-mod bech32;
+mod decrypt;
+mod encrypt;
 mod error;
-mod header;
 mod keys;
-mod payload;
+mod pipe;
 
+pub use decrypt::Decryptor;
+pub use encrypt::Encryptor;
 pub use error::{DecryptError, EncryptError};
 pub use keys::{Identity, Recipient};
-pub use payload::{Decryptor, Encryptor};
 
 /// The first bytes of every age file. The format version follows.
 pub const MAGIC: &[u8] = b"age-encryption.org/";

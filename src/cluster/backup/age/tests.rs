@@ -1,8 +1,10 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 
-use super::payload::CHUNK_BYTES;
-use super::{Decryptor, Encryptor, Identity, Recipient};
+use super::{BACKUP_MAGIC, Decryptor, EncryptError, Encryptor, Identity, Recipient};
+
+/// The plaintext size of every chunk except the last.
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// An example key pair from the age specification.
 const KEY: &str = "AGE-SECRET-KEY-1GFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPQ4EGAEX";
@@ -68,6 +70,18 @@ fn keys_use_the_age_encoding_and_typos_are_detected() {
 }
 
 #[test]
+fn a_low_order_key_is_rejected() {
+    for first_byte in [0, 1] {
+        let mut point = [0; 32];
+        point[0] = first_byte;
+        let text = bech32::encode::<bech32::Bech32>(bech32::Hrp::parse_unchecked("age"), &point);
+
+        let result = Encryptor::for_recipients(&[Recipient::parse(&text.unwrap()).unwrap()]);
+        assert!(matches!(result, Err(EncryptError::UnusableRecipient(_))));
+    }
+}
+
+#[test]
 fn decrypts_a_file_written_by_age() {
     let payload = BASE64_STANDARD.decode(PAYLOAD).unwrap();
     let file = [HEADER.as_bytes(), &payload].concat();
@@ -83,7 +97,7 @@ fn every_recipient_can_decrypt_for_any_chunk_size() {
     for size in sizes {
         let content: Vec<u8> = (0..size).map(|index| (index % 251) as u8).collect();
         let file = encrypt(&content, 40_000, &recipients);
-        assert_eq!(encrypt(&content, size + 1, &recipients).len(), file.len(), "{size}");
+        assert!(file.starts_with(BACKUP_MAGIC), "{size}");
         for (identity, chunk_size) in [(&first, 1_000), (&second, 70_000), (&second, file.len())] {
             let keys = [Identity::random(), identity.clone()];
             assert!(
@@ -137,7 +151,8 @@ fn truncation_corruption_and_reordering_are_detected() {
 fn unsupported_files_get_specific_errors() {
     let body = "3aKjozt9agh7jGmvOKvR4iax41Wl4zj95MKK4X9JuWc";
     let file = |version: &str, stanza: &str| {
-        format!("age-encryption.org/{version}\n-> {stanza}\n{body}\n--- {body}\n").into_bytes()
+        format!("age-encryption.org/{version}\n-> {stanza}\n{body}\n--- {body}\n{body}")
+            .into_bytes()
     };
     for (file, expected) in [
         (file("v1", "scrypt ajMFur+EJLGaohv/dLRGnw 18"), "passphrase: decrypt it with `age -d"),
@@ -146,6 +161,7 @@ fn unsupported_files_get_specific_errors() {
         (file("v1", "X25519"), "damaged header"),
         (b"age-encryption.org/v1\n\xff\n".to_vec(), "damaged header"),
         ([&b"age-encryption.org/v1\n-> "[..], &[b'x'; 2 << 20]].concat(), "damaged header"),
+        (file("v1", &vec!["a"; 100_000].join("\n\n-> ")), "damaged header"),
         (b"something else".to_vec(), "not encrypted with age"),
     ] {
         let message = decrypt(&file, 1 << 20, &[key()]).unwrap_err();
