@@ -202,6 +202,8 @@ static_checks() {
     local -x CARGO_TARGET_DIR=$target/static
     # The binary compiles as users install it. Every other build here has the features that only the tests enable.
     step cargo check --locked --package roost --bin roost
+    # Nothing has become public by accident. This reuses the metadata from the step above.
+    step scripts/released-api.py check
     # The client compiles without the server, and its documentation has no broken links.
     step cargo check --package roost --lib --no-default-features --features sdk
     step cargo check --package roost --lib --no-default-features --features client

@@ -1,12 +1,15 @@
 #!/usr/bin/env python3
-"""Adds the Rust API of a release to the test in tests/blackbox/released_api/.
+"""Records the Rust API in tests/blackbox/released_api/, and keeps it from growing by accident.
 
-    scripts/released-api.py VERSION             reads the API of this checkout
-    scripts/released-api.py VERSION DIRECTORY   reads rustdoc's JSON files from DIRECTORY
+    scripts/released-api.py check     fails unless unreleased.txt lists exactly the new public paths
+    scripts/released-api.py accept    writes those paths to unreleased.txt
+    scripts/released-api.py VERSION   adds the API of a release to the test
 
-The new file has one statement for each public path of the `roost` crate, unless the file of an
-earlier release has the same statement. rustdoc's JSON format is unstable. This script was written
-for that of Rust 1.95.
+Each command reads the API of this checkout, or rustdoc's JSON files if a directory follows it.
+
+The file of a release has one statement for each public path of the `roost` crate, unless the file
+of an earlier release has the same statement. rustdoc's JSON format is unstable. This script was
+written for that of Rust 1.95.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 TEST = ROOT / "tests/blackbox/released_api"
+UNRELEASED = TEST / "unreleased.txt"
 
 Json = Any
 
@@ -403,12 +407,47 @@ def write_test(version: str, api: Api) -> None:
         index.write_text(f"{index.read_text()}#[rustfmt::skip]\nmod {module};\n")
 
 
+def find_unreleased(api: Api) -> set[str]:
+    """Returns the public paths that no release has with the same signature."""
+    known = {line.strip() for file in TEST.glob("v*.rs") for line in file.read_text().splitlines()}
+    return {
+        used
+        for path, item in api.exports
+        for used, statement in use_export(api, path, item)
+        if statement not in known
+    }
+
+
+def write_unreleased(paths: set[str]) -> None:
+    header = "# The paths that the next release adds to the API. Update with `scripts/released-api.py accept`.\n"
+    UNRELEASED.write_text(header + "".join(f"{path}\n" for path in sorted(paths)))
+
+
+def check_unreleased(paths: set[str]) -> None:
+    accepted = {line for line in UNRELEASED.read_text().splitlines() if line and not line.startswith("#")}
+    if paths == accepted:
+        return
+
+    for path in sorted(paths ^ accepted):
+        print("+" if path in paths else "-", path)
+    raise SystemExit(
+        f"released-api: the public API differs from {UNRELEASED.relative_to(ROOT)}. If that is intended, run "
+        "`scripts/released-api.py accept`. Otherwise, see tests/README.md#new-public-names"
+    )
+
+
 def run_rustdoc() -> Path:
     """Documents this checkout, and returns the directory with the JSON files."""
-    # RUSTC_BOOTSTRAP makes Cargo rebuild some dependencies, so keep it away from the usual build.
-    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "released-api"
+    target = ROOT / os.environ.get("CARGO_TARGET_DIR", "target")
+    target.mkdir(parents=True, exist_ok=True)
+
+    # If Cargo itself saw RUSTC_BOOTSTRAP, it would rebuild some dependencies.
+    wrapper = target / "unstable-rustdoc"
+    wrapper.write_text('#!/bin/sh\nRUSTC_BOOTSTRAP=1 exec rustdoc "$@"\n')
+    wrapper.chmod(0o755)
+
     flags = "-Z unstable-options --output-format json --document-hidden-items --cap-lints allow"
-    environment = {**os.environ, "RUSTC_BOOTSTRAP": "1", "RUSTDOCFLAGS": flags}
+    environment = {**os.environ, "RUSTDOC": str(wrapper), "RUSTDOCFLAGS": flags}
     command = ["cargo", "doc", "--locked", "--lib", "--no-deps", "--target-dir", str(target)]
     subprocess.run(command, cwd=ROOT, env=environment, check=True)
     return target / "doc"
@@ -416,11 +455,18 @@ def run_rustdoc() -> Path:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("version")
+    parser.add_argument("command", metavar="check|accept|VERSION")
     parser.add_argument("directory", nargs="?", type=Path)
     args = parser.parse_args()
 
-    write_test(args.version, Api(args.directory or run_rustdoc(), read_exceptions(args.version)))
+    api = Api(args.directory or run_rustdoc(), read_exceptions(args.command))
+    if args.command == "check":
+        check_unreleased(find_unreleased(api))
+    elif args.command == "accept":
+        write_unreleased(find_unreleased(api))
+    else:
+        write_test(args.command, api)
+        write_unreleased(set())
 
 
 if __name__ == "__main__":
