@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Builds packages of this checkout in target/packages. docs/INSTALL.md says how to install them.
 #
-#     scripts/package.sh                    all of them: deb tar crate
+#     scripts/package.sh                    those of the server: deb tar crate
 #     scripts/package.sh deb                only a Debian package
+#     scripts/package.sh wheel npm          the libraries for Python and JavaScript
 #
 #     --program FILE    packages this program, instead of building one
 #     --out DIR         writes the packages to this directory
@@ -20,6 +21,8 @@ usage() {
     exit 2
 }
 
+[ "$(uname)" = Linux ] || fail "packages can only be built on Linux"
+
 # A program that is there already is packaged for a test, which should be quick.
 program="" level=-6 out="${CARGO_TARGET_DIR:-target}/packages" kinds=()
 while [ $# -gt 0 ]; do
@@ -29,7 +32,7 @@ while [ $# -gt 0 ]; do
         if [ "$1" = --out ]; then out=$2; else program=$2 level=-1; fi
         shift
         ;;
-    deb | tar | crate) kinds+=("$1") ;;
+    deb | tar | crate | wheel | npm) kinds+=("$1") ;;
     *) usage "unknown argument '$1'" ;;
     esac
     shift
@@ -39,6 +42,8 @@ has() { [[ " ${kinds[*]} " == *" $1 "* ]]; }
 for tool in cargo gzip tar $(if has deb; then echo dpkg-deb; fi) $(if has deb || has tar; then echo strip objdump; fi); do
     command -v "$tool" >/dev/null || fail "$tool is not installed"
 done
+if has wheel; then python3 -m pip --version >/dev/null || fail "pip is not installed"; fi
+if has npm; then command -v npm >/dev/null || fail "npm is not installed"; fi
 
 version=$(sed -n '/^\[workspace\.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
 [ -n "$version" ] || fail "Cargo.toml has no version"
@@ -149,6 +154,24 @@ make_crate() {
         --exclude="./$(realpath --relative-to=. "$out")" --create . | tar --directory="$scratch/$name" --extract
     pack "$name.crate" "$name"
     finish "$name.crate"
+}
+
+# The libraries are built from a copy, because their tools leave files beside the source.
+copy_library() { # copy_library LANGUAGE
+    cp -r "clients/$1" "$scratch/$1"
+    cp LICENSE "$scratch/$1"
+}
+
+make_wheel() {
+    copy_library python
+    python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$scratch" "$scratch/python"
+    finish "roost_registry-$version-py3-none-any.whl"
+}
+
+make_npm() {
+    copy_library javascript
+    (cd "$scratch" && npm pack --loglevel=error ./javascript >/dev/null)
+    finish "roost-registry-$version.tgz"
 }
 
 for kind in "${kinds[@]}"; do "make_$kind"; done

@@ -41,12 +41,17 @@ jobs:
     container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@v4
+      # The packages take their timestamps from the commit.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - name: Compare the tag with the version of the source
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: scripts/package.sh deb tar
-      # The source is the same on both.
+      # The source and the libraries are the same on both.
       - if: matrix.runner == 'ubuntu-24.04'
-        run: scripts/package.sh crate
+        run: |
+          apt-get update
+          apt-get install --yes --no-install-recommends python3-pip npm
+          scripts/package.sh crate wheel npm
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
@@ -80,6 +85,8 @@ jobs:
         with:
           path: files
           merge-multiple: true
+      - run: sha256sum roost* >SHA256SUMS
+        working-directory: files
       - run: gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --draft --title "roost ${GITHUB_REF_NAME#v}" files/*
         env:
           GH_TOKEN: ${{ github.token }}
