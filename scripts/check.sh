@@ -5,6 +5,7 @@
 #     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
 #     scripts/check.sh long                 every part at full length, with new seeds; takes hours
 #     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos chart
+#     scripts/check.sh macos                type-checks the code for macOS; a part of `long`, but not of `all`
 #
 # A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
@@ -13,19 +14,24 @@
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
+if [ "$(uname)" != Linux ]; then
+    echo "check: these checks need Linux; on this system, run cargo test and cargo clippy" >&2
+    exit 2
+fi
+
 long=
 parts=("$@")
 default_parts=(format compile test documents)
 if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
     [ "$1" = all ] || long=yes
     parts=("${@:2}")
-    default_parts=(format compile test external documents clients chaos chart)
+    default_parts=(format compile test external documents clients chaos chart ${long:+macos})
 fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
     case $part in
-    format | build | compile | test | external | documents | chaos | clients | chart) ;;
-    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos chart" >&2; exit 2 ;;
+    format | build | compile | test | external | documents | chaos | clients | chart | macos) ;;
+    *) echo "check: unknown part '$part'; the parts are format build compile test external documents clients chaos chart macos" >&2; exit 2 ;;
     esac
 done
 target="${CARGO_TARGET_DIR:-target}"
@@ -351,7 +357,7 @@ clients() {
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs $fleet
     # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
-    beside scripts/clients.sh guarantees sites
+    beside scripts/clients.sh guarantees sites wrappers
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 
@@ -373,6 +379,11 @@ chart() {
     await_all
     step manifest_is_current
     step scripts/chart-test.sh ${long:+long}
+}
+
+macos() {
+    await_all
+    step scripts/check-macos.sh
 }
 
 compiled=

@@ -28,7 +28,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks frameworks rolling eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites)
 fi
 
 work=$target/clients
@@ -91,6 +91,8 @@ suite() {
     kazoo-* | four-letter-words | dubbo | eureka) "$python" "$here/python/$(tr - _ <<<"$1").py" ;;
     # Failover between two sites, and the return, with a client of each protocol.
     sites) "$python" "$here/python/sites.py" ;;
+    # `roost lock` and `roost run` beside `flock`: signals, terminals and exit statuses.
+    wrappers) "$python" "$here/python/wrappers.py" ;;
     dns) "$python" "$here/python/dns_lookups.py" ;;
     go) "$python" "$here/python/go_programs.py" ;;
     etcd) "$python" "$here/python/etcd_clients.py" ;;

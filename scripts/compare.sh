@@ -6,6 +6,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
+if [ "$(uname)" != Linux ]; then
+    echo "compare: the chaos suite needs Linux to inject its faults" >&2
+    exit 2
+fi
+
 target=${CARGO_TARGET_DIR:-target}
 cargo build --workspace --bin roost --bin roost-jepsen --example grpc
 exec "$target/debug/roost-jepsen" demo --out "$target/compare" "$@"

@@ -8,4 +8,5 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 cargo build --workspace --bin roost --example grpc
-exec "${CARGO_TARGET_DIR:-target}/debug/roost" dev "$@"
+# Old versions of Bash, as on macOS, can treat an empty "$@" as an unset variable.
+exec "${CARGO_TARGET_DIR:-target}/debug/roost" dev ${1+"$@"}
