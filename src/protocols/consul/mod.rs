@@ -185,8 +185,16 @@ pub async fn serve(
     let without_tls = None;
     let http2 = None;
     let refuse = |err| ConsulError::from(err).into_response();
-    let served =
-        ServerSpec { name, router, without_tls, connections, is_heartbeat, http2, reject: refuse };
+    let served = ServerSpec {
+        name,
+        router,
+        without_tls,
+        connections,
+        is_heartbeat,
+        http2,
+        reject: refuse,
+        node_header: None,
+    };
     http_server::serve(listener, node, served, shutdown).await
 }
 

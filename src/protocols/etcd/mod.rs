@@ -191,6 +191,7 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
             path.ends_with("/LeaseKeepAlive") || path.ends_with("/lease/keepalive")
         },
         reject: http_server::plain_text_error,
+        node_header: None,
     };
 
     let node = server.0.node.clone();

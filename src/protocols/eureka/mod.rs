@@ -170,8 +170,16 @@ pub async fn serve(
     let without_tls = Some(without_tls);
     let http2 = None;
     let refuse = |err| error_response(err, true);
-    let served =
-        ServerSpec { name, router, without_tls, connections, is_heartbeat, http2, reject: refuse };
+    let served = ServerSpec {
+        name,
+        router,
+        without_tls,
+        connections,
+        is_heartbeat,
+        http2,
+        reject: refuse,
+        node_header: None,
+    };
     http_server::serve(listener.into(), server.node.clone(), served, shutdown).await
 }
 

@@ -199,6 +199,7 @@ impl HttpServer {
             }),
             is_heartbeat: |method, path| method == "PUT" && path.starts_with("/v1/sessions/"),
             reject: IntoResponse::into_response,
+            node_header: Some(answer::NODE),
         };
         http_server::serve(listener.into(), node, served, shutdown).await
     }

@@ -429,6 +429,7 @@ mod tests {
             connections: FairLimit::new(8),
             http2: Some(Http2 { requests_max: 10, offers_alpn: true, serves_grpc: true }),
             reject: plain_text_error,
+            node_header: None,
             is_heartbeat: |_, _| false,
         };
         let node = Node::in_memory().await;

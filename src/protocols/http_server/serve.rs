@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::{Body, HttpBody};
 use axum::http::header::{CONNECTION, DATE, RETRY_AFTER};
-use axum::http::{HeaderValue, Method, StatusCode};
+use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use chrono::DateTime;
 use futures::FutureExt;
@@ -76,6 +76,9 @@ pub(crate) struct ServerSpec {
     /// Formats the error for a request that is rejected before it reaches the router. gRPC calls
     /// that are rejected for lack of capacity get a gRPC status instead.
     pub(crate) reject: fn(ServiceError) -> Response,
+    /// The header in which every response names this node, even if no route has handled it.
+    /// Clients take an error without that header for the response of a load balancer.
+    pub(crate) node_header: Option<HeaderName>,
 }
 
 /// Returns the limit on a port's connections: `max`, or fewer if the node has little memory.
@@ -466,6 +469,9 @@ async fn open_connection(
                 Err(rejection) => rejection,
             };
 
+            if let Some(name) = &state.spec.node_header {
+                response.headers_mut().entry(name).or_insert_with(|| state.node.id().into());
+            }
             wire.prepare_response(&response);
 
             // gRPC clients need none of these headers. Each distinct value would stay in the
@@ -666,6 +672,7 @@ mod tests {
                 connections: FairLimit::new(1),
                 http2: None,
                 reject: plain_text_error,
+                node_header: None,
                 is_heartbeat: |_, _| false,
             },
             hosts: Arc::default(),
@@ -712,6 +719,18 @@ mod tests {
         streaming.read_to_end(&mut rest).await.unwrap();
         assert!(rest.ends_with(b"0\r\n\r\n"), "the stream ends properly: {}", rest.escape_ascii());
         assert!(TcpStream::connect(address).await.is_err(), "the listener is closed");
+    }
+
+    #[tokio::test]
+    async fn responses_from_outside_the_api_name_the_node_too() {
+        let (address, stop, server) = start_server(Node::in_memory().await).await;
+        let request = "GET /docs/nowhere HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
+        let mut response = String::new();
+        send_raw(address, request).await.read_to_string(&mut response).await.unwrap();
+        assert!(response.contains("roost-node: "), "{response}");
+
+        stop.cancel();
+        server.await.unwrap().unwrap();
     }
 
     #[tokio::test]

@@ -310,6 +310,7 @@ pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::R
             http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true, serves_grpc }),
             is_heartbeat: |method, path| method == "PUT" && path.ends_with("/ns/instance/beat"),
             reject: http_server::plain_text_error,
+            node_header: None,
         };
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };

@@ -344,6 +344,7 @@ pub async fn serve(
         is_heartbeat: |_, _| false,
         http2,
         reject: refuse,
+        node_header: None,
     };
     http_server::serve(listener.into(), node, served, shutdown).await
 }
