@@ -87,7 +87,7 @@ impl TemplateKeys {
         let mut wanted = self.wanted.subscribe();
         loop {
             self.stale_if_slow(registry.learn_members()).await;
-            client = with_fallbacks(client, &registry);
+            client = client.with_fallbacks(&registry.client());
 
             let reads = wanted.borrow_and_update().clone();
             let (results, since) = match self.stale_if_slow(load_all(&client, &reads)).await {
@@ -170,13 +170,6 @@ impl TemplateKeys {
             update = stream.next_update().await;
         }
     }
-}
-
-/// Returns a client that stays with the current node of `client`, and can fail over to every node
-/// that `registry` knows.
-fn with_fallbacks(client: Client, registry: &Registry) -> Client {
-    let endpoints = [&[client.endpoint().to_owned()], registry.client().endpoints()].concat();
-    client.with_endpoints(endpoints).unwrap_or(client)
 }
 
 /// Performs all reads. Also returns a zxid that none of the results is older than. Fails if the

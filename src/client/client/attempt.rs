@@ -1,7 +1,7 @@
 //! The retry policy: decides whether a failed attempt may be retried, and which error to report for
 //! the call.
 
-use hyper::StatusCode;
+use hyper::{Response, StatusCode};
 
 use super::call::RetryPolicy;
 use super::error::{Error, Refusal};
@@ -31,6 +31,8 @@ pub(super) struct Round {
     is_uninitialized: bool,
     /// Whether any endpoint, other than an uninitialized one, has accepted a connection.
     is_connected: bool,
+    /// Whether some node has rejected the request.
+    has_rejection: bool,
     /// Whether the lookup of some endpoint's name is still in progress.
     has_slow_lookup: bool,
 }
@@ -56,6 +58,7 @@ impl Round {
             self.is_connected = true;
         }
 
+        self.has_rejection |= matches!(error, Error::Refused(_));
         self.has_slow_lookup |= error.message().ends_with(SLOW_LOOKUP);
 
         let is_timeout = matches!(error, Error::Timeout(_));
@@ -87,8 +90,29 @@ impl Round {
         !self.is_connected && (self.is_uninitialized || round >= ROUNDS_UNCONNECTED_MAX)
     }
 
+    /// Returns whether the round has only met broken connections, and no node has responded.
+    pub(super) fn is_unanswered(&self) -> bool {
+        self.is_connected && !self.has_rejection
+    }
+
     pub(super) fn into_error(self) -> Error {
         self.error.expect("a round has at least one endpoint")
+    }
+}
+
+/// What the headers of an error response say about it.
+#[derive(Clone, Copy)]
+pub(super) struct ResponseHead {
+    pub(super) status: StatusCode,
+    /// Whether the response has `Roost-Node`. Every release sends it with the API's 404 and 5xx
+    /// responses.
+    names_node: bool,
+}
+
+impl ResponseHead {
+    pub(super) fn new<B>(response: &Response<B>) -> ResponseHead {
+        let names_node = response.headers().contains_key("roost-node");
+        ResponseHead { status: response.status(), names_node }
     }
 }
 
@@ -96,10 +120,24 @@ impl Round {
 pub(super) fn classify_error_response(
     endpoint: &str,
     repeat: RetryPolicy,
-    status: StatusCode,
+    ResponseHead { status, names_node }: ResponseHead,
     body: &[u8],
 ) -> FailedAttempt {
     let error = parse_error_response(endpoint, status, body);
+
+    // A gateway may remove the header, but it does not invent roost's own fields.
+    let has_own_fields = matches!(&error, Error::Refused(refusal)
+        if refusal.zk_code.is_some() || refusal.retry_after_ms.is_some());
+    if !names_node && !has_own_fields && matches!(status.as_u16(), 404 | 500..) {
+        let error = Error::Timeout(format!(
+            "{endpoint} returned {status}, which did not come from a roost node: check that this \
+             is the HTTP port of a node, or a load balancer that can reach one"
+        ));
+        let was_not_forwarded = matches!(status.as_u16(), 404 | 503);
+        let is_retryable = was_not_forwarded || repeat != RetryPolicy::Never;
+        return FailedAttempt { error, is_retryable };
+    }
+
     let can_repeat = match status.as_u16() {
         503 => true,
         429 => error.is("busy"),
@@ -110,7 +148,7 @@ pub(super) fn classify_error_response(
 }
 
 /// Converts an error response into an `Error`.
-pub(super) fn parse_error_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
+fn parse_error_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Error {
     match serde_json::from_slice::<Refusal>(body) {
         Ok(refusal) => Error::Refused(Refusal { status: status.as_u16(), ..refusal }),
         Err(_) => Error::BadAnswer(format!(

@@ -19,18 +19,19 @@ impl Client {
     /// such as a membership change. An empty node that is about to replace a member could also
     /// respond on behalf of the cluster.
     pub async fn prefer_ready_endpoint(&self) {
-        let count = self.endpoints().len();
-        if count < 2 {
+        let mut indexes: Vec<usize> = self.usable_endpoints().collect();
+        if indexes.len() < 2 {
             return;
         }
 
         let first = self.endpoint_index();
+        indexes.sort_by_key(|index| *index < first);
         let mut requests = JoinSet::new();
         let mut responsive = None;
 
         // Ask the endpoints in turn, starting with the current one. Earlier requests stay in
         // flight, so a slow node can still be selected.
-        for index in (first..first + count).map(|index| index % count) {
+        for index in indexes {
             let http = self.http.clone();
             let request = self.build_request(index, &Call::read("/readyz"));
             requests.spawn(async move { (index, http.send(request, Body::default()).await) });

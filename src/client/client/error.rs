@@ -31,7 +31,7 @@ pub enum Error {
     /// No endpoint accepted the request in time, so it had no effect. The message names the last
     /// endpoint tried.
     Unreachable(String),
-    /// The request was sent, but no response arrived in time. A write may have been applied.
+    /// The request was sent, but no node responded in time. A write may have been applied.
     Timeout(String),
     /// The response did not come from a server that implements this API.
     BadAnswer(String),

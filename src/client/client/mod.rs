@@ -1,8 +1,8 @@
 //! The Rust client for the HTTP API: typed calls, safe retries and resumable watch streams. It has
 //! no cache and runs nothing in the background. For those, use the [`sdk`](crate::sdk).
 //!
-//! A [`Client`] sticks to one endpoint until it fails, then moves to the next. The `attempt` module
-//! decides when a request is retried:
+//! A [`Client`] sticks to one endpoint until it fails, then moves to the next. The `attempt` and
+//! `retry` modules decide when a request is retried:
 //!
 //! - If an endpoint refuses the connection, or responds with 503 or 429 `busy`, the request had no
 //!   effect and the client tries the next endpoint. After each round through all endpoints, it
@@ -10,6 +10,9 @@
 //! - If a request was sent but no response arrived, the cluster may have executed it. The client
 //!   retries both reads and writes: every write has an `Idempotency-Key`, for which the cluster
 //!   remembers the first result. Cluster administration calls have no key and are not retried.
+//! - An endpoint can be a load balancer, or a name with several addresses. A 404 or 5xx response
+//!   without `Roost-Node` therefore counts as a broken connection. If the only endpoint is silent,
+//!   the client repeats the request on a new connection, and uses the first response.
 //! - Every call finishes within the client's timeout. It fails earlier if all endpoints refuse
 //!   connections, because waiting would hide a mistyped address. A slow lookup of one endpoint's
 //!   name delays the others by a second, and a later round uses its result.
@@ -34,6 +37,7 @@ mod keys;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
 mod locks;
+mod members;
 mod operations;
 mod outage;
 mod records;
@@ -41,6 +45,7 @@ mod request;
 mod resolver;
 #[cfg(feature = "server")]
 mod restore;
+mod retry;
 mod servers;
 mod services;
 mod sessions;

@@ -7,7 +7,7 @@ use hyper::Response;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::call::Call;
 use super::error::Error;
@@ -58,8 +58,11 @@ impl Client {
 
     /// Asks all endpoints at once, and returns the states of those that respond in time.
     async fn survey(&self) -> Vec<(NodeState, String)> {
+        self.check_members(Instant::now() + SURVEY_TIMEOUT).await;
+
         let mut requests = JoinSet::new();
-        for endpoint in self.endpoints().iter().cloned() {
+        for index in self.usable_endpoints() {
+            let endpoint = self.endpoints()[index].clone();
             let Ok(client) = self.with_endpoints(vec![endpoint.clone()]) else { continue };
             let client = client.impatient().with_timeout(SURVEY_TIMEOUT);
             requests.spawn(async move {

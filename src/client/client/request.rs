@@ -4,29 +4,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use hyper::body::{Bytes, Incoming};
+use hyper::Request;
+use hyper::body::Bytes;
 use hyper::http::request::Builder;
-use hyper::{Request, Response};
 use rand::Rng;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout_at};
 use url::Url;
 
-use roost_core::limits::ARRIVAL_MS_MAX;
-use roost_net::probe::{authorization_from_url, full_body, strip_credentials};
+use roost_net::probe::{authorization_from_url, strip_credentials};
 use roost_net::tls::TlsFiles;
 
-use super::attempt::{FailedAttempt, Round, classify_error_response};
-use super::call::{Call, RetryPolicy, encode_element};
+use super::call::{Call, encode_element};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
-use super::resolver::LOOKUP_PATIENCE;
+use super::members::LearnedMembers;
+use super::retry::Patience;
 use super::transport::{Transport, read};
 use super::znodes::ReadOptions;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
-/// How long a busy node may take to respond. This outlasts its queue for new clients.
-const BUSY_TIMEOUT: Duration = Duration::from_millis(2 * ARRIVAL_MS_MAX);
 const BACKOFF_MS_FIRST: u64 = 50;
 const BACKOFF_MS_MAX: u64 = 1_000;
 
@@ -36,10 +32,12 @@ const BACKOFF_MS_MAX: u64 = 1_000;
 pub struct Client {
     pub(super) http: Transport,
     endpoints: Arc<Endpoints>,
+    /// Which of the endpoints the cluster has named, rather than the application.
+    pub(super) members: Option<Arc<LearnedMembers>>,
     timeout: Duration,
 
     /// The session token, if requests belong to a session.
-    token: Option<Arc<str>>,
+    pub(super) token: Option<Arc<str>>,
     credentials: Option<Arc<CredentialSource>>,
     /// Owner credentials, read from the data directories of nodes on this machine.
     owner: Arc<[String]>,
@@ -48,10 +46,18 @@ pub struct Client {
     /// The reason that the audit log records for writes.
     reason: Option<Arc<str>>,
     reads: ReadOptions,
-    /// Whether to fail fast: try each endpoint once, without backing off and retrying.
-    fail_fast: bool,
+    pub(super) patience: Patience,
     /// Whether a call may exceed `timeout` in order to wait for a busy node.
-    waits_if_busy: bool,
+    pub(super) waits_if_busy: bool,
+}
+
+/// Where a request has been sent.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AttemptTarget {
+    /// The index of the endpoint.
+    pub(super) index: usize,
+    /// The resolver's generation, which selects one of the endpoint's addresses.
+    generation: usize,
 }
 
 #[derive(Debug)]
@@ -112,6 +118,7 @@ impl Client {
         Ok(Client {
             http: Transport::for_failover(TlsFiles::from_env()),
             endpoints: Endpoints::new(&endpoints, "http", None)?,
+            members: None,
             timeout: TIMEOUT_DEFAULT,
             token: None,
             credentials: None,
@@ -119,7 +126,7 @@ impl Client {
             namespace: Arc::from(""),
             reason: None,
             reads: ReadOptions::default(),
-            fail_fast: false,
+            patience: Patience::UntilTimeout,
             waits_if_busy: false,
         })
     }
@@ -233,12 +240,18 @@ impl Client {
     /// Returns a client that fails fast: it tries each endpoint once and does not wait for any to
     /// recover. Useful for callers that have their own retry loop.
     pub fn impatient(&self) -> Client {
-        Client { fail_fast: true, ..self.clone() }
+        Client { patience: Patience::OneAttemptEach, ..self.clone() }
+    }
+
+    /// Returns a client that gets past a failed node, but leaves it to the caller to wait for the
+    /// cluster to recover.
+    pub(crate) fn without_backoff(&self) -> Client {
+        Client { patience: Patience::Failover, ..self.clone() }
     }
 
     /// Returns a client that waits for its endpoints to recover, which is the default.
     pub(crate) fn patient(&self) -> Client {
-        Client { fail_fast: false, ..self.clone() }
+        Client { patience: Patience::UntilTimeout, ..self.clone() }
     }
 
     /// Returns a client that waits in the queue of a busy node, even beyond its timeout.
@@ -259,6 +272,15 @@ impl Client {
         let login = self.endpoints.authorizations[self.endpoint_index()].as_ref();
         let endpoints = Endpoints::new(&endpoints, scheme, login)?;
         Ok(Client { endpoints, ..self.clone() })
+    }
+
+    /// Returns a client that stays with its current endpoint, and can fail over to those of
+    /// `other`. Only `roost render` uses it.
+    #[doc(hidden)]
+    pub fn with_fallbacks(&self, other: &Client) -> Client {
+        let endpoints = [&[self.endpoint().to_owned()], other.endpoints()].concat();
+        let client = self.with_endpoints(endpoints).unwrap_or_else(|_| self.clone());
+        Client { members: other.members.clone(), ..client }
     }
 
     /// Returns the timeout for each call, including retries.
@@ -286,20 +308,32 @@ impl Client {
     }
 
     pub(super) fn is_impatient(&self) -> bool {
-        self.fail_fast
+        self.patience != Patience::UntilTimeout
     }
 
     pub(super) fn endpoint_index(&self) -> usize {
         self.endpoints.current.load(Ordering::Relaxed)
     }
 
-    /// Fails over from the endpoint at index `failed` to the next one, unless a concurrent call has
-    /// already done so.
-    pub(super) fn fail_over(&self, failed: usize) {
-        self.http.prefer_next_address();
-        let next = (failed + 1) % self.endpoints.urls.len();
+    /// Returns where the next request goes.
+    pub(super) fn target(&self) -> AttemptTarget {
+        AttemptTarget {
+            index: self.endpoint_index(),
+            generation: self.http.resolver().generation(),
+        }
+    }
+
+    /// Fails over from `failed` to the next endpoint and the next address, unless a concurrent call
+    /// has already done so. If it `reconnects`, it also discards the idle connections, which may
+    /// all lead to the same node.
+    pub(super) fn fail_over(&self, failed: AttemptTarget, reconnects: bool) {
+        if self.http.resolver().advance(failed.generation) && reconnects {
+            self.http.discard_connections();
+        }
+
+        let next = self.usable_endpoints().find(|index| *index > failed.index).unwrap_or(0);
         let current = &self.endpoints.current;
-        let _ = current.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
+        let _ = current.compare_exchange(failed.index, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
     pub(super) fn set_endpoint_index(&self, index: usize) {
@@ -352,142 +386,6 @@ impl Client {
 
     pub(super) async fn send_for_bytes(&self, call: &Call) -> Result<Bytes, Error> {
         self.execute(call, read).await
-    }
-
-    /// Executes `call`, retrying and failing over until the timeout. A successful response is
-    /// passed to `read`, whose result is returned.
-    pub(super) async fn execute<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        call: &Call,
-        read: impl Fn(Response<Incoming>) -> F,
-    ) -> Result<T, Error> {
-        // URL normalization would resolve `.` and `..`, so the call would target a different
-        // resource.
-        if let Some(name) = call.path.split('/').find(|name| [".", ".."].contains(name)) {
-            let reason = format!("\"{name}\" is not a valid name: remove it from the path");
-            return Err(Error::Invalid(reason));
-        }
-
-        let started_at = Instant::now();
-        let deadline = started_at + self.timeout;
-        let mut round = 0;
-        let mut attempts = Round::default();
-        loop {
-            attempts = attempts.next();
-            let mut timeouts = 0;
-            for _ in 0..self.endpoints.urls.len() {
-                let index = self.endpoint_index();
-                let give_up_at = self.attempt_deadline(call, deadline, timeouts);
-                let attempt = self.attempt(index, call, started_at, give_up_at, &read).await;
-                let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
-                    Ok(response) => return Ok(response),
-                    Err(failure) => failure,
-                };
-
-                // A 401 is worth retrying if the credentials file has changed.
-                let can_repeat =
-                    can_repeat || error.status() == Some(401) && self.reload_credentials();
-                if !can_repeat {
-                    return Err(error);
-                }
-
-                attempts.record_failure(call.retry_policy, error);
-                self.fail_over(index);
-                timeouts = if Instant::now() >= give_up_at { timeouts + 1 } else { 0 };
-                if Instant::now() >= deadline && !self.should_wait(timeouts) {
-                    return Err(attempts.into_error());
-                }
-            }
-
-            round += 1;
-            let wait = retry_delay(round, attempts.retry_after_ms);
-            let left = deadline.saturating_duration_since(Instant::now() + wait);
-
-            // An endpoint has not been tried until its name has been resolved.
-            let is_over = if attempts.awaits_lookup() {
-                left <= LOOKUP_PATIENCE
-            } else {
-                self.fail_fast || attempts.should_give_up(round) || left.is_zero()
-            };
-            if is_over {
-                return Err(attempts.into_error());
-            }
-            sleep(wait).await;
-        }
-    }
-
-    /// Returns whether to [wait](Client::waiting_if_busy) for the next node, after `timeouts`
-    /// consecutive attempts have timed out.
-    fn should_wait(&self, timeouts: usize) -> bool {
-        self.waits_if_busy && timeouts > 0 && timeouts == self.endpoints.urls.len() / 2
-    }
-
-    /// Returns when to give up an attempt that starts now. `deadline` is that of the whole call.
-    fn attempt_deadline(&self, call: &Call, deadline: Instant, timeouts: usize) -> Instant {
-        let now = Instant::now();
-        if self.should_wait(timeouts) {
-            return now + BUSY_TIMEOUT;
-        }
-
-        // Leave time for the other endpoints, unless the call cannot be retried.
-        if self.endpoints.urls.len() > 1 && call.retry_policy != RetryPolicy::Never {
-            deadline.min(now + call.attempt_timeout(deadline.saturating_duration_since(now)))
-        } else {
-            deadline
-        }
-    }
-
-    /// Sends `call` once to the endpoint at `index`.
-    async fn attempt<T, F: Future<Output = Result<T, Error>>>(
-        &self,
-        index: usize,
-        call: &Call,
-        call_started_at: Instant,
-        give_up_at: Instant,
-        read_success: impl Fn(Response<Incoming>) -> F,
-    ) -> Result<T, FailedAttempt> {
-        let endpoint = self.address_at(index);
-        let exchange = async {
-            let response = self
-                .http
-                .send(self.build_request(index, call), full_body(call.body.clone()))
-                .await?;
-            let status = response.status();
-            if status.is_success() {
-                return Ok(Ok(read_success(response).await?));
-            }
-            Ok(Err(classify_error_response(
-                endpoint,
-                call.retry_policy,
-                status,
-                &read(response).await?,
-            )))
-        };
-
-        let error = match timeout_at(give_up_at, exchange).await {
-            Ok(Ok(outcome)) => return outcome,
-            Ok(Err(Error::Unreachable(reason))) => {
-                Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
-            }
-            Ok(Err(Error::Timeout(reason))) => Error::Timeout(format!(
-                "{endpoint} closed the connection unexpectedly: {reason}; if this happens \
-                     every time, check that this is the HTTP port of a node"
-            )),
-            Ok(Err(invalid)) => invalid,
-            Err(_) => {
-                // Report the time since the call began, because the last attempt may have had very
-                // little time left.
-                let ms = (give_up_at - call_started_at).as_millis();
-                Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
-            }
-        };
-
-        let can_repeat = match error {
-            Error::Unreachable(_) => true,
-            Error::Timeout(_) => call.retry_policy != RetryPolicy::Never,
-            _ => false,
-        };
-        Err(FailedAttempt { error, is_retryable: can_repeat })
     }
 }
 

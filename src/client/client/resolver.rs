@@ -48,9 +48,17 @@ impl RotatingResolver {
         RotatingResolver { names, ..RotatingResolver::new(LOOKUP_PATIENCE) }
     }
 
-    /// Makes new connections start with the next address.
-    pub(super) fn advance(&self) {
-        self.failures.fetch_add(1, Relaxed);
+    /// Returns how often the addresses have been rotated.
+    pub(super) fn generation(&self) -> usize {
+        self.failures.load(Relaxed)
+    }
+
+    /// Makes new connections start with the next address, unless that has already happened since
+    /// `generation`. Otherwise, concurrent failures could lead back to the same address. Returns
+    /// whether the addresses were rotated.
+    pub(super) fn advance(&self, generation: usize) -> bool {
+        let next = generation.wrapping_add(1);
+        self.failures.compare_exchange(generation, next, Relaxed, Relaxed).is_ok()
     }
 
     /// Returns the addresses of `name`. If the last lookup was late, it does not wait for the next.

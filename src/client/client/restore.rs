@@ -6,7 +6,7 @@ use hyper::body::Frame;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use super::attempt::parse_error_response;
+use super::attempt::{ResponseHead, classify_error_response};
 use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::model::Member;
@@ -52,11 +52,11 @@ impl Client {
 
         let sent = self.http.send(request, StreamBody::new(chunks).boxed_unsync()).await;
         let response = sent.map_err(upload_error)?;
-        let status = response.status();
+        let head = ResponseHead::new(&response);
         let body = read(response).await.map_err(upload_error)?;
 
-        if !status.is_success() {
-            return Err(parse_error_response(endpoint, status, &body));
+        if !head.status.is_success() {
+            return Err(classify_error_response(endpoint, call.retry_policy, head, &body).error);
         }
         serde_json::from_slice(&body).map_err(|err| Error::BadAnswer(format!("{endpoint}: {err}")))
     }

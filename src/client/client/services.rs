@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde_json::json;
+use tokio::time::Instant;
 
 use roost_core::limits::POLL_WAIT_MS_MAX;
 
@@ -13,13 +14,21 @@ use super::model::{
 use super::request::Client;
 use super::znodes::ReadOptions;
 
+/// How long the start of a drain may take, even if that shortens the wait for its subscribers.
+const DRAIN_START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns how long `drain` asks the cluster to wait for subscribers.
+fn requested_wait(drain: &Drain) -> Duration {
+    if !drain.wait.eq_ignore_ascii_case("all_subscribers") {
+        return Duration::ZERO;
+    }
+    let wait_ms = drain.wait_ms.unwrap_or(u64::MAX).min(drain.deadline_ms).min(POLL_WAIT_MS_MAX);
+    Duration::from_millis(wait_ms)
+}
+
 /// Builds the call that drains an instance. It may block for as long as `drain` specifies.
 fn drain_call(path: impl Into<String>, drain: &Drain) -> Call {
-    let wait_ms = match drain.wait.as_str() {
-        "none" => 0,
-        _ => drain.wait_ms.unwrap_or(u64::MAX).min(drain.deadline_ms).min(POLL_WAIT_MS_MAX),
-    };
-    Call { wait: Duration::from_millis(wait_ms), ..Call::write(Method::POST, path) }
+    Call { wait: requested_wait(drain), ..Call::write(Method::POST, path) }
 }
 
 impl Client {
@@ -109,7 +118,7 @@ impl Client {
     /// Announces that a provider is leaving, and returns how many subscribers have been notified.
     ///
     /// The client's timeout must be longer than the wait that `drain` requests. If the endpoint
-    /// fails during the wait, the client fails over and the deadline restarts.
+    /// fails during the wait, the client continues to wait at another node.
     ///
     /// Fails with `no_node` or `no_auth`. Older servers respond with `not_found` or
     /// `method_not_allowed`.
@@ -126,6 +135,39 @@ impl Client {
     /// Like [`drain`](Client::drain), and also reports why consumers may still call the instance.
     /// `instance` is an id within `service`, or the path of a registration if `service` is `None`.
     pub async fn drain_and_report(
+        &self,
+        service: Option<&str>,
+        instance: &str,
+        drain: &Drain,
+    ) -> Result<DrainReport, Error> {
+        let wait = requested_wait(drain);
+        if wait.is_zero() {
+            return self.send_drain(service, instance, drain).await;
+        }
+
+        // A node that hangs looks like one that waits for subscribers. Start the drain with a
+        // request of its own, which can be repeated elsewhere while there is still time.
+        let began_at = Instant::now();
+        let spare = self.timeout().saturating_sub(wait);
+        let starter = self.with_timeout(self.timeout().min(spare.max(DRAIN_START_TIMEOUT)));
+        let start = Drain { wait: "none".to_owned(), ..drain.clone() };
+        let started = starter.send_drain(service, instance, &start).await?;
+
+        let waiter = self.with_timeout(self.timeout().saturating_sub(began_at.elapsed()));
+        let wait_left = wait.saturating_sub(began_at.elapsed());
+        match waiter.drain_report(&started.progress.path, wait_left).await {
+            // The subscribers have had all of their time, or the drain is already over.
+            Err(Error::Timeout(_)) if began_at.elapsed() >= wait => Ok(started),
+            Err(error) if error.is("no_node") => Ok(started),
+            // The node is too old to report the progress, or the client may not read the service.
+            Err(error) if matches!(error.status(), Some(400..=405)) => {
+                waiter.send_drain(service, instance, drain).await
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn send_drain(
         &self,
         service: Option<&str>,
         instance: &str,

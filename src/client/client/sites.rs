@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use roost_core::limits::EXPORT_RESPONSE_BYTES_MAX;
 use roost_net::probe::full_body;
 
-use super::attempt::classify_error_response;
+use super::attempt::{ResponseHead, classify_error_response};
 use super::call::{Call, RetryPolicy, encode_element};
 use super::error::Error;
 use super::model::{
@@ -89,10 +89,10 @@ impl Client {
 
     /// Sends `call` once. After a failure, the next call goes to another node.
     async fn call_site<T: DeserializeOwned>(&self, call: &Call) -> Result<T, Error> {
-        let index = self.endpoint_index();
-        let result = self.call_node(index, call).await;
+        let target = self.target();
+        let result = self.call_node(target.index, call).await;
         if result.is_err() {
-            self.fail_over(index);
+            self.fail_over(target, false);
         }
 
         result
@@ -108,7 +108,7 @@ impl Client {
         let sending = self.http.send(self.build_request(index, call), full_body(call.body.clone()));
         let response = timeout(SILENCE_TIMEOUT, sending).await.map_err(silent)?;
         let response = response.map_err(|error| failed(error.message()))?;
-        let status = response.status();
+        let head = ResponseHead::new(&response);
 
         let mut body = response.into_body();
         let mut bytes = Vec::new();
@@ -121,8 +121,8 @@ impl Client {
             }
         }
 
-        if !status.is_success() {
-            return Err(classify_error_response(endpoint, call.retry_policy, status, &bytes).error);
+        if !head.status.is_success() {
+            return Err(classify_error_response(endpoint, call.retry_policy, head, &bytes).error);
         }
         serde_json::from_slice(&bytes).map_err(|err| {
             Error::BadAnswer(format!("cannot parse the response of {endpoint}: {err}"))

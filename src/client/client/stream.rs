@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::call::Call;
 use super::error::Error;
-use super::request::{Client, retry_delay};
+use super::request::{AttemptTarget, Client, retry_delay};
 use super::sse::{SseMessage, SseParser};
 use super::transport::next_chunk;
 use super::znodes::ReadOptions;
@@ -91,6 +91,8 @@ pub struct Stream<E> {
     connection: Option<Connection>,
     /// When the last connection was lost or went silent, if there has been one.
     disconnected_at: Option<Instant>,
+    /// Where that connection led, until the stream has looked for a member to replace it.
+    lost_target: Option<AttemptTarget>,
 
     /// Updates that have been received but not yet returned to the caller.
     ready: VecDeque<Resumable<StreamUpdate<E>>>,
@@ -100,8 +102,7 @@ pub struct Stream<E> {
 
 #[derive(Debug)]
 struct Connection {
-    /// The index of the connected endpoint.
-    endpoint_index: usize,
+    target: AttemptTarget,
     body: Incoming,
     parser: SseParser,
 
@@ -140,6 +141,7 @@ impl<E> Stream<E> {
             connected_cluster: None,
             is_stale: false,
             disconnected_at: None,
+            lost_target: None,
             connection,
             ready,
             not_before,
@@ -280,11 +282,17 @@ impl<E> Stream<E> {
         sleep_until(self.not_before).await;
         let deadline = Instant::now() + self.client.timeout();
 
+        if let Some(lost) = self.lost_target {
+            self.client.check_members(deadline).await;
+            self.client.fail_over(lost, false);
+            self.lost_target = None;
+        }
+
         loop {
             let error = match self.request().await {
                 Ok(response) => {
                     self.record_cluster(&response);
-                    self.connection = Some(Connection::new(self.client.endpoint_index(), response));
+                    self.connection = Some(Connection::new(self.client.target(), response));
                     return Ok(());
                 }
                 // A single call gives up early when connections are refused, but a stream keeps
@@ -343,12 +351,13 @@ impl<E> Stream<E> {
     /// `Ok` if the stream should reconnect.
     fn handle_disconnect(&mut self, error: Error) -> Result<(), Error> {
         let Some(connection) = self.connection.take() else { return Err(error) };
-        self.client.fail_over(connection.endpoint_index);
 
         // A node that hangs has not confirmed anything since its last data.
         let now = Instant::now();
         let is_hung = connection.hung_at().is_some_and(|hung_at| hung_at <= now);
         self.disconnected_at = Some(if is_hung { connection.last_received } else { now });
+        self.lost_target = Some(connection.target);
+        self.client.fail_over(connection.target, is_hung);
 
         let is_impatient = self.client.is_impatient();
 
@@ -366,11 +375,11 @@ impl<E> Stream<E> {
 }
 
 impl Connection {
-    fn new(endpoint_index: usize, response: Response<Incoming>) -> Connection {
+    fn new(target: AttemptTarget, response: Response<Incoming>) -> Connection {
         let now = Instant::now();
         let is_stale = response.headers().contains_key("roost-stale");
         Connection {
-            endpoint_index,
+            target,
             has_keep_alives: response.headers().contains_key("roost-keep-alive-ms"),
             body: response.into_body(),
             parser: SseParser::default(),

@@ -77,7 +77,7 @@ type TlsSetup = Box<dyn Fn(&TlsFiles, Sockets) -> Result<Connector, TlsError> + 
 #[derive(Clone, Debug)]
 pub(super) struct Transport {
     plain_connector: Arc<Connector>,
-    plain: Connections,
+    plain: Arc<Mutex<Connections>>,
     secure: Arc<TlsPool>,
 }
 
@@ -144,7 +144,7 @@ impl Transport {
     }
 
     fn from_parts(plain_connector: Arc<Connector>, loader: Arc<TlsLoader>) -> Transport {
-        let plain = pool(Connector::clone(&plain_connector));
+        let plain = Arc::new(Mutex::new(pool(Connector::clone(&plain_connector))));
         let secure = Arc::new(TlsPool { loader, current: Mutex::default() });
         Transport { plain_connector, plain, secure }
     }
@@ -162,9 +162,15 @@ impl Transport {
         Transport { plain: self.plain.clone(), ..secure }
     }
 
-    /// Makes new connections to a name with several addresses start with the next one.
-    pub(super) fn prefer_next_address(&self) {
-        self.secure.loader.resolver.advance();
+    /// Returns the resolver, which decides with which of a name's addresses a connection starts.
+    pub(super) fn resolver(&self) -> &RotatingResolver {
+        &self.secure.loader.resolver
+    }
+
+    /// Makes later requests open new connections. Requests and streams in progress continue.
+    pub(super) fn discard_connections(&self) {
+        *self.plain.lock() = pool(Connector::clone(&self.plain_connector));
+        *self.secure.current.lock() = None;
     }
 
     /// Sends a request and returns as soon as the response headers arrive. Plaintext GET requests
@@ -214,7 +220,10 @@ impl Transport {
                     let pool = self.secure.pool().map_err(|err| Error::Invalid(err.to_string()))?;
                     pool.request(request).await
                 }
-                _ => self.plain.request(request).await,
+                _ => {
+                    let sending = self.plain.lock().request(request);
+                    sending.await
+                }
             };
             response.map_err(|err| {
                 // The CA may have been rotated.
@@ -364,5 +373,35 @@ mod tests {
         tokio::spawn(axum::serve(listener, router).into_future());
 
         assert_eq!(client.impatient().ask::<u8>("/", &[]).await, Ok(7));
+    }
+
+    #[tokio::test]
+    async fn a_call_moves_to_the_next_address_of_a_name_if_the_first_one_hangs() {
+        let resolver = RotatingResolver::with_look_up(|_| {
+            Box::pin(async {
+                Ok(vec!["127.0.0.1:0".parse().unwrap(), "127.0.0.2:0".parse().unwrap()])
+            })
+        });
+
+        // The kernel accepts connections to this listener, but nothing responds.
+        let hanging = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = hanging.local_addr().unwrap().port();
+        let healthy = TcpListener::bind(("127.0.0.2", port)).await.unwrap();
+        let router = axum::Router::new().fallback(async || "7");
+        tokio::spawn(axum::serve(healthy, router).into_future());
+
+        let client = client_with(resolver, port).with_timeout(Duration::from_secs(3_600));
+        let skip_the_wait = async {
+            let sockets = (hanging.accept().await.unwrap(), hanging.accept().await.unwrap());
+            sockets.0.0.readable().await.unwrap();
+            sockets.1.0.readable().await.unwrap();
+            crate::client::tests::skip(client.timeout() / 2).await;
+            sockets
+        };
+
+        // Two failures at once must not lead back to the first address.
+        let ask = || client.ask::<u8>("/", &[]);
+        let (first, second, _sockets) = tokio::join!(ask(), ask(), skip_the_wait);
+        assert_eq!((first, second), (Ok(7), Ok(7)));
     }
 }

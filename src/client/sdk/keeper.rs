@@ -480,7 +480,7 @@ impl Keeper {
             loop {
                 sleep(Duration::from_millis(session.ttl_ms / 3)).await;
                 // The session is about to be closed, so failures do not matter.
-                let _ = client.renew_session(&session.token).await;
+                let _ = self.client().renew_session(&session.token).await;
             }
         };
 

@@ -27,7 +27,7 @@ pub(super) async fn drain_all(
 ) -> Vec<(String, DrainReport)> {
     let mut tasks = JoinSet::new();
     for provider in providers.iter().cloned() {
-        let client = client.with_session(token).with_timeout(options.drain);
+        let client = client.patient().with_session(token).with_timeout(options.drain);
         tasks.spawn(async move {
             let drained = drain_one(&client, &provider, options).await;
             drained.map(|drained| (provider.name, drained))

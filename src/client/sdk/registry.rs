@@ -21,9 +21,6 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Registry {
     name: Arc<str>,
-
-    /// The addresses that the application configured.
-    seeds: Arc<[String]>,
     current: Arc<Mutex<CurrentClient>>,
     allows_stale: bool,
 }
@@ -32,28 +29,14 @@ pub struct Registry {
 #[derive(Debug)]
 struct CurrentClient {
     client: Client,
-    addresses: Addresses,
+    /// Whether a node has responded to a request for the members.
+    has_asked: bool,
     refresh_at: Instant,
-}
-
-/// Where the addresses of a client come from.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Addresses {
-    /// The application. No node has been asked for the members yet.
-    Seeds,
-    /// The seed that has responded comes first, and the members are fallbacks.
-    SeedThenMembers,
-    /// The members come first, in random order.
-    Members,
 }
 
 impl CurrentClient {
     fn shared(client: Client) -> Arc<Mutex<CurrentClient>> {
-        Arc::new(Mutex::new(CurrentClient {
-            client,
-            addresses: Addresses::Seeds,
-            refresh_at: Instant::now(),
-        }))
+        Arc::new(Mutex::new(CurrentClient { client, has_asked: false, refresh_at: Instant::now() }))
     }
 }
 
@@ -89,10 +72,9 @@ impl Registry {
     pub fn new(name: &str, seeds: &[String]) -> Result<Registry, Error> {
         let mut shuffled = seeds.to_vec();
         shuffled.shuffle(&mut rand::rng());
-        let client = Client::new(shuffled)?.impatient().with_login_from_env()?;
+        let client = Client::new(shuffled)?.without_backoff().with_login_from_env()?;
         Ok(Registry {
             name: Arc::from(name),
-            seeds: Arc::from(seeds.to_vec()),
             current: CurrentClient::shared(client),
             allows_stale: true,
         })
@@ -160,65 +142,43 @@ impl Registry {
         &self.name
     }
 
-    /// Returns a client for the currently known servers. It tries each server once, without backing
-    /// off.
+    /// Returns a client for the currently known servers. It gets past a failed node, but does not
+    /// wait for the cluster to recover.
     pub fn client(&self) -> Client {
         self.current.lock().client.clone()
     }
 
-    /// Fetches the cluster's members and uses their addresses from now on, ahead of the seed
-    /// addresses. If the response has no usable addresses, nothing changes.
+    /// Fetches the cluster's members, as fallbacks for the configured addresses. A member is only
+    /// used after one of those has failed, and once it has responded itself.
     pub async fn refresh(&self) -> Result<(), Error> {
-        let client = self.client();
-        let cluster = client.with_timeout(REFRESH_TIMEOUT).cluster().await?;
-        let mut servers = member_addresses(&cluster);
-        if servers.is_empty() {
-            return Ok(());
-        }
+        // With `known`, the node does not wait for members that are down. Older nodes reject it.
+        let client = self.client().with_timeout(REFRESH_TIMEOUT);
+        let cluster = match client.ask("/v1/cluster", &[("known", Some("true"))]).await {
+            Err(error) if error.status() == Some(400) => client.cluster().await?,
+            outcome => outcome?,
+        };
 
-        servers.shuffle(&mut rand::rng());
-        servers.extend(self.seeds.iter().cloned());
-        let changed = client.with_endpoints(servers)?;
+        let mut members = member_addresses(&cluster);
+        members.shuffle(&mut rand::rng());
 
-        // Keep the current client, and so its current endpoint, if the set of addresses is the
-        // same.
         let mut current = self.current.lock();
-        let mut before = current.client.endpoints().to_vec();
-        let mut after = changed.endpoints().to_vec();
-        before.sort();
-        after.sort();
-        if before != after || current.addresses == Addresses::SeedThenMembers {
-            current.client = changed;
+        current.has_asked = true;
+        if !members.is_empty() {
+            current.client = current.client.with_members(&members, cluster.cluster_id)?;
         }
-        current.addresses = Addresses::Members;
         Ok(())
     }
 
-    /// Adds the cluster's members as fallbacks, unless they are already known. The client stays
-    /// with its current node, because the members' own addresses may not be reachable from here.
+    /// Like [`refresh`](Registry::refresh), unless the members are already known.
     #[doc(hidden)]
     pub async fn learn_members(&self) {
-        if self.current.lock().addresses != Addresses::Seeds {
+        if self.current.lock().has_asked {
             return;
         }
 
-        // With `known`, the node does not wait for members that are down.
-        let client = self.client();
-        let asking = client.with_timeout(REFRESH_TIMEOUT);
-        let members = match asking.ask("/v1/cluster", &[("known", Some("true"))]).await {
-            Ok(cluster) => fallback_addresses(&cluster),
-            // The node will not answer this request, so leave the rest to the periodic refresh.
-            Err(error) if matches!(error.status(), Some(400..=404)) => Vec::new(),
-            Err(_) => return,
-        };
-
-        let servers = [&[client.endpoint().to_owned()], &members[..], &self.seeds[..]].concat();
-        let mut current = self.current.lock();
-        if current.addresses == Addresses::Seeds
-            && let Ok(client) = client.with_endpoints(servers)
-        {
-            current.client = client;
-            current.addresses = Addresses::SeedThenMembers;
+        // If the node will not answer this request, leave the rest to the periodic refresh.
+        if self.refresh().await.is_err_and(|error| matches!(error.status(), Some(400..=404))) {
+            self.current.lock().has_asked = true;
         }
     }
 
@@ -242,16 +202,6 @@ impl Registry {
 fn member_addresses(cluster: &Cluster) -> Vec<String> {
     let addresses = cluster.members.iter().map(|member| member.member.http_addr.clone());
     addresses.filter(|addr| is_connectable(addr)).collect()
-}
-
-/// Returns the addresses to try if the node that described `cluster` fails, in random order. That
-/// node's own address comes last, because the client may know it under another name.
-fn fallback_addresses(cluster: &Cluster) -> Vec<String> {
-    let responder = cluster.members.iter().find(|member| member.member.node == cluster.node);
-    let mut addresses = member_addresses(cluster);
-    addresses.shuffle(&mut rand::rng());
-    addresses.sort_by_key(|addr| responder.is_some_and(|member| member.member.http_addr == *addr));
-    addresses
 }
 
 /// Returns whether a client can connect to `addr`. A node may be configured with a wildcard

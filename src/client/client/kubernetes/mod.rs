@@ -135,7 +135,8 @@ impl KubernetesApi {
     /// of the server's name. Behind a load balancer, it may therefore reach another API server.
     pub fn with_new_connections(&self) -> KubernetesApi {
         let mut access = self.access.lock().clone();
-        access.transport.prefer_next_address();
+        let resolver = access.transport.resolver();
+        resolver.advance(resolver.generation());
         access.transport = access.transport.with_own_connections();
         KubernetesApi { access: Arc::new(Mutex::new(access)), ..self.clone() }
     }

@@ -242,7 +242,10 @@ async fn handle(registry: State<Arc<FakeState>>, request: Request) -> Response {
             registry.compared.send_modify(|count| *count += 1);
             registry.versions.lock().to_string().into_response()
         }
-        _ => (StatusCode::NOT_FOUND, r#"{"code":"not_found","message":"no"}"#).into_response(),
+        _ => {
+            let refusal = r#"{"code":"not_found","message":"no"}"#;
+            (StatusCode::NOT_FOUND, [("roost-node", "1")], refusal).into_response()
+        }
     }
 }
 

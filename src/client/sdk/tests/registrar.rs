@@ -54,7 +54,10 @@ impl FakeRegistry {
         let calls = Arc::new(Mutex::new(Vec::new()));
         let bodies = Arc::new(Mutex::new(Vec::new()));
         let state = (calls.clone(), bodies.clone());
-        let router = axum::Router::new().fallback(handle).with_state(state);
+        let node = async |state: State<Recorded>, request: Request| {
+            ([("roost-node", "1")], handle(state, request).await)
+        };
+        let router = axum::Router::new().fallback(node).with_state(state);
         let endpoint = listener.local_addr().unwrap().to_string();
         let task = tokio::spawn(async move { axum::serve(listener, router).await.unwrap() });
         FakeRegistry { endpoint, calls, bodies, task }

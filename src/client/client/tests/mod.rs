@@ -1,5 +1,7 @@
 //! Tests the client against an in-process server that sends scripted responses.
 
+mod balancer;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,8 +88,8 @@ async fn handle(State(shared): State<Shared>, request: Request) -> Response {
 
     match shared.script.lock().pop_front() {
         Some((status, content_type, body)) => {
-            (StatusCode::from_u16(status).unwrap(), [("content-type", content_type)], body)
-                .into_response()
+            let headers = [("content-type", content_type), ("roost-node", "1")];
+            (StatusCode::from_u16(status).unwrap(), headers, body).into_response()
         }
         None => StatusCode::IM_A_TEAPOT.into_response(),
     }
@@ -98,6 +100,13 @@ const DEAD: &str = "127.255.255.254:1";
 
 fn client(servers: &[&str]) -> Client {
     Client::new(servers.iter().map(|&endpoint| endpoint.to_owned()).collect()).unwrap()
+}
+
+/// Moves the clock forward. It does not stay paused, because it would jump ahead during real I/O.
+pub(super) async fn skip(duration: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(duration).await;
+    tokio::time::resume();
 }
 
 #[tokio::test]

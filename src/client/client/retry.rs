@@ -1,0 +1,279 @@
+//! Executes a call: decides where each attempt goes, and how long it may take.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::task::Poll;
+use std::time::Duration;
+
+use hyper::Response;
+use hyper::body::Incoming;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use roost_core::limits::ARRIVAL_MS_MAX;
+use roost_net::probe::full_body;
+
+use super::attempt::{FailedAttempt, ResponseHead, Round, classify_error_response};
+use super::call::{Call, RetryPolicy};
+use super::error::Error;
+use super::request::{Client, retry_delay};
+use super::resolver::LOOKUP_PATIENCE;
+use super::transport::read;
+
+/// How long a busy node may take to respond. This outlasts its queue for new clients.
+const BUSY_TIMEOUT: Duration = Duration::from_millis(2 * ARRIVAL_MS_MAX);
+/// The number of broken connections after which [`Patience::Failover`] gives up. A load balancer
+/// thus gets as many attempts as a list of three nodes.
+const FAILOVER_ATTEMPTS: usize = 3;
+/// The most requests that one attempt sends to a silent endpoint. The last one has a sixteenth of
+/// the time.
+const COPIES_MAX: u32 = 5;
+
+/// How long a call keeps trying.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Patience {
+    /// Sends one request to each endpoint.
+    OneAttemptEach,
+    /// Also tries to reach other nodes behind the same endpoint.
+    Failover,
+    /// Also backs off and waits for the cluster to recover.
+    UntilTimeout,
+}
+
+impl Client {
+    /// Executes `call`, retrying and failing over until the timeout. A successful response is
+    /// passed to `read`, whose result is returned.
+    pub(super) async fn execute<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: &Call,
+        read: impl Fn(Response<Incoming>) -> F,
+    ) -> Result<T, Error> {
+        // URL normalization would resolve `.` and `..`, so the call would target a different
+        // resource.
+        if let Some(name) = call.path.split('/').find(|name| [".", ".."].contains(name)) {
+            let reason = format!("\"{name}\" is not a valid name: remove it from the path");
+            return Err(Error::Invalid(reason));
+        }
+
+        let started_at = Instant::now();
+        let deadline = started_at + self.timeout();
+        let mut round = 0;
+        let mut attempts = Round::default();
+        loop {
+            attempts = attempts.next();
+            let mut timeouts = 0;
+            let mut tried = 0;
+            while tried < self.usable_endpoints().count() {
+                tried += 1;
+                let target = self.target();
+                let give_up_at = self.attempt_deadline(call, deadline, timeouts);
+                let attempt = self
+                    .attempt_with_copies(call, started_at, give_up_at, &mut attempts, &read)
+                    .await;
+                let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
+                    Ok(response) => return Ok(response),
+                    Err(failure) => failure,
+                };
+
+                // A 401 is worth retrying if the credentials file has changed.
+                let can_repeat =
+                    can_repeat || error.status() == Some(401) && self.reload_credentials();
+                if !can_repeat {
+                    return Err(error);
+                }
+
+                timeouts = if Instant::now() >= give_up_at { timeouts + 1 } else { 0 };
+                self.check_members(deadline).await;
+                self.fail_over(target, self.should_reconnect(&error));
+                attempts.record_failure(call.retry_policy, error);
+                if Instant::now() >= deadline && (timeouts == 0 || !self.should_wait(timeouts)) {
+                    return Err(attempts.into_error());
+                }
+            }
+
+            round += 1;
+            let wait = retry_delay(round, attempts.retry_after_ms);
+            let left = deadline.saturating_duration_since(Instant::now() + wait);
+
+            let may_continue = match self.patience {
+                Patience::OneAttemptEach => false,
+                Patience::Failover => {
+                    attempts.is_unanswered() && round as usize * tried < FAILOVER_ATTEMPTS
+                }
+                Patience::UntilTimeout => !attempts.should_give_up(round),
+            };
+
+            // An endpoint has not been tried until its name has been resolved.
+            let is_over = if attempts.awaits_lookup() {
+                left <= LOOKUP_PATIENCE
+            } else {
+                !may_continue || left.is_zero()
+            };
+            if is_over {
+                return Err(attempts.into_error());
+            }
+            sleep(wait).await;
+        }
+    }
+
+    /// Returns whether the attempt after `error` needs a new connection to reach another node. A
+    /// node that is merely busy keeps its connections, because handshakes would add to its load.
+    fn should_reconnect(&self, error: &Error) -> bool {
+        let is_only_way_out = error.status() == Some(503) && self.usable_endpoints().count() == 1;
+        self.patience != Patience::OneAttemptEach
+            && (matches!(error, Error::Timeout(_)) || is_only_way_out)
+    }
+
+    /// Returns whether to [wait](Client::waiting_if_busy) for the next node, after `timeouts`
+    /// consecutive attempts have timed out.
+    fn should_wait(&self, timeouts: usize) -> bool {
+        self.waits_if_busy && timeouts == self.usable_endpoints().count() / 2
+    }
+
+    /// Returns when to give up an attempt that starts now. `deadline` is that of the whole call.
+    fn attempt_deadline(&self, call: &Call, deadline: Instant, timeouts: usize) -> Instant {
+        let now = Instant::now();
+        if self.should_wait(timeouts) {
+            return now + BUSY_TIMEOUT;
+        }
+
+        // Leave time for the other endpoints, unless the call cannot be retried.
+        if self.usable_endpoints().count() > 1 && call.retry_policy != RetryPolicy::Never {
+            deadline.min(now + call.attempt_timeout(deadline.saturating_duration_since(now)))
+        } else {
+            deadline
+        }
+    }
+
+    /// Sends `call` to the current endpoint. If that is the only one and stays silent, sends a copy
+    /// on a new connection whenever half of the remaining time has passed.
+    ///
+    /// The endpoint may be many nodes, of which one hangs. It may also be a single slow node, so
+    /// the earlier requests stay open. Returns the first definite outcome, or else the last
+    /// failure. The other failures are recorded in `round`.
+    async fn attempt_with_copies<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        call: &Call,
+        call_started_at: Instant,
+        give_up_at: Instant,
+        round: &mut Round,
+        read_success: impl Fn(Response<Incoming>) -> F,
+    ) -> Result<T, FailedAttempt> {
+        let sends_copies = self.usable_endpoints().count() == 1
+            && self.patience != Patience::OneAttemptEach
+            && call.retry_policy != RetryPolicy::Never;
+        let next_copy_time = || {
+            let due_at = Instant::now() + call.wait;
+            due_at + (give_up_at.saturating_duration_since(due_at) / 2).min(self.timeout())
+        };
+
+        // A copy would only slow down a large response that is already arriving.
+        let is_arriving = AtomicBool::new(false);
+        let read_success = |response| {
+            is_arriving.store(true, Relaxed);
+            read_success(response)
+        };
+        let send =
+            |index| Box::pin(self.attempt(index, call, call_started_at, give_up_at, &read_success));
+
+        let mut target = self.target();
+        let mut in_flight = vec![send(target.index)];
+        let mut copies_left = if sends_copies { COPIES_MAX - 1 } else { 0 };
+        let mut copy_at = next_copy_time();
+        loop {
+            let copy_is_due = async {
+                sleep_until(copy_at).await;
+                self.check_members(give_up_at).await;
+            };
+            tokio::select! {
+                biased;
+                outcome = next_finished(&mut in_flight) => match outcome {
+                    Err(failure) if failure.is_retryable && !in_flight.is_empty() => {
+                        let advised = Duration::from_millis(failure.error.retry_after_ms());
+                        copy_at = copy_at.max(Instant::now() + advised);
+                        round.record_failure(call.retry_policy, failure.error);
+                    }
+                    outcome => return outcome,
+                },
+                () = copy_is_due, if copies_left > 0 => {
+                    copies_left -= 1;
+                    copy_at = next_copy_time();
+                    if !is_arriving.load(Relaxed) {
+                        self.fail_over(target, true);
+                        target = self.target();
+                        in_flight.push(send(target.index));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Sends `call` once to the endpoint at `index`.
+    async fn attempt<T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        index: usize,
+        call: &Call,
+        call_started_at: Instant,
+        give_up_at: Instant,
+        read_success: impl Fn(Response<Incoming>) -> F,
+    ) -> Result<T, FailedAttempt> {
+        let endpoint = self.address_at(index);
+        let exchange = async {
+            let response = self
+                .http
+                .send(self.build_request(index, call), full_body(call.body.clone()))
+                .await?;
+            let head = ResponseHead::new(&response);
+            if head.status.is_success() {
+                return Ok(Ok(read_success(response).await?));
+            }
+            Ok(Err(classify_error_response(
+                endpoint,
+                call.retry_policy,
+                head,
+                &read(response).await?,
+            )))
+        };
+
+        let error = match timeout_at(give_up_at, exchange).await {
+            Ok(Ok(outcome)) => return outcome,
+            Ok(Err(Error::Unreachable(reason))) => {
+                Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
+            }
+            Ok(Err(Error::Timeout(reason))) => Error::Timeout(format!(
+                "{endpoint} closed the connection unexpectedly: {reason}; if this happens \
+                     every time, check that this is the HTTP port of a node"
+            )),
+            Ok(Err(invalid)) => invalid,
+            Err(_) => {
+                // Report the time since the call began, because the last attempt may have had very
+                // little time left.
+                let ms = (give_up_at - call_started_at).as_millis();
+                Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
+            }
+        };
+
+        let can_repeat = match error {
+            Error::Unreachable(_) => true,
+            Error::Timeout(_) => call.retry_policy != RetryPolicy::Never,
+            _ => false,
+        };
+        Err(FailedAttempt { error, is_retryable: can_repeat })
+    }
+}
+
+/// Waits until one of `futures` has finished, and removes it. Cancel safe.
+async fn next_finished<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
+    let (index, output) = poll_fn(|context| {
+        for (index, future) in futures.iter_mut().enumerate() {
+            if let Poll::Ready(output) = future.as_mut().poll(context) {
+                return Poll::Ready((index, output));
+            }
+        }
+        Poll::Pending
+    })
+    .await;
+
+    drop(futures.remove(index));
+    output
+}
