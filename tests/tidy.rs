@@ -65,6 +65,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
             "src/net/platform.rs",
             "src/cluster/file_access.rs",
             "src/net/clock.rs",
+            "src/client/sdk/clock.rs",
             "src/net/probe/",
             "src/net/process.rs",
             "src/server/check.rs",

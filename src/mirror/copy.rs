@@ -15,7 +15,7 @@ use roost_net::clock::Clock;
 
 use super::files::{self, Contents};
 use super::record::MirrorRecord;
-use super::side::{Connection, Session, Version};
+use super::side::{Connection, ResumableSession, Version};
 use super::tally::{Progress, Summary};
 use super::walk::{Depth, TargetInfo, Visit, Walk, WalkOptions};
 use super::znode::ZnodeKind;
@@ -108,8 +108,8 @@ pub struct Mirror {
 /// The state that a task keeps across reconnects.
 #[derive(Default)]
 struct TaskState {
-    source: Session,
-    target: Session,
+    source: ResumableSession,
+    target: ResumableSession,
     contents: Option<Arc<Contents>>,
     learned: TargetInfo,
 
@@ -313,7 +313,7 @@ impl Mirror {
     /// znodes, and the mirror's record.
     pub async fn finish(&self) -> Result<Summary> {
         let finishing = async {
-            let target = self.to.open(&mut Session::default()).await?;
+            let target = self.to.open(&mut ResumableSession::default()).await?;
             let Some(mut record) = MirrorRecord::load(&target, self).await? else {
                 let message =
                     format!("no mirror has copied to {} in the target", self.place.as_path);

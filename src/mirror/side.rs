@@ -71,13 +71,13 @@ impl Version {
 }
 
 /// The session on one side, which is resumed after a lost connection. `None` if there is none yet.
-pub(super) type Session = Option<ConnectResponse>;
+pub(super) type ResumableSession = Option<ConnectResponse>;
 
 impl Side {
     /// Connects to the first server that responds, resuming `session` if it is still alive. The
     /// connection reflects at least everything that earlier connections have seen. An error lists
     /// the problem with each server.
-    pub(super) async fn open(&self, session: &mut Session) -> Result<Connection> {
+    pub(super) async fn open(&self, session: &mut ResumableSession) -> Result<Connection> {
         // A mirror that already has a session reports the outage, and retries by itself.
         let is_new = session.is_none();
         let deadline = Instant::now() + ELECTION_TIMEOUT;
@@ -122,7 +122,7 @@ impl Side {
         &self,
         address: &str,
         server_info: &str,
-        session: &mut Session,
+        session: &mut ResumableSession,
     ) -> Result<Connection> {
         // Only roost responds to `srvr` by demanding authentication.
         let first_line = server_info.lines().next().unwrap_or_default();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use roost::api::KeyStore;
+use roost::client::{Client, ReadOptions};
 use roost::sdk::{LockOptions, Registry, ValueSource};
 
 use crate::harness::{Cluster, Shell, WAIT_TIMEOUT, eventually};
@@ -38,6 +39,58 @@ async fn dropping_a_wait_or_a_lock_leaves_the_queue() {
     let token = first.token();
     drop(first);
     assert!(registry.lock("/l").await.unwrap().token() > token);
+}
+
+#[tokio::test]
+async fn a_waiter_leaves_the_queue_although_its_runtime_ends_at_once() {
+    let cluster = Cluster::start(1).await;
+    let endpoints = cluster.endpoints();
+    let options = LockOptions { ttl: Duration::from_secs(600), ..LockOptions::default() };
+    let _holder = Registry::at(&endpoints).unwrap().lock_with("/l", &options).await.unwrap();
+
+    let standby = move || {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        runtime.block_on(async {
+            let registry = Registry::at(&endpoints).unwrap();
+            let client = registry.tree();
+            tokio::select! {
+                lock = registry.lock_with("/l", &options) => panic!("two holders: {lock:?}"),
+                () = wait_for_waiters(&client, 1) => {}
+            }
+        });
+    };
+    tokio::task::spawn_blocking(standby).await.unwrap();
+    wait_for_waiters(&cluster.client_from(0), 0).await;
+}
+
+#[tokio::test]
+async fn an_attempt_never_joins_the_queue_and_a_deleted_waiter_joins_it_again() {
+    let cluster = Cluster::start(1).await;
+    let registry = Registry::at(&cluster.endpoints()).unwrap();
+    let client = cluster.client_from(0);
+    let options = LockOptions { ttl: Duration::from_secs(600), ..LockOptions::default() };
+    let holder = registry.lock_with("/l", &options).await.unwrap();
+
+    let at_once = LockOptions { wait: Some(Duration::ZERO), ..options.clone() };
+    assert!(registry.lock_with("/l", &at_once).await.unwrap_err().is("node_exists"));
+    let folder = client.get("/l", ReadOptions::Linearizable).await.unwrap();
+    assert_eq!(folder.stat.pzxid, holder.token());
+
+    let operator = async {
+        wait_for_waiters(&client, 1).await;
+        let queue = client.lock_queue("/l").await.unwrap();
+        client.delete(&queue.waiters[0].znode, None).await.unwrap();
+        wait_for_waiters(&client, 1).await;
+        holder.release().await.unwrap();
+    };
+    let (lock, ()) = tokio::join!(registry.lock_with("/l", &options), operator);
+    assert!(lock.unwrap().is_held());
+}
+
+async fn wait_for_waiters(client: &Client, count: u64) {
+    let has_count =
+        async || (client.lock_queue("/l").await.unwrap().waiting == count).then_some(());
+    eventually(&format!("{count} waiters"), has_count).await;
 }
 
 #[tokio::test]

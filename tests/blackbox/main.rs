@@ -78,6 +78,7 @@ mod restore;
 #[cfg(target_os = "linux")]
 mod run;
 mod sdk;
+mod sdk_tree;
 mod secrets;
 mod site_links;
 mod sites;

@@ -184,9 +184,10 @@ fn the_code_of_the_manual_compiles() {
     let manual = concat!(
         include_str!("../../docs/SDK.md"),
         include_str!("../../docs/INTEGRATION.md"),
-        include_str!("../../docs/LOCKS.md")
+        include_str!("../../docs/LOCKS.md"),
+        include_str!("../../docs/TEXTBOOK.md")
     );
-    let compiled = normalize(include_str!("manual.rs"));
+    let compiled = normalize(include_str!("manual.rs")) + &normalize(include_str!("sdk_tree.rs"));
     let compiled = compiled + &normalize(include_str!("../../examples/grpc/src/lib.rs"));
 
     let blocks: Vec<&str> = manual.split("```rust\n").skip(1).collect();

@@ -1,24 +1,24 @@
 //! Exclusive locks. Each one has a session of its own, so closing that session both releases the
 //! lock and cancels a wait.
 
+use std::convert::Infallible;
 use std::future::pending;
 use std::time::Duration;
 
-use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio::time::{Instant, sleep, sleep_until};
-
-use roost_net::threads::spawn;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::backoff::Backoff;
+use super::clock::Stopwatch;
+use super::lease::trusted_for;
 use super::registry::Registry;
+use super::session::Session;
+use super::session_guard::SessionGuard;
 use crate::client::model::LockAcquired;
 use crate::client::{AcquireLock, Client, Error};
 
-/// How many times a session is renewed per TTL. One interval is also the timeout for a renewal, so
-/// that a node that hangs leaves time to try others.
-const RENEWALS_PER_TTL: u32 = 4;
+/// The time that a call has after the end of its wait, to learn the outcome and leave the queue.
+const WAIT_MARGIN: Duration = Duration::from_secs(2);
 
 /// The options of [`Registry::lock_with`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +28,9 @@ pub struct LockOptions {
     /// How long the lock outlasts a holder that has crashed or is cut off. Default: 15 s.
     pub ttl: Duration,
     /// How long to wait for the lock. Default: no limit.
+    ///
+    /// The call takes at most 2 s longer, even if nodes fail. Zero only takes a lock that is free,
+    /// and has the client's usual timeout to find that out.
     pub wait: Option<Duration>,
 }
 
@@ -50,67 +53,34 @@ impl Registry {
     /// fails if the cluster rejects the request, or cannot be reached at the start. Later outages
     /// only make the wait longer.
     pub async fn lock_with(&self, path: &str, options: &LockOptions) -> Result<Lock, Error> {
+        let limits = WaitLimits::new(options, &self.client());
         self.learn_members().await;
-        Lock::acquire_unless(&self.client(), path, options, pending::<Error>()).await
+        Lock::acquire(&self.client(), path, options, limits, pending::<Error>()).await
     }
 }
 
-/// A session that is closed when it is dropped.
-#[derive(Debug)]
-struct LockSession {
-    client: Client,
-    /// `None` once there is nothing left to close.
-    token: Option<String>,
-    ttl: Duration,
+/// How long a call may wait for a lock, and how long it may take in all.
+#[derive(Clone, Copy)]
+struct WaitLimits {
+    started: Stopwatch,
+    wait: Duration,
+    call: Duration,
 }
 
-impl LockSession {
-    async fn open(client: &Client, ttl: Duration) -> Result<LockSession, Error> {
-        let opened =
-            client.open_session(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)).await?;
-        Ok(LockSession {
-            client: client.with_session(&opened.token),
-            token: Some(opened.token),
-            ttl: Duration::from_millis(opened.timeout_ms),
-        })
+impl WaitLimits {
+    fn new(options: &LockOptions, client: &Client) -> WaitLimits {
+        let wait = options.wait.unwrap_or(Duration::MAX);
+        let call = if wait.is_zero() { client.timeout() } else { wait.saturating_add(WAIT_MARGIN) };
+        WaitLimits { started: Stopwatch::start(), wait, call }
     }
 
-    fn renewal_interval(&self) -> Duration {
-        self.ttl / RENEWALS_PER_TTL
+    fn wait_left(&self) -> Duration {
+        self.wait.saturating_sub(self.started.elapsed())
     }
 
-    /// Returns a client for calls that have to be repeated elsewhere before the session expires.
-    fn hasty_client(&self) -> Client {
-        self.client.impatient().with_timeout(self.renewal_interval())
+    fn call_left(&self) -> Duration {
+        self.call.saturating_sub(self.started.elapsed())
     }
-
-    async fn close(&mut self) -> Result<(), Error> {
-        let Some(token) = &self.token else { return Ok(()) };
-        let closed = self.client.patient().close_session(token).await;
-        self.token = None;
-
-        match closed {
-            Err(error) if !error.is("session_expired") => Err(error),
-            _ => Ok(()),
-        }
-    }
-}
-
-impl Drop for LockSession {
-    fn drop(&mut self) {
-        // If there is no runtime or no node responds, the session expires.
-        if let (Some(token), Ok(_)) = (self.token.take(), Handle::try_current()) {
-            let client = self.client.patient();
-            spawn(async move { drop(client.close_session(&token).await) });
-        }
-    }
-}
-
-/// Returns until when a holder relies on a confirmed request that it sent at `sent_at`. The cluster
-/// guarantees the whole TTL. The last tenth allows for clocks that run at different rates, and
-/// gives the holder time to stop.
-fn trusted_until(sent_at: Instant, ttl: Duration) -> Instant {
-    sent_at + ttl * 9 / 10
 }
 
 /// Returns whether repeating a call may help.
@@ -129,10 +99,7 @@ fn is_transient(error: &Error) -> bool {
 #[derive(Debug)]
 pub struct Lock {
     token: u64,
-    session: LockSession,
-    /// Until when no other client can have the lock. Once that time has passed, it never changes.
-    deadline: watch::Receiver<Instant>,
-    renewals: JoinHandle<()>,
+    session: Session,
 }
 
 impl Lock {
@@ -145,38 +112,38 @@ impl Lock {
         options: &LockOptions,
         interrupt: impl Future<Output = E>,
     ) -> Result<Lock, E> {
+        Lock::acquire(client, path, options, WaitLimits::new(options, client), interrupt).await
+    }
+
+    async fn acquire<E: From<Error>>(
+        client: &Client,
+        path: &str,
+        options: &LockOptions,
+        limits: WaitLimits,
+        interrupt: impl Future<Output = E>,
+    ) -> Result<Lock, E> {
         let mut session = None;
+        let waiting = wait_for_lock(client, path, options, limits, &mut session);
         let outcome = tokio::select! {
             biased;
             error = interrupt => Err(error),
-            outcome = wait_for_lock(client, path, options, &mut session) => outcome.map_err(E::from),
+            outcome = waiting => outcome.map_err(E::from),
         };
 
         match outcome {
-            Ok((acquired, sent_at)) => {
+            Ok((acquired, sent)) => {
                 let session = session.expect("a lock is acquired in a session");
-                Ok(Lock::hold(session, &acquired, sent_at))
+                let session = Session::keep_alive(session, sent, Some(acquired.zxid));
+                Ok(Lock { token: acquired.token, session })
             }
             Err(error) => {
-                // If this fails, the session expires.
+                // If the call's time runs out first, the session is closed in the background.
                 if let Some(session) = &mut session {
-                    drop(session.close().await);
+                    drop(timeout(limits.call_left(), session.close()).await);
                 }
                 Err(error)
             }
         }
-    }
-
-    fn hold(session: LockSession, acquired: &LockAcquired, sent_at: Instant) -> Lock {
-        let (sender, deadline) = watch::channel(trusted_until(sent_at, session.ttl));
-        let renewer = Renewer {
-            client: session.hasty_client(),
-            token: session.token.clone().unwrap_or_default(),
-            ttl: session.ttl,
-            acquired_zxid: acquired.zxid,
-            deadline: sender,
-        };
-        Lock { token: acquired.token, session, deadline, renewals: spawn(renewer.run(sent_at)) }
     }
 
     /// Returns the fencing token. Every later holder of the lock has a higher one.
@@ -185,91 +152,130 @@ impl Lock {
     }
 
     /// Returns whether this process can still be sure that it holds the lock. The result comes from
-    /// the local monotonic clock. Once it is `false`, it stays so.
+    /// a local clock that keeps running while the machine is suspended. Once it is `false`, it
+    /// stays so.
     pub fn is_held(&self) -> bool {
-        let deadline = self.deadline.borrow();
-        Instant::now() < *deadline
+        self.session.is_alive()
     }
 
     /// Waits until [`is_held`](Lock::is_held) is `false`. That happens before the lock can pass to
     /// another client, even if no node responds. This method is cancel safe.
     pub async fn lost(&self) {
-        let mut deadline = self.deadline.clone();
-        while self.is_held() {
-            let until = *deadline.borrow_and_update();
-            tokio::select! {
-                () = sleep_until(until) => {}
-                Ok(()) = deadline.changed() => {}
-            }
-        }
+        self.session.lost().await;
     }
 
     /// Returns the TTL that the cluster has granted, and the time at which the lock will be lost
     /// unless it is renewed.
     #[doc(hidden)]
     pub fn lease(&self) -> (Duration, watch::Receiver<Instant>) {
-        (self.session.ttl, self.deadline.clone())
+        (self.session.lease.ttl, self.session.lease.deadline())
     }
 
     /// Releases the lock. If this fails, the lock is released when its TTL has passed.
-    pub async fn release(mut self) -> Result<(), Error> {
-        self.renewals.abort();
+    pub async fn release(self) -> Result<(), Error> {
         self.session.close().await
-    }
-}
-
-impl Drop for Lock {
-    fn drop(&mut self) {
-        self.renewals.abort();
     }
 }
 
 /// Waits in the queue, in a session that it stores in `slot`. Returns the response that granted the
 /// lock, and when its request was sent.
-///
-/// Each request waits for one renewal interval, and also serves as the session's heartbeat.
 async fn wait_for_lock(
     client: &Client,
     path: &str,
     options: &LockOptions,
-    slot: &mut Option<LockSession>,
-) -> Result<(LockAcquired, Instant), Error> {
-    let give_up_at = options.wait.and_then(|wait| Instant::now().checked_add(wait));
+    limits: WaitLimits,
+    slot: &mut Option<SessionGuard>,
+) -> Result<(LockAcquired, Stopwatch), Error> {
     let mut backoff = Backoff::up_to(options.ttl / 10);
-    let mut session = slot.insert(LockSession::open(&client.patient(), options.ttl).await?);
-
     loop {
-        let sent_at = Instant::now();
-        let left = give_up_at.map_or(Duration::MAX, |at| at.saturating_duration_since(sent_at));
-        let wait = left.min(session.renewal_interval());
-        let request = AcquireLock { value: options.value.clone(), wait, keep_place: true };
-
-        let error = match session.hasty_client().acquire_lock(path, &request).await {
-            Ok(acquired) if Instant::now() < trusted_until(sent_at, session.ttl) => {
-                return Ok((acquired, sent_at));
+        let open_timeout = client.timeout().min(limits.call_left());
+        let session = match SessionGuard::open(client, options.ttl, open_timeout).await {
+            Ok(session) => slot.insert(session),
+            // Only the first session has to succeed. Later outages make the wait longer.
+            Err(error)
+                if slot.is_some() && is_transient(&error) && !limits.wait_left().is_zero() =>
+            {
+                sleep(backoff.failed(rand::random()).min(limits.wait_left())).await;
+                continue;
             }
-            // This process was paused, so the response proves nothing any more.
-            Ok(_) => continue,
-            Err(error) => error,
+            Err(error) => return Err(error),
         };
 
-        let is_over = give_up_at.is_some_and(|at| at <= Instant::now());
-        match error.code() {
-            "node_exists" if is_over => return Err(without_advice(error, path)),
-            "node_exists" => backoff.succeeded(),
-            _ if is_over => return Err(error),
-
+        let outcome = tokio::select! {
+            biased;
+            outcome = wait_in_session(session, path, &options.value, limits) => outcome,
+            never = send_heartbeats(session) => match never {},
+        };
+        match outcome {
             // The client has lost its place, and starts again at the end of the queue.
-            "session_expired" => match LockSession::open(&client.patient(), options.ttl).await {
-                Ok(opened) => {
-                    session.token = None;
-                    session = slot.insert(opened);
+            Err(error) if error.is("session_expired") && !limits.call_left().is_zero() => {
+                session.needs_closing = false;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+/// Keeps a waiter's session alive. Its requests for the lock would not be enough, because it takes
+/// them too long to find out that their node hangs.
+async fn send_heartbeats(session: &SessionGuard) -> Infallible {
+    let client = session.hasty_client();
+    let mut sent = Stopwatch::start();
+    loop {
+        sent.wait_for(session.renewal_interval()).await;
+        sent = Stopwatch::start();
+
+        // The request for the lock reports an expired session.
+        let _ = client.renew_session(&session.token).await;
+    }
+}
+
+/// Repeats the request for the lock until it succeeds, the wait ends or the session expires.
+async fn wait_in_session(
+    session: &SessionGuard,
+    path: &str,
+    value: &[u8],
+    limits: WaitLimits,
+) -> Result<(LockAcquired, Stopwatch), Error> {
+    let interval = session.renewal_interval();
+    let mut backoff = Backoff::up_to(session.ttl / 10);
+    let mut is_queued = false;
+
+    loop {
+        // Only block once a node has said that the lock is held. Until then, silence means that
+        // the node hangs. The last request leaves the queue, or does not join it at all.
+        let left = limits.wait_left();
+        let wait = if is_queued { left.min(interval) } else { Duration::ZERO };
+        let request = AcquireLock { value: value.to_vec(), wait, keep_place: !left.is_zero() };
+
+        // A request that blocks has to leave time for that last one.
+        let spare = limits.call_left().saturating_sub(wait) / if wait.is_zero() { 1 } else { 2 };
+        let patience = spare.min(interval).min(session.client.timeout());
+        let client = session.hasty_client().with_timeout(patience);
+
+        let sent = Stopwatch::start();
+        let outcome = client.acquire_lock(path, &request).await;
+        is_queued = outcome.as_ref().is_err_and(|error| error.is("node_exists"));
+
+        match outcome {
+            Ok(acquired) if !trusted_for(sent, session.ttl).is_zero() => {
+                return Ok((acquired, sent));
+            }
+            // This process was paused, so the response proves nothing any more.
+            Ok(_) => {}
+            Err(_) if is_queued && request.keep_place && !limits.call_left().is_zero() => {
+                backoff.succeeded();
+            }
+            Err(error) if is_queued => return Err(without_advice(error, path)),
+
+            // With `no_node`, somebody has deleted the queue. The next request joins a new one.
+            Err(error) if is_transient(&error) || error.is("no_node") => {
+                if limits.call_left() < WAIT_MARGIN / 4 {
+                    return Err(error);
                 }
-                Err(error) if is_transient(&error) => sleep(backoff.failed(rand::random())).await,
-                Err(error) => return Err(error),
-            },
-            _ if is_transient(&error) => sleep(backoff.failed(rand::random())).await,
-            _ => return Err(error),
+                sleep(backoff.failed(rand::random()).min(limits.call_left() / 2)).await;
+            }
+            Err(error) => return Err(error),
         }
     }
 }
@@ -280,54 +286,4 @@ fn without_advice(mut error: Error, path: &str) -> Error {
         refusal.message = format!("another client holds the lock {path}");
     }
     error
-}
-
-/// The task that renews a holder's session.
-struct Renewer {
-    client: Client,
-    token: String,
-    ttl: Duration,
-    acquired_zxid: u64,
-    deadline: watch::Sender<Instant>,
-}
-
-impl Renewer {
-    /// Renews the session until the lock is lost. It does not close the session then, so that the
-    /// holder has the rest of the TTL to stop.
-    async fn run(self, confirmed_at: Instant) {
-        let interval = self.ttl / RENEWALS_PER_TTL;
-        let mut backoff = Backoff::up_to(self.ttl / 20);
-        sleep_until(confirmed_at + interval).await;
-
-        loop {
-            let sent_at = Instant::now();
-            if *self.deadline.borrow() <= sent_at {
-                return;
-            }
-
-            match self.client.renew_and_count(&self.token).await {
-                // Somebody has deleted the lock's znode.
-                Ok(it) if it.ephemerals == Some(0) && it.zxid >= self.acquired_zxid => break,
-                Err(error) if error.is("session_expired") => break,
-                Ok(_) => {
-                    self.move_deadline(trusted_until(sent_at, self.ttl));
-                    backoff.succeeded();
-                    sleep_until(sent_at + interval).await;
-                }
-                Err(_) => sleep(backoff.failed(rand::random())).await,
-            }
-        }
-        self.move_deadline(Instant::now());
-    }
-
-    /// Changes the deadline, unless the holder may already have seen it pass.
-    fn move_deadline(&self, to: Instant) {
-        self.deadline.send_if_modified(|deadline| {
-            let is_ahead = Instant::now() < *deadline;
-            if is_ahead {
-                *deadline = to;
-            }
-            is_ahead
-        });
-    }
 }

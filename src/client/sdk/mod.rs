@@ -4,8 +4,8 @@
 //! The [`client`](crate::client) makes individual calls, and the SDK adds the background work
 //! between them. A [`Registry`] represents one cluster. A [`Registrar`] keeps providers registered,
 //! a [`Subscription`] keeps instance lists up to date, and a [`ServicePool`] load-balances calls.
-//! A [`Lock`] renews its session, and a [`FollowedValue`] stays current. Dropping any of them stops
-//! its background work.
+//! A [`Session`] and a [`Lock`] renew themselves, and a [`FollowedValue`] and [`FollowedChildren`]
+//! report changes. Dropping any of them stops its background work.
 //!
 //! - The logic lives in plain values that have no clock and do no I/O ([`ServiceList`],
 //!   [`Balancer`], [`Accrual`], [`Backoff`], `merged`). The tasks around them only do the I/O.
@@ -13,7 +13,7 @@
 //!   are ignored, and a periodic comparison with the registry repairs any divergence.
 //! - Neither a change nor a pick visits all instances. A change passes from the list through
 //!   `merged_list` to each pool's balancer as a set of addresses.
-//! - Each registry has at most one attempt in flight, except while a first list is overdue. Retries
+//! - Each registry has at most one call in flight, except while a first list is overdue. Retries
 //!   use exponential backoff with jitter, so that clients do not all reconnect at the same moment.
 
 mod accrual;
@@ -21,11 +21,14 @@ mod addresses;
 mod backoff;
 mod balancer;
 mod cache;
+mod children;
+mod clock;
 mod feed;
 mod follow;
 mod incarnations;
 mod instance;
 mod keeper;
+mod lease;
 mod leave;
 mod list;
 mod lock;
@@ -37,6 +40,8 @@ mod receipts;
 mod registrar;
 mod registry;
 mod rotation;
+mod session;
+mod session_guard;
 mod sessions;
 mod stale_start;
 mod subscription;
@@ -52,6 +57,7 @@ pub use accrual::{Accrual, AccrualOptions};
 pub use backoff::{Backoff, renew_after};
 pub use balancer::Balancer;
 pub use cache::{Cached, DiskCache};
+pub use children::{ChildChange, ChildZnode, FollowedChildren};
 pub use incarnations::Incarnations;
 pub use instance::{Entries, Instance, sign};
 pub use list::{Origin, ServiceList};
@@ -65,6 +71,7 @@ pub use registrar::{
     Left, Registrar, RegistrarOptions, RegistrationState, ServiceProvider, ShutdownOptions,
 };
 pub use registry::Registry;
+pub use session::Session;
 pub use sessions::SessionStore;
 pub use subscription::{Discovery, Providers, Subscription, SubscriptionOptions};
 pub use value::{FollowedValue, ValueSource};

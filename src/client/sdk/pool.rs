@@ -306,6 +306,28 @@ impl ServicePool {
         }
     }
 
+    /// Waits until the instances that accept traffic differ from `known`, and returns them. Start
+    /// with an empty list, and then pass the previous result. This method is cancel safe.
+    ///
+    /// The result is selected as by [`Providers::callable`]. It includes ejected instances.
+    pub async fn changed(&self, known: &[Arc<Instance>]) -> Vec<Arc<Instance>> {
+        let mut changes = match &self.inner.source {
+            ListSource::Registry(subscription) => Some(subscription.changes()),
+            ListSource::Fixed(_) => None,
+        };
+
+        loop {
+            let current = self.inner.callable();
+            if current != known {
+                return current;
+            }
+            match &mut changes {
+                Some(changes) => changes.changed().await.expect("the pool holds the sender"),
+                None => std::future::pending().await,
+            }
+        }
+    }
+
     /// Returns the addresses that are ejected because calls to them failed.
     pub fn unavailable(&self) -> Vec<String> {
         self.inner.state.lock().balancer.unavailable()
@@ -315,6 +337,18 @@ impl ServicePool {
 impl Inner {
     fn now_ms(&self) -> u64 {
         u64::try_from(self.created_at.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the instances of this pool's group that accept traffic.
+    fn callable(&self) -> Vec<Arc<Instance>> {
+        let providers = match &self.source {
+            ListSource::Registry(subscription) => subscription.providers(&self.service),
+            ListSource::Fixed(providers) => Ok(providers.clone()),
+        };
+
+        let mut providers = Arc::unwrap_or_clone(providers.unwrap_or_default());
+        providers.instances.retain(|instance| self.group.is_none() || instance.group == self.group);
+        providers.callable()
     }
 
     /// Updates the balancer with the latest instance list, then calls `f` with it.

@@ -148,6 +148,12 @@ impl Registry {
         self.current.lock().client.clone()
     }
 
+    /// Returns a client for reading and writing znodes. Unlike [`client`](Registry::client), it
+    /// keeps retrying until its timeout, for example during an election. A write is applied once.
+    pub fn tree(&self) -> Client {
+        self.client().patient()
+    }
+
     /// Fetches the cluster's members, as fallbacks for the configured addresses. A member is only
     /// used after one of those has failed, and once it has responded itself.
     pub async fn refresh(&self) -> Result<(), Error> {

@@ -124,6 +124,7 @@ fn znode_value(event: WatchEvent) -> Option<Option<Payload>> {
     }
 }
 
-fn is_rejection(error: &Error) -> bool {
+/// Returns whether `error` is a definite response, rather than a sign of an outage.
+pub(super) fn is_rejection(error: &Error) -> bool {
     error.status().is_some_and(|status| status < 500 && status != 429)
 }

@@ -86,6 +86,7 @@ impl From<roost_client::client::Error> for NotAcquired {
 /// Returns the exit status.
 pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Result<u8, CliError> {
     let client = global.client()?;
+    client.prefer_ready_endpoint().await;
     if args.command.is_empty() {
         // The command may have come from an empty variable. Its job must not look successful.
         if std::env::args_os().next_back().is_some_and(|last| last == "--") {

@@ -21,8 +21,8 @@ use tokio::task::JoinHandle;
 use roost_net::testing::{PollDeadline, ReservedPort};
 
 use super::{
-    AccrualOptions, Discovery, Instance, LookupError, MergeRule, PoolOptions, Providers, Registry,
-    RequestError, ServicePool, Subscription, SubscriptionOptions, sign,
+    AccrualOptions, Discovery, Instance, LockOptions, LookupError, MergeRule, PoolOptions,
+    Providers, Registry, RequestError, ServicePool, Subscription, SubscriptionOptions, sign,
 };
 
 /// An endpoint that refuses connections: port 1 of an unused loopback address.
@@ -523,4 +523,17 @@ async fn removed_instance_is_no_longer_probed_even_without_picks() {
         }
     };
     tokio::time::timeout(TIMEOUT, forgotten).await.expect("nothing is left to track");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_lock_bounds_the_whole_call() {
+    // The kernel accepts connections to this listener, but nothing responds.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let registry = registry(&listener.local_addr().unwrap().to_string());
+    let wait = Some(Duration::from_secs(2));
+    let options = LockOptions { value: Vec::new(), ttl: Duration::from_secs(300), wait };
+
+    let locking = tokio::spawn(async move { registry.lock_with("/l", &options).await });
+    let outcome = tokio::time::timeout(Duration::from_millis(4_100), locking).await;
+    assert!(outcome.expect("the call has ended").unwrap().is_err());
 }

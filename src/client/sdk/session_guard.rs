@@ -1,0 +1,134 @@
+//! Closes a session when its owner is dropped, even if the program is about to exit.
+//!
+//! A session that stayed open would keep its znodes for a whole TTL. In a lock's queue, it could
+//! even become the holder.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle};
+
+use roost_net::threads::spawn;
+
+use crate::client::{Client, Error};
+
+/// How many times a session is renewed per TTL. One interval is also the timeout for a renewal, so
+/// that a node that hangs leaves time to try others.
+pub(super) const RENEWALS_PER_TTL: u32 = 4;
+/// How long closing a session may delay the shutdown of a runtime.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether a shutdown has waited in vain since the last session was opened. A program with many
+/// sessions must not wait for an unreachable cluster once for each.
+static HAS_WAITED_IN_VAIN: AtomicBool = AtomicBool::new(false);
+
+/// A session that is closed when it is dropped.
+#[derive(Debug)]
+pub(super) struct SessionGuard {
+    /// A client whose requests belong to the session.
+    pub(super) client: Client,
+    pub(super) token: String,
+    pub(super) ttl: Duration,
+    pub(super) needs_closing: bool,
+}
+
+impl SessionGuard {
+    /// Opens a session, which may take up to `timeout`.
+    pub(super) async fn open(
+        client: &Client,
+        ttl: Duration,
+        timeout: Duration,
+    ) -> Result<SessionGuard, Error> {
+        let client = client.patient();
+        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let opened = client.with_timeout(timeout).open_session(ttl_ms).await?;
+        HAS_WAITED_IN_VAIN.store(false, Relaxed);
+
+        Ok(SessionGuard {
+            client: client.with_session(&opened.token),
+            token: opened.token,
+            ttl: Duration::from_millis(opened.timeout_ms),
+            needs_closing: true,
+        })
+    }
+
+    pub(super) fn renewal_interval(&self) -> Duration {
+        self.ttl / RENEWALS_PER_TTL
+    }
+
+    /// Returns a client for calls that have to be repeated elsewhere before the session expires.
+    pub(super) fn hasty_client(&self) -> Client {
+        self.client.without_backoff().with_timeout(self.renewal_interval())
+    }
+
+    pub(super) async fn close(&mut self) -> Result<(), Error> {
+        if !self.needs_closing {
+            return Ok(());
+        }
+        let closed = self.client.close_session(&self.token).await;
+        self.needs_closing = false;
+
+        match closed {
+            Err(error) if !error.is("session_expired") => Err(error),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for SessionGuard {
+    fn drop(&mut self) {
+        if !self.needs_closing {
+            return;
+        }
+
+        let close = PendingClose { client: self.client.clone(), token: Some(self.token.clone()) };
+        if Handle::try_current().is_ok() {
+            spawn(close.run());
+        }
+    }
+}
+
+/// The request that closes a session in the background. If it is dropped unfinished, its runtime is
+/// gone, and it blocks to send the request from a runtime of its own.
+struct PendingClose {
+    client: Client,
+    /// `None` once the request has finished.
+    token: Option<String>,
+}
+
+impl PendingClose {
+    async fn run(mut self) {
+        // If no node responds, the session expires.
+        if let Some(token) = &self.token {
+            drop(self.client.close_session(token).await);
+        }
+        self.token.take();
+    }
+}
+
+impl Drop for PendingClose {
+    fn drop(&mut self) {
+        let Some(token) = self.token.take() else { return };
+        if HAS_WAITED_IN_VAIN.load(Relaxed) {
+            return;
+        }
+
+        // The existing connections belong to the old runtime, and so may this thread.
+        let client = self.client.with_own_connections().with_timeout(SHUTDOWN_TIMEOUT);
+        if let Ok(closer) = thread::Builder::new().spawn(move || close_blocking(&client, &token)) {
+            drop(closer.join());
+        }
+    }
+}
+
+fn close_blocking(client: &Client, token: &str) {
+    let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
+    let closed = runtime.block_on(client.close_session(token));
+    if closed.is_err_and(|error| !error.is("session_expired")) {
+        HAS_WAITED_IN_VAIN.store(true, Relaxed);
+    }
+
+    // A name lookup cannot be cancelled, so do not wait for one.
+    runtime.shutdown_background();
+}
