@@ -1,21 +1,16 @@
 // Exclusive locks. Each one has a session of its own, so closing that session both releases the lock and cancels a wait.
 
-import { setTimeout as delay } from "node:timers/promises";
+import { STAGGER_MS_MAX, call, now } from "./calls.js";
+import { RoostError, Unavailable } from "./errors.js";
+import { Lease, SESSION_PATIENCE_MS } from "./lease.js";
+import { Registry, isSettledWithin } from "./stream.js";
 
-import { ANSWER_MS, Registry, RoostError, log } from "./stream.js";
-
-// How many times a session is renewed per TTL. One interval is also the timeout for a renewal, so that a node that hangs
-// leaves time to try others.
-const RENEWALS_PER_TTL = 4;
-// The part of the TTL for which a holder relies on a heartbeat. The rest allows for clocks that run at different rates, and
-// gives the holder time to stop.
-const TRUSTED_FRACTION = 0.9;
-// How long the client tries to open or to close a session.
-const SESSION_PATIENCE_MS = 10_000;
-const RETRY_MS_MIN = 50;
-
-/** @param {unknown} error */
-const isTransient = error => !(error instanceof RoostError) || error.isTemporary;
+// How long one request waits in the lock's queue. A node that hangs meanwhile is only noticed afterwards.
+const POLL_MS = 4_000;
+// How long the cluster has to grant a free lock, even if the timeout is shorter.
+const ACQUISITION_MS_MIN = 2_000;
+// How long the client waits beyond its timeout, for the response that says whether it has left the queue.
+const LAST_RESPONSE_MS = 500;
 
 /**
  * Returns the URL path of the lock at `path`.
@@ -37,25 +32,29 @@ export class Lock {
   /** The fencing token. */
   token = 0;
 
-  #registry = new Registry();
+  #registry;
   #ttl;
-  #session = "";
-  #acquiredZxid = 0;
-  /** Until when no other client can have the lock, on the clock of `performance.now()`. */
-  #deadline = -Infinity;
-  /** @type {NodeJS.Timeout | undefined} */
-  #timer;
-  #ended = new AbortController();
-  /** @type {Promise<void> | undefined} */
-  #releasing;
+  /** @type {Lease} */
+  #lease;
+  /** When the client leaves the queue, and when the call returns even if no node responds. */
+  #giveUpAt;
+  #returnAt;
 
   /**
    * @param {string} path
    * @param {number} ttl
+   * @param {number} timeout
+   * @param {import("./settings.js").Settings} [settings]
    */
-  constructor(path, ttl) {
+  constructor(path, ttl, timeout, settings) {
     this.path = path;
+    this.#registry = new Registry(settings);
     this.#ttl = ttl;
+    this.#lease = this.#newLease();
+
+    // A timeout of 0 only says that the client does not want to queue.
+    this.#giveUpAt = now() + timeout;
+    this.#returnAt = now() + (timeout ? Math.max(timeout, ACQUISITION_MS_MIN) + LAST_RESPONSE_MS : SESSION_PATIENCE_MS);
   }
 
   /**
@@ -63,215 +62,101 @@ export class Lock {
    *
    * @param {string} path
    * @param {import("./roost.js").LockOptions} options
+   * @param {import("./settings.js").Settings} [settings]
    * @returns {Promise<Lock>}
    */
-  static async acquire(path, { value = "", ttl = 15_000, timeout = Infinity, signal } = {}) {
-    const lock = new Lock(path, ttl);
+  static async acquire(path, { value = "", ttl = 15_000, timeout = Infinity, signal } = {}, settings = undefined) {
+    const lock = new Lock(path, ttl, timeout, settings);
     try {
-      const confirmedAt = await lock.#wait(lockUrl(path), Buffer.from(value), performance.now() + timeout, signal);
-      lock.#renewUntilLost(confirmedAt);
+      await lock.#wait(lockUrl(path), Buffer.from(value), signal);
       return lock;
     } catch (error) {
-      await lock.release();
+      // The release continues in the background once the call has to return.
+      await isSettledWithin(lock.release(), lock.#patience);
       throw error;
     }
   }
 
   /** Whether this process can still be sure that it holds the lock. */
   get held() {
-    // After a pause, other code can run before the timer does.
-    if (performance.now() >= this.#deadline) this.#lose();
-    return !this.#ended.signal.aborted;
+    return !this.signal.aborted;
   }
 
   /** A signal that is aborted when the lock is no longer held. */
   get signal() {
-    if (performance.now() >= this.#deadline) this.#lose();
-    return this.#ended.signal;
+    return this.#lease.signal;
   }
 
   /** Releases the lock. If no node responds, its session expires instead. */
   release() {
-    this.#end(new RoostError("released", `the lock ${this.path} was released`));
-    return (this.#releasing ??= this.#closeSession());
+    return this.#lease.close(new RoostError("released", `the lock ${this.path} was released`));
   }
 
   [Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose")]() {
     return this.release();
   }
 
-  get #interval() {
-    return this.#ttl / RENEWALS_PER_TTL;
+  get #patience() {
+    return Math.min(Math.max(this.#returnAt - now(), 0), SESSION_PATIENCE_MS);
   }
 
-  get #sessionUrl() {
-    return `/v1/sessions/${this.#session.split(".")[0]}`;
-  }
-
-  /**
-   * Sends a request to the current node, and returns the JSON of the response.
-   *
-   * @param {string} method
-   * @param {string} url
-   * @param {{body?: object, timeout: number, signal?: AbortSignal}} options
-   */
-  async #request(method, url, { body, timeout, signal }) {
-    let abort = () => {};
-    /** @param {import("node:http").ClientRequest} request */
-    const began = request => {
-      abort = () => request.destroy(new Error("the request was cancelled"));
-      signal?.addEventListener("abort", abort);
-    };
-
-    try {
-      const headers = this.#session ? { "Roost-Session": this.#session } : {};
-      const options = { body, headers, timeout: Math.ceil(timeout), isUrgent: true, began };
-      let text = "";
-      for await (const piece of await this.#registry.send(method, url, options)) text += piece;
-      return JSON.parse(text);
-    } finally {
-      signal?.removeEventListener("abort", abort);
-    }
-  }
-
-  async #backOff() {
-    this.#registry.rotate();
-    await delay(RETRY_MS_MIN + (Math.random() * this.#ttl) / 20);
+  #newLease() {
+    const subject = `the lock ${this.path}`;
+    return new Lease(this.#registry, this.#ttl, subject, new RoostError("lock_lost", `${subject} may be lost`));
   }
 
   /**
-   * @param {number} giveUpAt
-   * @param {AbortSignal | undefined} signal
-   */
-  async #openSession(giveUpAt, signal) {
-    this.#session = "";
-    for (;;) {
-      signal?.throwIfAborted();
-      try {
-        const body = { timeout_ms: Math.round(this.#ttl) };
-        const opened = await this.#request("POST", "/v1/sessions", { body, timeout: ANSWER_MS, signal });
-        this.#session = opened.token;
-        this.#ttl = opened.timeout_ms;
-        return;
-      } catch (error) {
-        signal?.throwIfAborted();
-        if (!isTransient(error)) throw error;
-        if (performance.now() >= giveUpAt) {
-          const endpoints = this.#registry.endpoints.join(", ");
-          throw new RoostError("unreachable", `no response from ${endpoints}: ${error.message}`, 0, true);
-        }
-        await this.#backOff();
-      }
-    }
-  }
-
-  /**
-   * Waits in the lock's queue. Each request waits for one renewal interval, and also serves as the session's heartbeat.
+   * Waits in the lock's queue.
    *
    * @param {string} url
    * @param {Buffer} body
-   * @param {number} giveUpAt
    * @param {AbortSignal | undefined} signal
-   * @returns {Promise<number>} When the request that got the lock was sent.
    */
-  async #wait(url, body, giveUpAt, signal) {
-    await this.#openSession(performance.now() + SESSION_PATIENCE_MS, signal);
+  async #wait(url, body, signal) {
+    await this.#lease.open(this.#patience, signal);
 
-    for (;;) {
-      signal?.throwIfAborted();
-      const sentAt = performance.now();
-      const wait = Math.ceil(Math.max(0, Math.min(this.#interval, giveUpAt - sentAt)));
+    let isQueued = false;
+    let reason = "the cluster responds too slowly";
+    while (now() < this.#returnAt) {
+      // The request that joins the queue does not wait, so that a node that hangs cannot delay a free lock.
+      const left = Math.ceil(Math.max(this.#giveUpAt - now(), 0));
+      const wait = isQueued ? Math.min(left, POLL_MS) : 0;
+      const isLast = wait === left;
+      isQueued = false;
+
       try {
-        const options = { body, timeout: wait + this.#interval, signal };
-        const acquired = await this.#request("POST", `${url}?wait_ms=${wait}&keep_place=true`, options);
-
-        // If this process was paused, the response proves nothing any more.
-        if (performance.now() >= sentAt + this.#ttl * TRUSTED_FRACTION) continue;
-        this.token = acquired.token;
-        this.#acquiredZxid = acquired.zxid;
-        this.#trust(sentAt);
-        return sentAt;
+        // The last request leaves the queue, or else the client could become the holder after it has given up.
+        const query = `wait_ms=${wait}${isLast ? "" : "&keep_place=true"}`;
+        const stagger = wait ? wait + STAGGER_MS_MAX : undefined;
+        if (await this.#request(`${url}?${query}`, { body, stagger, signal })) return;
       } catch (error) {
         signal?.throwIfAborted();
-        const isHeld = error.code === "node_exists";
-        if (!isHeld && !isTransient(error)) throw error;
+        isQueued = error.code === "node_exists";
+        reason = isQueued ? "another client holds it" : error.message;
+        if (isQueued && isLast) break;
 
-        if (performance.now() >= giveUpAt) {
-          const reason = isHeld ? "another client holds it" : error.message;
-          throw new RoostError("timeout", `cannot acquire the lock ${this.path}: ${reason}`, 0, true);
-        }
-        // A client whose session has expired starts again at the end of the queue.
-        if (error.status === 410) await this.#openSession(giveUpAt, signal);
-        else if (!isHeld) await this.#backOff();
+        // A client whose session has expired, or whose znode was deleted, starts again at the end of the queue.
+        if (error.status === 410) this.#lease.lose();
+        else if (!isQueued && error.code !== "no_node" && !(error instanceof Unavailable)) throw error;
       }
     }
+    throw new RoostError("timeout", `cannot acquire the lock ${this.path}: ${reason}`, 0, true);
   }
 
   /**
-   * Renews the session. It stays open after a loss, so that the holder has the rest of the TTL to stop.
+   * Asks for the lock. Returns false if the response is too old to prove anything.
    *
-   * @param {number} confirmedAt
+   * @param {string} url
+   * @param {{body: Buffer, stagger?: number, signal?: AbortSignal}} options
    */
-  async #renewUntilLost(confirmedAt) {
-    const { signal } = this.#ended;
-    while (this.held) {
-      let sentAt;
-      let renewal;
-      try {
-        await delay(Math.max(0, confirmedAt + this.#interval - performance.now()), undefined, { signal });
-        if (!this.held) return;
-        sentAt = performance.now();
-        renewal = await this.#request("PUT", this.#sessionUrl, { timeout: this.#interval, signal });
-      } catch (error) {
-        if (error.status === 410) this.#lose();
-        if (this.held) await this.#backOff();
-        continue;
-      }
+  async #request(url, options) {
+    if (this.#lease.signal.aborted) this.#lease = this.#newLease();
+    if (!this.#lease.id) await this.#lease.open(this.#patience, options.signal);
 
-      // Somebody may have deleted the lock's znode.
-      if (renewal.ephemerals === 0 && renewal.zxid >= this.#acquiredZxid) this.#lose();
-      if (this.held) this.#trust(sentAt);
-      confirmedAt = sentAt;
-    }
-  }
-
-  /**
-   * Moves the deadline after the cluster has confirmed a request.
-   *
-   * @param {number} sentAt
-   */
-  #trust(sentAt) {
-    this.#deadline = sentAt + this.#ttl * TRUSTED_FRACTION;
-    clearTimeout(this.#timer);
-    this.#timer = setTimeout(() => this.#lose(), Math.max(0, this.#deadline - performance.now()));
-  }
-
-  #lose() {
-    if (this.#ended.signal.aborted) return;
-    this.#end(new RoostError("lock_lost", `the lock ${this.path} may be lost`));
-    log(`the lock ${this.path} may be lost`);
-  }
-
-  /** @param {RoostError} reason */
-  #end(reason) {
-    clearTimeout(this.#timer);
-    this.#ended.abort(reason);
-  }
-
-  async #closeSession() {
-    const giveUpAt = performance.now() + Math.min(this.#ttl, SESSION_PATIENCE_MS);
-    while (this.#session) {
-      try {
-        await this.#request("DELETE", this.#sessionUrl, { timeout: Math.min(this.#interval, ANSWER_MS) });
-        return;
-      } catch (error) {
-        if (error.status === 410) return;
-        if (!isTransient(error) || performance.now() >= giveUpAt) {
-          log(`cannot release the lock ${this.path}, which expires within its ttl: ${error.message}`);
-          return;
-        }
-        await this.#backOff();
-      }
-    }
+    const { headers } = this.#lease;
+    const { body, sentAt } = await call(this.#registry, "POST", url, { ...options, headers, timeout: this.#patience });
+    this.token = body.token;
+    this.#lease.confirm(sentAt);
+    return this.#lease.hold(body.zxid);
   }
 }

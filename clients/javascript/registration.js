@@ -1,10 +1,11 @@
 // Providers that this program registers.
 
-import http from "node:http";
-import https from "node:https";
+import { randomUUID } from "node:crypto";
 import { networkInterfaces } from "node:os";
 
-import { ANSWER_MS, RoostError, Stream, isSettledWithin, log, promise } from "./stream.js";
+import { call } from "./calls.js";
+import { RoostError } from "./errors.js";
+import { ANSWER_MS, Stream, isSettledWithin, log, promise } from "./stream.js";
 import { Holders } from "./workers.js";
 
 // How long a program waits for a registry that does not answer, before it goes on without it.
@@ -15,12 +16,11 @@ const RETURN_MS_MIN = 2_000;
 const DRAIN_MS = 5_000;
 // How long each step of the deregistration may take if no node has accepted the drain.
 const HURRY_MS = 500;
+// The shortest timeout to which the retries of a late heartbeat are reduced.
+const RETRY_MS_MIN = 500;
 
 /** The registrations of this process, by what makes them the same provider. */
 const present = new Map();
-
-/** For signs of life. */
-const agents = [http, https].map(({ Agent }) => new Agent({ keepAlive: true }));
 
 export class Registration extends Stream {
   answered = promise();
@@ -30,8 +30,9 @@ export class Registration extends Stream {
   isHeartbeatLate = false;
   isDrained = false;
 
-  constructor(path, fields, ttl) {
-    super("POST", `${path}/live`, ttl / 2);
+  constructor(path, fields, ttl, settings) {
+    super("POST", `${path}/live`, ttl / 2, settings);
+    this.statesAddresses = !fields.host;
     Object.assign(this, { service: path, name: decodeURIComponent(path.split("/").at(-1)), body: fields, ttl });
     const { host, port, id, group } = fields;
     this.place = JSON.stringify([path, host, port, id, group, [...this.registry.endpoints].sort()]);
@@ -107,6 +108,7 @@ export class Registration extends Stream {
     if (!registered) return;
     // There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
     this.heartbeatInterval = (registered.timeout_ms ?? this.ttl) / 4;
+    this.renewedAt = performance.now();
     await this.pause(Math.min(this.heartbeatInterval, 100));
     this.isDrained = false;
     yield* this.heartbeats();
@@ -114,7 +116,7 @@ export class Registration extends Stream {
 
   async *heartbeats({ isResumed = false } = {}) {
     while (!this.isClosed && !this.isOutdated) {
-      const answer = await this.renew(this.heartbeatInterval).catch(error => {
+      const answer = await this.renew().catch(error => {
         this.isHeartbeatLate = error.code === "timeout";
         // If the session has expired in the meantime, register at this node without another pause.
         if (error.status === 410 && isResumed) this.sendAgain();
@@ -131,12 +133,29 @@ export class Registration extends Stream {
   }
 
   /** Gives a sign of life. */
-  async renew(timeout) {
-    const agent = agents[this.registry.endpoints[0].startsWith("https:") ? 1 : 0];
-    const options = { headers: { "Roost-Session": this.token }, agent, timeout: Math.min(timeout, ANSWER_MS) };
-    let text = "";
-    for await (const piece of await this.registry.send("PUT", `/v1/sessions/${this.session}`, options)) text += piece;
-    return JSON.parse(text || "{}");
+  async renew() {
+    // A load balancer can send several heartbeats in a row to a node that hangs, so the attempts get shorter when the session is
+    // about to expire.
+    const usual = Math.min(this.heartbeatInterval, ANSWER_MS);
+    const left = this.renewedAt + 4 * this.heartbeatInterval - performance.now();
+    const timeout = left > 0 ? Math.min(usual, Math.max(Math.ceil(left / 4), RETRY_MS_MIN)) : usual;
+
+    const options = { headers: { "Roost-Session": this.token }, timeout };
+    const answer = await this.registry.exchange("PUT", `/v1/sessions/${this.session}`, options);
+    this.renewedAt = performance.now();
+    return answer;
+  }
+
+  /** Sends a request in a session, and repeats it until a node responds or `timeout` has passed. */
+  async ask(token, method, path, { body, headers, timeout = ANSWER_MS } = {}) {
+    const options = { body, headers: { ...headers, "Roost-Session": token }, timeout: Math.max(timeout, HURRY_MS) };
+    return (await call(this.registry, method, path, options)).body;
+  }
+
+  warnOfOtherAddress(host) {
+    if (this.body.host || !this.address || host === this.address) return;
+    const remedy = "If that is the address of a proxy or a gateway, set `host` to one at which consumers reach this process";
+    log(`${this.name} is registered at ${host}, although its own address is ${this.address}. ${remedy}`);
   }
 
   accepted(id) {
@@ -153,6 +172,7 @@ export class Registration extends Stream {
         // Another node may see another address, for example that of a proxy.
         this.chosen = { id, host };
         this.address = this.request.socket?.localAddress;
+        this.warnOfOtherAddress(host);
       }
       this.accepted(id);
     } else if (event === "waiting") {
@@ -180,8 +200,9 @@ export class Registration extends Stream {
     this.body = { ...before, ...JSON.parse(JSON.stringify({ weight, status, metadata })) };
     if (!this.token) return this.sendAgain();
     try {
-      const options = { body: { ...this.body, ...this.chosen }, headers: { "Roost-Run-Id": this.holders.runId } };
-      await this.registry.ask(this.token, "POST", `${this.service}/providers`, options);
+      // With the key, a delayed attempt cannot undo a later update.
+      const headers = { "Roost-Run-Id": this.holders.runId, "Idempotency-Key": randomUUID() };
+      await this.ask(this.token, "POST", `${this.service}/providers`, { body: { ...this.body, ...this.chosen }, headers });
     } catch (error) {
       if (error instanceof RoostError && !error.isTemporary) {
         this.body = before;
@@ -213,8 +234,8 @@ export class Registration extends Stream {
     const path = `${this.service}/providers/${encodeURIComponent(this.id)}/drain`;
     const body = { deadline_ms: timeout + grace + 1_000, wait_ms: Math.max(Math.round(timeout * 0.9), 1) };
     try {
-      const text = await this.registry.ask(this.token, "POST", path, { body, timeout });
-      const { lagging, unknown = [], unreachable = [], caveats = [] } = JSON.parse(text || "{}");
+      const report = await this.ask(this.token, "POST", path, { body, timeout });
+      const { lagging, unknown = [], unreachable = [], caveats = [] } = report;
 
       const warn = reason => log(`calls to ${this.id} may continue: ${reason}`);
       if (lagging || unknown.length) warn("not every consumer has confirmed the drain in time");
@@ -223,7 +244,8 @@ export class Registration extends Stream {
       return true;
     } catch (error) {
       log(`cannot tell the consumers of ${this.id} that it stops: ${error.message}`);
-      return error.status > 0 && error.status < 500;
+      const { status } = error.cause ?? error;
+      return status > 0 && status < 500;
     }
   }
 
@@ -253,7 +275,7 @@ export class Registration extends Stream {
   async deregister(timeout = ANSWER_MS) {
     const { token } = this;
     this.token = undefined;
-    await this.registry.ask(token, "DELETE", `/v1/sessions/${this.session}`, { timeout }).catch(() => {});
+    await this.ask(token, "DELETE", `/v1/sessions/${this.session}`, { timeout }).catch(() => {});
   }
 
   [Symbol.asyncDispose]() {

@@ -1,9 +1,10 @@
 // Client of the roost service registry.
 
+import { RoostError } from "./errors.js";
 import { Lock } from "./lock.js";
 import { Registration } from "./registration.js";
 import { Service } from "./service.js";
-import { RoostError, pathOf } from "./stream.js";
+import { pathOf } from "./stream.js";
 import { FollowedValue, holderUrl, valueUrl } from "./value.js";
 
 export { FollowedValue, Lock, Registration, RoostError, Service };

@@ -3,8 +3,9 @@
 import net from "node:net";
 import { json } from "node:stream/consumers";
 
+import { RoostError } from "./errors.js";
 import { Instances } from "./rules.js";
-import { RoostError, Stream, isSettledWithin, log, promise, sleep } from "./stream.js";
+import { Stream, isSettledWithin, log, promise, sleep } from "./stream.js";
 
 // The registry gives a sign of life every 10 s at least.
 const LIST_SILENCE_MS = 25_000;

@@ -7,30 +7,27 @@ import https from "node:https";
 import { json } from "node:stream/consumers";
 import { promisify } from "node:util";
 
-const ENDPOINTS_DEFAULT = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083";
+import { ERROR_TYPES, RoostError } from "./errors.js";
+import { clearFailure, recentFailures, recordFailure } from "./failures.js";
+import { environmentSettings, optionName } from "./settings.js";
+
 // How long a node may take to answer.
 export const ANSWER_MS = 3_000;
 // How long a busy node may take. This outlasts its queue for new clients, which rejects them after 5 s.
 const BUSY_ANSWER_MS = 10_000;
-// How long a node may take to accept a connection if others could be tried instead.
-const CONNECT_MS = 1_000;
 // How long the nodes have to say how new their states are.
 const SURVEY_MS = 1_000;
 // A node whose state a quorum has confirmed within this time is as good as any other.
 const CURRENT_MS = 500;
-const PAUSE_MS_MIN = 50;
-const PAUSE_MS_MAX = 2_000;
+export const PAUSE_MS_MIN = 50;
+export const PAUSE_MS_MAX = 2_000;
 // The longest pause that a registry can ask for.
 const RETRY_AFTER_MS_MAX = 10_000;
 // How many addresses that have failed are remembered.
 const AVOIDED_MAX = 100;
 
-export class RoostError extends Error {
-  constructor(code, message, status = 0, isTemporary = false, retryAfter = 0) {
-    super(`${code}: ${message}`);
-    Object.assign(this, { name: "RoostError", code, status, isTemporary, retryAfter });
-  }
-}
+/** The agent that keeps the idle connections to each endpoint. */
+const agents = new Map();
 
 export const log = text => console.warn(`roost: ${text}`);
 
@@ -51,25 +48,36 @@ function refusalOf(endpoint, { statusCode, statusMessage, headers }, text) {
   const isTemporary = statusCode >= 500 || [408, 410, 429].includes(statusCode) || isTold;
   // A proxy may name a date, which does not count.
   const retryAfter = isTold ? retry_after_ms : headers["retry-after"] * 1_000 || 0;
-  return new RoostError(code, message, statusCode, isTemporary, retryAfter);
+
+  // A load balancer responds like this while it starts, or when it has lost a node. The request may have been applied.
+  if (!("roost-node" in headers) && (statusCode === 404 || statusCode >= 500)) {
+    const hint = "check that this is roost's HTTP port, or a proxy that can reach it";
+    const why = `${endpoint} answers ${statusCode} ${statusMessage}, but not as a roost node: ${hint}`;
+    return new RoostError("unreachable", why, 0, true, retryAfter);
+  }
+
+  const error = new (ERROR_TYPES.get(code) ?? RoostError)(code, message, statusCode, isTemporary, retryAfter);
+  if ("multi_index" in told) error.multiIndex = told.multi_index;
+  return error;
 }
 
 /** Returns the URL of an endpoint. Throws if it is not valid. */
-function urlOf(endpoint) {
+function urlOf(endpoint, option = "ROOST_ENDPOINTS") {
   const text = endpoint.includes("://") ? endpoint : `http://${endpoint}`;
   const url = URL.canParse(text) ? new URL(text) : undefined;
   if (url && ["http:", "https:"].includes(url.protocol) && url.port !== "0") return url;
   const expected = "expected HOST:PORT, http://HOST:PORT or https://HOST:PORT";
-  throw new RoostError("bad_endpoint", `ROOST_ENDPOINTS has ${JSON.stringify(endpoint)}: ${expected}`);
+  throw new RoostError("bad_endpoint", `${option} has ${JSON.stringify(endpoint)}: ${expected}`);
 }
 
 /** Returns an error of a connection, or why no other attempt would help. */
-function explained(error, url) {
+function explained(error, url, settings) {
   if (error.code === "EPROTO" && /wrong version number/i.test(error.message)) {
-    return new RoostError("bad_endpoint", `${url.host} does not use TLS: write http:// in ROOST_ENDPOINTS`);
+    return new RoostError("bad_endpoint", `${url.host} does not use TLS: write http:// in ${optionName(settings, "endpoints")}`);
   }
   if (!/CERT|SIGNATURE|ISSUER/.test(error.code ?? "")) return error;
-  const why = `the certificate of ${url.host} is not trusted (${error.message}): set ROOST_CA to its authority's file`;
+  const option = optionName(settings, "ca");
+  const why = `the certificate of ${url.host} is not trusted (${error.message}): set ${option} to its authority's file`;
   return new RoostError("bad_certificate", why);
 }
 
@@ -82,31 +90,62 @@ function read(name, path) {
 }
 
 /** Reads the authorities, which may have been replaced. */
-function authorities(path) {
+function authorities(path, option) {
   const text = read("ROOST_CA", path);
   // Without a certificate in this file, Node.js would trust the authorities of the system, or none.
-  if (!text.includes("-----BEGIN")) throw new RoostError("bad_authority", `ROOST_CA: ${path} has no certificate`);
+  if (!text.includes("-----BEGIN")) throw new RoostError("bad_authority", `${option}: ${path} has no certificate`);
   // People join files whose last line has no end, and Node.js ignores what follows.
   return text.replaceAll("-----BEGIN", "\n-----BEGIN");
 }
 
-/** The nodes that the environment names, and how to log in. */
+/** The nodes of a cluster, by default those that the environment names, and how to log in. */
 export class Registry {
   /** Addresses that have failed, the last one last. One name may stand for all nodes. */
   avoided = [];
 
-  constructor() {
-    const { ROOST_ENDPOINTS, ROOST_AUTH: auth, ROOST_AUTH_FILE: authFile, ROOST_CA: ca } = process.env;
-    const split = text => text.split(",").flatMap(it => it.trim() || []);
-    const given = split(ROOST_ENDPOINTS ?? "");
+  constructor(settings = environmentSettings()) {
+    const { endpoints, auth, authFile, ca } = settings;
     // So that many clients do not all begin at the first node.
-    this.endpoints = [...new Set(given.length ? given : split(ENDPOINTS_DEFAULT))].sort(() => Math.random() - 0.5);
-    this.endpoints.forEach(urlOf);
-    Object.assign(this, { auth, authFile, ca });
+    this.endpoints = [...endpoints].sort(() => Math.random() - 0.5);
+    for (const endpoint of endpoints) urlOf(endpoint, optionName(settings, "endpoints"));
+    Object.assign(this, { settings, auth, authFile, ca });
+    this.avoidFailures();
+  }
+
+  /** Moves the endpoints and addresses that have recently failed in this process to the end. */
+  avoidFailures() {
+    const failures = recentFailures().filter(({ endpoint }) => this.endpoints.includes(endpoint));
+    const rank = endpoint => failures.findLastIndex(failure => failure.endpoint === endpoint);
+    this.endpoints = this.endpoints.toSorted((a, b) => rank(a) - rank(b));
+
+    const addresses = failures.map(({ address }) => address);
+    this.avoided = [...this.avoided.filter(address => !addresses.includes(address)), ...addresses].slice(-AVOIDED_MAX);
+  }
+
+  /** Returns a copy for a concurrent request. It stays at the present node unless that has failed. */
+  branch() {
+    const node = Object.assign(Object.create(Registry.prototype), this, { address: undefined });
+    this.last = undefined;
+    node.avoidFailures();
+    return node;
+  }
+
+  /** Makes the later requests of this process avoid the present node. */
+  noteFailure() {
+    const [endpoint] = this.endpoints;
+    recordFailure(endpoint, this.address);
+
+    // Behind a load balancer, any kept connection may lead to that node. Those that are in use close after their response.
+    const agent = agents.get(endpoint);
+    if (!agent) return;
+    agents.delete(endpoint);
+    agent.maxFreeSockets = 0;
+    for (const socket of Object.values(agent.freeSockets).flat()) socket.destroy();
   }
 
   /** Goes on to the next node. */
   rotate() {
+    this.noteFailure();
     this.endpoints.push(this.endpoints.shift());
     if (this.address) this.avoided = [...this.avoided.filter(it => it !== this.address), this.address].slice(-AVOIDED_MAX);
   }
@@ -160,20 +199,22 @@ export class Registry {
     text = text.trim();
     if (/^[ -~]+$/.test(text)) return { Authorization: `Bearer ${text}` };
     // The text itself may be a secret.
-    throw new RoostError("bad_credentials", `${this.auth ? "ROOST_AUTH" : this.authFile}: expected NAME:PASSWORD or a token`);
+    const place = this.auth ? optionName(this.settings, "auth") : this.authFile;
+    throw new RoostError("bad_credentials", `${place}: expected NAME:PASSWORD or a token`);
   }
 
   /** Sends a request, by default to the present node. Returns its answer, which ends after so much silence. */
-  async send(method, path, { body, headers, timeout = ANSWER_MS, silence = timeout, isUrgent, agent = false, began, ...more } = {}) {
-    const { endpoint = this.endpoints[0], avoided = this.avoided, connectTimeout = timeout } = more;
+  async send(method, path, { body, headers, timeout = ANSWER_MS, silence = timeout, agent = false, began, ...more } = {}) {
+    const { endpoint = this.endpoints[0], avoided = this.avoided, connectTimeout = timeout, statesAddresses } = more;
     const url = urlOf(endpoint);
     const isSecure = url.protocol === "https:";
     const lookup = (...query) => this.lookup(avoided, ...query);
     const options = { method, headers: { ...headers, ...this.login() }, agent, timeout: connectTimeout, lookup };
-    if (isSecure && this.ca) options.ca = authorities(this.ca);
+    if (isSecure && this.ca) options.ca = authorities(this.ca, optionName(this.settings, "ca"));
     // The last TLS session can continue once, at any node of the cluster, as long as the authorities are the same.
     if (isSecure) options.session = this.last?.ca === options.ca ? this.last?.session : undefined;
     url.href = url.origin + url.pathname.replace(/\/$/, "") + path;
+    const payload = Buffer.isBuffer(body) ? body : body && JSON.stringify(body);
     let request;
     const answer = await new Promise((resolve, reject) => {
       request = (isSecure ? https : http).request(url, options, resolve);
@@ -181,16 +222,22 @@ export class Registry {
         const isConnected = request.socket && !request.socket.connecting;
         request.destroy(new RoostError(isConnected ? "timeout" : "unreachable", `${endpoint} does not answer`, 0, true));
       };
-      request.on("error", error => reject(explained(error, url))).on("timeout", fail);
-      const unref = socket => isUrgent || socket.unref();
+      request.on("error", error => reject(explained(error, url, this.settings))).on("timeout", fail);
       const connected = socket => {
         this.address = socket.remoteAddress;
         socket.setTimeout(timeout);
         // For each address of a name that it tries, Node.js replaces what `unref` has marked.
-        unref(socket);
+        socket.unref();
+
+        // From the two ends of the connection, a node can tell that there is a proxy.
+        if (statesAddresses && socket.localAddress && socket.remoteAddress) {
+          request.setHeader("Roost-Local-Address", socket.localAddress);
+          request.setHeader("Roost-Remote-Address", socket.remoteAddress);
+        }
+        if (statesAddresses) request.end(payload);
       };
       request.on("socket", socket => {
-        unref(socket);
+        socket.unref();
         // A connection that is used again has its listener.
         if (!socket.connecting) return connected(socket);
         socket.once("connect", () => connected(socket));
@@ -201,7 +248,7 @@ export class Registry {
           if (socket.authorized && !socket.isSessionReused()) this.last = { ca: options.ca, session };
         });
       });
-      request.end(Buffer.isBuffer(body) ? body : body && JSON.stringify(body));
+      if (!statesAddresses) request.end(payload);
       began?.(request);
     });
     request.setTimeout(silence);
@@ -212,25 +259,18 @@ export class Registry {
     throw refusalOf(endpoint, answer, text);
   }
 
-  /** Sends a request of a session to one node after the other until one answers. */
-  async ask(token, method, path, { body, headers, timeout = ANSWER_MS } = {}) {
-    const ends = Date.now() + timeout;
-    for (let left = this.endpoints.length - 1; ; left--) {
-      try {
-        const options = { body, timeout: Math.max(ends - Date.now(), 100), isUrgent: true };
-        // A node that drops packets must leave time for the others.
-        if (left) options.connectTimeout = Math.min(options.timeout, CONNECT_MS);
-        const response = await this.send(method, path, { ...options, headers: { ...headers, "Roost-Session": token } });
-
-        let text = "";
-        for await (const piece of response) text += piece;
-        return text;
-      } catch (error) {
-        const isRefused = error instanceof RoostError && (!error.isTemporary || error.status === 410);
-        if (isRefused || !left || Date.now() >= ends) throw error;
-        this.rotate();
-      }
+  /** Sends a request to the present node, and keeps the connection. Returns the response's JSON. */
+  async exchange(method, path, options) {
+    const [endpoint] = this.endpoints;
+    if (!agents.has(endpoint)) {
+      const { Agent } = urlOf(endpoint).protocol === "https:" ? https : http;
+      agents.set(endpoint, new Agent({ keepAlive: true }));
     }
+
+    let text = "";
+    for await (const piece of await this.send(method, path, { ...options, agent: agents.get(endpoint) })) text += piece;
+    clearFailure(endpoint, this.address);
+    return JSON.parse(text || "{}");
   }
 }
 
@@ -241,8 +281,8 @@ export class Stream {
   /** Whether any node has accepted the request yet. */
   wasServed = false;
 
-  constructor(method, path, silence) {
-    this.registry = new Registry();
+  constructor(method, path, silence, settings) {
+    this.registry = new Registry(settings);
     this.headers = { Accept: "text/event-stream" };
     Object.assign(this, { method, path, silence });
   }
@@ -267,9 +307,9 @@ export class Stream {
     const body = await this.fields();
     try {
       const began = request => (this.request = request);
-      const { headers, silence } = this;
+      const { headers, silence, statesAddresses } = this;
       const timeout = this.shouldWait() ? BUSY_ANSWER_MS : ANSWER_MS;
-      const options = { body, headers, silence, began, timeout, connectTimeout: ANSWER_MS };
+      const options = { body, headers, silence, began, timeout, connectTimeout: ANSWER_MS, statesAddresses };
       const response = await this.registry.send(this.method, this.path, options);
       this.wasServed = true;
       this.onResponse(response);

@@ -485,7 +485,7 @@ const rareAnswers = {
 
   async 'without a quorum, the first list comes from the newest node unless that is forbidden'() {
     let isHealed = false;
-    const refuse = ({ response }) => response.writeHead(503).end('{"code": "no_leader"}');
+    const refuse = ({ response }) => response.writeHead(503, { 'Roost-Node': 1 }).end('{"code": "no_leader"}');
     // The third node hangs.
     const version = (request) => {
       if (request.number === 2) return;
@@ -803,7 +803,7 @@ for (const size of [30, 3000]) {
     await registration.update({ weight: 7 });
     await drain();
     const { session, token } = registration;
-    await registration.registry.ask(token, 'DELETE', `/v1/sessions/${session}`);
+    await registration.ask(token, 'DELETE', `/v1/sessions/${session}`);
     await waitFor(() => registration.session !== session, 'a new session');
     assert.equal(await status(), 'draining');
     await registration.close();

@@ -666,7 +666,7 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
             registration.update(weight=7)
             registry.send("POST", "/v1/services/py-drained/providers/a/drain", {"wait": "none"}).close()
             session = registration._session
-            registry.ask(registration._token, "DELETE", f"/v1/sessions/{session}")
+            registration._call("DELETE", f"/v1/sessions/{session}", None, PATIENCE_S)
             wait_for(lambda: registration._session != session, "a new session")
             self.assertEqual(status(), "draining")
 
@@ -948,7 +948,7 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
         def is_refused(request: Request) -> bool:
             if healed.is_set() or request.path.endswith("=stale"):
                 return False
-            request.say(503, '{"code": "no_leader"}')
+            request.say(503, '{"code": "no_leader"}', **{"Roost-Node": "1"})
             return True
 
         def version(request: Request) -> None:

@@ -11,11 +11,12 @@ from __future__ import annotations
 import functools
 from typing import Callable, Mapping, Optional, Union
 
+from ._errors import RoostError
 from ._lock import Lock, LockLost
 from ._registration import Registration
 from ._rules import Provider
 from ._service import NoProvider, Service
-from ._stream import RoostError, path_of
+from ._stream import path_of
 from ._value import FollowedValue, holder_url, value_url
 
 __all__ = ["NoProvider", "Provider", "Registration", "RoostError", "Service", "register", "service"]

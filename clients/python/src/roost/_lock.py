@@ -5,46 +5,32 @@ Each acquisition has a session of its own, so closing that session both releases
 
 from __future__ import annotations
 
+import asyncio
 import atexit
-import http.client
-import json
 import math
 import os
-import random
 import threading
-import time
 import urllib.parse
+from collections import deque
 from collections.abc import Callable
-from typing import Any
 
-from ._stream import ANSWER_S, PAUSE_S_MIN, Registry, RoostError, error_status, in_thread, log
+from ._calls import STAGGER_S_MAX, now
+from ._errors import RoostError, Unavailable
+from ._lease import SESSION_PATIENCE_S, Lease, LossHandler
+from ._settings import Settings
+from ._stream import in_thread
+from ._waiting import Condition, clean_up
 
-# How many times a session is renewed per TTL. One interval is also the timeout for a renewal, so that a node that
-# hangs leaves time to try others.
-RENEWALS_PER_TTL = 4
-# The part of the TTL for which a holder relies on a heartbeat. The rest allows for clocks that run at different rates,
-# and gives the holder time to stop.
-TRUSTED_FRACTION = 0.9
-# How long the client tries to open or to close a session, in seconds.
-SESSION_PATIENCE_S = 10.0
-# The longest wait for the deadline. Timers do not count the time in which the machine is suspended.
-WAIT_S_MAX = 1.0
-
-REQUEST_ERRORS = (RoostError, OSError, ValueError, http.client.HTTPException)
+# How long one request waits in the lock's queue, in seconds. A node that hangs meanwhile is only noticed afterwards.
+POLL_S = 4.0
+# How long the cluster has to grant a free lock, even if the timeout is shorter.
+ACQUISITION_S_MIN = 2.0
+# How long the client waits beyond its timeout, for the response that says whether it has left the queue.
+LAST_RESPONSE_S = 0.5
 
 
 class LockLost(Exception):
     """This process can no longer be sure that it holds the lock."""
-
-
-def _now() -> float:
-    """Returns a monotonic time that, where possible, keeps running while the machine is suspended."""
-    boot_clock = getattr(time, "CLOCK_BOOTTIME", None)
-    return time.monotonic() if boot_clock is None else time.clock_gettime(boot_clock)
-
-
-def _is_transient(error: Exception) -> bool:
-    return not isinstance(error, RoostError) or error.is_temporary
 
 
 def lock_url(path: str) -> str:
@@ -57,183 +43,97 @@ def lock_url(path: str) -> str:
 class _Acquisition:
     """One wait for a lock, and the time for which it is then held."""
 
-    def __init__(self, path: str, value: bytes, ttl: float) -> None:
-        self.token = 0
-        self.pid = os.getpid()
+    def __init__(self, path: str, new_lease: Callable[[], Lease], timeout: float | None, on_lost: LossHandler) -> None:
+        self.lease = new_lease()
+        self.is_released = False
+        # Who asked for the lock, and whether that was with a `with` block.
+        self.thread = threading.current_thread()
+        self.task: object = None
+        self.is_block = False
         self._path = path
-        self._value = value
-        self._ttl = ttl
-        self._registry = Registry()
-        self._session = ""
-        self._acquired_zxid = 0
+        self._new_lease = new_lease
+        self._on_lost = on_lost
 
-        # The condition guards the fields below it, and is notified when they change.
-        self._changed = threading.Condition()
-        self._is_released = False
-        # Until when no other client can have the lock. Once that time has passed, it never changes.
-        self._deadline = -math.inf
+        # When the client leaves the queue, and when the call returns even if no node responds. A timeout of 0 only
+        # says that the client does not want to queue.
+        wait = math.inf if timeout is None else timeout
+        self._give_up_at = now() + wait
+        self._return_at = now() + (max(wait, ACQUISITION_S_MIN) + LAST_RESPONSE_S if wait else SESSION_PATIENCE_S)
 
-    @property
-    def _interval(self) -> float:
-        return self._ttl / RENEWALS_PER_TTL
+    def _patience(self) -> float:
+        return min(self._return_at - now(), SESSION_PATIENCE_S)
 
-    def _back_off(self, registry: Registry) -> None:
-        registry.rotate()
-        time.sleep(random.uniform(PAUSE_S_MIN, max(PAUSE_S_MIN, self._ttl / 20)))
+    def acquire(self, value: bytes) -> int:
+        """Waits in the lock's queue, and returns the fencing token."""
+        self.lease.open(self._patience())
 
-    def _request(self, registry: Registry, method: str, url: str, body: object, timeout: float) -> Any:
-        headers = {"Roost-Session": self._session} if self._session else {}
-        with registry.send(method, url, body, headers, timeout) as response:
-            return json.loads(response.read())
+        is_queued = False
+        reason = "the cluster responds too slowly"
+        while not self.is_released and now() < self._return_at:
+            # The request that joins the queue does not wait, so that a node that hangs cannot delay a free lock.
+            left = max(self._give_up_at - now(), 0)
+            wait = min(left, POLL_S) if is_queued else 0
+            is_last = wait == left
+            is_queued = False
 
-    def _open_session(self, give_up_at: float) -> None:
-        self._session = ""
-        while not self._is_released:
             try:
-                body = {"timeout_ms": round(self._ttl * 1000)}
-                opened = self._request(self._registry, "POST", "/v1/sessions", body, ANSWER_S)
-            except REQUEST_ERRORS as error:
-                if not _is_transient(error):
-                    raise
-                if _now() >= give_up_at:
-                    endpoints = ", ".join(self._registry.endpoints)
-                    raise RoostError("unreachable", f"no response from {endpoints}: {error}", 0, True) from None
-                self._back_off(self._registry)
-            else:
-                self._session = opened["token"]
-                self._ttl = opened["timeout_ms"] / 1000
-                return
-
-    def acquire(self, timeout: float | None) -> float:
-        """Waits in the lock's queue. Returns when the request that got the lock was sent.
-
-        Each request waits for one renewal interval, and also serves as the session's heartbeat.
-        """
-        give_up_at = math.inf if timeout is None else _now() + timeout
-        self._open_session(_now() + SESSION_PATIENCE_S)
-
-        while not self._is_released:
-            sent_at = _now()
-            wait = max(0.0, min(self._interval, give_up_at - sent_at))
-            url = f"{lock_url(self._path)}?wait_ms={math.ceil(wait * 1000)}&keep_place=true"
-            try:
-                acquired = self._request(self._registry, "POST", url, self._value, wait + self._interval)
-            except REQUEST_ERRORS as error:
-                self._handle_wait_error(error, give_up_at)
-                continue
-
-            with self._changed:
-                # If this process was paused, the response proves nothing any more.
-                deadline = sent_at + self._ttl * TRUSTED_FRACTION
-                if _now() < deadline and not self._is_released:
-                    self.token = acquired["token"]
-                    self._acquired_zxid = acquired["zxid"]
-                    self._deadline = deadline
-                    return sent_at
-
-        raise RoostError("cancelled", f"the wait for the lock {self._path} was cancelled")
-
-    def _handle_wait_error(self, error: Exception, give_up_at: float) -> None:
-        """Prepares the next request for the lock, or raises an error if there is to be none."""
-        is_held = isinstance(error, RoostError) and error.code == "node_exists"
-        if self._is_released:
-            return
-        if not is_held and not _is_transient(error):
-            raise error
-
-        if _now() >= give_up_at:
-            reason = "another client holds it" if is_held else error
-            raise TimeoutError(f"cannot acquire the lock {self._path}: {reason}") from None
-        if error_status(error) == 410:
-            # The client has lost its place, and starts again at the end of the queue.
-            self._open_session(give_up_at)
-        elif not is_held:
-            self._back_off(self._registry)
-
-    def renew_until_lost(self, confirmed_at: float) -> None:
-        """Renews the session. It stays open after a loss, so that the holder has the rest of the TTL to stop."""
-        session_id = self._session.partition(".")[0]
-        token = self._session
-
-        while not self.wait_lost(confirmed_at + self._interval - _now()):
-            sent_at = _now()
-            try:
-                renewal = self._registry.renew(session_id, token, self._interval)
-            except REQUEST_ERRORS as error:
-                if error_status(error) == 410:
+                if token := self._request(value, wait, is_last):
+                    return token
+            except RoostError as error:
+                is_queued = error.code == "node_exists"
+                reason = "another client holds it" if is_queued else str(error)
+                if is_queued and is_last:
                     break
-                self._back_off(self._registry)
-                continue
 
-            # Somebody may have deleted the lock's znode.
-            if renewal.get("ephemerals") == 0 and renewal["zxid"] >= self._acquired_zxid:
-                break
-            confirmed_at = sent_at
-            self._move_deadline(sent_at + self._ttl * TRUSTED_FRACTION)
+                # A client whose session has expired, or whose znode was deleted, starts again at the end of the queue.
+                if error.status == 410:
+                    self.lease.lose()
+                elif not isinstance(error, Unavailable) and error.code not in ("node_exists", "no_node", "cancelled"):
+                    raise
 
-        self._move_deadline(-math.inf)
-        self._registry.close()
+        if self.is_released:
+            raise RoostError("cancelled", f"the wait for the lock {self._path} was cancelled")
+        raise TimeoutError(f"cannot acquire the lock {self._path}: {reason}")
 
-    def _move_deadline(self, deadline: float) -> None:
-        with self._changed:
-            # The holder may already have seen the old deadline pass.
-            if _now() < self._deadline:
-                self._deadline = deadline
-            self._changed.notify_all()
+    def _request(self, value: bytes, wait: float, is_last: bool) -> int | None:
+        """Asks for the lock. Returns the fencing token, or `None` if the response is too old to prove anything."""
+        if self.lease.is_over():
+            self.lease = self._new_lease()
+        if self.is_released:
+            return None
+        if not self.lease.token:
+            self.lease.open(self._patience())
 
-    def wait_lost(self, timeout: float) -> bool:
-        """Waits for at most `timeout` seconds until the lock is no longer held, and returns whether that is so."""
-        # After a fork, the lock belongs to the parent, and the condition may be locked for ever.
-        if self.pid != os.getpid():
-            return True
+        # The last request leaves the queue, or else the client could become the holder after it has given up.
+        url = f"{lock_url(self._path)}?wait_ms={math.ceil(wait * 1000)}{'' if is_last else '&keep_place=true'}"
+        lease = self.lease
+        stagger = wait + STAGGER_S_MAX if wait else None
+        reply = lease.caller.call(
+            "POST", url, value, lease.headers, timeout=self._patience(), stagger=stagger, is_cancelled=lease.is_over
+        )
 
-        ends = _now() + timeout
-        with self._changed:
-            while (now := _now()) < self._deadline:
-                if now >= ends:
-                    return False
-                self._changed.wait(min(self._deadline - now, ends - now, WAIT_S_MAX))
-            return True
-
-    def report_loss(self, on_lost: Callable[[], object] | None) -> None:
-        """Waits for the deadline. This has a thread of its own, because a renewal can block for longer."""
-        self.wait_lost(math.inf)
-        if not self._is_released:
-            log.warning("the lock %s may be lost", self._path)
-            if on_lost is not None:
-                on_lost()
+        lease.confirm(reply.sent_at)
+        return int(reply.body["token"]) if lease.hold(self._on_lost, reply.body["zxid"]) else None
 
     def release(self) -> None:
-        """Closes the session. If no node responds, the session expires instead."""
-        with self._changed:
-            self._is_released = True
-            self._deadline = -math.inf
-            self._changed.notify_all()
-        if not self._session:
-            return
+        if not self.is_released:
+            self.is_released = True
+            self.lease.close()
+            atexit.unregister(self.release)
 
-        # Another thread may still be using the acquisition's own connections.
-        registry = Registry()
-        registry.endpoints = list(self._registry.endpoints)
-        url = f"/v1/sessions/{self._session.partition('.')[0]}"
-        give_up_at = _now() + min(self._ttl, SESSION_PATIENCE_S)
-        while True:
-            try:
-                self._request(registry, "DELETE", url, None, min(self._interval, ANSWER_S))
-                return
-            except REQUEST_ERRORS as error:
-                if error_status(error) == 410:
-                    return
-                if not _is_transient(error) or _now() >= give_up_at:
-                    log.warning("cannot release the lock %s, which expires within its ttl: %s", self._path, error)
-                    return
-                self._back_off(registry)
+    def give_up(self) -> None:
+        """Closes the session after a failed wait. That continues in the background once the call has to return."""
+        self.is_released = True
+        atexit.unregister(self.release)
+        closing = threading.Thread(target=self.lease.close, name="roost release", daemon=False)
+        closing.start()
+        closing.join(max(self._patience(), 0))
 
 
 class Lock:
     """A lock that is held within a `with` block, or from `acquire` to `release`.
 
-    One object stands for one holder, and is not reentrant. Give each thread or task its own.
+    Threads or tasks that share one object take turns. The lock is not reentrant.
     """
 
     def __init__(
@@ -243,6 +143,7 @@ class Lock:
         ttl: float,
         timeout: float | None,
         on_lost: Callable[[], object] | None,
+        settings: Settings | None = None,
     ) -> None:
         lock_url(path)
         if not isinstance(value, (str, bytes)):
@@ -251,11 +152,25 @@ class Lock:
         self.path = path
         self._value = value.encode() if isinstance(value, str) else value
         self._ttl = ttl
-        self._timeout = timeout
+        self._timeout = None if timeout == math.inf else timeout
         self._on_lost = on_lost
-        self._acquisition: _Acquisition | None = None
+        self._settings = settings
         self._token = 0
-        self._starting = threading.Lock()
+        self._reset()
+
+    def _reset(self) -> None:
+        self._pid = os.getpid()
+        # One acquisition for each thread or task that uses this object. Only the first one contacts the cluster.
+        self._queue: deque[_Acquisition] = deque()
+        self._changed = Condition()
+
+    @property
+    def _acquisition(self) -> _Acquisition | None:
+        # After a fork, the acquisitions belong to the parent.
+        if self._pid != os.getpid():
+            return None
+        with self._changed:
+            return self._queue[0] if self._queue else None
 
     @property
     def token(self) -> int:
@@ -277,38 +192,70 @@ class Lock:
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Waits until the lock is no longer `held`. Returns `False` if it still is after `timeout` seconds."""
         acquisition = self._acquisition
-        return acquisition is None or acquisition.wait_lost(math.inf if timeout is None else timeout)
+        return acquisition is None or acquisition.lease.wait_lost(timeout)
 
     async def wait_lost_async(self, timeout: float | None = None) -> bool:
         """The asynchronous version of `wait_lost`."""
-        return await in_thread(self.wait_lost, timeout)
+        acquisition = self._acquisition
+        return acquisition is None or await acquisition.lease.wait_lost_async(timeout)
 
-    def _begin(self) -> _Acquisition:
-        with self._starting:
-            if self._acquisition is not None and self._acquisition.pid == os.getpid():
+    def _begin(self, is_block: bool, task: object = None) -> _Acquisition:
+        if self._pid != os.getpid():
+            self._reset()
+
+        settings = self._settings or Settings.from_environment()
+        acquisition = _Acquisition(
+            self.path,
+            lambda: Lease(settings, self._ttl, f"the lock {self.path}"),
+            self._timeout,
+            LossHandler(self._on_lost),
+        )
+        acquisition.task = task
+        acquisition.is_block = is_block
+
+        with self._changed:
+            first = self._acquisition
+            if first is None or first.thread is not acquisition.thread or (task and first.task not in (None, task)):
+                self._queue.append(acquisition)
+            elif first.is_released:
+                # A block has released the lock early, and acquires it again within its turn.
+                self._queue.appendleft(acquisition)
+            else:
                 raise RuntimeError(f"this object already holds or awaits {self.path}: call `roost.lock` for another")
-            self._acquisition = _Acquisition(self.path, self._value, self._ttl)
-            return self._acquisition
+
+        atexit.register(acquisition.release)
+        return acquisition
 
     def _acquire(self, acquisition: _Acquisition) -> None:
         try:
-            confirmed_at = acquisition.acquire(self._timeout)
-            self._token = acquisition.token
-            atexit.register(self.release)
+            if self._acquisition is not acquisition and not acquisition.is_released:
+                raise TimeoutError(f"cannot acquire the lock {self.path}: another thread or task holds or awaits it")
+            self._token = acquisition.acquire(self._value)
+        except BaseException:
+            acquisition.give_up()
+            raise
 
-            name = f"roost lock {self.path}"
-            threading.Thread(target=acquisition.renew_until_lost, args=[confirmed_at], name=name, daemon=True).start()
-            threading.Thread(target=acquisition.report_loss, args=[self._on_lost], name=name, daemon=True).start()
+    def _wait_and_acquire(self, acquisition: _Acquisition) -> None:
+        try:
+            with self._changed:
+                self._changed.wait_for(lambda: self._is_due(acquisition), self._timeout)
+            self._acquire(acquisition)
         except BaseException:
             self._end(acquisition)
             raise
 
+    def _is_due(self, acquisition: _Acquisition) -> bool:
+        return self._acquisition is acquisition or acquisition.is_released
+
     def _end(self, acquisition: _Acquisition) -> None:
-        if self._acquisition is acquisition:
-            self._acquisition = None
-            atexit.unregister(self.release)
-        if acquisition.pid == os.getpid():
+        """Closes the acquisition's session, and gives the next thread or task its turn."""
+        try:
             acquisition.release()
+        finally:
+            with self._changed:
+                if acquisition in self._queue:
+                    self._queue.remove(acquisition)
+                self._changed.notify_all()
 
     def acquire(self) -> Lock:
         """Waits for the lock. Clients get it in the order of their requests.
@@ -316,34 +263,40 @@ class Lock:
         Raises `TimeoutError` if the lock's `timeout` passes first. Raises `RoostError` if the cluster rejects the
         request, or cannot be reached at the start. Later outages only make the wait longer.
         """
-        self._acquire(self._begin())
+        self._wait_and_acquire(self._begin(is_block=False))
         return self
 
     def release(self) -> None:
         """Releases the lock, or cancels another thread's wait for it. Does nothing if there is neither."""
-        if (acquisition := self._acquisition) is not None:
+        if (acquisition := self._acquisition) is None:
+            return
+
+        # A block keeps its turn until it ends, or else it could mistake its successor's lock for its own.
+        if acquisition.is_block:
+            acquisition.release()
+        else:
             self._end(acquisition)
 
     def __enter__(self) -> Lock:  # noqa: PYI034 (Python 3.9 has no Self)
-        return self.acquire()
+        self._wait_and_acquire(self._begin(is_block=True))
+        return self
 
     def __exit__(self, *_: object) -> None:
-        self.release()
+        # The block may have released the lock, and called `acquire` again.
+        while (acquisition := self._acquisition) is not None:
+            self._end(acquisition)
+            if acquisition.is_block:
+                break
 
     async def __aenter__(self) -> Lock:  # noqa: PYI034 (Python 3.9 has no Self)
-        await self._run_async(self._acquire, self._begin())
+        acquisition = self._begin(is_block=True, task=asyncio.current_task())
+        try:
+            await self._changed.wait_for_async(lambda: self._is_due(acquisition), self._timeout)
+            await in_thread(self._acquire, acquisition)
+        except (Exception, asyncio.CancelledError):
+            await clean_up(lambda: self._end(acquisition))
+            raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if (acquisition := self._acquisition) is not None:
-            await self._run_async(self._end, acquisition)
-
-    async def _run_async(self, step: Callable[[_Acquisition], None], acquisition: _Acquisition) -> None:
-        """Runs a blocking step. If the task is cancelled, the session is closed even if the program then exits."""
-        try:
-            await in_thread(step, acquisition)
-        except BaseException:
-            if self._acquisition is acquisition:
-                self._acquisition = None
-            threading.Thread(target=self._end, args=[acquisition], name="roost release").start()
-            raise
+        await clean_up(self.__exit__)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import atexit
 import contextlib
 import errno
 import hashlib
 import http.client
-import json
 import multiprocessing.process
 import os
 import secrets
@@ -21,7 +21,11 @@ from types import FrameType
 from typing import Any, Callable, Generator, Mapping, Optional
 
 from . import _stream
-from ._stream import RoostError, Stream, in_thread, log
+from ._calls import Caller
+from ._errors import RoostError
+from ._settings import Settings
+from ._stream import Stream, in_thread, log
+from ._waiting import clean_up
 from ._workers import Holders
 
 # How long a program waits for a registry that does not answer, before it goes on without it.
@@ -34,6 +38,8 @@ RETURN_S_MIN = 2.0
 DRAIN_S = 5.0
 # How long each step of the deregistration may take if no node has accepted the drain.
 HURRY_S = 0.5
+# The shortest timeout to which the retries of a late heartbeat are reduced.
+RETRY_S_MIN = 0.5
 
 # The registrations of this process, by what makes them the same provider.
 _present: dict[str, Registration] = {}
@@ -46,8 +52,9 @@ class Registration(Stream):
     ended: Optional[RoostError] = None
     _awaits_server = False
 
-    def __init__(self, path: str, fields: dict[str, object], ttl: float) -> None:
-        super().__init__("POST", f"{path}/live", ttl / 2)
+    def __init__(self, path: str, fields: dict[str, object], ttl: float, settings: Optional[Settings] = None) -> None:
+        super().__init__("POST", f"{path}/live", ttl / 2, settings)
+        self._registry.states_addresses = "host" not in fields
         self._service, self._body, self._ttl_ms = path, fields, round(ttl * 1000)
         self._name = urllib.parse.unquote(path.rpartition("/")[2])
         place = [path, *(fields.get(name) for name in ("host", "port", "id", "group"))]
@@ -84,7 +91,7 @@ class Registration(Stream):
         self._is_registering = False
         # Whether the last heartbeat got no response in time, and whether the last response reported a drain.
         self._is_heartbeat_late = self._is_drained = False
-        self._heartbeat_s = 0.0
+        self._heartbeat_s = self._renewed_at = 0.0
         self._signals: list[int] = []
         if hasattr(self, "_holders"):
             self._holders.forget()
@@ -127,14 +134,23 @@ class Registration(Stream):
         events.close()
         # There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
         self._heartbeat_s = data.get("timeout_ms", self._ttl_ms) / 4000
+        self._renewed_at = time.monotonic()
         self._pause(min(self._heartbeat_s, 0.1))
         self._is_drained = False
         yield from self._heartbeats()
 
+    def _heartbeat_timeout(self) -> float:
+        """Returns how long the next heartbeat may take. A load balancer can send several in a row to a node that hangs, so
+        the attempts get shorter when the session is about to expire."""
+        usual_s = min(self._heartbeat_s, _stream.ANSWER_S)
+        left_s = self._renewed_at + 4 * self._heartbeat_s - time.monotonic()
+        return min(usual_s, max(left_s / 4, RETRY_S_MIN)) if left_s > 0 else usual_s
+
     def _heartbeats(self, is_resumed: bool = False) -> Generator[tuple[str, Any], None, None]:
         while not self._closed.is_set() and not self._outdated.is_set():
             try:
-                answer = self._registry.renew(self._session, self._token, min(self._heartbeat_s, _stream.ANSWER_S))
+                answer = self._registry.renew(self._session, self._token, self._heartbeat_timeout())
+                self._renewed_at = time.monotonic()
             except RoostError as error:
                 self._is_heartbeat_late = _stream.is_timeout(error)
                 # If the session has expired in the meantime, register at this node without another pause.
@@ -156,6 +172,7 @@ class Registration(Stream):
             if not self._chosen and self._socket is not None:
                 # Another node may see another address, for example that of a proxy.
                 self._chosen, self._address = {"id": data["id"], "host": data["host"]}, self._socket.getsockname()
+                self._warn_of_other_address(data["host"])
             if self.ended is not None or self._is_late:
                 log.warning("%s is registered now as %s", self._name, self.id)
             self.ended, self._is_late = None, False
@@ -177,6 +194,18 @@ class Registration(Stream):
         elif event == "ended" or event == "problem" and data["code"] != "stopping":
             # This node cannot keep the registration. Another one may, or this one later.
             raise RoostError(data["code"], data["message"], is_temporary=True)
+
+    def _warn_of_other_address(self, host: str) -> None:
+        own = self._address[0]
+        if "host" not in self._body and host != own:
+            remedy = "If that is the address of a proxy or a gateway, set `host` to one at which consumers reach this process"
+            log.warning("%s is registered at %s, although its own address is %s. %s", self._name, host, own, remedy)
+
+    def _call(self, method: str, path: str, body: object, timeout: float, headers: Mapping[str, str] = {}) -> Any:
+        """Sends a request in the registration's session, and repeats it until a node responds or `timeout` has passed."""
+        headers = {**headers, "Roost-Session": self._token}
+        with contextlib.closing(Caller(self._registry)) as caller:
+            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S)).body
 
     def _refused(self, error: RoostError) -> None:
         """Goes on trying what was accepted before: a password may be replaced, for example."""
@@ -302,7 +331,7 @@ class Registration(Stream):
     def _deregister(self, timeout: float) -> None:
         """Ends the registration, if a node answers."""
         try:
-            self._registry.ask(self._token, "DELETE", f"/v1/sessions/{self._session}", timeout=timeout)
+            self._call("DELETE", f"/v1/sessions/{self._session}", None, timeout)
         except (RoostError, OSError, http.client.HTTPException) as error:
             if _stream.error_status(error) != 410:
                 log.info("cannot deregister %s: %s", self.id, error)
@@ -329,10 +358,10 @@ class Registration(Stream):
         path = f"{self._service}/providers/{urllib.parse.quote(str(self.id), safe='')}/drain"
         times = {"deadline_ms": round((timeout + grace + 1) * 1000), "wait_ms": max(round(timeout * 900), 1)}
         try:
-            report = json.loads(self._registry.ask(self._token, "POST", path, times, timeout) or "{}")
+            report = self._call("POST", path, times, timeout)
         except (RoostError, OSError, ValueError, http.client.HTTPException) as error:
             log.warning("cannot tell the consumers of %s that it stops: %s", self.id, error)
-            return 0 < _stream.error_status(error) < 500
+            return 0 < _stream.error_status(error.__cause__ or error) < 500
 
         if report.get("lagging") or report.get("unknown"):
             log.warning("calls to %s may continue: not every consumer has confirmed the drain in time", self.id)
@@ -382,7 +411,9 @@ class Registration(Stream):
         if not self._token:
             return self._send_again()
         try:
-            self._registry.ask(self._token, "POST", f"{self._service}/providers", {**self._body, **self._chosen})
+            # With the key, a delayed attempt cannot undo a later update.
+            headers = {"Idempotency-Key": secrets.token_hex(16)}
+            self._call("POST", f"{self._service}/providers", {**self._body, **self._chosen}, _stream.ANSWER_S, headers)
         except (RoostError, OSError, http.client.HTTPException) as error:
             if isinstance(error, RoostError) and not error.is_temporary:
                 self._body = before
@@ -405,14 +436,14 @@ class Registration(Stream):
 
         try:
             await in_thread(enter)
-        except BaseException:
+        except (Exception, asyncio.CancelledError):
             is_cancelled.set()
-            threading.Thread(target=self.close, name="roost close").start()
+            await clean_up(self.close)
             raise
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        await in_thread(self.close)
+        await clean_up(self.close)
 
 
 def _at_end(close: Callable[[], None]) -> None:

@@ -13,8 +13,9 @@ import threading
 import time
 from typing import Any, Awaitable, Callable, Collection, Generator, Iterator, Optional, TypeVar
 
+from ._errors import RoostError
 from ._rules import Instances, Provider
-from ._stream import RoostError, Stream, error_status, in_thread, log
+from ._stream import Stream, error_status, in_thread, log
 
 # The registry gives a sign of life every 10 s at least.
 LIST_SILENCE_S = 25.0
@@ -309,7 +310,7 @@ class _Feed(Stream):
         try:
             self._registry.send("GET", path, timeout=CONFIRMATION_S, connect_s=CONFIRMATION_S).close()
         except RoostError as error:
-            return error.code == "timeout" or error.status >= 500
+            return error.code in ("timeout", "unreachable") or error.status >= 500
         except (OSError, http.client.HTTPException):
             return True
         return False

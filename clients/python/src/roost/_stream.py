@@ -21,7 +21,10 @@ import urllib.parse
 import weakref
 from typing import Any, Callable, Generator, Iterable, Mapping, Optional, TypeVar
 
-ENDPOINTS_DEFAULT = "127.0.0.1:8081,127.0.0.1:8082,127.0.0.1:8083"
+from . import _failures
+from ._errors import ERROR_TYPES, RoostError
+from ._settings import Settings
+
 # How long a node may take to answer, and one of several addresses of a name to be reached.
 ANSWER_S = 3.0
 ADDRESS_S = 1.0
@@ -43,26 +46,17 @@ log = logging.getLogger("roost")
 T = TypeVar("T")
 
 
-class RoostError(Exception):
-    """The registry refused a request."""
-
-    def __init__(
-        self, code: str, message: str, status: int = 0, is_temporary: bool = False, retry_after_ms: float = 0
-    ) -> None:
-        super().__init__(f"{code}: {message}")
-        self.code, self.status, self.is_temporary, self.retry_after_ms = code, status, is_temporary, retry_after_ms
-
-
 class Registry:
-    """The nodes that the environment names, and how to log in."""
+    """The nodes of a cluster, by default those that the environment names, and how to log in."""
 
-    def __init__(self) -> None:
-        self._auth, self._auth_file = os.environ.get("ROOST_AUTH"), os.environ.get("ROOST_AUTH_FILE")
-        self._ca = os.environ.get("ROOST_CA") or None
-        given = [one.strip() for one in os.environ.get("ROOST_ENDPOINTS", "").split(",")]
-        self.endpoints = list(
-            {one: _url(one) for one in given if one} or {one: _url(one) for one in ENDPOINTS_DEFAULT.split(",")}
-        )
+    def __init__(self, settings: Optional[Settings] = None) -> None:
+        self.settings = settings = settings or Settings.from_environment()
+        self._auth, self._auth_file, self._ca = settings.auth, settings.auth_file, settings.ca
+        self.endpoints = list(settings.endpoints)
+        for endpoint in self.endpoints:
+            _url(endpoint, settings.name("endpoints"))
+        # Whether `send` states both ends of its connection, from which a node can tell that there is a proxy.
+        self.states_addresses = False
         # Additional headers for every request except heartbeats.
         self.headers: dict[str, str] = {}
         # So that many clients do not all begin at the first node.
@@ -74,10 +68,35 @@ class Registry:
         self._kept: Optional[tuple[str, http.client.HTTPConnection]] = None
         # The last TLS session, which can continue once, at any node of the cluster, and what it belongs to.
         self._tls_session: Optional[tuple[ssl.SSLContext, ssl.SSLSession]] = None
+        self._avoid_failures()
+
+    def _avoid_failures(self) -> None:
+        """Moves the endpoints and addresses that have recently failed in this process to the end."""
+        failures = [(endpoint, address) for endpoint, address in _failures.recent() if endpoint in self.endpoints]
+        ranks = {endpoint: rank for rank, (endpoint, _) in enumerate(failures)}
+        self.endpoints = sorted(self.endpoints, key=lambda endpoint: ranks.get(endpoint, -1))
+        self._avoided = [*self._avoided, *(address for _, address in failures)][-AVOIDED_MAX:]
+
+    def branch(self) -> Registry:
+        """Returns a copy without a connection, for another thread. It stays at the present node unless that has failed."""
+        node = copy.copy(self)
+        node._kept = None
+        self._tls_session = None
+        node._avoid_failures()
+        return node
+
+    def note_failure(self) -> None:
+        """Makes the later requests of this process avoid the present node."""
+        _failures.record(self.endpoints[0], self._address or "")
+
+    def is_failing(self) -> bool:
+        return (self.endpoints[0], self._address or "") in _failures.recent()
 
     def rotate(self) -> None:
         """Goes on to the next node."""
-        self.endpoints.append(self.endpoints.pop(0))
+        self.note_failure()
+        self.close()
+        self.endpoints = [*self.endpoints[1:], self.endpoints[0]]
         if self._address is not None:
             self._avoided = [*(one for one in self._avoided if one != self._address), self._address][-AVOIDED_MAX:]
 
@@ -111,7 +130,7 @@ class Registry:
 
     def _login(self) -> dict[str, str]:
         """Returns the header that logs in. Reads the file each time: its password may have been replaced."""
-        text, place = self._auth, "ROOST_AUTH"
+        text, place = self._auth, self.settings.name("auth")
         if not text:
             if not self._auth_file:
                 return {}
@@ -154,13 +173,14 @@ class Registry:
             connection.sock = self._secure(found, host) if url.scheme == "https" else found
         except ssl.SSLCertVerificationError as error:
             found.close()
-            why = f"the certificate of {host} is not trusted ({error.verify_message}): set ROOST_CA to its authority's file"
+            option = self.settings.name("ca")
+            why = f"the certificate of {host} is not trusted ({error.verify_message}): set {option} to its authority's file"
             raise RoostError("bad_certificate", why) from None
         except ssl.SSLError as error:
             found.close()
             if error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
                 raise RoostError(
-                    "bad_endpoint", f"{host}:{port} does not use TLS: write http:// in ROOST_ENDPOINTS"
+                    "bad_endpoint", f"{host}:{port} does not use TLS: write http:// in {self.settings.name('endpoints')}"
                 ) from None
             raise
         except socket.timeout:
@@ -173,7 +193,8 @@ class Registry:
 
     def _secure(self, found: socket.socket, host: str) -> ssl.SSLSocket:
         """Continues a connection with TLS."""
-        context = _tls(self._ca, _changed_at(self._ca))
+        option = self.settings.name("ca")
+        context = _tls(self._ca, _changed_at(self._ca, option), option)
         last, self._tls_session = self._tls_session, None
         session = last[1] if last is not None and last[0] is context else None
         return context.wrap_socket(found, server_hostname=host, session=session)
@@ -205,6 +226,9 @@ class Registry:
         began(found)
         try:
             found.settimeout(timeout)
+            if self.states_addresses:
+                headers["Roost-Local-Address"] = found.getsockname()[0]
+                headers["Roost-Remote-Address"] = found.getpeername()[0]
             text = body if body is None or isinstance(body, bytes) else json.dumps(body)
             connection.request(method, url.path.rstrip("/") + path, text, headers)
             response = connection.getresponse()
@@ -219,20 +243,40 @@ class Registry:
         return response
 
     def renew(self, session: str, token: str, timeout: float) -> Any:
-        """Renews a session at the present node, over a connection that is kept for that. Returns the answer."""
+        """Renews a session at the present node. Returns the answer."""
+        return self.exchange("PUT", f"/v1/sessions/{session}", None, {"Roost-Session": token}, timeout)
+
+    def exchange(
+        self,
+        method: str,
+        path: str,
+        body: Optional[object],
+        headers: Mapping[str, str],
+        timeout: float,
+        began: Callable[[Any], None] = lambda _: None,
+    ) -> Any:
+        """Sends a request that is safe to repeat to the present node, and keeps the connection. Returns the response's JSON."""
         endpoint, (kept, self._kept) = self.endpoints[0], (self._kept, None)
         connection = kept[1] if kept is not None and kept[0] == endpoint else None
         if kept is not None and connection is None:
             kept[1].close()
-        path, headers = f"{_url(endpoint).path.rstrip('/')}/v1/sessions/{session}", {**self._login(), "Roost-Session": token}
+
+        url = _url(endpoint)
+        headers = {**self._login(), **headers}
+        text = body if body is None or isinstance(body, bytes) else json.dumps(body)
+        connect_s = max(timeout, ADDRESS_S)
         for is_last_attempt in (connection is None, True):
-            connection = connection or self._connect(_url(endpoint))
-            connection.sock.settimeout(timeout)
+            connection = connection or self._connect(url, connect_s, connect_s)
             try:
-                connection.request("PUT", path, None, headers)
+                began(connection.sock)
+                connection.sock.settimeout(timeout)
+                # A node rejects a body that is too large without reading it, and its response says so.
+                with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                    connection.request(method, url.path.rstrip("/") + path, text, headers)
                 response = connection.getresponse()
-                if response.status != 200:
-                    raise _refusal(endpoint, response)
+                refusal = None if response.status in (200, 201) else _refusal(endpoint, response)
+                if refusal is not None and refusal.is_temporary:
+                    raise refusal
                 answer = json.loads(response.read() or "{}")
                 break
             except BaseException as error:
@@ -242,8 +286,12 @@ class Registry:
                     raise RoostError("timeout", f"{endpoint} does not answer", is_temporary=True) from None
                 if is_last_attempt or isinstance(error, RoostError):
                     raise
+
+        _failures.clear(endpoint, self._address or "")
         if connection is not None and connection.sock is not None:
             self._kept = endpoint, connection
+        if refusal is not None:
+            raise refusal
         return answer
 
     def close(self) -> None:
@@ -257,27 +305,6 @@ class Registry:
         if self._kept is not None:
             _detach(self._kept[1].sock)
             self._kept = None
-
-    def ask(self, token: str, method: str, path: str, body: Optional[object] = None, timeout: float = ANSWER_S) -> bytes:
-        """Sends a request of a session to each node in turn until one responds, and returns the response body.
-
-        Raises an error if the request is rejected, or if no node responds."""
-        ends = time.monotonic() + timeout
-        left = len(self.endpoints)
-        while True:
-            left -= 1
-            try:
-                patience_s = max(ends - time.monotonic(), 0.1)
-                # A node that drops packets must leave time for the others.
-                connect_s = min(patience_s, ADDRESS_S) if left else patience_s
-                with self.send(method, path, body, {"Roost-Session": token}, patience_s, connect_s=connect_s) as response:
-                    return response.read()
-            except (RoostError, OSError, http.client.HTTPException) as error:
-                if isinstance(error, RoostError) and not error.is_temporary or error_status(error) == 410:
-                    raise
-                if not left or time.monotonic() >= ends:
-                    raise
-                self.rotate()
 
 
 def _addresses(url: urllib.parse.SplitResult) -> list[str]:
@@ -315,7 +342,7 @@ def is_timeout(error: Optional[BaseException]) -> bool:
     return isinstance(error, RoostError) and error.code == "timeout"
 
 
-def _url(endpoint: str) -> urllib.parse.SplitResult:
+def _url(endpoint: str, option: str = "ROOST_ENDPOINTS") -> urllib.parse.SplitResult:
     """Returns the parts of an endpoint. Error: it is not valid."""
     try:
         url = urllib.parse.urlsplit(endpoint if "://" in endpoint else f"http://{endpoint}")
@@ -323,19 +350,19 @@ def _url(endpoint: str) -> urllib.parse.SplitResult:
             return url
     except ValueError:
         pass
-    why = f"ROOST_ENDPOINTS has {endpoint!r}: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT"
+    why = f"{option} has {endpoint!r}: expected HOST:PORT, http://HOST:PORT or https://HOST:PORT"
     raise RoostError("bad_endpoint", why)
 
 
-def _changed_at(path: Optional[str]) -> float:
+def _changed_at(path: Optional[str], option: str) -> float:
     try:
         return os.stat(path).st_mtime if path else 0
     except OSError as error:
-        raise RoostError("bad_authority", f"cannot read ROOST_CA: {error}") from None
+        raise RoostError("bad_authority", f"cannot read {option}: {error}") from None
 
 
 @functools.lru_cache(maxsize=4)
-def _tls(ca: Optional[str], _changed_at: float) -> ssl.SSLContext:
+def _tls(ca: Optional[str], _changed_at: float, option: str) -> ssl.SSLContext:
     """Returns what nodes with `https` are checked with: the authority in a file, or those of the system."""
     try:
         if ca is None:
@@ -344,7 +371,7 @@ def _tls(ca: Optional[str], _changed_at: float) -> ssl.SSLContext:
             # People join files whose last line has no end. An empty text would stand for the authorities of the system.
             return ssl.create_default_context(cadata="\n" + file.read().replace("-----BEGIN", "\n-----BEGIN"))
     except (OSError, ValueError) as error:
-        raise RoostError("bad_authority", f"ROOST_CA: {ca} has no certificate: {error}") from None
+        raise RoostError("bad_authority", f"{option}: {ca} has no certificate: {error}") from None
 
 
 def _refusal(endpoint: str, response: http.client.HTTPResponse) -> RoostError:
@@ -363,14 +390,23 @@ def _refusal(endpoint: str, response: http.client.HTTPResponse) -> RoostError:
         # A proxy may name a date, which does not count.
         retry_after_ms = int(seconds) * 1000 if seconds.isdecimal() else 0
     code, message = str(told.get("code", "refused")), str(told.get("message", ""))
-    return RoostError(code, message, response.status, is_temporary, retry_after_ms)
+
+    # A load balancer responds like this while it starts, or when it has lost a node. The request may have been applied.
+    if "Roost-Node" not in response.headers and (response.status == 404 or response.status >= 500):
+        hint = "check that this is roost's HTTP port, or a proxy that can reach it"
+        message = f"{endpoint} answers {response.status} {response.reason}, but not as a roost node: {hint}"
+        return RoostError("unreachable", message, 0, True, retry_after_ms)
+
+    error = ERROR_TYPES.get(code, RoostError)(code, message, response.status, is_temporary, retry_after_ms)
+    error.multi_index = told.get("multi_index")
+    return error
 
 
 class Stream:
     """A request whose answer does not end. A thread reads its events, and sends it again when the connection breaks."""
 
-    def __init__(self, method: str, path: str, silence_s: float) -> None:
-        self._registry = Registry()
+    def __init__(self, method: str, path: str, silence_s: float, settings: Optional[Settings] = None) -> None:
+        self._registry = Registry(settings)
         self._method, self._path, self._silence_s = method, path, silence_s
         self._headers = {"Accept": "text/event-stream"}
         self._begin()
@@ -468,6 +504,8 @@ class Stream:
                 continue
             self._timeouts = self._timeouts + 1 if is_timeout(self._problem) else 0
             self._lost()
+            if self._closed.is_set():
+                break
             refusal = next(filter(None, tried.values()), None)
             if refusal is not None and len(tried) == len(self._registry.endpoints):
                 self._refused(refusal)

@@ -9,9 +9,10 @@ import urllib.parse
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any
 
+from ._errors import RoostError
 from ._lock import lock_url
 from ._service import KEEP_ALIVE_MS, KEEP_ALIVE_TIMEOUT_S
-from ._stream import RoostError, Stream, in_thread, log
+from ._stream import Stream, in_thread, log
 
 # How long a node that has not agreed to send keep-alives may be silent, in seconds.
 SILENCE_S = 25.0

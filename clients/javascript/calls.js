@@ -1,0 +1,109 @@
+// Requests that are repeated until a node responds or their deadline passes.
+//
+// An endpoint can be a load balancer or a name for many nodes, so the number of endpoints says nothing about how many
+// attempts are worthwhile. Nor can a client tell a node that hangs from a slow one. It therefore leaves a silent attempt
+// open while it starts the next one, and uses the first response.
+
+import os from "node:os";
+
+import { RoostError, Unavailable } from "./errors.js";
+import { PAUSE_MS_MAX, PAUSE_MS_MIN } from "./stream.js";
+
+// A silent attempt gets this share of the call's timeout before the next one starts, but at most `STAGGER_MS_MAX`.
+const STAGGER_FRACTION = 0.25;
+export const STAGGER_MS_MAX = 2_000;
+// How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
+const OPEN_ATTEMPTS_MAX = 3;
+// A longer timer would fire immediately.
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
+/** Returns a monotonic time in ms that keeps running while the machine is suspended. On Linux, the usual one stops. */
+export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : performance.now());
+
+/** @param {Error} error */
+function isTransient(error) {
+  return error instanceof RoostError ? error.isTemporary && error.status !== 410 : !(error instanceof TypeError);
+}
+
+/**
+ * Sends a request that is safe to repeat. Throws `Unavailable` after `timeout` ms, or the cluster's rejection.
+ *
+ * Another attempt starts whenever the latest one has failed, or has been silent for `stagger` ms.
+ *
+ * @param {import("./stream.js").Registry} registry
+ * @param {string} method
+ * @param {string} url
+ * @param {{body?: object, headers?: object, timeout: number, stagger?: number, signal?: AbortSignal}} options
+ * @returns {Promise<{body: any, sentAt: number}>} The JSON of the first response, and when its request was sent.
+ */
+export function call(registry, method, url, { body, headers, timeout, stagger, signal }) {
+  timeout = Math.min(Math.max(Math.ceil(timeout), 1), TIMER_MS_MAX);
+  stagger ??= Math.min(timeout * STAGGER_FRACTION, STAGGER_MS_MAX);
+
+  return new Promise((resolve, reject) => {
+    signal?.throwIfAborted();
+    const attempts = new Set();
+    let pause = PAUSE_MS_MIN;
+    let problem;
+    let nextTimer;
+
+    const deadlineTimer = setTimeout(expire, timeout);
+    signal?.addEventListener("abort", cancel);
+    start();
+
+    function start() {
+      for (const silent of attempts) silent.node.noteFailure();
+      if (attempts.size >= OPEN_ATTEMPTS_MAX) abandon([...attempts][1]);
+
+      const attempt = { node: registry.branch(), request: undefined };
+      const sentAt = now();
+      attempts.add(attempt);
+      startAfter(stagger);
+
+      const began = request => (attempt.request = request);
+      attempt.node.exchange(method, url, { body, headers, timeout, began }).then(
+        response => attempts.delete(attempt) && finish(resolve, { body: response, sentAt }),
+        error => attempts.delete(attempt) && fail(attempt, error),
+      );
+    }
+
+    function startAfter(ms) {
+      clearTimeout(nextTimer);
+      nextTimer = setTimeout(start, ms);
+    }
+
+    function fail(attempt, error) {
+      if (!isTransient(error)) return finish(reject, error);
+      problem = error;
+      attempt.node.noteFailure();
+
+      // Only a busy node's advice also applies to the other nodes.
+      const advised = error.status === 429 ? Math.min(error.retryAfter, timeout * STAGGER_FRACTION) : 0;
+      startAfter(Math.max(pause, advised) * (1 + Math.random() / 2));
+      pause = Math.min(2 * pause, stagger, PAUSE_MS_MAX);
+    }
+
+    function abandon(attempt) {
+      attempts.delete(attempt);
+      attempt.request?.destroy();
+    }
+
+    function expire() {
+      const reason = problem?.message || problem?.code || "the request timed out";
+      const error = new Unavailable("unreachable", `no response from ${registry.endpoints.join(", ")}: ${reason}`, 0, true);
+      finish(reject, Object.assign(error, { cause: problem }));
+    }
+
+    function cancel() {
+      finish(reject, signal.reason);
+    }
+
+    function finish(settle, outcome) {
+      clearTimeout(deadlineTimer);
+      clearTimeout(nextTimer);
+      signal?.removeEventListener("abort", cancel);
+      attempts.forEach(abandon);
+      settle(outcome);
+    }
+  });
+}

@@ -1,0 +1,52 @@
+"""The errors that applications are likely to handle. Any other rejection is a plain `RoostError`."""
+
+from __future__ import annotations
+
+
+class RoostError(Exception):
+    """The registry refused a request."""
+
+    # The index of the operation that made a multi fail.
+    multi_index: int | None = None
+
+    def __init__(
+        self, code: str, message: str, status: int = 0, is_temporary: bool = False, retry_after_ms: float = 0
+    ) -> None:
+        super().__init__(f"{code}: {message}")
+        self.code = code
+        self.status = status
+        self.is_temporary = is_temporary
+        self.retry_after_ms = retry_after_ms
+
+
+class NoNode(RoostError):
+    """The znode, or the parent of a new one, does not exist."""
+
+
+class NodeExists(RoostError):
+    """The znode already exists."""
+
+
+class BadVersion(RoostError):
+    """The znode does not have the expected version."""
+
+
+class NotEmpty(RoostError):
+    """The znode has children."""
+
+
+class SessionExpired(RoostError):
+    """The session has ended, or this process can no longer be sure that it has not."""
+
+
+class Unavailable(RoostError):
+    """No node gave a definite response in time. A write may have been applied, or may still be."""
+
+
+ERROR_TYPES: dict[str, type[RoostError]] = {
+    "no_node": NoNode,
+    "node_exists": NodeExists,
+    "bad_version": BadVersion,
+    "not_empty": NotEmpty,
+    "session_expired": SessionExpired,
+}
