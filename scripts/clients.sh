@@ -2,11 +2,12 @@
 # Clients against three servers on this machine: real, unmodified ZooKeeper clients, those in clients/, the programs in
 # docs/INTEGRATION.md, and a browser with the web console.
 #
-#   scripts/clients.sh [--against roost|zookeeper] [--binary target/debug/roost] [--keep] [SUITE…]
+#   scripts/clients.sh [--against roost|zookeeper] [--binary target/debug/roost] [--keep] [--strict] [SUITE…]
 #
 # Installs what is missing, starts the servers, runs the suites one after the other, and stops the servers. Against
 # ZooKeeper it shows that the suites themselves are right. The last line is `N passed, N failed`, over all of them.
 # SUITE is one of the suites below. Without it, all of them run. --keep keeps the servers' files, and says where they are.
+# --strict runs roost in strict mode.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
@@ -14,12 +15,14 @@ against=roost
 target=${CARGO_TARGET_DIR:-target}
 binary=$target/debug/roost
 keep=
+strict=
 suites=()
 while [ $# -gt 0 ]; do
     case $1 in
     --against) against=${2:?roost or zookeeper}; shift ;;
     --binary) binary=${2:?a program}; shift ;;
     --keep) keep=yes ;;
+    --strict) strict=yes ;;
     -*) echo "clients: unknown option $1" >&2; exit 2 ;;
     *) suites+=("$1") ;;
     esac
@@ -151,13 +154,14 @@ suite() {
             cc -Wall -Wextra -O1 -DTHREADED -o "$work/c/suite" "$here/c/suite.c" -lzookeeper_mt &&
             "$work/c/suite"
         ;;
-    curator)
-        local classes
+    curator | curator:mixed)
+        local classes only=()
+        [ "$1" = curator ] || only=("are one service")
         classes=$(java_class_path)
         if newer "$here/curator" "$work/curator/Suite.class"; then
             mkdir -p "$work/curator" && javac -nowarn -d "$work/curator" -cp "$classes" "$here"/curator/*.java || return
         fi
-        java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$classes" Suite
+        java -Xmx256m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -cp "$classes" Suite "${only[@]}"
         ;;
     # Locks, leases and watches during removal protection, drains and overrides.
     guarantees)
@@ -191,6 +195,9 @@ export here work python
 export ROOST_ENDPOINTS=$ROOST_HTTP
 mkdir "$dir/bin" && ln -s "$(realpath "$binary")" "$dir/bin/roost"
 PATH=$dir/bin:$PATH
+if [ "$strict" ]; then
+    roost mode strict --reason "the suites run in strict mode" </dev/null || exit 1
+fi
 passed=0
 failed=0
 for name in "${suites[@]}"; do

@@ -129,9 +129,13 @@ for file in $(grep -l '^```sh$' docs/*.md); do
     done
     pages+=("$page")
 done
-for page in "${pages[@]}"; do
-    rm -rf "$dir/data"
-    start_dev
+
+# run_page PAGE [OPTION]: runs the commands of a page against `roost dev OPTION`.
+run_page() {
+    local page=$1
+    shift
+    find "$dir" -mindepth 1 -maxdepth 1 ! -name target -exec rm -rf {} +
+    start_dev "$@"
     {
         echo 'set -e -o pipefail; export PATH="$PWD/target/debug:$PATH"'
         awk '/^```sh$/ { block = 1; next } /^```/ { block = 0 } block' "$(dirname "$readme")/docs/$page.md"
@@ -139,9 +143,13 @@ for page in "${pages[@]}"; do
     [ "$(wc -l <"$dir/tour.sh")" -gt 1 ] || failed "docs/$page.md has no block of shell"
     (cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 60 bash -x tour.sh) >"$dir/out" 2>&1 </dev/null &
     tour=$!
-    wait "$tour" || failed "a command of docs/$page.md fails with status $?: $(tail -n 3 "$dir/out" | tr '\n' ' ')"
+    wait "$tour" || failed "a command of docs/$page.md fails${1:+ under $1} with status $?: $(tail -n 3 "$dir/out" | tr '\n' ' ')"
     kill -9 -- "-$tour" 2>/dev/null
     stop_dev
+}
+for page in "${pages[@]}"; do
+    run_page "$page"
+    run_page "$page" --strict
 done
 
 echo "readme: the tour of README.md does what it says ($blocks blocks), and so do the commands of ${pages[*]}"

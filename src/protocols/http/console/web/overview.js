@@ -78,6 +78,8 @@ const PAGE_OF = {
   backup: 'BACKUP.md#make-backups',
   certificate_files: 'SECURITY.md#replace-certificates-and-secrets',
   clocks: 'CONSISTENCY.md#time',
+  curator_view: 'SERVICES.md#curator-and-spring-cloud',
+  unparsable: 'SERVICES.md#how-instances-are-counted',
   descriptors: 'INSTALL.md#choose-the-machines',
   disk: 'OPERATIONS.md#the-data-directory',
   disk_room: 'OPERATIONS.md#the-data-directory',
