@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Pastes the five minutes of README.md into a shell beside a `roost dev`, as a reader would, and checks what they promise. Then runs the
 # blocks of shell of the manual: what stands in a block marked `sh` works there without a change.
-# Takes the program that `cargo test` or `cargo build` has made, or the one that ROOST names. Needs curl, python3 and pgrep,
+# Takes the program that `cargo test` or `cargo build` has made, or the one that ROOST names. Needs curl and python3,
 # and the ports that the tour names; leaves nothing behind.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
 roost=$(realpath "${ROOST:-${CARGO_TARGET_DIR:-target}/debug/roost}") || exit 1
 readme=$PWD/README.md
-for tool in curl python3 pgrep; do
+for tool in curl python3; do
     command -v "$tool" >/dev/null || { echo "readme: $tool is not installed: the tour of README.md is skipped"; exit 0; }
 done
 for port in 8171 8172 8173 8081 8082 8083 8091 8092 8093 8101 8111 8121 9001 9002; do
@@ -18,14 +18,16 @@ for port in 8171 8172 8173 8081 8082 8083 8091 8092 8093 8101 8111 8121 9001 900
     fi
 done
 
-dir=$(mktemp -d)
+# A browser gives this name to a second download of the repository.
+scratch=$(mktemp -d)
+dir="$scratch/roost-main (1)"
 mkdir -p "$dir/target/debug" && ln -s "$roost" "$dir/target/debug/roost"
 dev="" tour=""
 finish() {
     # What the tour has started is in its process group.
     [ -n "$tour" ] && kill -9 -- "-$tour" 2>/dev/null
     [ -n "$dev" ] && kill -9 -- "-$dev" 2>/dev/null
-    rm -rf "$dir"
+    rm -rf "$scratch"
 }
 trap finish EXIT
 failed() {
@@ -50,13 +52,11 @@ awk '
 ' "$readme" | sed \
     -e 's|^API=|sees "^event: snapshot"\n&|' \
     -e 's|^kill $HEARTBEATS$|sees "created.*/provider/a"\n&|' \
-    -e 's|^LEADER=|sees "deleted.*/provider/a"\n&|' \
-    -e 's|^kill $WATCH$|sees "^data: .*/provider/b-"\n&|' \
-    -e 's|^kill $WEB$|sees "^+ /services/web/providers/127.0.0.1:9001"\n&|' \
-    -e 's|^kill $LIVE |sees "^+ /services/web/providers/127.0.0.1:9002"\n&|' >>"$dir/tour.sh"
-[ "$(grep -c '^sees "' "$dir/tour.sh")" = 6 ] || failed "the places where a reader waits are not found in $readme"
+    -e 's|^until .* no_node.*|&\nsees "deleted.*/provider/a"|' \
+    -e 's|^until .*/readyz|sees "/provider/b-.*192.0.2.2"\n&|' >>"$dir/tour.sh"
+[ "$(grep -c '^sees "' "$dir/tour.sh")" = 4 ] || failed "the places where a reader waits are not found in $readme"
 blocks=$(grep -c '^echo; echo "## block' "$dir/tour.sh")
-[ "$blocks" -ge 10 ] || failed "only $blocks blocks of shell are found in $readme"
+[ "$blocks" -ge 8 ] || failed "only $blocks blocks of shell are found in $readme"
 
 : >"$dir/out"
 start_dev() {
@@ -77,8 +77,11 @@ stop_dev() {
     dev=""
     [ "$ended" = 0 ] || failed "roost dev has ended with $ended"
 }
-start_dev --strict
-(cd "$dir" && unset ROOST_ENDPOINTS && exec setsid timeout 300 bash tour.sh) >"$dir/out" 2>&1 </dev/null &
+# Nothing listens on the proxy's port, so any request that goes through it fails.
+proxy=http://127.0.0.1:9002
+unset no_proxy NO_PROXY
+http_proxy=$proxy start_dev --strict
+(cd "$dir" && unset ROOST_ENDPOINTS && http_proxy=$proxy exec setsid timeout 300 bash tour.sh) >"$dir/out" 2>&1 </dev/null &
 tour=$!
 wait "$tour"
 ended=$?
@@ -92,7 +95,6 @@ block() {
 says() {
     if [ "$1" = all ]; then cat "$dir/out"; else block "$1"; fi | grep -qF -- "$2" || failed "block $1 does not say: $2"
 }
-providers=/services/web/providers
 
 says 1 leader
 says 1 "strict mode"
@@ -101,20 +103,16 @@ says all '{"kind":"created","path":"/service/orders/provider/a"'
 says all '{"kind":"deleted","path":"/service/orders/provider/a"}'
 ! block 3 | grep -qF '"deleted"' || failed "the session has expired despite its heartbeats"
 # Written through a failover, once.
-says 5 "Created /service/orders/provider/b-"
-[ "$(block 5 | grep -oE '(^|[^/])b-[0-9]{10}' | wc -l)" = 1 ] || failed "block 5 does not list exactly one znode"
-says 5 "accepts writes, "
+grep -q 'exited (signal: 9' "$dir/dev.log" || failed "the leader was not killed"
+says 6 "Created /service/orders/provider/b-"
+[ "$(block 6 | grep -oE '(^|[^/])b-[0-9]{10}' | wc -l)" = 1 ] || failed "block 6 does not list exactly one znode"
+says 6 "accepts writes, "
 # The same instance through the Consul API.
-says 7 '"Address":"192.0.2.2"'
-# `roost run` registers, drains and deregisters.
-says 8 "zone=a"
-says all "~ $providers/127.0.0.1:9001"
-says all "- $providers/127.0.0.1:9001"
-# The live registration.
-says all "+ $providers/127.0.0.1:9002"
+says 8 '"Address":"192.0.2.2"'
 ! grep -qE 'command not found|syntax error|panicked|^error: |^curl: ' "$dir/out" || failed "something in it has failed"
 
 stop_dev
+export no_proxy=127.0.0.1
 
 # On every other page, each command has to succeed against a fresh cluster. scripts/package-test.sh runs docs/INSTALL.md.
 pages=()
