@@ -349,7 +349,7 @@ clients() {
     [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
-    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling
+    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust

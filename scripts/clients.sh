@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree)
 fi
 
 work=$target/clients
@@ -109,6 +109,8 @@ suite() {
         install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) TMPDIR=$work/roost "$python" "$here/python/manual.py"
         ;;
     roost-python) install_roost_clients && "$python" -W error "$here/python/roost_client.py" ;;
+    # Znodes, sessions and retries in the libraries, and the programs of docs/TEXTBOOK.md under faults.
+    tree) install_roost_clients && cp "$here/node/tree.mjs" "$work/roost/" && "$python" "$here/python/tree.py" ;;
     # Locks of the libraries and of `roost lock` under faults, and followed values.
     locks) install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) "$python" "$here/python/locks.py" ;;
     roost-javascript)

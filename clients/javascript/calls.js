@@ -12,6 +12,8 @@ import { PAUSE_MS_MAX, PAUSE_MS_MIN } from "./stream.js";
 // A silent attempt gets this share of the call's timeout before the next one starts, but at most `STAGGER_MS_MAX`.
 const STAGGER_FRACTION = 0.25;
 export const STAGGER_MS_MAX = 2_000;
+// A large request is slow by nature, and expensive to repeat. It gets another ms for so many bytes, up to half of the timeout.
+const BYTES_PER_MS = 50;
 // How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
 const OPEN_ATTEMPTS_MAX = 3;
 // A longer timer would fire immediately.
@@ -19,6 +21,15 @@ const TIMER_MS_MAX = 2 ** 31 - 1;
 
 /** Returns a monotonic time in ms that keeps running while the machine is suspended. On Linux, the usual one stops. */
 export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : performance.now());
+
+/**
+ * @param {number} timeout
+ * @param {number} size
+ */
+function defaultStagger(timeout, size) {
+  const usual = Math.min(timeout * STAGGER_FRACTION, STAGGER_MS_MAX);
+  return Math.min(usual + size / BYTES_PER_MS, timeout / 2);
+}
 
 /** @param {Error} error */
 function isTransient(error) {
@@ -38,7 +49,8 @@ function isTransient(error) {
  */
 export function call(registry, method, url, { body, headers, timeout, stagger, signal }) {
   timeout = Math.min(Math.max(Math.ceil(timeout), 1), TIMER_MS_MAX);
-  stagger ??= Math.min(timeout * STAGGER_FRACTION, STAGGER_MS_MAX);
+  if (body && !Buffer.isBuffer(body)) body = Buffer.from(JSON.stringify(body));
+  stagger ??= defaultStagger(timeout, body?.length ?? 0);
 
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();

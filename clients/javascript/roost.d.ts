@@ -17,7 +17,7 @@ export interface Provider {
 /** What a provider says of itself. */
 export interface Options {
   port: number;
-  /** Default: the address from which the registry sees this program, also after that has changed. */
+  /** Default: the address from which the registry sees this program, or the program's own if a proxy is evident. */
   host?: string;
   id?: string;
   weight?: number;
@@ -39,6 +39,38 @@ export class RoostError extends Error {
   readonly isTemporary: boolean;
   /** How long the registry asks the client to wait, in ms. */
   readonly retryAfter: number;
+  /** The index of the operation that made a multi fail. */
+  readonly multiIndex?: number;
+}
+
+/** The znode, or the parent of a new one, does not exist. */
+export class NoNode extends RoostError {
+  readonly code: "no_node";
+}
+
+/** The znode already exists. */
+export class NodeExists extends RoostError {
+  readonly code: "node_exists";
+}
+
+/** The znode does not have the expected version. */
+export class BadVersion extends RoostError {
+  readonly code: "bad_version";
+}
+
+/** The znode has children. */
+export class NotEmpty extends RoostError {
+  readonly code: "not_empty";
+}
+
+/** The session has ended, or this process can no longer be sure that it has not. */
+export class SessionExpired extends RoostError {
+  readonly code: "session_expired";
+}
+
+/** No node gave a definite response in time. A write may have been applied, or may still be. */
+export class Unavailable extends RoostError {
+  readonly code: "unreachable";
 }
 
 /** A registered provider. It does not keep the process alive. */
@@ -75,6 +107,8 @@ export class Service {
   readonly stale: boolean;
   /** Returns the providers that accept traffic. Waits only for the first list, at most so many ms (default 10000). */
   providers(timeout?: number): Promise<readonly Provider[]>;
+  /** Yields the providers now, and again whenever they have changed, until `close`. A slow loop skips to the latest list. */
+  changes(): AsyncIterableIterator<readonly Provider[]>;
   /**
    * Returns one provider, chosen at random by weight. Avoids providers that were reported as failed. Throws `RoostError` with the
    * code `no_provider` if there is none.
@@ -139,6 +173,143 @@ export class FollowedValue {
   /** Stops following the value, and ends all loops over it. */
   close(): void;
 }
+
+/** The metadata of a znode, with the field names of the HTTP API. */
+export interface Stat {
+  readonly czxid: number;
+  readonly mzxid: number;
+  readonly pzxid: number;
+  readonly ctime_ms: number;
+  readonly mtime_ms: number;
+  readonly version: number;
+  readonly cversion: number;
+  readonly aversion: number;
+  readonly ephemeral_owner: string | null;
+  readonly data_length: number;
+  readonly num_children: number;
+}
+
+/** A znode at one moment. */
+export interface Znode {
+  readonly path: string;
+  /** The last segment of the path. */
+  readonly name: string;
+  readonly data: Uint8Array;
+  /** The data as UTF-8, with replacement characters for invalid bytes. */
+  readonly text: string;
+  readonly version: number;
+  readonly stat: Stat;
+}
+
+/** The options of `create`. */
+export interface CreateOptions {
+  /** Deletes the znode when its session ends. Only a `Session` can create such a znode. */
+  ephemeral?: boolean;
+  /** Appends a sequence number to the name. */
+  sequential?: boolean;
+  /** Creates the missing parents too. */
+  parents?: boolean;
+}
+
+/** One operation of a multi. */
+export type Op =
+  | { op: "create"; path: string; data?: string | Uint8Array; ephemeral?: boolean; sequential?: boolean }
+  | { op: "set"; path: string; data: string | Uint8Array; version?: number }
+  | { op: "delete" | "check"; path: string; version?: number };
+
+/** The znode of an operation, and its new version if it was created or set. */
+export interface OpResult {
+  readonly path: string;
+  readonly version?: number;
+}
+
+/** The operations on znodes. Reads are linearizable, and a write is applied once however often it is retried. */
+export interface Tree {
+  /** Creates a znode, and returns its path with any sequence number. Throws `NodeExists` or `NoNode`. */
+  create(path: string, data?: string | Uint8Array, options?: CreateOptions): Promise<string>;
+  /** Reads a znode. Throws `NoNode`. */
+  get(path: string): Promise<Znode>;
+  /** Replaces a znode's data, and returns its new version. Throws `NoNode` or `BadVersion`. */
+  set(path: string, data: string | Uint8Array, options?: { version?: number }): Promise<number>;
+  /** Deletes a znode. Throws `NoNode`, `BadVersion` or `NotEmpty`. */
+  delete(path: string, options?: { version?: number }): Promise<void>;
+  /** Returns the sorted names of a znode's children. Throws `NoNode`. */
+  children(path: string): Promise<string[]>;
+  /** Applies all operations or none. An error's `multiIndex` says which one has failed. */
+  multi(ops: readonly Op[]): Promise<OpResult[]>;
+}
+
+/** A session that renews itself. It keeps the process alive until it is closed or lost, and never comes back. */
+export class Session {
+  private constructor();
+  /** The session's ID, as in the `ephemeral_owner` of its znodes. */
+  readonly id: string;
+  /** Whether this process can still be sure that the session exists. It comes from the local monotonic clock. */
+  readonly alive: boolean;
+  /** Aborted when the session is no longer alive. That happens before it can expire, even if no node responds. */
+  readonly signal: AbortSignal;
+  /** Resolves when the session is no longer alive. */
+  waitLost(): Promise<void>;
+  /** Closes the session, which deletes its ephemeral znodes. If no node responds, the session expires instead. */
+  close(): Promise<void>;
+  /** For `await using`: the same as `close`. */
+  [Symbol.asyncDispose](): Promise<void>;
+}
+export interface Session extends Tree {}
+
+/** A change of one child. After a deletion, `znode` is the child's last state. */
+export interface ChildChange {
+  readonly kind: "created" | "changed" | "deleted";
+  readonly znode: Znode;
+  /** Whether the change is the difference between two states, so that steps in between may be missing. */
+  readonly fromSnapshot: boolean;
+}
+
+/** The children of a znode, which are kept up to date in the background from their first use until `close`. */
+export class FollowedChildren {
+  private constructor();
+  /** Whether no node currently confirms the children. The last ones stay available meanwhile. */
+  readonly stale: boolean;
+  /** Returns the latest children by name. Waits only for the first state, for at most `timeout` ms (10000). */
+  get(timeout?: number): Promise<Map<string, Znode>>;
+  /** Yields each current child as `created`, and then each change once and in order. */
+  [Symbol.asyncIterator](): AsyncIterator<ChildChange>;
+  /** Stops following the children, and ends all loops over them. */
+  close(): void;
+}
+
+/** The options of a client. The environment variables provide the defaults only if `endpoints` is omitted. */
+export interface ClientOptions {
+  /** The addresses of the nodes, as an array or separated by commas. */
+  endpoints?: string | readonly string[];
+  /** The credentials, as `name:password` or a token. */
+  auth?: string;
+  /** A file that contains the credentials. */
+  authFile?: string;
+  /** The file with the CA certificate, for TLS. */
+  ca?: string;
+  /** How many ms an operation on znodes may take, including its retries. Default: 15000. */
+  timeout?: number;
+}
+
+/** A client of one cluster. It connects when it is used, and does not keep the process alive. */
+export class Client {
+  constructor(options?: ClientOptions);
+  /** Opens a session. Its ephemeral znodes outlast a process that has crashed by `ttl` ms (15000). */
+  session(options?: { ttl?: number }): Promise<Session>;
+
+  // The functions of this module, in the client's cluster.
+  follow: typeof follow;
+  followChildren: typeof followChildren;
+  followHolder: typeof followHolder;
+  lock: typeof lock;
+  register: typeof register;
+  service: typeof service;
+}
+export interface Client extends Tree {}
+
+/** Follows the children of the znode at `path`, with their data. A znode that does not exist has no children. */
+export function followChildren(path: string): FollowedChildren;
 
 /**
  * Waits for the lock at `path`. Clients get it in the order of their requests. Throws `RoostError` with the code `timeout` if

@@ -1,41 +1,37 @@
 // Client of the roost service registry.
 
-import { RoostError } from "./errors.js";
-import { Lock } from "./lock.js";
-import { Registration } from "./registration.js";
-import { Service } from "./service.js";
-import { pathOf } from "./stream.js";
-import { FollowedValue, holderUrl, valueUrl } from "./value.js";
+import { Client } from "./client.js";
+import { sharedService } from "./service.js";
 
-export { FollowedValue, Lock, Registration, RoostError, Service };
+export { FollowedChildren } from "./children.js";
+export { BadVersion, NoNode, NodeExists, NotEmpty, RoostError, SessionExpired, Unavailable } from "./errors.js";
+export { Lock } from "./lock.js";
+export { Registration } from "./registration.js";
+export { Service } from "./service.js";
+export { Session } from "./session.js";
+export { FollowedValue } from "./value.js";
+export { Client };
 
-export function lock(path, options) {
-  return Lock.acquire(path, options);
+export async function lock(path, options) {
+  return new Client().lock(path, options);
 }
 
-export function follow(name, options = {}) {
-  return new FollowedValue(valueUrl(name, options));
+export function follow(name, options) {
+  return new Client().follow(name, options);
 }
 
 export function followHolder(path) {
-  return new FollowedValue(holderUrl(path));
+  return new Client().followHolder(path);
 }
 
-export async function register(name, { namespace, ttl = 15_000, timeout, ...fields }) {
-  const registration = new Registration(pathOf(name, namespace), fields, ttl);
-  try {
-    await registration.start(timeout);
-  } catch (error) {
-    await registration.close();
-    throw error;
-  }
-  return registration;
+export function followChildren(path) {
+  return new Client().followChildren(path);
 }
 
-const services = new Map();
+export async function register(name, options) {
+  return new Client().register(name, options);
+}
 
-export function service(name, { namespace, group, allowStale = true } = {}) {
-  const key = JSON.stringify([name, namespace, group, allowStale]);
-  if (!services.has(key)) services.set(key, new Service(name, namespace, group, allowStale));
-  return services.get(key);
+export function service(name, options = {}) {
+  return sharedService(name, options);
 }

@@ -2,9 +2,12 @@
 
 import net from "node:net";
 import { json } from "node:stream/consumers";
+import { setImmediate } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
 
 import { RoostError } from "./errors.js";
 import { Instances } from "./rules.js";
+import { environmentSettings } from "./settings.js";
 import { Stream, isSettledWithin, log, promise, sleep } from "./stream.js";
 
 // The registry gives a sign of life every 10 s at least.
@@ -26,6 +29,8 @@ const CONFIRMATION_MS = 1_000;
 const STALE_PAUSE_MS = 1_000;
 // A list that has had no connection for this long has been through an outage. Moving to another node takes less.
 const RECONNECT_MS = 3_000;
+// How often a loop over the changes checks whether expired providers are still to be kept.
+const GUARD_CHECK_MS = 1_000;
 const WATCH_PATH = "/v1/watch";
 
 const now = () => Math.round(performance.now());
@@ -35,9 +40,11 @@ export class Service {
   instances = new Instances();
   answered = promise();
   stale = true;
+  /** The promises of the loops that wait for a change. */
+  waiting = new Set();
 
-  constructor(name, namespace = "", group = undefined, allowsStale = true) {
-    Object.assign(this, { name, namespace, group, allowsStale });
+  constructor(name, namespace = "", group = undefined, allowsStale = true, settings = undefined) {
+    Object.assign(this, { name, namespace, group, allowsStale, settings });
   }
 
   take(event, { to, upsert, remove, silent, strict, unparsable = [] }, isConfirmed) {
@@ -52,6 +59,7 @@ export class Service {
     this.isKnown = true;
     this.setConfirmed(isConfirmed);
     this.answered.settle();
+    for (const changed of this.waiting) changed.settle();
   }
 
   noteDisconnect() {
@@ -106,6 +114,30 @@ export class Service {
     return this.instances.callable();
   }
 
+  /** Yields the providers now, and again whenever they have changed. A slow loop skips to the latest list. */
+  async *changes() {
+    await this.wait(CALL_MS);
+
+    // Closing the service replaces its instances.
+    const { instances } = this;
+    for (let last; this.instances === instances; ) {
+      instances.endGuard(now());
+      const providers = instances.callable();
+      if (!isDeepStrictEqual(providers, last)) {
+        last = providers;
+        yield [...providers];
+        continue;
+      }
+
+      const changed = promise();
+      this.waiting.add(changed);
+      await isSettledWithin(changed, GUARD_CHECK_MS);
+      this.waiting.delete(changed);
+      // The changes that have arrived together need only one new list.
+      await setImmediate();
+    }
+  }
+
   pick(timeout = 10_000) {
     return this.choose(timeout, []);
   }
@@ -155,7 +187,17 @@ export class Service {
     this.feed?.leave(this);
     Object.assign(this, { feed: undefined, since: undefined, isKnown: false, stale: true });
     [this.instances, this.answered] = [new Instances(), promise()];
+    for (const changed of this.waiting) changed.settle();
   }
+}
+
+const services = new Map();
+
+/** Returns the same service for the same arguments. Without settings, it reads the environment when it is used. */
+export function sharedService(name, { namespace, group, allowStale = true }, settings = undefined) {
+  const key = JSON.stringify([name, namespace, group, allowStale, settings]);
+  if (!services.has(key)) services.set(key, new Service(name, namespace, group, allowStale, settings));
+  return services.get(key);
 }
 
 const watched = ({ name, namespace, since }) => ({ name, namespace, since });
@@ -171,8 +213,8 @@ class Feed extends Stream {
   isNewest = false;
   isFallback = false;
 
-  constructor(place, allowsStale = true) {
-    super("POST", WATCH_PATH, LIST_SILENCE_MS);
+  constructor(place, allowsStale = true, settings = undefined) {
+    super("POST", WATCH_PATH, LIST_SILENCE_MS, settings);
     this.allowsStale = allowsStale;
     this.headers["Roost-Keep-Alive-Ms"] = KEEP_ALIVE_MS;
     this.place = place;
@@ -329,7 +371,7 @@ class Feed extends Stream {
         continue;
       }
       log(`the list of ${service.name} is not kept up to date: ${refusal.message}`);
-      const own = new Feed(undefined, this.allowsStale);
+      const own = new Feed(undefined, this.allowsStale, this.registry.settings);
       feeds.add(own);
       own.join(service);
     }
@@ -349,9 +391,9 @@ const feeds = new Set();
 
 /** Follows a service over a connection that others use too. */
 function follow(service) {
-  const { ROOST_ENDPOINTS, ROOST_AUTH, ROOST_AUTH_FILE, ROOST_CA } = process.env;
-  const place = JSON.stringify([ROOST_ENDPOINTS, ROOST_AUTH, ROOST_AUTH_FILE, ROOST_CA, service.allowsStale]);
+  const settings = service.settings ?? environmentSettings();
+  const place = JSON.stringify([settings, service.allowsStale]);
   let feed = [...feeds].find(it => it.place === place && it.services.length < SERVICES_PER_STREAM && !it.isClosed);
-  if (!feed) feeds.add((feed = new Feed(place, service.allowsStale)));
+  if (!feed) feeds.add((feed = new Feed(place, service.allowsStale, settings)));
   feed.join(service);
 }

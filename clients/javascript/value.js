@@ -1,19 +1,7 @@
 // Follows a single value: that of a key, a znode, or the holder of a lock.
 
 import { lockUrl } from "./lock.js";
-import { Stream, isSettledWithin, log, promise } from "./stream.js";
-
-// The keep-alive interval that a stream requests, and how long a node that has agreed to it may be silent.
-const KEEP_ALIVE_MS = 1_500;
-const KEEP_ALIVE_TIMEOUT_MS = 4_000;
-// How long any other node may be silent.
-const SILENCE_MS = 25_000;
-const FIRST_VALUE_MS = 10_000;
-// A loop that waits for the next value sets a timer of this length, which keeps the process alive.
-const LOOP_TIMER_MS = 3_600_000;
-
-// A node without a quorum would start from a value that may be older than the last one.
-const CONFIRMED = { consistency: "linearizable" };
+import { CONFIRMED, Subscription, Watch } from "./watch.js";
 
 /**
  * Returns the URL that streams a key or, if `name` is a path and no store is given, a znode.
@@ -50,33 +38,11 @@ function decode(payload) {
   return payload.encoding === "base64" ? Buffer.from(payload.data, "base64") : (payload.data ?? "");
 }
 
-/** A value that is kept up to date in the background, from its first use until `close`. */
-export class FollowedValue extends Stream {
-  /** Whether no node currently confirms the value. */
-  stale = true;
-
-  /** @type {string | Buffer | null | undefined} */
-  #value;
+class ValueWatch extends Watch {
+  /** @type {string | Buffer | null} */
+  value = null;
   /** The value in a form that can be compared. */
-  #fingerprint = "";
-  /** @type {Error | undefined} */
-  #refusal;
-  #changed = promise();
-
-  /** @param {string} url */
-  constructor(url) {
-    super("GET", url, SILENCE_MS);
-    this.headers["Roost-Keep-Alive-Ms"] = KEEP_ALIVE_MS;
-  }
-
-  fields() {
-    return undefined;
-  }
-
-  /** @param {import("node:http").IncomingMessage} response */
-  onResponse(response) {
-    if (response.headers["roost-keep-alive-ms"]) this.request.setTimeout(KEEP_ALIVE_TIMEOUT_MS);
-  }
+  fingerprint = "";
 
   /**
    * @param {string} event
@@ -90,62 +56,59 @@ export class FollowedValue extends Stream {
     else if (event === "stale") throw new Error("the node has lost its quorum");
   }
 
-  lost() {
-    this.stale = true;
-  }
-
-  /** @param {Error} error */
-  refused(error) {
-    // The client keeps trying, because a permission may be granted again.
-    if (this.#value !== undefined && !this.#refusal) {
-      log(`cannot follow ${this.path} any more, and keeps its last value: ${error.message}`);
-    }
-    this.#refusal = error;
-    this.#notify();
-  }
-
   /** @param {{data: string | null, encoding?: string} | null | undefined} payload */
   #update(payload) {
-    this.#value = decode(payload);
-    this.#fingerprint = payload ? `${payload.encoding}:${payload.data}` : "";
-    this.#refusal = undefined;
-    this.stale = false;
-    this.#notify();
+    this.value = decode(payload);
+    this.fingerprint = payload ? `${payload.encoding}:${payload.data}` : "";
+    this.confirm();
+  }
+}
+
+/** A value that is kept up to date in the background, from its first use until `close`. */
+export class FollowedValue {
+  #subscription;
+
+  /**
+   * @param {string} url
+   * @param {import("./settings.js").Settings} settings
+   */
+  constructor(url, settings) {
+    this.#subscription = new Subscription(url, settings, (...target) => new ValueWatch(...target));
   }
 
-  #notify() {
-    this.#changed.settle();
-    this.#changed = promise();
+  /** Whether no node currently confirms the value. */
+  get stale() {
+    return this.#subscription.stale;
   }
 
-  /** Returns the latest value. Waits only for the first one, for at most `timeout` ms. */
-  async get(timeout = FIRST_VALUE_MS) {
-    if (!this.isClosed) this.launch();
-    if (this.#value === undefined && !this.#refusal && !this.isClosed) await isSettledWithin(this.#changed, timeout);
-
-    if (this.#value === undefined) throw this.#refusal ?? this.noAnswer();
-    return this.#value;
+  /**
+   * Returns the latest value. Waits only for the first one, for at most `timeout` ms.
+   *
+   * @param {number} [timeout]
+   */
+  async get(timeout) {
+    await this.#subscription.waitForState(timeout);
+    return this.#subscription.watch.value;
   }
 
   /** Yields the current value, and then each different one. A slow loop skips to the latest value. */
   async *[Symbol.asyncIterator]() {
     await this.get();
 
+    const { watch } = this.#subscription;
     let last;
-    while (!this.isClosed) {
-      if (this.#fingerprint === last) {
-        await isSettledWithin(this.#changed, LOOP_TIMER_MS);
+    while (!this.#subscription.isClosed) {
+      if (watch.fingerprint === last) {
+        await this.#subscription.waitForChange();
       } else {
-        last = this.#fingerprint;
-        yield this.#value;
+        last = watch.fingerprint;
+        yield watch.value;
       }
     }
   }
 
   /** Stops following the value, and ends all loops over it. */
   close() {
-    this.stop();
-    this.stale = true;
-    this.#notify();
+    this.#subscription.close();
   }
 }

@@ -6,6 +6,11 @@ import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { threadId } from "node:worker_threads";
 
+import { log } from "./stream.js";
+
+// A container with a read-only file system usually still has this folder.
+const SHARED_MEMORY = "/dev/shm";
+
 /**
  * The processes and threads with the same address. They share a secret key, by which the registry knows that they are one provider. Each
  * has a file with its process id in its name. A killed process leaves its file. If all were killed, their key continues their registration.
@@ -22,33 +27,47 @@ export class Holders {
   /** Returns the key of the present holders, or a new one. */
   join() {
     const key = randomUUID();
-    try {
-      this.directory = join(privateDirectory(), nameOf(this.place));
-      mkdirSync(this.directory, { recursive: true, mode: 0o700 });
+    // On Windows, each process holds its own registration.
+    if (!process.getuid) return key;
 
-      // Workers that start simultaneously compute the same generation, because the old files are removed last.
-      const names = namesIn(this.directory).filter(name => name !== "key");
-      const killed = names.filter(name => !isRunning(name));
-      const running = names.find(name => !killed.includes(name));
-      const generation = running ? generationOf(running) : Math.max(0, ...killed.map(generationOf)) + 1;
-
-      const own = join(this.directory, `${process.pid}-${statusOf(process.pid).start}-${threadId}-${generation}`);
-      writeFileSync(own, key, { mode: 0o600 });
-      for (const name of killed) rmSync(join(this.directory, name), { force: true });
-
-      const common = join(this.directory, "key");
+    const problems = [];
+    for (const parent of [tmpdir(), SHARED_MEMORY]) {
       try {
-        linkSync(own, common);
-      } catch {
-        // Another one was first.
+        return this.joinIn(parent, key);
+      } catch (error) {
+        problems.push(error.message);
       }
-      const found = readFileSync(common, "utf8");
-      this.own = own;
-      this.runId = createHash("sha256").update(`${found} ${generation}`).digest("hex").slice(0, 16);
-      return found;
-    } catch {
-      return key; // Without a private directory, nothing is shared.
     }
+
+    const remedy = "If this server has several workers, set TMPDIR to a writable folder";
+    log(`cannot share the registration with other processes (${problems.join("; ")}). ${remedy}`);
+    return key;
+  }
+
+  joinIn(parent, key) {
+    this.directory = join(privateDirectory(parent), nameOf(this.place));
+    mkdirSync(this.directory, { recursive: true, mode: 0o700 });
+
+    // Workers that start simultaneously compute the same generation, because the old files are removed last.
+    const names = namesIn(this.directory).filter(name => name !== "key");
+    const killed = names.filter(name => !isRunning(name));
+    const running = names.find(name => !killed.includes(name));
+    const generation = running ? generationOf(running) : Math.max(0, ...killed.map(generationOf)) + 1;
+
+    const own = join(this.directory, `${process.pid}-${statusOf(process.pid).start}-${threadId}-${generation}`);
+    writeFileSync(own, key, { mode: 0o600 });
+    for (const name of killed) rmSync(join(this.directory, name), { force: true });
+
+    const common = join(this.directory, "key");
+    try {
+      linkSync(own, common);
+    } catch {
+      // Another one was first.
+    }
+    const found = readFileSync(common, "utf8");
+    this.own = own;
+    this.runId = createHash("sha256").update(`${found} ${generation}`).digest("hex").slice(0, 16);
+    return found;
   }
 
   /** Returns whether this was the last holder. */
@@ -63,8 +82,8 @@ export class Holders {
   }
 }
 
-function privateDirectory() {
-  const directory = join(tmpdir(), `roost-${process.getuid()}`);
+function privateDirectory(parent) {
+  const directory = join(parent, `roost-${process.getuid()}`);
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const { uid, mode } = lstatSync(directory);
   if (uid !== process.getuid() || (mode & 0o170077) !== 0o040000) throw new Error(`${directory} is not private`);

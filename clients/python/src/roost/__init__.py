@@ -11,16 +11,21 @@ from __future__ import annotations
 import functools
 from typing import Callable, Mapping, Optional, Union
 
-from ._errors import RoostError
+from ._children import ChildChange, FollowedChildren
+from ._client import Client
+from ._errors import BadVersion, NodeExists, NoNode, NotEmpty, RoostError, SessionExpired, Unavailable
 from ._lock import Lock, LockLost
 from ._registration import Registration
 from ._rules import Provider
 from ._service import NoProvider, Service
-from ._stream import path_of
+from ._session import Session
+from ._tree import Op, OpResult, Znode
 from ._value import FollowedValue, holder_url, value_url
 
 __all__ = ["NoProvider", "Provider", "Registration", "RoostError", "Service", "register", "service"]
 __all__ += ["FollowedValue", "Lock", "LockLost", "follow", "follow_holder", "lock"]
+__all__ += ["ChildChange", "Client", "FollowedChildren", "Op", "OpResult", "Session", "Znode", "follow_children"]
+__all__ += ["BadVersion", "NoNode", "NodeExists", "NotEmpty", "SessionExpired", "Unavailable"]
 
 
 def register(
@@ -38,9 +43,18 @@ def register(
 ) -> Registration:
     """Describes a provider. `with` registers it, as do `async with` and `start()`. After `ttl` seconds without a sign of life
     the provider is removed."""
-    fields = dict(port=port, host=host, id=id, weight=weight, status=status, metadata=metadata, group=group)
-    given: dict[str, object] = {field: value for field, value in fields.items() if value is not None}
-    return Registration(path_of(name, namespace), given, ttl)
+    return Client().register(
+        name,
+        port=port,
+        host=host,
+        id=id,
+        weight=weight,
+        status=status,
+        metadata=metadata,
+        group=group,
+        namespace=namespace,
+        ttl=ttl,
+    )
 
 
 def lock(
@@ -54,7 +68,8 @@ def lock(
     """Describes the lock at `path`. `with` acquires it, as do `async with` and `acquire()`.
 
     Observers see `value` while the lock is held. The lock outlasts a holder that has crashed by `ttl` seconds. The wait ends
-    after `timeout` seconds, or at once if that is 0. If the lock may be lost, `on_lost` is called on another thread.
+    after `timeout` seconds, or at once if that is 0. If the lock may be lost, `on_lost` is called on another thread. An
+    `async def` runs in the event loop that acquired the lock.
     """
     return Lock(path, value, ttl, timeout, on_lost)
 
@@ -67,6 +82,11 @@ def follow(name: str, *, store: Optional[str] = None, namespace: Optional[str] =
 def follow_holder(path: str) -> FollowedValue:
     """Follows the value of whoever holds the lock at `path`, such as the address of an elected leader."""
     return FollowedValue(holder_url(path))
+
+
+def follow_children(path: str) -> FollowedChildren:
+    """Follows the children of the znode at `path`, with their data."""
+    return FollowedChildren(path)
 
 
 @functools.lru_cache(maxsize=None)

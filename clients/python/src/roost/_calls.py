@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import json
 import os
 import queue
 import random
@@ -25,6 +26,9 @@ from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status
 # A silent attempt gets this share of the call's timeout before the next one starts, but at most `STAGGER_S_MAX`.
 STAGGER_FRACTION = 0.25
 STAGGER_S_MAX = 2.0
+# A large request is slow by nature, and expensive to repeat. It gets another second for so many bytes, up to half of
+# the timeout.
+BYTES_PER_S = 50_000
 # How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
 OPEN_ATTEMPTS_MAX = 3
 # How many idle connections are kept. Further ones are closed.
@@ -78,6 +82,11 @@ class _Attempt:
         self.node.close()
 
 
+def _default_stagger(timeout: float, size: int) -> float:
+    usual = min(timeout * STAGGER_FRACTION, STAGGER_S_MAX)
+    return min(usual + size / BYTES_PER_S, timeout / 2)
+
+
 def _is_transient(error: Exception) -> bool:
     if isinstance(error, RoostError):
         return error.is_temporary and error.status != 410
@@ -115,14 +124,15 @@ class Caller:
         Another attempt starts whenever the latest one has failed, or has been silent for `stagger` seconds.
         """
         deadline = now() + timeout
-        silence = stagger or min(timeout * STAGGER_FRACTION, STAGGER_S_MAX)
+        payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
+        silence = stagger or _default_stagger(timeout, len(payload or b""))
         all_headers = {**self._registry.headers, **(headers or {})}
         calling_thread = threading.get_ident()
 
         def send(attempt: _Attempt) -> Any:
             # An attempt without a thread of its own has to end before the next one can start.
             limit = silence if threading.get_ident() == calling_thread else timeout
-            return attempt.node.exchange(method, url, body, all_headers, limit, attempt.note_socket)
+            return attempt.node.exchange(method, url, payload, all_headers, limit, attempt.note_socket)
 
         finished: queue.Queue[_Attempt] = queue.Queue()
         attempts: list[_Attempt] = []

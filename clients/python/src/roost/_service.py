@@ -11,11 +11,13 @@ import random
 import socket
 import threading
 import time
-from typing import Any, Awaitable, Callable, Collection, Generator, Iterator, Optional, TypeVar
+from typing import Any, AsyncIterator, Awaitable, Callable, Collection, Generator, Iterator, Optional, TypeVar
 
 from ._errors import RoostError
 from ._rules import Instances, Provider
+from ._settings import Settings
 from ._stream import Stream, error_status, in_thread, log
+from ._waiting import Condition
 
 # The registry gives a sign of life every 10 s at least.
 LIST_SILENCE_S = 25.0
@@ -34,6 +36,8 @@ CONFIRMATION_S = 1.0
 STALE_PAUSE_MS = 1000
 # A list that has had no connection for this long has been through an outage. Moving to another node takes less.
 RECONNECT_MS = 3000
+# How often a loop over the changes checks whether expired providers are still to be kept.
+GUARD_CHECK_S = 1.0
 WATCH_PATH = "/v1/watch"
 
 T = TypeVar("T")
@@ -52,7 +56,15 @@ class Service:
 
     ended: Optional[RoostError] = None
 
-    def __init__(self, name: str, namespace: Optional[str], group: Optional[str], allow_stale: bool = True) -> None:
+    def __init__(
+        self,
+        name: str,
+        namespace: Optional[str],
+        group: Optional[str],
+        allow_stale: bool = True,
+        settings: Optional[Settings] = None,
+    ) -> None:
+        self._settings = settings
         self.name, self._namespace, self._group = name, namespace or "", group
         self._allows_stale = allow_stale
         self._instances = Instances()
@@ -60,13 +72,13 @@ class Service:
         self._since: Optional[int] = None
         self._is_confirmed = False
         self._disconnected_at_ms: Optional[int] = None
-        self._lock, self._answered = threading.RLock(), threading.Event()
+        self._lock, self._answered = Condition(), threading.Event()
 
     def _begin(self) -> None:
         """Replaces the locks after a fork, which does not copy their state. The list stays."""
         is_known = self._answered.is_set()
         self._is_confirmed = False
-        self._lock, self._answered = threading.RLock(), threading.Event()
+        self._lock, self._answered = Condition(), threading.Event()
         if is_known:
             self._answered.set()
 
@@ -89,6 +101,7 @@ class Service:
             self._instances.is_strict = bool(data.get("strict"))
             self._instances.end_guard(_now_ms())
             self._set_confirmed(is_confirmed)
+            self._lock.notify_all()
         self.ended = None
         self._answered.set()
 
@@ -139,6 +152,25 @@ class Service:
         with self._lock:
             self._instances.end_guard(_now_ms())
             return self._instances.callable()
+
+    def changes(self) -> Iterator[tuple[Provider, ...]]:
+        """Yields the providers now, and again whenever they have changed, until `close`. A slow loop skips to the latest
+        list."""
+        self._wait(CALL_S)
+        cursor = _Cursor(self)
+        while not cursor.is_closed():
+            with self._lock:
+                has_moved = self._lock.wait_for(cursor.advance, GUARD_CHECK_S)
+            if has_moved and not cursor.is_closed():
+                yield cursor.providers
+
+    async def changes_async(self) -> AsyncIterator[tuple[Provider, ...]]:
+        """The asynchronous version of `changes`."""
+        await in_thread(self._wait, CALL_S)
+        cursor = _Cursor(self)
+        while not cursor.is_closed():
+            if await self._lock.wait_for_async(cursor.advance, GUARD_CHECK_S) and not cursor.is_closed():
+                yield cursor.providers
 
     def pick(self, timeout: float = 10) -> Provider:
         """Returns one provider, chosen at random by weight. Avoids providers that were reported as failed. Error:
@@ -226,14 +258,40 @@ class Service:
             self._instances, self._since = Instances(), None
             self._is_confirmed = False
             self._answered.clear()
+        with self._lock:
+            self._lock.notify_all()
+
+
+class _Cursor:
+    """The list that one loop over a service's changes has last seen."""
+
+    def __init__(self, service: Service) -> None:
+        self.providers: tuple[Provider, ...] = ()
+        self._service = service
+        self._instances = service._instances
+        self._seen: object = None
+
+    def is_closed(self) -> bool:
+        # Closing the service replaces its instances.
+        return self._service._instances is not self._instances
+
+    def advance(self) -> bool:
+        """Moves to the latest list. Returns whether it differs, or the loop has to end. The caller must hold the lock."""
+        self._instances.end_guard(_now_ms())
+        self.providers = self._instances.callable()
+
+        # Equality ignores these fields, but a connection pool has to hear of a new process at the same address.
+        before = self._seen
+        self._seen = [(provider, provider.incarnation, provider.group) for provider in self.providers]
+        return self._seen != before or self.is_closed()
 
 
 class _Feed(Stream):
     """The lists of some services over one connection."""
 
-    def __init__(self, place: object, allows_stale: bool = True) -> None:
+    def __init__(self, place: object, allows_stale: bool = True, settings: Optional[Settings] = None) -> None:
         self._services: list[Service] = []
-        super().__init__("POST", WATCH_PATH, LIST_SILENCE_S)
+        super().__init__("POST", WATCH_PATH, LIST_SILENCE_S, settings)
         self._allows_stale = allows_stale
         self._headers["Roost-Keep-Alive-Ms"] = str(KEEP_ALIVE_MS)
         self.place = place
@@ -393,7 +451,7 @@ class _Feed(Stream):
                 log.warning("the list of %s is not kept up to date: %s", service.name, refusal)
                 with _feeds_lock:
                     self.leave(service)
-                    _feeds.append(_Feed(None, self._allows_stale))
+                    _feeds.append(_Feed(None, self._allows_stale, self._registry.settings))
                     _feeds[-1].join(service)
 
     def _refusal_of(self, service: Service) -> Optional[RoostError]:
@@ -417,14 +475,14 @@ _feeds_lock = threading.RLock()
 
 def _follow(service: Service) -> _Feed:
     """Follows a service over a connection that others use too."""
-    variables = [os.environ.get(f"ROOST_{name}") for name in ("ENDPOINTS", "AUTH", "AUTH_FILE", "CA")]
-    place = variables, service._allows_stale
+    settings = service._settings or Settings.from_environment()
+    place = settings, service._allows_stale
     with _feeds_lock:
         feed = service._feed
         if feed is None or feed._closed.is_set():
             feed = next((one for one in _feeds if one.place == place and one.has_room()), None)
             if feed is None:
-                feed = _Feed(place, service._allows_stale)
+                feed = _Feed(place, service._allows_stale, settings)
                 _feeds.append(feed)
         feed.join(service)
         return feed

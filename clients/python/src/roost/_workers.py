@@ -10,10 +10,15 @@ import stat
 import tempfile
 from typing import IO, Iterator, Optional
 
+from ._stream import log
+
 try:
     import fcntl
 except ImportError:  # On Windows, each process holds its own registration.
     fcntl = None  # type: ignore[assignment]
+
+# A container with a read-only file system usually still has this folder.
+SHARED_MEMORY = "/dev/shm"
 
 
 class Holders:
@@ -25,25 +30,39 @@ class Holders:
     def __init__(self, name: str) -> None:
         self._name = hashlib.sha256(name.encode()).hexdigest()[:32]
         self._file: Optional[IO[str]] = None
+        self._parent = ""
         self._was_last = True
 
     def join(self) -> str:
         """Returns the key of the present holders, or a new one."""
         self.leave()
         self._was_last = True
-        try:
-            with self._gate() as path:
-                file = open(path, "a+", encoding="utf-8", opener=_private)
-                if _lock(file, fcntl.LOCK_EX):
-                    file.truncate(0)
-                    file.write(secrets.token_hex(16))
-                    file.flush()
-                _lock(file, fcntl.LOCK_SH)
-                file.seek(0)
-                self._file = file
-                return file.read()
-        except (OSError, AttributeError):
-            return secrets.token_hex(16)  # Without a private directory, nothing is shared.
+        if fcntl is None:
+            return secrets.token_hex(16)
+
+        problems = []
+        for parent in None, SHARED_MEMORY:
+            try:
+                self._parent = parent or tempfile.gettempdir()
+                return self._join()
+            except OSError as error:
+                problems.append(str(error))
+
+        remedy = "If this server has several workers, set TMPDIR to a writable folder"
+        log.warning("cannot share the registration with other processes (%s). %s", "; ".join(problems), remedy)
+        return secrets.token_hex(16)
+
+    def _join(self) -> str:
+        with self._gate() as path:
+            file = open(path, "a+", encoding="utf-8", opener=_private)
+            if _lock(file, fcntl.LOCK_EX):
+                file.truncate(0)
+                file.write(secrets.token_hex(16))
+                file.flush()
+            _lock(file, fcntl.LOCK_SH)
+            file.seek(0)
+            self._file = file
+            return file.read()
 
     def leave(self) -> bool:
         """Returns whether this process was the last holder."""
@@ -69,7 +88,7 @@ class Holders:
     @contextlib.contextmanager
     def _gate(self) -> Iterator[str]:
         """Lets one process after the other join or leave."""
-        directory = os.path.join(tempfile.gettempdir(), f"roost-{os.getuid()}")
+        directory = os.path.join(self._parent, f"roost-{os.getuid()}")
         with contextlib.suppress(FileExistsError):
             os.mkdir(directory, 0o700)
         found = os.lstat(directory)
