@@ -46,15 +46,23 @@ jobs:
       - name: Compare the tag with the version of the source
         run: grep -qx "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: scripts/package.sh deb tar
-      # The source and the libraries are the same on both.
-      - if: matrix.runner == 'ubuntu-24.04'
-        run: |
-          apt-get update
-          apt-get install --yes --no-install-recommends python3-pip npm
-          scripts/package.sh crate wheel npm
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.runner }}
+          path: target/packages/roost*
+          if-no-files-found: error
+
+  # The packages that are the same for every processor. The runner comes with Cargo, pip and npm.
+  sources:
+    if: startsWith(github.ref, 'refs/tags/v')
+    needs: gate
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/package.sh crate wheel npm
+      - uses: actions/upload-artifact@v4
+        with:
+          name: sources
           path: target/packages/roost*
           if-no-files-found: error
 
@@ -76,7 +84,7 @@ jobs:
           if-no-files-found: error
 
   release:
-    needs: [packages, image]
+    needs: [packages, sources, image]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
