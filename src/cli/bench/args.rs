@@ -162,8 +162,11 @@ pub struct ReconnectArgs {
 /// The protocols in which a deployment can be simulated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum DeployProtocol {
-    /// The requests of roost's Python library, version 0.9.0.
+    /// The requests of roost's Python library.
     Http,
+    /// The same with the timeouts and retries of version 0.9.0.
+    #[value(name = "http-0.9")]
+    OlderHttp,
     /// Ephemeral znodes and child watches. Consumers read only the names.
     Zookeeper,
     /// Keys with leases, and prefix watches.

@@ -12,6 +12,7 @@ use roost_net::tls::Duplex;
 use super::DeployRun;
 use super::plan::{BenchInstance, Release};
 use super::progress::{ClientActivity, DeployProgress};
+use crate::cli::bench::args::DeployProtocol;
 use crate::cli::bench::connection::{self, BenchHost, connection_lost};
 use crate::cli::bench::reconnect::BACKOFF_MAX;
 
@@ -48,6 +49,11 @@ impl DeployClient {
 
     pub(super) fn session_timeout(&self) -> Duration {
         Duration::from_millis(self.run.args.timeout_ms.into())
+    }
+
+    /// Returns whether an HTTP client behaves like version 0.9.0 of the library.
+    pub(super) fn is_older_library(&self) -> bool {
+        self.run.args.protocol == DeployProtocol::OlderHttp
     }
 
     pub(super) fn host_count(&self) -> usize {

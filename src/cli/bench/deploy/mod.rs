@@ -111,7 +111,8 @@ pub(super) async fn run(
 /// Fails if this process cannot open all connections, for which the servers would be blamed.
 fn check_file_limit(args: &DeployArgs) -> Result<(), CliError> {
     // An HTTP provider deregisters over a second connection.
-    let per_provider = if args.protocol == DeployProtocol::Http { 2 } else { 1 };
+    let is_http = matches!(args.protocol, DeployProtocol::Http | DeployProtocol::OlderHttp);
+    let per_provider = if is_http { 2 } else { 1 };
     let needed = args.providers * per_provider + args.consumers + OTHER_FILES;
     match process::descriptors_max() {
         Some(limit) if limit < u64::from(needed) => Err(local(format!(
@@ -216,7 +217,7 @@ async fn run_consumer(run: Arc<DeployRun>, number: u32, services: Vec<BenchServi
     let lists = ConsumerLists::new(&services, run.progress.clone());
     let subscribed = lists.subscribed.clone();
     let task = match run.args.protocol {
-        DeployProtocol::Http => spawn(http::consume(client, lists)),
+        DeployProtocol::Http | DeployProtocol::OlderHttp => spawn(http::consume(client, lists)),
         DeployProtocol::Zookeeper => spawn(zookeeper::consume(client, lists)),
         DeployProtocol::Etcd => spawn(etcd::consume(client, lists)),
     };
@@ -241,7 +242,9 @@ impl RunningProvider {
         let stopping = control.stopping.clone();
 
         let task = match run.args.protocol {
-            DeployProtocol::Http => spawn(http::provide(client, control)),
+            DeployProtocol::Http | DeployProtocol::OlderHttp => {
+                spawn(http::provide(client, control))
+            }
             DeployProtocol::Zookeeper => spawn(zookeeper::provide(client, control)),
             DeployProtocol::Etcd => spawn(etcd::provide(client, control)),
         };

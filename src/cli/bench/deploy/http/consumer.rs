@@ -60,7 +60,7 @@ impl HttpConsumer<'_> {
             self.confirm_state(CONFIRMATION_TIMEOUT).await?;
         }
 
-        let mut events = self.subscribe().await?;
+        let mut events = self.subscribe(backoff.response_timeout(self.client)).await?;
         let mut is_stale = false;
         let mut has_position = false;
         loop {
@@ -98,7 +98,7 @@ impl HttpConsumer<'_> {
         Ok(())
     }
 
-    async fn subscribe(&mut self) -> Result<UnparsedEvents, RequestFailure> {
+    async fn subscribe(&mut self, limit: Duration) -> Result<UnparsedEvents, RequestFailure> {
         let mut request = Request::post("/v1/watch")
             .header(CONNECTION, "close")
             .header(ACCEPT, "text/event-stream")
@@ -107,9 +107,12 @@ impl HttpConsumer<'_> {
             request = request.header(CLUSTER_HEADER, cluster);
         }
 
-        let mut connection = Connection::open(self.client, RESPONSE_TIMEOUT).await?;
-        let response = connection.send(request, self.request_body(), RESPONSE_TIMEOUT).await;
-        if response.as_ref().is_err_and(|failure| failure.is_timeout() || !failure.is_temporary()) {
+        let mut connection = Connection::open(self.client, limit).await?;
+        let response = connection.send(request, self.request_body(), limit).await;
+        let distrusts_silence = self.client.is_older_library() || self.cluster.is_none();
+        if response.as_ref().is_err_and(|failure| {
+            (distrusts_silence && failure.is_timeout()) || !failure.is_temporary()
+        }) {
             // The library suspects a new cluster, which would never reach its position.
             self.forget_position();
         }

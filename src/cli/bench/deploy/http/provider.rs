@@ -1,5 +1,6 @@
 //! A provider. It keeps one connection for its heartbeats, and opens another for each other
-//! request. Whenever a heartbeat fails, it repeats its registration on the next node.
+//! request. If a heartbeat fails, it repeats its registration on the next node. If the heartbeat
+//! was merely late, only version 0.9.0 does so.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -7,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::header::{ACCEPT, CONNECTION};
 use hyper::http::request::Builder;
-use hyper::{Method, Request, StatusCode};
+use hyper::{Method, Request};
 use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -15,7 +16,8 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, RESPONSE_TIMEOUT};
 use super::events::UnparsedEvents;
-use super::retry::{RequestFailure, StreamBackoff};
+use super::retry::{RequestFailure, StreamBackoff, call_staggered};
+use crate::cli::bench::connection::CLIENT_TIMEOUT;
 use crate::cli::bench::deploy::client::{DRAIN_GRACE, DeployClient, ProviderControl};
 use crate::cli::bench::deploy::plan::PORT;
 use crate::cli::bench::deploy::progress::ClientActivity;
@@ -23,6 +25,8 @@ use crate::cli::bench::deploy::progress::ClientActivity;
 const SESSION_HEADER: &str = "roost-session";
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 const FIRST_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
+/// The shortest timeout to which the retries of a late heartbeat are reduced.
+const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The shortest pause before a provider that somebody has deregistered registers again.
 const RETURN_DELAY_MIN: Duration = Duration::from_secs(2);
 
@@ -105,7 +109,7 @@ impl HttpProvider {
             let (activity, failure) = match self.register(&mut backoff).await {
                 Ok(granted) => {
                     self.record_registration(&granted);
-                    let Err(failure) = self.send_heartbeats(&granted, kept).await;
+                    let Err(failure) = self.send_heartbeats(&granted, kept, &mut backoff).await;
                     (ClientActivity::Heartbeat, failure)
                 }
                 Err(failure) => (ClientActivity::Registration, failure),
@@ -141,8 +145,9 @@ impl HttpProvider {
             session_timeout.as_millis()
         );
 
-        let mut connection = Connection::open(&self.client, RESPONSE_TIMEOUT).await?;
-        let response = connection.send(request, body, RESPONSE_TIMEOUT).await?;
+        let limit = backoff.response_timeout(&self.client);
+        let mut connection = Connection::open(&self.client, limit).await?;
+        let response = connection.send(request, body, limit).await?;
         let mut events = UnparsedEvents::new(connection, response.into_body(), session_timeout / 2);
 
         loop {
@@ -175,14 +180,27 @@ impl HttpProvider {
         &self,
         granted: &GrantedSession,
         kept: &mut Option<Connection>,
+        backoff: &mut StreamBackoff,
     ) -> Result<Infallible, RequestFailure> {
         let interval = Duration::from_millis(granted.timeout_ms) / HEARTBEATS_PER_TIMEOUT;
         sleep(FIRST_HEARTBEAT_DELAY).await;
 
         let mut is_drained = false;
+        let mut renewed_at = Instant::now();
         loop {
             let sent_at = Instant::now();
-            let body = self.renew(granted, kept, interval.min(RESPONSE_TIMEOUT)).await?;
+            let limit = self.heartbeat_timeout(interval, renewed_at);
+            let body = match self.renew(granted, kept, limit).await {
+                Err(failure) if failure.is_timeout() && !self.client.is_older_library() => {
+                    self.client.progress().record_failure(ClientActivity::Heartbeat, &failure.code);
+                    self.client.rotate();
+                    backoff.wait(&failure).await;
+                    continue;
+                }
+                result => result?,
+            };
+            renewed_at = Instant::now();
+            backoff.record_event();
             let response: HeartbeatBody = serde_json::from_slice(&body)?;
 
             // An instance that a drain has removed must not return.
@@ -196,6 +214,16 @@ impl HttpProvider {
             self.control.report_heartbeat(sent_at);
             sleep(interval).await;
         }
+    }
+
+    /// Returns how long a heartbeat may take. The time shrinks when the session is about to expire.
+    fn heartbeat_timeout(&self, interval: Duration, renewed_at: Instant) -> Duration {
+        let usual = interval.min(RESPONSE_TIMEOUT);
+        let left = (interval * HEARTBEATS_PER_TIMEOUT).saturating_sub(renewed_at.elapsed());
+        if left.is_zero() || self.client.is_older_library() {
+            return usual;
+        }
+        usual.min(HEARTBEAT_TIMEOUT_MIN.max(left / 4))
     }
 
     /// Sends one heartbeat. If the `kept` connection turns out to be closed, opens a new one.
@@ -254,9 +282,49 @@ impl HttpProvider {
         if is_outage { HURRIED_TIMEOUT } else { RESPONSE_TIMEOUT }
     }
 
-    /// Sends a request of the session to each node in turn, until one handles it or `limit` has
-    /// passed. Records each attempt under `activity`.
+    /// Sends a request of the session until a node handles it or `limit` has passed. Records the
+    /// latency or the failures under `activity`.
     async fn call(
+        &self,
+        activity: ClientActivity,
+        method: Method,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<Bytes, RequestFailure> {
+        if self.client.is_older_library() {
+            return self.call_each_node(activity, method, path, body, limit).await;
+        }
+
+        let start = Instant::now();
+        let attempt = || self.attempt(activity, method.clone(), path, body, limit);
+        let Some(result) = call_staggered(&self.client, limit, attempt).await else {
+            self.client.progress().record_failure(activity, CLIENT_TIMEOUT);
+            return Err(RequestFailure::new(CLIENT_TIMEOUT));
+        };
+        result.inspect(|_| self.client.progress().record_latency(activity, start.elapsed()))
+    }
+
+    /// Sends a request of the session once, on a new connection.
+    async fn attempt(
+        &self,
+        activity: ClientActivity,
+        method: Method,
+        path: &str,
+        body: &str,
+        limit: Duration,
+    ) -> Result<Bytes, RequestFailure> {
+        let token = self.granted.lock().token.clone();
+        let request = self.request(method, path).header(SESSION_HEADER, &token);
+        let result = match Connection::open(&self.client, limit).await {
+            Ok(mut connection) => connection.fetch(request, body.to_owned(), limit).await,
+            Err(failure) => Err(failure),
+        };
+        result.inspect_err(|failure| self.client.progress().record_failure(activity, &failure.code))
+    }
+
+    /// Like [`call`](Self::call), but tries each node once and in turn, as version 0.9.0 does.
+    async fn call_each_node(
         &self,
         activity: ClientActivity,
         method: Method,
@@ -284,8 +352,7 @@ impl HttpProvider {
             };
             self.client.progress().record_failure(activity, &failure.code);
 
-            let is_final = !failure.is_temporary() || failure.status == Some(StatusCode::GONE);
-            if is_final || nodes_left == 0 || start.elapsed() >= limit {
+            if failure.is_final() || nodes_left == 0 || start.elapsed() >= limit {
                 return result;
             }
             self.client.rotate();
