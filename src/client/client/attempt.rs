@@ -7,7 +7,7 @@ use super::call::RetryPolicy;
 use super::error::{Error, Refusal};
 use super::transport::SLOW_LOOKUP;
 
-/// The number of rounds after which a call gives up if no endpoint accepts a connection.
+/// The number of rounds after which a call gives up if no endpoint has accepted a connection.
 const ROUNDS_UNCONNECTED_MAX: u32 = 4;
 
 /// The outcome of an unsuccessful attempt at one endpoint.
@@ -31,6 +31,9 @@ pub(super) struct Round {
     is_uninitialized: bool,
     /// Whether any endpoint, other than an uninitialized one, has accepted a connection.
     is_connected: bool,
+    /// Whether that was so in an earlier round. The address is then right, and a refused connection
+    /// may only mean that a node or a load balancer is restarting.
+    was_connected: bool,
     /// Whether some node has rejected the request.
     has_rejection: bool,
     /// Whether the lookup of some endpoint's name is still in progress.
@@ -41,10 +44,11 @@ impl Round {
     /// Starts the next round. An unknown outcome carries over, because later errors cannot prove
     /// that the write was not applied.
     pub(super) fn next(self) -> Round {
-        let Round { error, is_outcome_unknown: is_unknown, .. } = self;
+        let Round { error, is_outcome_unknown: is_unknown, is_connected, was_connected, .. } = self;
         Round {
             error: error.filter(|_| is_unknown),
             is_outcome_unknown: is_unknown,
+            was_connected: was_connected || is_connected,
             ..Round::default()
         }
     }
@@ -87,7 +91,8 @@ impl Round {
 
     /// Returns whether retrying is pointless after `round` rounds.
     pub(super) fn should_give_up(&self, round: u32) -> bool {
-        !self.is_connected && (self.is_uninitialized || round >= ROUNDS_UNCONNECTED_MAX)
+        let seems_absent = !self.was_connected && round >= ROUNDS_UNCONNECTED_MAX;
+        !self.is_connected && (self.is_uninitialized || seems_absent)
     }
 
     /// Returns whether the round has only met broken connections, and no node has responded.
@@ -155,5 +160,26 @@ fn parse_error_response(endpoint: &str, status: StatusCode, body: &[u8]) -> Erro
             "{endpoint} returned {status} with a body that is not roost's JSON: check that \
                  this is the HTTP port of a node"
         )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_connections_end_a_call_early_only_if_it_has_never_connected() {
+        let refused = || Error::Unreachable("connection refused".to_owned());
+        let broken = Error::Timeout("502 Bad Gateway".to_owned());
+
+        for (first_error, gives_up) in [(refused(), true), (broken, false)] {
+            let mut round = Round::default();
+            round.record_failure(RetryPolicy::Read, first_error);
+            for _ in 1..ROUNDS_UNCONNECTED_MAX {
+                round = round.next();
+                round.record_failure(RetryPolicy::Read, refused());
+            }
+            assert_eq!(round.should_give_up(ROUNDS_UNCONNECTED_MAX), gives_up);
+        }
     }
 }
