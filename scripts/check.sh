@@ -363,7 +363,7 @@ clients() {
 
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
-    step scripts/clients.sh console:configuration console
+    step scripts/clients.sh console:configuration console balancers
 
     # This needs the installed clients too, so it cannot run beside the first group.
     step scripts/clients.sh --strict manual curator:mixed

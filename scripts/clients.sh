@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree)
 fi
 
 work=$target/clients
@@ -125,6 +125,11 @@ suite() {
         ;;
     # A rolling restart under load, with a consumer of each kind.
     rolling) install_roost_clients && "$python" "$here/python/rolling.py" ;;
+    # roost's own clients behind HAProxy and nginx, in network namespaces of their own.
+    balancers)
+        install_roost_clients && cp "$here/node/balanced-client.mjs" "$work/roost/" &&
+            cp "$here"/node/{browser,balanced-console}.mjs "$work/node/" && "$python" "$here/python/balancers.py"
+        ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.

@@ -14,6 +14,7 @@ packages=(
     zookeeper libzookeeper-java libzookeeper-mt-dev libcurator-client-java libcurator-framework-java
     libcurator-recipes-java libcurator-discovery-java libguava-java libslf4j-java libjackson2-databind-java
     python3-venv gcc libc6-dev libssl-dev pkg-config curl bind9-dnsutils dnsmasq-base python3-grpcio etcd-client jq shellcheck
+    iproute2 procps
 )
 have() {
     command -v "$1" >/dev/null
