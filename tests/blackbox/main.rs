@@ -42,6 +42,7 @@ mod harness;
 mod histories;
 mod hostile;
 mod kv;
+#[cfg(target_os = "linux")]
 mod layouts;
 mod ledger;
 mod links;
