@@ -6,9 +6,12 @@
 pub mod cli;
 pub mod mirror;
 
+use std::panic;
 use std::process::ExitCode;
 use std::thread::available_parallelism;
 use std::time::Duration;
+
+use roost_net::threads::explain_shortage;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
@@ -20,6 +23,14 @@ const BLOCKING_THREAD_KEEP_ALIVE: Duration = Duration::from_secs(1);
 fn main() -> ExitCode {
     let args = cli::Args::from_command_line();
 
+    // tokio panics if it cannot start a worker, and then waits forever for those that have started.
+    panic::set_hook(Box::new(|panic| {
+        let reason = panic.payload().downcast_ref::<String>().cloned();
+        let reason = reason.unwrap_or_else(|| panic.to_string());
+        eprintln!("roost: cannot start: {}", explain_shortage(reason));
+        std::process::exit(1);
+    }));
+
     // This respects both the CPU affinity and the CPU quota of a container.
     let cores = available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -27,6 +38,7 @@ fn main() -> ExitCode {
         .thread_keep_alive(BLOCKING_THREAD_KEEP_ALIVE)
         .enable_all()
         .build();
+    drop(panic::take_hook());
 
     match runtime {
         Ok(runtime) => {

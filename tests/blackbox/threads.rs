@@ -52,7 +52,8 @@ async fn a_node_that_cannot_start_its_threads_says_so() {
         chown(path, Some(user), None).unwrap();
     }
 
-    for limit in 2..=7 {
+    // These limits hit the client threads, the log, the consensus thread and the storage.
+    for limit in 1..=5 {
         let mut command = Command::new("prlimit");
         command.uid(user).arg(format!("--nproc={limit}")).arg(&binary);
         command.args(["serve", "--config", &config, "--threads=2"]);
