@@ -9,8 +9,9 @@ import os from "node:os";
 import { RoostError, Unavailable } from "./errors.js";
 import { PAUSE_MS_MAX, PAUSE_MS_MIN } from "./stream.js";
 
-// A silent attempt gets this share of the call's timeout before the next one starts, but at most `STAGGER_MS_MAX`.
+// A silent attempt gets this share of the call's timeout before the next one starts, within these bounds.
 const STAGGER_FRACTION = 0.25;
+const STAGGER_MS_MIN = 500;
 export const STAGGER_MS_MAX = 2_000;
 // A large request is slow by nature, and expensive to repeat. It gets another ms for so many bytes, up to half of the timeout.
 const BYTES_PER_MS = 50;
@@ -28,7 +29,7 @@ export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : p
  */
 function defaultStagger(timeout, size) {
   const usual = Math.min(timeout * STAGGER_FRACTION, STAGGER_MS_MAX);
-  return Math.min(usual + size / BYTES_PER_MS, timeout / 2);
+  return Math.max(Math.min(usual + size / BYTES_PER_MS, timeout / 2), STAGGER_MS_MIN);
 }
 
 /** @param {Error} error */

@@ -4,7 +4,7 @@ import { randomUUID } from "node:crypto";
 import { networkInterfaces } from "node:os";
 
 import { call } from "./calls.js";
-import { RoostError } from "./errors.js";
+import { RoostError, Unavailable } from "./errors.js";
 import { ANSWER_MS, Stream, isSettledWithin, log, promise } from "./stream.js";
 import { Holders } from "./workers.js";
 
@@ -147,8 +147,8 @@ export class Registration extends Stream {
   }
 
   /** Sends a request in a session, and repeats it until a node responds or `timeout` has passed. */
-  async ask(token, method, path, { body, headers, timeout = ANSWER_MS } = {}) {
-    const options = { body, headers: { ...headers, "Roost-Session": token }, timeout: Math.max(timeout, HURRY_MS) };
+  async ask(token, method, path, { body, headers, timeout = ANSWER_MS, stagger } = {}) {
+    const options = { body, headers: { ...headers, "Roost-Session": token }, timeout: Math.max(timeout, HURRY_MS), stagger };
     return (await call(this.registry, method, path, options)).body;
   }
 
@@ -227,15 +227,41 @@ export class Registration extends Stream {
   }
 
   /**
+   * Starts the drain, and returns the latest report on its consumers.
+   *
+   * A node that waits for consumers is as silent as one that hangs, and each wait costs the cluster work. The first request
+   * therefore waits only briefly. The second one waits for the rest of the time, and silence is no reason to repeat it.
+   */
+  async requestDrain(timeout, grace) {
+    const { token } = this;
+    const ends = performance.now() + timeout;
+    const path = `${this.service}/providers/${encodeURIComponent(this.id)}/drain`;
+    const times = wait => ({ deadline_ms: timeout + grace + 1_000, wait_ms: Math.max(Math.round(wait), 1) });
+    const report = await this.ask(token, "POST", path, { body: times(Math.min(timeout, DRAIN_MS) / 10), timeout });
+
+    const left = ends - performance.now();
+    if (left <= 0 || !(report.lagging || report.unknown?.length || report.delay)) return report;
+
+    // Reading the progress needs no write, but an old node or an ACL can rule it out.
+    const body = times(left * 0.9);
+    const query = new URLSearchParams({ instance: report.path, wait_ms: body.wait_ms });
+    const options = { timeout: left, stagger: timeout };
+    const repeat = error => (error.isTemporary ? report : this.ask(token, "POST", path, { ...options, body }));
+    try {
+      return await this.ask(token, "GET", `/v1/drain?${query}`, options).catch(repeat);
+    } catch (error) {
+      if (error instanceof Unavailable) return report;
+      throw error;
+    }
+  }
+
+  /**
    * Tells the consumers that the provider stops. Resolves when they know, or after `timeout` ms. The result is false if no node
    * was able to handle the request.
    */
   async announce(timeout, grace) {
-    const path = `${this.service}/providers/${encodeURIComponent(this.id)}/drain`;
-    const body = { deadline_ms: timeout + grace + 1_000, wait_ms: Math.max(Math.round(timeout * 0.9), 1) };
     try {
-      const report = await this.ask(this.token, "POST", path, { body, timeout });
-      const { lagging, unknown = [], unreachable = [], caveats = [] } = report;
+      const { lagging, unknown = [], unreachable = [], caveats = [] } = await this.requestDrain(timeout, grace);
 
       const warn = reason => log(`calls to ${this.id} may continue: ${reason}`);
       if (lagging || unknown.length) warn("not every consumer has confirmed the drain in time");

@@ -122,6 +122,11 @@ const scenarios = {
     await registration.close();
   },
 
+  async drain() {
+    const registration = await new roost.Client({ endpoints }).register(name, { port: 9002, timeout: PATIENCE_MS });
+    await registration.drain({ grace: 0 });
+  },
+
   async settings() {
     // The environment describes another cluster, whose credentials cannot be read.
     Object.assign(process.env, { ROOST_ENDPOINTS: "ftp://", ROOST_AUTH_FILE: path });

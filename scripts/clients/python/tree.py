@@ -42,6 +42,8 @@ class BalancedRequest(http.server.BaseHTTPRequestHandler):
         if fault == "hanging":
             return self.connection.recv(1)
 
+        if fault is None:
+            self.server.served.append(self.path)
         del self.headers["Connection"]
         head = "".join(f"{name}: {value}\r\n" for name, value in self.headers.items())
         with socket.create_connection(HTTP_ADDRESSES[0].split(":"), source_address=(self.server.source, 0)) as node:
@@ -68,6 +70,7 @@ class Balancer(http.server.ThreadingHTTPServer):
         super().__init__((host, 0), BalancedRequest)
         self.endpoint = f"{host}:{self.server_port}"
         self.source = source
+        self.served = []
         self.requests = collections.defaultdict(lambda: iter(faults))
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
@@ -223,6 +226,20 @@ class Surroundings(LibraryTest):
         balanced.register(self.name, port=9001, ttl=600).start(PATIENCE_S).close()
         wait_for(lambda: not self.client.service(self.name).providers(), "the deregistration")
         self.finish(javascript)
+
+    def test_a_drain_is_retried_but_waits_for_a_slow_consumer_only_once(self):
+        balancer = self.serve(Balancer(["starting"]))
+        watch = {"services": [{"name": self.name}]}
+
+        # This consumer promises receipts, and never sends one.
+        with roost._stream.Registry().send("POST", "/v1/watch", watch, {"Roost-Receipt": "1"}):
+            javascript = self.start_javascript("drain", balancer.endpoint, self.path)
+            with self.assertLogs("roost", "WARNING") as logs:
+                roost.Client(balancer.endpoint).register(self.name, port=9001).start(PATIENCE_S).drain(grace=0)
+            for output in "".join(logs.output), self.finish(javascript):
+                self.assertIn("not every consumer has confirmed", output)
+
+        self.assertEqual(sum(path.startswith("/v1/drain?") for path in balancer.served), 2)
 
     def test_another_servers_404_is_not_a_missing_znode(self):
         endpoint = self.serve(Balancer(itertools.repeat("starting"))).endpoint

@@ -23,8 +23,9 @@ from typing import Any, NamedTuple
 from ._errors import RoostError, Unavailable
 from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status
 
-# A silent attempt gets this share of the call's timeout before the next one starts, but at most `STAGGER_S_MAX`.
+# A silent attempt gets this share of the call's timeout before the next one starts, within these bounds.
 STAGGER_FRACTION = 0.25
+STAGGER_S_MIN = 0.5
 STAGGER_S_MAX = 2.0
 # A large request is slow by nature, and expensive to repeat. It gets another second for so many bytes, up to half of
 # the timeout.
@@ -84,7 +85,7 @@ class _Attempt:
 
 def _default_stagger(timeout: float, size: int) -> float:
     usual = min(timeout * STAGGER_FRACTION, STAGGER_S_MAX)
-    return min(usual + size / BYTES_PER_S, timeout / 2)
+    return max(min(usual + size / BYTES_PER_S, timeout / 2), STAGGER_S_MIN)
 
 
 def _is_transient(error: Exception) -> bool:

@@ -22,7 +22,7 @@ from typing import Any, Callable, Generator, Mapping, Optional
 
 from . import _stream
 from ._calls import Caller
-from ._errors import RoostError
+from ._errors import RoostError, Unavailable
 from ._settings import Settings
 from ._stream import Stream, in_thread, log
 from ._waiting import clean_up
@@ -201,11 +201,13 @@ class Registration(Stream):
             remedy = "If that is the address of a proxy or a gateway, set `host` to one at which consumers reach this process"
             log.warning("%s is registered at %s, although its own address is %s. %s", self._name, host, own, remedy)
 
-    def _call(self, method: str, path: str, body: object, timeout: float, headers: Mapping[str, str] = {}) -> Any:
+    def _call(
+        self, method: str, path: str, body: object, timeout: float, headers: Mapping[str, str] = {}, stagger: Optional[float] = None
+    ) -> Any:
         """Sends a request in the registration's session, and repeats it until a node responds or `timeout` has passed."""
         headers = {**headers, "Roost-Session": self._token}
         with contextlib.closing(Caller(self._registry)) as caller:
-            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S)).body
+            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S), stagger=stagger).body
 
     def _refused(self, error: RoostError) -> None:
         """Goes on trying what was accepted before: a password may be replaced, for example."""
@@ -352,13 +354,36 @@ class Registration(Stream):
             # The workers of a server usually stop together. Calls come to each of them until the consumers know.
             time.sleep(grace)
 
+    def _request_drain(self, timeout: float, grace: float) -> Any:
+        """Starts the drain, and returns the latest report on its consumers.
+
+        A node that waits for consumers is as silent as one that hangs, and each wait costs the cluster work. The first request
+        therefore waits only briefly. The second one waits for the rest of the time, and silence is no reason to repeat it."""
+        ends = time.monotonic() + timeout
+        path = f"{self._service}/providers/{urllib.parse.quote(str(self.id), safe='')}/drain"
+        times = {"deadline_ms": round((timeout + grace + 1) * 1000), "wait_ms": max(round(min(timeout, DRAIN_S) * 100), 1)}
+        report = self._call("POST", path, times, timeout)
+
+        left_s = ends - time.monotonic()
+        if left_s <= 0 or not (report.get("lagging") or report.get("unknown") or report.get("delay")):
+            return report
+
+        # Reading the progress needs no write, but an old node or an ACL can rule it out.
+        times["wait_ms"] = max(round(left_s * 900), 1)
+        query = urllib.parse.urlencode({"instance": report["path"], "wait_ms": times["wait_ms"]})
+        with contextlib.suppress(Unavailable):
+            try:
+                return self._call("GET", f"/v1/drain?{query}", None, left_s, stagger=timeout)
+            except RoostError as error:
+                if not error.is_temporary:
+                    return self._call("POST", path, times, left_s, stagger=timeout)
+        return report
+
     def _announce(self, timeout: float, grace: float) -> bool:
         """Tells the consumers that the provider stops. Returns when they know, or after `timeout` seconds. The result is false
         if no node was able to handle the request."""
-        path = f"{self._service}/providers/{urllib.parse.quote(str(self.id), safe='')}/drain"
-        times = {"deadline_ms": round((timeout + grace + 1) * 1000), "wait_ms": max(round(timeout * 900), 1)}
         try:
-            report = self._call("POST", path, times, timeout)
+            report = self._request_drain(timeout, grace)
         except (RoostError, OSError, ValueError, http.client.HTTPException) as error:
             log.warning("cannot tell the consumers of %s that it stops: %s", self.id, error)
             return 0 < _stream.error_status(error.__cause__ or error) < 500
