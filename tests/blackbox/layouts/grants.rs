@@ -1,11 +1,13 @@
 //! A grant that names a service lets its holders register, look up and steer it in every layout.
 
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use super::policies::{FIXED_FORMAT, listed};
 use super::table::{Exception, Row, Table, in_both_modes, send, send_for_json};
 use super::ways::Way;
 use crate::etcd::{NO_LEASE, encode};
+use crate::harness::WAIT_TIMEOUT;
 
 const NEEDS_WRITE: Exception = Exception {
     applies: |row| row.way() == Way::EtcdUnleased,
@@ -78,6 +80,18 @@ async fn a_team_owns_its_service_in_every_layout() {
 
         let is_listed = async |row: &Row| !listed(table, row, Some(&consumer)).await.is_null();
         table.check("look up", &rows, [true; 2], &[], is_listed).await;
+
+        let is_in_snapshot = async |row: &Row| {
+            let line = format!("GET /v1/services/{}/subscribe", row.service());
+            let mut stream = table.request("http", &line, Some(&consumer)).send().await.unwrap();
+            let mut text = String::new();
+            while !text.split_once("data: ").is_some_and(|(_, data)| data.contains('\n')) {
+                let chunk = timeout(WAIT_TIMEOUT, stream.chunk()).await.unwrap().unwrap();
+                text += str::from_utf8(&chunk.unwrap()).unwrap();
+            }
+            text.contains(&row.instance.host)
+        };
+        table.check("subscribe", &rows, [true; 2], &[], is_in_snapshot).await;
 
         let count_drained = async |row: &Row| {
             let body = json!({"ip": row.instance.host, "deadline_ms": 600_000});
@@ -165,4 +179,10 @@ async fn a_name_grants_no_other_etcd_keys_and_no_other_service() {
             assert!(text.contains(own) && !text.contains(other), "{line}: {text}");
         }
     }
+
+    // The other keys in its directory do not keep the team from following a drain.
+    let body = json!({"ip": instances[0].host, "deadline_ms": 600_000});
+    let drained = call(table, "POST /v1/drains", &web, body).await.unwrap();
+    let progress = table.request("http", "GET /v1/drain", Some(&web));
+    send(progress.query(&[("instance", drained["instances"][0].as_str().unwrap())])).await.unwrap();
 }

@@ -17,6 +17,7 @@ use crate::http::{
     answer,
 };
 use crate::services::admin::{self, ConsumerStatus};
+use crate::services::discovery::view::may_read_list;
 
 /// A request to drain one registration, in any layout.
 // This type only feeds the OpenAPI document. The handler parses its two parts separately.
@@ -150,8 +151,11 @@ async fn await_progress(
 ) -> HttpResult {
     let (draining, is_hidden) = {
         let view = server.latest().await?;
-        if !admin::is_placeholder(&view.tree, path) {
-            // Check the parent, because a draining Dubbo provider may have moved to another path.
+
+        // Check the parent, because a draining Dubbo provider may have moved to another path.
+        let may_read =
+            path.parent().is_some_and(|list| may_read_list(&view.tree, &caller.authority, &list));
+        if !may_read && !admin::is_placeholder(&view.tree, path) {
             read::get_readable(&view, path.parent_str().unwrap_or(path.as_str()), caller)?;
         }
 

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use serde_json::Map;
 
 use roost_core::access::Right;
+use roost_core::policy::{self, Reach};
 use roost_core::registry::{
     DubboRules, Health, LayoutKind, List, OUT_OF_SERVICE, StoredEntry, health_record_target,
     parse_rule,
 };
-use roost_core::tree::Tree;
+use roost_core::tree::{Tree, permits};
 use roost_core::types::{
-    AclId, Code, Data, Event, EventKind, KeyTransition, Stat, ZnodePath, Zxid, registering_owner,
+    AclId, Data, Event, EventKind, KeyTransition, Perms, Stat, ZnodePath, Zxid, registering_owner,
 };
 use roost_core::watch::{WatchKind, Watched};
 
@@ -71,7 +72,7 @@ impl OtherLayouts {
         let is_listed = self.includes(&list)
             && list.layout.contains(path.name(), entry.data, entry.owner, entry.is_conditional)
             && self.may_list(tree, list_path)
-            && tree.may(&self.authority, path.as_str(), Right::Read);
+            && tree.may_in_service(&self.authority, path.as_str(), Right::Read);
         if !is_listed {
             return None;
         }
@@ -130,8 +131,14 @@ impl OtherLayouts {
 
     /// Returns whether the client may watch `list`, which may have been deleted since.
     fn may_list(&self, tree: &Tree, list: &str) -> bool {
-        may_watch(tree, &self.authority, list, WatchKind::ChildrenData)
-            && tree.readable(list, &self.authority).err() != Some(Code::NoAuth)
+        let authority = &*self.authority;
+
+        // The client gets only instances, so a grant on their name is enough in any folder.
+        let is_granted_by_name = tree.access().may_by_name(authority, list, Right::Follow)
+            && policy::may_subscribe(tree.policies(), list, Reach::Entries, authority);
+
+        (is_granted_by_name || may_watch(tree, authority, list, WatchKind::ChildrenData))
+            && tree.get(list).is_none_or(|znode| permits(znode.acl(), authority, Perms::READ))
     }
 }
 
