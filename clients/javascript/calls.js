@@ -68,14 +68,16 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
       for (const silent of attempts) silent.node.noteFailure();
       if (attempts.size >= OPEN_ATTEMPTS_MAX) abandon([...attempts][1]);
 
+      // A kept connection may lead to the node that is silent.
+      const connection = attempts.size ? { agent: false } : {};
       const attempt = { node: registry.branch(), request: undefined };
       const sentAt = now();
       attempts.add(attempt);
       startAfter(stagger);
 
       const began = request => (attempt.request = request);
-      attempt.node.exchange(method, url, { body, headers, timeout, began }).then(
-        response => attempts.delete(attempt) && finish(resolve, { body: response, sentAt }),
+      attempt.node.exchange(method, url, { body, headers, timeout, began, ...connection }).then(
+        response => attempts.has(attempt) && succeed(attempt, { body: response, sentAt }),
         error => attempts.delete(attempt) && fail(attempt, error),
       );
     }
@@ -85,10 +87,19 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
       nextTimer = setTimeout(start, ms);
     }
 
+    function succeed(attempt, reply) {
+      // Only a node that was overtaken has really failed. In a slow cluster, new connections would add to the load.
+      const [oldest] = attempts;
+      if (oldest !== attempt) oldest.node.dropConnections();
+      attempts.delete(attempt);
+      finish(resolve, reply);
+    }
+
     function fail(attempt, error) {
       if (!isTransient(error)) return finish(reject, error);
       problem = error;
       attempt.node.noteFailure();
+      attempt.node.dropConnections();
 
       // Only a busy node's advice also applies to the other nodes.
       const advised = error.status === 429 ? Math.min(error.retryAfter, timeout * STAGGER_FRACTION) : 0;

@@ -26,6 +26,8 @@ export class Lease {
   #lossError;
   #token = "";
   #confirmedAt = -Infinity;
+  /** How long the last successful heartbeat took. */
+  #roundTrip = 0;
   #isReliedOn = false;
   /** From this zxid on, the session counts as lost if it has no znode. */
   #znodeZxid = Infinity;
@@ -104,9 +106,12 @@ export class Lease {
 
   /** Sends a heartbeat. */
   async renew() {
+    // Early retries help against a node that hangs, but would only add to the load of a slow cluster.
+    const stagger = Math.min(this.#ttl / ATTEMPTS_PER_TTL + 2 * this.#roundTrip, this.#ttl / RENEWALS_PER_TTL);
     const { headers, signal } = this;
-    const options = { headers, signal, timeout: this.#ttl, stagger: this.#ttl / ATTEMPTS_PER_TTL };
+    const options = { headers, signal, timeout: this.#ttl, stagger };
     const { body, sentAt } = await call(this.#registry, "PUT", `/v1/sessions/${this.id}`, options);
+    this.#roundTrip = now() - sentAt;
 
     // Somebody may have deleted the lock's znode.
     if (body.ephemerals === 0 && body.zxid >= this.#znodeZxid) this.lose();

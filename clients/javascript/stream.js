@@ -132,10 +132,12 @@ export class Registry {
 
   /** Makes the later requests of this process avoid the present node. */
   noteFailure() {
-    const [endpoint] = this.endpoints;
-    recordFailure(endpoint, this.address);
+    recordFailure(this.endpoints[0], this.address);
+  }
 
-    // Behind a load balancer, any kept connection may lead to that node. Those that are in use close after their response.
+  /** Closes the kept connections to the present endpoint, any of which may lead to a failed node. Busy ones finish first. */
+  dropConnections() {
+    const [endpoint] = this.endpoints;
     const agent = agents.get(endpoint);
     if (!agent) return;
     agents.delete(endpoint);
@@ -146,6 +148,7 @@ export class Registry {
   /** Goes on to the next node. */
   rotate() {
     this.noteFailure();
+    this.dropConnections();
     this.endpoints.push(this.endpoints.shift());
     if (this.address) this.avoided = [...this.avoided.filter(it => it !== this.address), this.address].slice(-AVOIDED_MAX);
   }
@@ -268,7 +271,7 @@ export class Registry {
     }
 
     let text = "";
-    for await (const piece of await this.send(method, path, { ...options, agent: agents.get(endpoint) })) text += piece;
+    for await (const piece of await this.send(method, path, { agent: agents.get(endpoint), ...options })) text += piece;
     clearFailure(endpoint, this.address);
     return JSON.parse(text || "{}");
   }

@@ -66,6 +66,8 @@ class Lease:
         self.token = ""
         self._subject = subject
         self._pid = os.getpid()
+        # How long the last successful heartbeat took.
+        self._round_trip = 0.0
 
         # The condition guards the fields below it, and is notified when they change.
         self._changed = Condition()
@@ -126,14 +128,17 @@ class Lease:
 
     def renew(self) -> None:
         """Sends a heartbeat."""
+        # Early retries help against a node that hangs, but would only add to the load of a slow cluster.
+        stagger = min(self.ttl / ATTEMPTS_PER_TTL + 2 * self._round_trip, self.ttl / RENEWALS_PER_TTL)
         reply = self.caller.call(
             "PUT",
             f"/v1/sessions/{self.id}",
             headers=self.headers,
             timeout=self.ttl,
-            stagger=self.ttl / ATTEMPTS_PER_TTL,
+            stagger=stagger,
             is_cancelled=self.is_over,
         )
+        self._round_trip = now() - reply.sent_at
 
         # Somebody may have deleted the lock's znode.
         if reply.body.get("ephemerals") == 0 and reply.body["zxid"] >= self._znode_zxid:
