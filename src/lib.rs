@@ -36,10 +36,7 @@ pub use roost_core::{ensure, jute, opaque, table, with_optional_fields};
 pub use compat::client::zk_client;
 #[cfg(feature = "sdk")]
 #[doc(hidden)]
-pub use compat::net::{probe, text};
-#[cfg(feature = "sdk")]
-#[doc(hidden)]
-pub use roost_net::threads;
+pub use compat::net::{probe, text, threads};
 
 #[cfg(feature = "server")]
 #[doc(hidden)]

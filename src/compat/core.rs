@@ -37,7 +37,13 @@ pub mod batch {
 pub mod checkup {
     //! [`roost_core::checkup`], with its old names.
 
-    pub use roost_core::checkup::*;
+    pub use roost_core::checkup::{
+        BusyClient, CLIENT_IS_AHEAD, COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts,
+        FactsResponse, Finding, LinkReports, LostProviders, RejectedClient, Urgency,
+        about_services, adapt_to_kubernetes, between_running_nodes, check_heavy_clients,
+        correct_for_running_nodes, describe_link, examine, format_command, format_option,
+        join_with_and, redact_request, round_trip_ms_max, service_at, shell_quote, shell_word,
+    };
     pub use roost_core::checkup::{
         BusyClient as Busy, CheckedMember as Member, FactsResponse as FactsAnswer,
         FactsResponse as Answer, LostProviders as Lost, RejectedClient as RefusedClient,
@@ -174,7 +180,22 @@ pub mod registry {
 
     use roost_core::types::{PathError, ZnodePath};
 
-    pub use roost_core::registry::*;
+    pub use roost_core::registry::{
+        Absence, CONSUL_NODE_KEY, CONSUL_NODES, CatalogNode, Category, CheckRequest, CheckResult,
+        CheckStatus, CheckedService, Claim, Consumer, CustomLayout, DUBBO_APPLICATION, DubboRule,
+        DubboRules, EUREKA, Edition, EffectiveInstance, Endpoint, EntryError, EntryFormat,
+        EntryRole, HEALTH, Health, HealthCheck, HealthRecord, Instance, JsonFields, Keys,
+        LayoutKind, Layouts, List, MIRROR_CLUSTER, MIRROR_CLUSTER_ID, MIRROR_LEASE, NACOS_CLUSTER,
+        NativePath, OUT_OF_SERVICE, OWN_DIRECTORIES, PERSISTENT, Protocol, ROOTS, RULE_STATUS,
+        Retention, STARTING, STATUS_DEFAULT, STATUSES, StatusSource, StoredEntry, TEXTBOOK_LAYOUT,
+        Template, ValueSource, WEIGHT_DEFAULT, addr, curator_data, effective, entry_checksum,
+        escape_parameter, has_sequence_number, health_folder_path, health_record_path,
+        health_record_target, is_health_path, is_named_after_lease, is_protocol_specific_key,
+        is_reserved_parameter, mapping_path, namespaced, native_directory, native_list_path,
+        parse_consumer, parse_instance, parse_mapping, parse_rule, parse_rule_with_edition,
+        payload_class, retain_callable, revision_path, revision_provides, sequence_number,
+        to_native_path,
+    };
     #[doc(hidden)]
     pub use roost_core::registry::{
         CheckedService as ConsulService, DubboRule as Rule, DubboRules as Rules,
@@ -274,7 +295,12 @@ pub mod system {
 pub mod tree {
     //! [`roost_core::tree`], with its old names.
 
-    pub use roost_core::tree::*;
+    pub use roost_core::tree::{
+        ClientEvent, ClientView, EmptyFolder, ExpiryDecision, FINGERPRINT_SEPARATOR, FolderOwner,
+        Health, Lifetime, ListState, Lists, Loader, ModeImpact, PastValue, ProtectionState, Quota,
+        QuotaLimits, Replay, ServiceRemovals, Services, Session, SnapshotError, SnapshotWriter,
+        Tree, Visibility, WritePriority, Znode, health_record_target, is_health_path, permits,
+    };
     pub use roost_core::tree::{
         ClientEvent as ShownEvent, ClientView as Shown, ExpiryDecision as Fate,
         FINGERPRINT_SEPARATOR as PRINT_MARK, ProtectionState as Standing,

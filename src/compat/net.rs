@@ -13,7 +13,9 @@ pub mod overload {
     //! [`roost_net::overload`], with its old names.
 
     pub use roost_net::overload::PendingClient as Coming;
-    pub use roost_net::overload::*;
+    pub use roost_net::overload::{
+        Acceptor, Gate, LastMinute, Load, NewestFirst, PendingClient, ReadQueue, Turn, has_left,
+    };
 }
 
 #[cfg(feature = "server")]
@@ -41,7 +43,11 @@ pub mod probe {
 pub mod process {
     //! [`roost_net::process`], with its old names.
 
-    pub use roost_net::process::*;
+    pub use roost_net::process::{
+        ConnectionClass, count_budget, descriptors, descriptors_for, descriptors_max, disk_bytes,
+        memory_budget, memory_bytes_max, raise_descriptors_max, resident_bytes, set_budget_base,
+        usable_memory_bytes,
+    };
     pub use roost_net::process::{ConnectionClass as Holder, memory_budget as memory_part};
 }
 
@@ -89,4 +95,10 @@ pub mod tls {
         let connector = Connector::from_files(files).map_err(|err| err.to_string())?;
         connector.handshake(socket, addr).await.map_err(|err| err.to_string())
     }
+}
+
+pub mod threads {
+    //! The released names of [`roost_net::threads`].
+
+    pub use roost_net::threads::{BoxedTask, PoolSizes, Threads, ThreadsError, boxed, spawn};
 }
