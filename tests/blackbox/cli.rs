@@ -112,6 +112,7 @@ async fn check_znodes(shell: &Shell) {
     shell.fails(2, "rm -r /app/b/../a", &["\"..\" is not a valid name"]).await;
     assert_eq!(shell.ok("ls /app/a/").await, "[b]\n");
     shell.fails(1, "rm /app//a", &["/app//a", "empty element"]).await;
+    shell.fails(1, "rm //app/a/b", &["//app/a/b", "empty element"]).await;
     shell.fails(1, "rm -r /zookeeper/quota", &["is a system znode"]).await;
     shell.fails(4, "--json get /nothing", &["{\"code\":\"no_node\""]).await;
 

@@ -2,7 +2,7 @@ use hyper::Method;
 use serde_json::json;
 
 use super::call::{Call, encode_path};
-use super::error::Error;
+use super::error::{Error, Refusal};
 use super::model::{
     AclOf, AclRule, Changed, Children, Create, Created, Done, Mode, MultiDone, MultiOp, Znode,
 };
@@ -38,6 +38,17 @@ impl ReadOptions {
 /// Returns the URL path of a znode's data, children or ACL. `resource` is `znodes`, `children` or
 /// `acl`.
 fn znode_url(resource: &str, path: &str) -> Result<String, Error> {
+    // A node tolerates this in a URL. In a path such as `/$APP/config`, it means that a variable is
+    // empty, so reject it as a node rejects any other empty element.
+    if path.starts_with("//") {
+        return Err(Error::Refused(Refusal {
+            status: 400,
+            code: "bad_arguments".to_owned(),
+            message: format!("the path {path:?} has an empty element"),
+            ..Refusal::default()
+        }));
+    }
+
     if path.starts_with('/') {
         Ok(format!("/v1/{resource}{}", encode_path(path)))
     } else {
