@@ -96,7 +96,8 @@ impl Table {
             is_strict,
             cluster,
             shell,
-            http: reqwest::Client::builder().no_proxy().build().unwrap(),
+            // A pooled connection could be reused just as the node closes it for being idle.
+            http: reqwest::Client::builder().no_proxy().pool_max_idle_per_host(0).build().unwrap(),
             connections: RefCell::default(),
             instance_count: Cell::new(0),
             wrong_cells: RefCell::default(),
