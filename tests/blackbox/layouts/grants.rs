@@ -186,3 +186,53 @@ async fn a_name_grants_no_other_etcd_keys_and_no_other_service() {
     let progress = table.request("http", "GET /v1/drain", Some(&web));
     send(progress.query(&[("instance", drained["instances"][0].as_str().unwrap())])).await.unwrap();
 }
+
+#[tokio::test]
+async fn a_name_is_enough_to_find_and_block_an_instance_among_other_etcd_keys() {
+    let table = &Table::start(true).await;
+    let operator = add_user(table, "operator", "operate", "service:web").await;
+    let admin = require_logins(table).await;
+
+    let instance = table.instance(Way::Etcd, "web");
+    table.register(&instance, Some(&admin)).await.unwrap();
+    let setting = json!({"key": encode("service/web/db"), "value": encode(&instance.address())});
+    send(table.etcd_request("kv/put", Some(&admin)).await.unwrap().json(&setting)).await.unwrap();
+
+    let search = format!("GET /v1/search?text={}", instance.host);
+    let found = send_for_json(table.request("http", &search, Some(&operator))).await.unwrap();
+    assert_eq!(found["instances"].as_array().unwrap().len(), 1, "{found}");
+
+    let body = json!({"ip": instance.host, "services": ["web"], "block_ms": 600_000});
+    let result = call(table, "POST /v1/deregister", &operator, body).await.unwrap();
+    let block = format!("/roost/tombstones/ip={}@service:web", instance.host);
+    assert_eq!(result["tombstones"], json!([block]));
+    assert!(table.register(&instance, Some(&admin)).await.is_err());
+}
+
+#[tokio::test]
+async fn a_watch_of_etcd_keys_ends_when_a_hidden_service_registers_there() {
+    let table = &Table::start(true).await;
+    let stranger = add_user(table, "stranger", "follow", "/**").await;
+    let admin = require_logins(table).await;
+
+    let rule = json!({"what": "subscribe", "who": ["user:admin"]});
+    let policy = json!({"pattern": "service:pay", "allow": [rule], "reason": "-"});
+    call(table, "PUT /v1/policies/admission/pay", &admin, policy).await.unwrap();
+
+    // Log in first, because a new token makes every stream check its permissions again.
+    let put = table.etcd_request("kv/put", Some(&admin)).await.unwrap();
+
+    let line = "GET /v1/znodes/etcd/service/pay/=1?watch=true";
+    let mut stream = table.request("http", line, Some(&stranger)).send().await.unwrap();
+    let mut text = String::new();
+    while !text.contains("event: snapshot") {
+        let chunk = timeout(WAIT_TIMEOUT, stream.chunk()).await.unwrap().unwrap();
+        text += str::from_utf8(&chunk.unwrap()).unwrap();
+    }
+
+    let endpoint = encode(r#"{"Op":0,"Addr":"192.0.2.1:80"}"#);
+    send(put.json(&json!({"key": encode("service/pay/1"), "value": endpoint}))).await.unwrap();
+
+    let rest = timeout(WAIT_TIMEOUT, stream.text()).await.unwrap().unwrap();
+    assert!(!rest.contains("192.0.2.1"), "{rest}");
+}

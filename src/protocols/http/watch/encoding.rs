@@ -10,6 +10,7 @@ use serde::Serialize;
 use roost_cluster::node::{Delivery, Node, ResetReason, Subscription};
 use roost_core::api::Stat;
 use roost_core::limits::STREAM_SILENCE_MS_MAX;
+use roost_core::registry::is_etcd_path;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Code, Event, EventKind, Perms, SessionId, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
@@ -62,9 +63,12 @@ impl Viewer {
             return Review::Reset;
         }
 
-        // A watched znode can also be created with a list that hides it.
+        // A watched znode can also be created with a list that hides it, and an etcd key comes
+        // under the rules of a service when it becomes a registration.
         let is_hidden = |(_, event): (usize, &Event)| {
-            event.kind == EventKind::Created && !permits(&event.acl, &self.authority, Perms::READ)
+            let authority = &self.authority[..];
+            (event.kind == EventKind::Created && !permits(&event.acl, authority, Perms::READ))
+                || (is_etcd_path(event.path.as_str()) && !tree.discloses(&event.path, authority))
         };
         let may_be_denied = match delivery {
             Delivery::Snapshot { tree, .. } => {

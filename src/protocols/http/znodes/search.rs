@@ -322,7 +322,7 @@ impl<'a> Search<'a> {
                 // Check permissions last, because that is slower than the prefilter.
                 if self.words.may_match(&lowercase_name, path, znode, buffer)
                     && self.is_visible(lists)
-                    && tree.readable(list.as_str(), self.authority).is_ok()
+                    && view::may_read_list(tree, self.authority, list)
                     && tree.readable(path.as_str(), self.authority).is_ok()
                     && tree.discloses(path, self.authority)
                 {

@@ -223,7 +223,7 @@ async fn deregister_selected(
     }
 
     let mut view = node.read(Consistency::Linearizable, Zxid(0)).await?;
-    removal.resolve_services(&view.tree)?;
+    removal.resolve_services(&view.tree, &caller.authority)?;
     if let RegistrationFilter::Session(session) = removal.filter {
         check_may_close(&view.tree, caller, session)?;
     }

@@ -5,13 +5,16 @@ use std::str::FromStr;
 
 use serde_json::json;
 
+use roost_core::access::Right;
 use roost_core::api::Deregistration;
 use roost_core::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
 use roost_core::policy::{Pattern, Target};
 use roost_core::registry::native_directory;
 use roost_core::system::{TOMBSTONES, Tombstone};
 use roost_core::tree::{Tree, Znode};
-use roost_core::types::{AclId, CreateMode, Data, Op, PathError, SessionId, ZnodePath, Zxid};
+use roost_core::types::{
+    AclId, CreateMode, Data, Feature, Op, PathError, SessionId, ZnodePath, Zxid,
+};
 
 use super::descendants;
 use super::listed::{
@@ -90,8 +93,8 @@ pub(super) struct RemovalRequest {
     /// The request's pattern, and the native directories of its services. Every registration that
     /// they match is in scope, even one that cannot be parsed.
     patterns: Vec<Pattern>,
-    /// The services' directories in all layouts, to which a block applies.
-    service_patterns: Vec<Pattern>,
+    /// Where the block of an address applies: `patterns`, and the services in all layouts.
+    block_scopes: Vec<Pattern>,
     pub(super) block: Option<Block>,
     pub(super) reason: String,
     pub(super) dry_run: bool,
@@ -147,8 +150,8 @@ impl RemovalRequest {
             filter: wanted,
             namespace: namespace.to_owned(),
             services,
+            block_scopes: patterns.clone(),
             patterns,
-            service_patterns: Vec::new(),
             block,
             reason,
             dry_run,
@@ -157,9 +160,31 @@ impl RemovalRequest {
 
     /// Looks up the directories of the services. This must happen before the removal, because an
     /// etcd service disappears with its last instance.
-    pub(super) fn resolve_services(&mut self, tree: &Tree) -> Result<(), ServiceError> {
+    pub(super) fn resolve_services(
+        &mut self,
+        tree: &Tree,
+        authority: &[AclId],
+    ) -> Result<(), ServiceError> {
+        let may_block = |scope: &Pattern| tree.access().covers(authority, scope, Right::Operate);
+
         for service in &self.services {
-            self.service_patterns.extend(list_patterns(tree, &self.namespace, service)?);
+            let lists = list_patterns(tree, &self.namespace, service)?;
+            let may_block_lists = lists.iter().all(may_block);
+            self.block_scopes.extend(lists);
+
+            // A grant on the name does not cover a folder that can hold more than this service,
+            // such as a directory of etcd keys. Its holder blocks the address by name instead.
+            if !may_block_lists
+                && tree.has(Feature::ServiceNames)
+                && let Some(name) = Pattern::for_service(&self.namespace, service)
+                && may_block(&name)
+            {
+                self.block_scopes.retain(|scope| {
+                    let is_one_list = scope.as_str().strip_prefix(&*scope.prefix) == Some("/*");
+                    !(is_one_list && name.matches_in(tree.layouts(), &scope.prefix))
+                });
+                self.block_scopes.push(name);
+            }
         }
         Ok(())
     }
@@ -274,7 +299,7 @@ impl RemovalRequest {
             // if there are no patterns.
             RegistrationFilter::Instances(Target::Address(host, port)) => {
                 let mut scopes: Vec<Pattern> = Vec::new();
-                for pattern in self.patterns.iter().chain(&self.service_patterns) {
+                for pattern in &self.block_scopes {
                     if !scopes.contains(pattern) {
                         scopes.push(pattern.clone());
                     }
