@@ -73,7 +73,8 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
       const attempt = { node: registry.branch(), request: undefined };
       const sentAt = now();
       attempts.add(attempt);
-      startAfter(stagger);
+      // Calls that retry in step can get the same node from a round-robin balancer every time.
+      startAfter(stagger * (1 + Math.random() / 5));
 
       const began = request => (attempt.request = request);
       attempt.node.exchange(method, url, { body, headers, timeout, began, ...connection }).then(

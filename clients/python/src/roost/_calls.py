@@ -145,7 +145,8 @@ class Caller:
                 if is_cancelled():
                     raise RoostError("cancelled", "the request was cancelled")
                 if now() >= next_at:
-                    next_at = now() + silence
+                    # Calls that retry in step can get the same node from a round-robin balancer every time.
+                    next_at = now() + silence * random.uniform(1, 1.2)
                     self._start(attempts, send, finished, is_retry=bool(attempts or problem))
 
                 try:
