@@ -379,6 +379,20 @@ impl Access {
             })
     }
 
+    /// Like [`Access::may_traverse`], for a client that would close `path` to others. The name of a
+    /// service does not allow that for a folder that other services need too.
+    pub fn may_restrict_parent(&self, authority: &[AclId], path: &str, right: Right) -> bool {
+        self.may(authority, path, right)
+            || self.has_grant(authority, right, |granted| match granted.services() {
+                Some(services) => {
+                    self.layouts.leads_to(services, path)
+                        && !self.layouts.is_shared_parent(path)
+                        && self.layouts.service_of(path).is_none()
+                }
+                None => !is_access_path(path) && granted.can_match_below(path),
+            })
+    }
+
     /// Returns the patterns that a client may read and that satisfy `is_wanted`, or `None` if the
     /// client may read everything.
     ///

@@ -226,7 +226,8 @@ pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdi
 
     // A name covers only what adds instances, so that other teams can still register as consumers.
     // A Dubbo mapping adds those of an application.
-    let named = policies.owning(path);
+    let mut named = policies.owning(path);
+    named.extend(policies.owning_vips(path, data));
     let is_mapping = !named.is_empty()
         && layouts.list_at(path).is_some_and(|list| list.category == Category::Mapping);
     let mut by_name = Matches::default();

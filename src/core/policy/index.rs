@@ -169,10 +169,15 @@ impl PoliciesByService {
         }
         let Some(list) = layouts.service_of(path) else { return Vec::new() };
 
-        let own = self.0.get(&list.service.to_lowercase()).filter(|_| list.service != "*");
+        self.find_by_name(list.namespace, &list.service)
+    }
+
+    /// Returns the policies that name `service`, in any case.
+    pub(super) fn find_by_name(&self, namespace: &str, service: &str) -> Vec<NamedPolicy<'_>> {
+        let own = self.0.get(&service.to_lowercase()).filter(|_| service != "*");
         let candidates = own.into_iter().chain(self.0.get("*")).flatten();
         let in_namespace = candidates.filter(|(_, policy)| {
-            policy.pattern.services().is_some_and(|it| it.matches_namespace(list.namespace))
+            policy.pattern.services().is_some_and(|it| it.matches_namespace(namespace))
         });
         in_namespace.map(|(name, policy)| (name, policy.as_ref())).collect()
     }

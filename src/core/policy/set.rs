@@ -262,6 +262,23 @@ impl Policies {
         self.kind_index(Kind::Admission).by_pattern.services.find_ignoring_case(&self.layouts, path)
     }
 
+    /// Returns the admission policies that name a VIP address of the instance at `path`. Eureka
+    /// clients look services up by these addresses, whatever the name of the application.
+    pub(super) fn owning_vips(&self, path: &str, data: Option<&[u8]>) -> Vec<NamedPolicy<'_>> {
+        let index = &self.kind_index(Kind::Admission).by_pattern.services;
+        if index.iter().next().is_none() {
+            return Vec::new();
+        }
+        let Some(list) = self.layouts.service_of(path) else { return Vec::new() };
+
+        let vips = self.layouts.read_claim(path, data).vip_addresses();
+        let found = vips.iter().flat_map(|vip| index.find_by_name(list.namespace, vip));
+        let mut found: Vec<_> = found.collect();
+        found.sort_by_key(|(name, _)| *name);
+        found.dedup_by_key(|(name, _)| *name);
+        found
+    }
+
     /// Finds the policies that decide whether a client may subscribe to `path`.
     pub(super) fn find_subscribe_policies<'a>(&'a self, path: &str, reach: Reach) -> Matches<'a> {
         let mut found = Matches::default();

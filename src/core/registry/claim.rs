@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
+use super::EUREKA;
 use super::custom::Layouts;
 use super::edition::Edition;
 use super::error::EntryError;
@@ -104,6 +105,16 @@ fn extract_claim(edition: Edition, name: &str, data: Option<&[u8]>) -> Claim {
 }
 
 impl Claim {
+    /// Returns the plain and secure VIP addresses of a Eureka instance.
+    pub(crate) fn vip_addresses(&self) -> Vec<String> {
+        let fields = self.labels.get(EUREKA).and_then(|text| serde_json::from_str(text).ok());
+        let fields: Value = fields.unwrap_or_default();
+
+        let lists = [&fields["vipAddress"], &fields["secureVipAddress"]];
+        let vips = lists.into_iter().filter_map(Value::as_str).flat_map(|list| list.split(','));
+        vips.map(|vip| vip.trim().to_owned()).collect()
+    }
+
     /// Returns whether the claim includes `host` with `port`, or with any port if `port` is `None`.
     pub fn has_address(&self, host: &str, port: Option<u16>) -> bool {
         self.addresses.iter().any(|(claimed_host, claimed_port)| {

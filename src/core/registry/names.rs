@@ -91,6 +91,12 @@ impl Layouts {
             && !self.leads_to_custom_list(&ALL_SERVICES, path)
     }
 
+    /// Returns whether services of any name can have a list under `path`, as under `/dubbo`.
+    pub(crate) fn is_shared_parent(&self, path: &str) -> bool {
+        // No pattern can name the service `*`, so it stands for somebody else's.
+        self.leads_to(&ServicePattern { namespace: None, name: Some(Arc::from("*")) }, path)
+    }
+
     /// Returns whether one of `services` can have a list under `path`. Directories of etcd keys do
     /// not count, because clients neither create nor traverse them.
     pub(crate) fn leads_to(&self, services: &ServicePattern, path: &str) -> bool {

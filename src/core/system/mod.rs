@@ -29,7 +29,9 @@ pub use sites::{
     split_namespace, withdrawal_path, withdrawn_list,
 };
 pub use suspects::{LOSSES, Loss, SUSPECTS, Suspect};
-pub use tombstones::{TOMBSTONES, Tombstone, address_prefix, parse_scope, tombstone_scope};
+pub use tombstones::{
+    BlockExtension, TOMBSTONES, Tombstone, address_prefix, parse_scope, tombstone_scope,
+};
 
 /// Implements JSON encoding and decoding for each of the given record types.
 macro_rules! notes {

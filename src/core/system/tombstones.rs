@@ -1,6 +1,7 @@
 //! Tombstones, which block registrations.
 
 use percent_encoding::percent_decode_str;
+use serde_json::{Value, json};
 
 use crate::policy::Pattern;
 use crate::types::{PathError, ZnodePath, escape_name};
@@ -10,8 +11,8 @@ pub const TOMBSTONES: &str = "/roost/tombstones";
 
 /// Blocks registrations for as long as its znode exists.
 ///
-/// All matching criteria are encoded in the name of the znode, so the tree can look up a tombstone
-/// without parsing any data.
+/// The matching criteria are encoded in the name of the znode, so the tree can look up a tombstone
+/// without parsing any data. Only a [`BlockExtension`] is stored in the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Tombstone {
     /// Blocks the znode at this path.
@@ -68,6 +69,37 @@ pub fn tombstone_scope(path: &str) -> Option<Pattern> {
     let scope =
         name.strip_prefix("path=").or_else(|| Some(name.strip_prefix("ip=")?.split_once('@')?.1));
     parse_scope(scope?)
+}
+
+/// Extends the block of an address from one folder of a service to the service's other layouts.
+///
+/// It is part of that tombstone's data, so deleting the tombstones of the folders lifts everything.
+#[derive(Clone, Debug)]
+pub struct BlockExtension {
+    /// The name of the service.
+    pub service: Pattern,
+    /// The scopes that have tombstones of their own, which can be lifted separately.
+    pub except: Vec<Pattern>,
+}
+
+impl BlockExtension {
+    /// Reads the extension from the data of a tombstone, if it has one.
+    pub fn parse(data: &[u8]) -> Option<BlockExtension> {
+        let record: Value = serde_json::from_slice(data).ok()?;
+        let fields = record.get("other_layouts")?;
+        let pattern = |value: &Value| value.as_str()?.parse::<Pattern>().ok();
+
+        Some(BlockExtension {
+            service: pattern(&fields["service"])?,
+            except: fields["except"].as_array()?.iter().filter_map(pattern).collect(),
+        })
+    }
+
+    /// Adds the extension to `record`, the JSON object in a tombstone.
+    pub fn add_to(&self, record: &mut Value) {
+        let except: Vec<&str> = self.except.iter().map(Pattern::as_str).collect();
+        record["other_layouts"] = json!({"service": self.service.as_str(), "except": except});
+    }
 }
 
 #[cfg(test)]

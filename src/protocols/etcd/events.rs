@@ -7,7 +7,7 @@ use std::time::Duration;
 use prost::Message;
 
 use roost_cluster::blocking::work_on;
-use roost_cluster::node::{Delivery, Node, Subscription, reach_of};
+use roost_cluster::node::{Delivery, Node, Subscription, may_subscribe, reach_of};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
     AclId, Data, EventKind, Feature, KeyChange, KeyRange, Perms, SessionId, ZnodePath, Zxid,
@@ -22,7 +22,6 @@ use super::limits::ETCD_CATCH_UP_TXNS_MAX;
 use super::messages::{Event, KeyValue, WatchCreateRequest};
 use super::revision;
 use crate::http_server::grpc::Status;
-use crate::services::discovery::access::may_watch;
 
 /// `Event.EventType` and `WatchCreateRequest.FilterType`, which have the same order.
 pub(super) const PUT: i32 = 0;
@@ -84,9 +83,7 @@ impl KeyWatch {
         access
             .permit_subscription(SessionId::NONE, &authority, path, reach)
             .map_err(node_error_status)?;
-        access
-            .admit_subscription(SessionId::NONE, &authority, path, reach)
-            .map_err(node_error_status)?;
+        access.admit_key_range(SessionId::NONE, &authority, &range).map_err(node_error_status)?;
 
         let subscription = node.subscribe(watched, Some(upto), client.caller().turn());
         let subscription =
@@ -114,7 +111,7 @@ impl KeyWatch {
 
         let delivery = self.subscription.next(wait).await?;
         let tree = self.node.local();
-        if !may_watch(&tree, &self.authority, self.root.as_str(), watch_kind(&self.range)) {
+        if !self.is_permitted(&tree) {
             return Some(WatchUpdate::Denied);
         }
 
@@ -141,6 +138,14 @@ impl KeyWatch {
             self.upto = self.upto.max(*upto);
         }
         Some(update)
+    }
+
+    /// Returns whether the grants and the policies still allow this watch.
+    fn is_permitted(&self, tree: &Tree) -> bool {
+        let path = self.root.as_str();
+        let denial = tree.key_range_denial(path, &self.range, &self.authority);
+        may_subscribe(tree.access(), &self.authority, path, reach_of(watch_kind(&self.range)))
+            && denial.is_none_or(|denial| !denial.is_enforced)
     }
 
     /// See [`Subscription::screen_messages`].

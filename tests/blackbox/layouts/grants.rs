@@ -1,5 +1,8 @@
 //! A grant that names a service lets its holders register, look up and steer it in every layout.
 
+use roost::jute::{AddWatch, Create, Request, WriteOp};
+use roost::types::{Acl, AclId, Code, Perms};
+use roost::zk_client::Message;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -30,6 +33,29 @@ async fn require_logins(table: &Table) -> String {
 
 async fn call(table: &Table, line: &str, login: &str, body: Value) -> Result<Value, String> {
     send_for_json(table.request("http", line, Some(login)).json(&body)).await
+}
+
+/// Lets only the administrator `register` or `subscribe` to the service `pay`.
+async fn reserve_pay(table: &Table, admin: &str, what: &str) {
+    let rule = json!({"what": what, "who": ["user:admin"]});
+    let policy = json!({"pattern": "service:pay", "allow": [rule], "reason": "-"});
+    call(table, "PUT /v1/policies/admission/pay", admin, policy).await.unwrap();
+}
+
+/// Calls a method of etcd's JSON gateway.
+async fn call_etcd(
+    table: &Table,
+    method: &str,
+    login: &str,
+    body: Value,
+) -> Result<String, String> {
+    send(table.etcd_request(method, Some(login)).await?.json(&body)).await
+}
+
+/// Stores an endpoint at 192.0.2.1 under an etcd key.
+async fn put_endpoint(table: &Table, login: &str, key: &str) -> Result<String, String> {
+    let body = json!({"key": encode(key), "value": encode(r#"{"Op":0,"Addr":"192.0.2.1:80"}"#)});
+    call_etcd(table, "kv/put", login, body).await
 }
 
 #[tokio::test]
@@ -215,9 +241,7 @@ async fn a_watch_of_etcd_keys_ends_when_a_hidden_service_registers_there() {
     let stranger = add_user(table, "stranger", "follow", "/**").await;
     let admin = require_logins(table).await;
 
-    let rule = json!({"what": "subscribe", "who": ["user:admin"]});
-    let policy = json!({"pattern": "service:pay", "allow": [rule], "reason": "-"});
-    call(table, "PUT /v1/policies/admission/pay", &admin, policy).await.unwrap();
+    reserve_pay(table, &admin, "subscribe").await;
 
     // Log in first, because a new token makes every stream check its permissions again.
     let put = table.etcd_request("kv/put", Some(&admin)).await.unwrap();
@@ -235,4 +259,147 @@ async fn a_watch_of_etcd_keys_ends_when_a_hidden_service_registers_there() {
 
     let rest = timeout(WAIT_TIMEOUT, stream.text()).await.unwrap().unwrap();
     assert!(!rest.contains("192.0.2.1"), "{rest}");
+}
+
+#[tokio::test]
+async fn a_zookeeper_watch_skips_the_etcd_keys_of_a_hidden_service() {
+    let table = &Table::start(true).await;
+    let stranger = add_user(table, "stranger", "follow", "/**").await;
+    let admin = require_logins(table).await;
+    reserve_pay(table, &admin, "subscribe").await;
+
+    let mut connection = table.connect(60_000, Some(&stranger)).await;
+    let recursive = AddWatch { path: "/etcd/service".to_owned(), mode: 1 };
+    connection.ask(&Request::AddWatch(recursive)).await.unwrap().1.unwrap();
+
+    put_endpoint(table, &admin, "service/pay/1").await.unwrap();
+    let key = json!({"key": encode("service/pay/1")});
+    call_etcd(table, "kv/deleterange", &admin, key).await.unwrap();
+    let setting = json!({"key": encode("service/pay/color"), "value": encode("red")});
+    call_etcd(table, "kv/put", &admin, setting).await.unwrap();
+
+    let first_key = loop {
+        match timeout(WAIT_TIMEOUT, connection.next()).await.unwrap().unwrap() {
+            Message::Event { event, .. } if event.path.contains('=') => break event.path,
+            _ => {}
+        }
+    };
+    assert_eq!(first_key, "/etcd/service/pay/=color");
+}
+
+#[tokio::test]
+async fn a_hidden_service_denies_only_the_etcd_ranges_that_overlap_it() {
+    let table = &Table::start(true).await;
+    let stranger = add_user(table, "stranger", "write", "/**").await;
+    let admin = require_logins(table).await;
+    reserve_pay(table, &admin, "subscribe").await;
+    put_endpoint(table, &admin, "service/pay/1").await.unwrap();
+
+    for (key, end, is_allowed) in [
+        ("vault", "vaulu", true),
+        ("service/payroll", "service/payrolm", true),
+        ("a", "service/pay/", true),
+        ("service/pa", "service/pb", false),
+        ("service/pay/1", "z", false),
+        ("\0", "\0", false),
+    ] {
+        let range = json!({"key": encode(key), "range_end": encode(end)});
+        let result = call_etcd(table, "kv/range", &stranger, range).await;
+        assert_eq!(result.is_ok(), is_allowed, "{key}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_reserved_name_cannot_be_taken_as_a_eureka_vip_address() {
+    let table = &Table::start(true).await;
+    let web = add_user(table, "web", "register", "service:web").await;
+    let admin = require_logins(table).await;
+    reserve_pay(table, &admin, "register").await;
+
+    for (login, field, vips, is_allowed) in [
+        (&web, "vipAddress", "pay", false),
+        (&web, "vipAddress", "web,shop", true),
+        (&web, "secureVipAddress", "web, PAY", false),
+        (&admin, "vipAddress", "pay", true),
+    ] {
+        let body = json!({"instance": {
+            "app": "WEB",
+            "hostName": "web-1",
+            "ipAddr": "192.0.2.1",
+            "port": {"$": 80, "@enabled": "true"},
+            "dataCenterInfo": {"name": "MyOwn"},
+            field: vips,
+        }});
+        let request = table.request("eureka", "POST /eureka/apps/WEB", Some(login.as_str()));
+        let result = send(request.json(&body)).await;
+        assert_eq!(result.is_ok(), is_allowed, "{field} {vips}: {result:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_name_does_not_let_a_team_close_a_shared_folder() {
+    let table = &Table::start(true).await;
+    let web = add_user(table, "web", "register", "service:web").await;
+    let by_path = add_user(table, "by-path", "register", "/motan/g/web/**").await;
+    require_logins(table).await;
+
+    for (login, path, is_private, error) in [
+        (&web, "/microservices", true, Some(Code::NoAuth.number())),
+        (&web, "/microservices", false, None),
+        (&web, "/microservices/web", true, None),
+        (&web, "/dubbo", false, None),
+        (&web, "/dubbo/web", true, None),
+        (&by_path, "/motan", true, None),
+    ] {
+        let mut create = Create::open(path, b"", 0);
+        if is_private {
+            create.acl = vec![Acl { perms: Perms::ALL, id: AclId::new("auth", "") }];
+        }
+
+        let mut connection = table.connect(60_000, Some(login.as_str())).await;
+        let (_, result) = connection.ask(&Request::Write(WriteOp::Create(create))).await.unwrap();
+        assert_eq!(result.err(), error, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_name_is_enough_to_block_an_etcd_instance_by_its_id() {
+    let table = &Table::start(true).await;
+    let operator = add_user(table, "operator", "operate", "service:web").await;
+    let admin = require_logins(table).await;
+    put_endpoint(table, &admin, "service/web/2").await.unwrap();
+
+    let body = json!({"instance": "2", "services": ["web"], "block_ms": 600_000});
+    let result = call(table, "POST /v1/deregister", &operator, body).await.unwrap();
+    put_endpoint(table, &admin, "service/web/2").await.unwrap_err();
+
+    let block = result["tombstones"][0].as_str().unwrap();
+    table.shell.ok(&format!("--auth {operator} rm '{block}'")).await;
+    put_endpoint(table, &admin, "service/web/2").await.unwrap();
+
+    let lock = json!({"instance": "/etcd/service/web/=leader", "block_ms": 600_000});
+    call(table, "POST /v1/deregister", &operator, lock).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn the_block_of_an_address_covers_layouts_that_the_service_does_not_use_yet() {
+    let table = &Table::start(true).await;
+    let by_path = add_user(table, "by-path", "operate", "/services/**").await;
+    let admin = require_logins(table).await;
+
+    let block = "/roost/tombstones/ip=192.0.2.1@%2Fservices%2Fweb%2Fproviders%2F*";
+    let body = json!({"ip": "192.0.2.1", "services": ["web"], "block_ms": 600_000});
+    for login in [&by_path, &admin] {
+        let result = call(table, "POST /v1/deregister", login, body.clone()).await.unwrap();
+        assert_eq!(result["tombstones"], json!([block]));
+    }
+    put_endpoint(table, &admin, "web/1").await.unwrap_err();
+    put_endpoint(table, &admin, "pay/1").await.unwrap();
+
+    // A grant on the folder is not enough to extend its block.
+    let data = json!({"other_layouts": {"service": "service:pay", "except": []}});
+    table.shell.fails(1, &format!("--auth {by_path} set '{block}' '{data}'"), &["operate"]).await;
+
+    table.shell.ok(&format!("--auth {admin} rm '{block}'")).await;
+    put_endpoint(table, &admin, "web/1").await.unwrap();
 }

@@ -12,11 +12,11 @@ use roost_core::policy::{self, Denial, Kind, Policy, Reach, WriteRequest};
 use roost_core::sites;
 use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
-use roost_core::types::{AclId, Error, Feature, Op, Requirement, SessionId};
+use roost_core::types::{AclId, Error, Feature, KeyRange, Op, Requirement, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
 use super::consul::consul_writes;
-use super::keys::{TxnAccesses, check_new_directories};
+use super::keys::{TxnAccesses, check_new_directories, enclosing_path};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 use crate::node::journal::audit::identity_names;
@@ -96,6 +96,19 @@ impl NodeAccess<'_> {
         let own_path = root.own_path(path, self.node.inner.cluster.membership.shows_to_curator());
         let Some(denial) = denial(path).or_else(|| denial(&own_path?)) else { return Ok(()) };
         self.deny(&root, (session, authority), ("subscribe", path), denial, None)
+    }
+
+    /// Like [`NodeAccess::admit_subscription`], for a read or a watch of etcd keys.
+    pub fn admit_key_range(
+        self,
+        session: SessionId,
+        authority: &[AclId],
+        range: &KeyRange,
+    ) -> Result<(), Error> {
+        let root = self.node.local();
+        let path = enclosing_path(range);
+        let Some(denial) = root.key_range_denial(&path, range, authority) else { return Ok(()) };
+        self.deny(&root, (session, authority), ("subscribe", &path), denial, None)
     }
 
     /// Records a request that `policy` would have denied if it were enforced.

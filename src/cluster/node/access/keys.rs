@@ -14,9 +14,9 @@ use roost_core::types::{
 pub(super) struct TxnAccesses {
     /// Accesses to single keys, expressed as equivalent znode ops.
     pub(super) ops: Vec<Op>,
-    /// Accesses to key ranges: the path that contains each range, and the permission required on
-    /// that whole subtree.
-    pub(super) ranges: Vec<(String, Right)>,
+    /// Accesses to key ranges: each range, and the permission required on the whole subtree that
+    /// contains it.
+    pub(super) ranges: Vec<(KeyRange, Right)>,
 }
 
 impl TxnAccesses {
@@ -73,7 +73,7 @@ impl TxnAccesses {
                     }
                     match single_key_path(range) {
                         Some(path) => self.ops.push(Op::Delete { path, version: None }),
-                        None => self.ranges.push((enclosing_path(range), Right::Write)),
+                        None => self.ranges.push((range.clone(), Right::Write)),
                     }
                 }
             }
@@ -83,7 +83,7 @@ impl TxnAccesses {
     fn add_read(&mut self, range: &KeyRange) {
         match single_key_path(range) {
             Some(path) => self.ops.push(Op::Check { path, version: None }),
-            None => self.ranges.push((enclosing_path(range), Right::Read)),
+            None => self.ranges.push((range.clone(), Right::Read)),
         }
     }
 }
@@ -159,7 +159,7 @@ fn single_key_path(range: &KeyRange) -> Option<ZnodePath> {
 
 /// Returns the path whose subtree contains `range`. If that path would be too long, no key can
 /// exist under it, so the root of all keys is good enough.
-fn enclosing_path(range: &KeyRange) -> String {
+pub(super) fn enclosing_path(range: &KeyRange) -> String {
     range.subtree_root().map_or_else(|_| KEYS.to_owned(), |path| path.to_string())
 }
 
@@ -225,7 +225,9 @@ mod tests {
                 Op::Check { path, .. } => format!("read {path}"),
                 other => panic!("{other:?}"),
             });
-            let ranges = ranges.into_iter().map(|(top, right)| format!("{right} below {top}"));
+            let ranges = ranges
+                .into_iter()
+                .map(|(range, right)| format!("{right} below {}", enclosing_path(&range)));
             names.chain(ranges).collect::<Vec<_>>()
         };
 

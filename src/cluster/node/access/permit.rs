@@ -5,16 +5,18 @@ use std::sync::LazyLock;
 
 use roost_core::access::{self, Access, Right};
 use roost_core::checkup::RejectedClient;
-use roost_core::identity::{client_address, is_super};
+use roost_core::identity::{client_address, is_super, permits};
 use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
-use roost_core::registry::{Category, native_directory};
-use roost_core::system::{Drain, Effect, tombstone_scope};
+use roost_core::registry::{Category, is_etcd_path, native_directory};
+use roost_core::system::{BlockExtension, Drain, Effect, TOMBSTONES, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
-use roost_core::types::{AclId, Error, KeyTxn, Op, SessionId, ZnodePath, is_consul_path};
+use roost_core::types::{
+    Acl, AclId, Error, KeyTxn, Op, Perms, SessionId, ZnodePath, is_consul_path,
+};
 
 use super::admission::check_each;
 use super::consul::missing_consul_permission;
-use super::keys::{TxnAccesses, writes_registration};
+use super::keys::{TxnAccesses, enclosing_path, writes_registration};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
 
@@ -107,8 +109,9 @@ impl NodeAccess<'_> {
         let Op::Keys(txn) = op else { return Ok(()) };
         let access = root.access();
         let ranges = TxnAccesses::from_txn(&root, txn).ranges;
-        let missing = ranges.iter().find(|(top, right)| !access.may_below(authority, top, *right));
-        if let Some((top, right)) = missing {
+        let mut subtrees = ranges.iter().map(|(range, right)| (enclosing_path(range), *right));
+        let missing = subtrees.find(|(top, right)| !access.may_below(authority, top, *right));
+        if let Some((top, right)) = &missing {
             return Err(self.reject_not_permitted(
                 (session, authority),
                 (right.name(), top),
@@ -137,13 +140,12 @@ impl NodeAccess<'_> {
         }
 
         let TxnAccesses { ops, ranges } = TxnAccesses::from_txn(&root, txn);
-        let keys = ops.iter().filter_map(|op| match op {
-            Op::Check { path, .. } => Some((path.as_str(), Reach::Znode)),
-            _ => None,
-        });
-        let ranges = ranges.iter().map(|(top, _)| (top.as_str(), Reach::Subtree));
-        let mut reads = keys.chain(ranges);
-        reads.try_for_each(|(path, reach)| self.admit_subscription(session, authority, path, reach))
+        for op in &ops {
+            if let Op::Check { path, .. } = op {
+                self.admit_subscription(session, authority, path.as_str(), Reach::Znode)?;
+            }
+        }
+        ranges.iter().try_for_each(|(range, _)| self.admit_key_range(session, authority, range))
     }
 
     /// Checks that a client may subscribe to `path`.
@@ -287,7 +289,8 @@ fn missing_permission(
     };
 
     let need = match op {
-        Op::Create { parent, name, data, mode, .. } => {
+        Op::Create { parent, name, data, acl, mode } => {
+            let is_restricted = || adds_restriction(root, parent, acl);
             let parent = if parent.is_root() { "" } else { parent.as_str() };
             let path = format!("{parent}/{name}{}", if mode.is_sequential() { "0" } else { "" });
             match system_need(&path, data.as_deref(), true) {
@@ -299,7 +302,11 @@ fn missing_permission(
                 // A client that may register may also create the parents of its registrations.
                 None if is_folder(data.as_deref()) => {
                     let right = Right::for_ephemeral(&path);
-                    let is_met = access.may_traverse(authority, &path, right);
+                    let is_met = if is_restricted() {
+                        access.may_restrict_parent(authority, &path, right)
+                    } else {
+                        access.may_traverse(authority, &path, right)
+                    };
                     RequiredPermission { path, right, is_met }
                 }
                 None if is_provider_metadata(&path) => need(&path, Right::Register),
@@ -342,6 +349,15 @@ fn missing_permission(
     Some((need.path, need.right))
 }
 
+/// Returns whether `acl` keeps some clients from using a new folder under `parent`, other than by
+/// repeating the list of the nearest existing ancestor.
+fn adds_restriction(root: &Tree, parent: &ZnodePath, acl: &[Acl]) -> bool {
+    let needed = [Perms::READ, Perms::CREATE, Perms::DELETE];
+    let is_open = needed.into_iter().all(|perms| permits(acl, &[], perms));
+    let ancestor = parent.self_and_ancestors().find_map(|path| root.get(path));
+    !is_open && ancestor.is_none_or(|znode| !znode.acl().iter().eq(acl))
+}
+
 /// Returns whether a new znode with `data` is only a parent for other znodes. Curator stores the
 /// client's IP address in the parents that it creates.
 pub(crate) fn is_folder(data: Option<&[u8]>) -> bool {
@@ -378,6 +394,22 @@ fn steered_lists(root: &Tree, authority: &[AclId], pattern: &Pattern) -> Option<
     (!steered.is_empty()).then_some(steered)
 }
 
+/// Returns whether `tombstone` blocks just the etcd key at `key`, and a grant on the name of its
+/// service lets a client write it. The key must be a registration when the block is set, and is
+/// normally gone when the block is lifted.
+fn may_block_key(
+    root: &Tree,
+    authority: &[AclId],
+    tombstone: &str,
+    key: &str,
+    is_new: bool,
+) -> bool {
+    tombstone.strip_prefix(TOMBSTONES).is_some_and(|name| name.starts_with("/path="))
+        && is_etcd_path(key)
+        && root.access().may_by_name(authority, key, Right::Operate)
+        && (root.is_key_registration(key) || (!is_new && root.get(key).is_none()))
+}
+
 /// Returns the permission required to write a system znode, or `None` if `path` is not one.
 ///
 /// For a policy or a record, the permission must cover everything that it applies to, both before
@@ -411,6 +443,18 @@ fn system_znode_permission(
 
     // Tombstones and policies require a permission on the patterns that they apply to.
     let mut patterns: Vec<Pattern> = tombstone_scope(path).into_iter().collect();
+    if let Some(scope) = patterns.first() {
+        let other_layouts = data.and_then(BlockExtension::parse);
+        if other_layouts.is_none() && may_block_key(root, authority, path, scope.as_str(), is_new) {
+            return Some(RequiredPermission {
+                path: path.to_owned(),
+                right: Right::Operate,
+                is_met: true,
+            });
+        }
+        patterns.extend(other_layouts.map(|other| other.service));
+    }
+
     let mut right = Right::Operate;
     if let Some((kind, name)) = policy::parse_path(path) {
         if kind == Kind::Overrides {

@@ -223,7 +223,7 @@ impl ChannelTable {
         zxid: Zxid,
         events: &[Event],
         timing: &Timing<'_>,
-        access: &Access,
+        tree: &Tree,
         client_event: impl Fn(&Event) -> ClientEvent<'_>,
     ) -> usize {
         if self.watches.is_empty() {
@@ -258,8 +258,13 @@ impl ChannelTable {
                     return;
                 }
 
+                // The notification of a parent does not name the key.
+                if *path == event.path && tree.hides_key_event(event, &channel.authority) {
+                    return;
+                }
+
                 // Keep the notification, in case the client regains the permission.
-                if !access.may(&channel.authority, path.as_str(), Right::Follow) {
+                if !tree.access().may(&channel.authority, path.as_str(), Right::Follow) {
                     channel.withheld.get_or_insert_default().record(path, Some(kind));
                     return;
                 }

@@ -77,7 +77,7 @@ impl Subscribers {
         let by_default = self.curator_by_default;
         let deleted_while_hidden: HashSet<ZnodePath> =
             events.iter().filter_map(|event| tree.deleted_hidden_instance(event)).collect();
-        let notices = self.channels.fire(zxid, &events, &timing, tree.access(), |event| {
+        let notices = self.channels.fire(zxid, &events, &timing, tree, |event| {
             let mut seen = tree.client_event(event, by_default);
             seen.is_owner_only |= match event.kind {
                 EventKind::Created => false,
@@ -117,8 +117,7 @@ impl Subscribers {
 
         let events = tree.curator_view_events(before, self.curator_by_default);
         let timing = Timing::default();
-        self.channels
-            .fire(tree.zxid(), &events, &timing, tree.access(), |_| ClientEvent::default());
+        self.channels.fire(tree.zxid(), &events, &timing, tree, |_| ClientEvent::default());
     }
 
     /// Removes a subscriber. It still counts towards the drains that it was notified of.

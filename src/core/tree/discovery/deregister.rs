@@ -1,7 +1,7 @@
 //! Deregistration, and the tombstones that prevent a deregistered instance from returning.
 
 use crate::registry::{EntryRole, StoredEntry};
-use crate::system::{TOMBSTONES, Tombstone, address_prefix, parse_scope};
+use crate::system::{BlockExtension, TOMBSTONES, Tombstone, address_prefix, parse_scope};
 use crate::tree::apply::{OpClient, check_not_health_record, check_permitted};
 use crate::tree::sites::imports::check_not_imported;
 use crate::tree::{BUILT_IN, Lifetime, Tree};
@@ -166,10 +166,26 @@ impl Tree {
                 {
                     return Some(tombstone);
                 }
+                if !needs_named_folder && self.blocks_other_layout(tombstone, entry.path) {
+                    return Some(tombstone);
+                }
             }
         }
 
         None
+    }
+
+    /// Returns whether `tombstone` extends to `path` through its [`BlockExtension`].
+    fn blocks_other_layout(&self, tombstone: &ZnodePath, path: &str) -> bool {
+        if !self.has(Feature::ServiceNames) {
+            return false;
+        }
+
+        let data = self.get(tombstone.as_str()).and_then(|znode| znode.bytes());
+        data.and_then(BlockExtension::parse).is_some_and(|other| {
+            other.service.matches_in(self.layouts(), path)
+                && !other.except.iter().any(|scope| scope.matches_in(self.layouts(), path))
+        })
     }
 
     /// Returns whether the block of an address applies to a persistent znode. Configuration often

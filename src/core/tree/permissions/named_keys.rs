@@ -8,7 +8,16 @@ use crate::access::Right;
 use crate::policy::{self, Denial, Reach};
 use crate::registry::{EntryRole, StoredEntry, is_etcd_path};
 use crate::tree::Tree;
-use crate::types::{AclId, Code, KEYS};
+use crate::types::{AclId, Code, Event, KEYS, KeyRange, ZnodePath};
+
+/// Returns whether `range` can contain keys of `directory`.
+fn overlaps(range: &KeyRange, directory: &ZnodePath) -> bool {
+    // The prefix of a directory is any of its keys without the last segment.
+    let Ok(sample) = directory.child("=x") else { return true };
+    let Some(key) = sample.key() else { return true };
+    let prefix = &key[..key.len() - 1];
+    range.contains(prefix) || range.key.starts_with(prefix)
+}
 
 impl Tree {
     /// Returns whether the etcd key at `path` exists, and is the registration of an instance.
@@ -74,6 +83,29 @@ impl Tree {
         reach: Reach,
         authority: &[AclId],
     ) -> Option<Denial> {
+        self.denial_among(path, reach, authority, |_| true)
+    }
+
+    /// Like [`Tree::subscribe_denial`], for the etcd keys in `range`, which are at or under `root`.
+    /// The services that are under `root` but outside the range do not count.
+    pub fn key_range_denial(
+        &self,
+        root: &str,
+        range: &KeyRange,
+        authority: &[AclId],
+    ) -> Option<Denial> {
+        let reach = if range.end.is_empty() { Reach::Znode } else { Reach::Subtree };
+        self.denial_among(root, reach, authority, |list| overlaps(range, list))
+    }
+
+    /// Finds the denial of a read that, within a subtree, sees the lists that satisfy `is_read`.
+    fn denial_among(
+        &self,
+        path: &str,
+        reach: Reach,
+        authority: &[AclId],
+        is_read: impl Fn(&ZnodePath) -> bool,
+    ) -> Option<Denial> {
         let denial =
             |path: &str, reach| policy::subscribe_denial(&self.policies, path, reach, authority);
         let by_path = denial(path, reach);
@@ -92,13 +124,34 @@ impl Tree {
             let denied = policy::services_denied_to(&self.policies, authority);
             let all = denied.iter().flat_map(|services| self.instance_lists_of(services));
             let revealed = all.filter(|list| list.self_and_ancestors().any(|above| above == path));
-            lists.extend(revealed.map(|list| list.as_str()));
+            lists.extend(revealed.filter(|list| is_read(list)).map(|list| list.as_str()));
         }
 
         let by_name = lists
             .into_iter()
             .filter_map(|list| policy::subscribe_denial_by_name(&self.policies, list, authority));
         by_path.into_iter().chain(by_name).min_by_key(|denial| !denial.is_enforced)
+    }
+
+    /// Returns whether `event` is about an etcd registration that a rule on the name of its service
+    /// hides from a client. A watch may have been admitted before the service had any keys.
+    pub fn hides_key_event(&self, event: &Event, authority: &[AclId]) -> bool {
+        let path = event.path.as_str();
+        if !self.policies.restricts_subscribing_by_name() || !is_etcd_path(path) {
+            return false;
+        }
+
+        // The key may be gone, so judge it by the event.
+        let entry = StoredEntry {
+            path,
+            data: event.data.as_deref(),
+            owner: event.stat.ephemeral_owner,
+            is_conditional: event.is_conditional(),
+        };
+        let list = event.path.parent_str().unwrap_or(KEYS);
+        let denial = policy::subscribe_denial_by_name(&self.policies, list, authority);
+        denial.is_some_and(|denial| denial.is_enforced)
+            && self.layouts().role(&entry) == EntryRole::Instance
     }
 
     /// Returns whether the subscription rules for `list` let a client see its child at `path`.

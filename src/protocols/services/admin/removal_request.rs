@@ -1,6 +1,6 @@
 //! A validated deregistration request: which registrations it selects, and which blocks it creates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use serde_json::json;
@@ -10,7 +10,7 @@ use roost_core::api::Deregistration;
 use roost_core::limits::{BLOCK_MS_MAX, DEREGISTER_ZNODES_MAX};
 use roost_core::policy::{Pattern, Target};
 use roost_core::registry::native_directory;
-use roost_core::system::{TOMBSTONES, Tombstone};
+use roost_core::system::{BlockExtension, TOMBSTONES, Tombstone};
 use roost_core::tree::{Tree, Znode};
 use roost_core::types::{
     AclId, CreateMode, Data, Feature, Op, PathError, SessionId, ZnodePath, Zxid,
@@ -32,6 +32,8 @@ pub(super) fn tombstone_path(path: &ZnodePath) -> Result<ZnodePath, PathError> {
 pub(super) struct Block {
     pub(super) ms: u64,
     reason: String,
+    /// The tombstones that also apply to the other layouts of their services.
+    extended: BTreeMap<ZnodePath, BlockExtension>,
 }
 
 impl Block {
@@ -42,7 +44,8 @@ impl Block {
             let message = format!("block_ms is {ms}: it must be between 1 and {BLOCK_MS_MAX}");
             return Err(ServiceError::bad_arguments(message));
         }
-        Ok(Some(Block { ms, reason: body.reason.clone().unwrap_or_default() }))
+        let reason = body.reason.clone().unwrap_or_default();
+        Ok(Some(Block { ms, reason, extended: BTreeMap::new() }))
     }
 
     /// Returns the ops that create or replace `tombstones`.
@@ -63,14 +66,19 @@ impl Block {
             "set_at_ms": now_ms,
             "expires_at_ms": now_ms.saturating_add(self.ms),
         });
-        let data = Data::new(record.to_string().as_bytes());
 
         for path in tombstones {
+            let mut record = record.clone();
+            if let Some(other_layouts) = self.extended.get(path) {
+                other_layouts.add_to(&mut record);
+            }
+            let data = Data::new(record.to_string().as_bytes());
+
             // A znode's TTL cannot be changed, so an existing tombstone has to be replaced.
             if tree.get(path.as_str()).is_some() {
                 ops.push(Op::Delete { path: path.clone(), version: None });
             }
-            ops.push(tree.create_op(path, Some(data.clone()), CreateMode::Ttl(self.ms)));
+            ops.push(tree.create_op(path, Some(data), CreateMode::Ttl(self.ms)));
         }
         Ok(ops)
     }
@@ -170,20 +178,35 @@ impl RemovalRequest {
         for service in &self.services {
             let lists = list_patterns(tree, &self.namespace, service)?;
             let may_block_lists = lists.iter().all(may_block);
+            let first_list = lists.first().cloned();
             self.block_scopes.extend(lists);
+
+            let name = Pattern::for_service(&self.namespace, service);
+            let Some(name) = name.filter(|name| tree.has(Feature::ServiceNames) && may_block(name))
+            else {
+                continue;
+            };
 
             // A grant on the name does not cover a folder that can hold more than this service,
             // such as a directory of etcd keys. Its holder blocks the address by name instead.
-            if !may_block_lists
-                && tree.has(Feature::ServiceNames)
-                && let Some(name) = Pattern::for_service(&self.namespace, service)
-                && may_block(&name)
-            {
+            if !may_block_lists {
                 self.block_scopes.retain(|scope| {
                     let is_one_list = scope.as_str().strip_prefix(&*scope.prefix) == Some("/*");
                     !(is_one_list && name.matches_in(tree.layouts(), &scope.prefix))
                 });
                 self.block_scopes.push(name);
+            } else if let Some(block) = &mut self.block
+                && let RegistrationFilter::Instances(Target::Address(host, port)) = &self.filter
+                && let Some(scope) = first_list
+            {
+                // The host could come back in a layout that the service does not use yet.
+                let can_overlap = |other: &&Pattern| {
+                    tree.layouts().service_of(&other.prefix).is_none()
+                        || name.matches_in(tree.layouts(), &other.prefix)
+                };
+                let except = self.block_scopes.iter().filter(can_overlap).cloned().collect();
+                let tombstone = Tombstone::Address { host: host.clone(), port: *port, scope };
+                block.extended.insert(tombstone.path()?, BlockExtension { service: name, except });
             }
         }
         Ok(())

@@ -4,7 +4,6 @@
 
 use proptest::prelude::*;
 
-use roost_core::access::Access;
 use roost_core::types::{EventKind, Stat};
 use roost_core::watch::WatchMode;
 
@@ -153,17 +152,13 @@ impl World {
             events.iter().map(|(kind, path_index)| event(*kind, PATHS[*path_index])).collect();
         let timing = Timing { at: self.now(), window_ms, ..Timing::default() };
 
-        let count = self.paced.fire(Zxid(self.zxid), &events, &timing, &Access::default(), |_| {
-            ClientEvent::default()
-        });
+        let tree = Tree::new();
+        let count =
+            self.paced.fire(Zxid(self.zxid), &events, &timing, &tree, |_| ClientEvent::default());
         assert_eq!(
-            self.plain.fire(
-                Zxid(self.zxid),
-                &events,
-                &Timing::default(),
-                &Access::default(),
-                |_| { ClientEvent::default() }
-            ),
+            self.plain.fire(Zxid(self.zxid), &events, &Timing::default(), &tree, |_| {
+                ClientEvent::default()
+            }),
             count
         );
 
