@@ -89,15 +89,15 @@ pub struct ThreadsError {
     pub cause: io::Error,
 }
 
-/// Adds advice to the `reason` for a node's exit, if it quotes the error with which the system
+/// Adds advice to the `reason` for an exit, if it quotes the error with which the system
 /// refuses a new thread. Libraries report that error only as the text of a panic.
 pub fn explain_shortage(reason: String) -> String {
     if !reason.contains("Resource temporarily unavailable") {
         return reason;
     }
     format!(
-        "{reason}. The node has probably reached a limit on threads: raise it (TasksMax, pids.max \
-         or ulimit -u), or lower --threads"
+        "{reason}. The process has probably reached a limit on threads: raise it (TasksMax, \
+         pids.max or ulimit -u). For `roost serve`, you can also lower --threads"
     )
 }
 
@@ -141,6 +141,13 @@ impl Drop for Threads {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_advice_on_threads_also_suits_client_commands() {
+        let advice = explain_shortage("Resource temporarily unavailable".to_owned());
+
+        assert!(!advice.contains("node") && advice.contains("For `roost serve`"), "{advice}");
+    }
 
     #[test]
     fn pools_grow_with_the_client_threads() {
