@@ -120,6 +120,11 @@ class Signals(JobTest):
             for command, status in ("exit 7", 7), ("exit 130", 130), ("kill $$", 143), ("kill -INT $$", 130):
                 self.assertEqual(self.spawn([*wrapper(kind), "sh", "-c", command]).wait(), status, kind)
 
+    def test_the_exit_status_is_kept_if_the_parent_ignores_sigchld(self) -> None:
+        for kind in ALL:
+            job = self.spawn(["env", "--ignore-signal=CHLD", *wrapper(kind), "sh", "-c", "exit 7"])
+            self.assertEqual(job.wait(), 7, f"{kind}: {job.output()}")
+
     def test_a_command_that_cannot_start_fails(self) -> None:
         for kind, status in zip(ALL, [69, 127, 127]):
             self.assertEqual(self.spawn([*wrapper(kind), "/no/such/program"]).wait(), status, kind)

@@ -93,6 +93,11 @@ impl Signals {
             listeners.insert(signal, listener);
         }
 
+        // If the parent has left SIGCHLD ignored, the kernel discards the command's exit status.
+        // The handler that replaces this setting stays installed after its listener is dropped.
+        let _exits = roost_net::signal::listen(SignalKind::child())
+            .map_err(|err| local(format!("cannot handle SIGCHLD: {err}")))?;
+
         Ok(Signals {
             listeners,
             has_terminal: stdin().is_terminal(),
