@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use nix::sys::resource::{UsageWho, getrusage};
+use nix::sys::time::{TimeVal, TimeValLike};
 use serde::Serialize;
 
 use crate::cli::output::table_with_heading;
@@ -175,7 +176,7 @@ impl Report {
 /// unavailable.
 pub(super) fn cpu_time() -> Duration {
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else { return Duration::ZERO };
-    let micros = |time: nix::sys::time::TimeVal| time.tv_sec() * 1_000_000 + time.tv_usec();
+    let micros = |time: TimeVal| time.num_microseconds();
     Duration::from_micros(
         u64::try_from(micros(usage.user_time()) + micros(usage.system_time())).unwrap_or(0),
     )
