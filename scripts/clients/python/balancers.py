@@ -254,6 +254,16 @@ class BalancerTest(unittest.TestCase):
             library.expect(f"current {address}")
         self.assert_clients_unharmed()
 
+    def test_a_lone_consumer_starts_while_most_nodes_hang(self):
+        self.cluster.ask("POST", f"/v1/znodes{self.folder}/a?parents=true", '{"host": "10.1.0.11", "port": 80}')
+        wait_for(lambda: self.cluster.request(3, "GET", f"/v1/znodes{self.folder}/a"), "the instance at node 3")
+        self.cluster.hang(1)
+        self.cluster.hang(2)
+
+        # There are no heartbeats from which nginx could learn which nodes hang.
+        for kind, host in itertools.product(LIBRARIES, self.first_hosts):
+            self.start_library(host, kind, LONG_TTL_S, "subscribe").expect("stale 10.1.0.11:80")
+
     def test_a_command_gets_past_a_hung_node_behind_a_dns_name(self):
         self.cluster.hang(1)
         hosts_file = self.directory / "hosts"
