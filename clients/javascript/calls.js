@@ -114,7 +114,12 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
     }
 
     function expire() {
-      const reason = problem?.message || problem?.code || "the request timed out";
+      let reason = problem?.message || problem?.code || "the request timed out";
+      // A node that says "not applied" knows nothing about the other attempts.
+      if (method !== "GET" && problem?.status) {
+        reason = `the write may have been applied, although one attempt failed with ${reason}`;
+      }
+
       const error = new Unavailable("unreachable", `no response from ${registry.endpoints.join(", ")}: ${reason}`, 0, true);
       finish(reject, Object.assign(error, { cause: problem }));
     }

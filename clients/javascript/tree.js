@@ -43,6 +43,17 @@ function toBuffer(data) {
 }
 
 /**
+ * Rejects the remaining options. Ignoring a misspelt one would make a write unconditional, or a znode persistent.
+ *
+ * @param {object} others
+ * @param {string} expected
+ */
+function rejectUnknown(others, expected) {
+  const [name] = Object.keys(others);
+  if (name !== undefined) throw new TypeError(`unknown option ${JSON.stringify(name)}: expected ${expected}`);
+}
+
+/**
  * Returns the header that makes a write conditional.
  *
  * @param {{version?: number}} options
@@ -50,7 +61,12 @@ function toBuffer(data) {
 function condition(options) {
   // Other clients take the version as a plain argument. Ignoring it would make the write unconditional.
   if (typeof options !== "object") throw new TypeError(`expected options such as { version: ${options} }`);
-  return options.version === undefined ? {} : { "If-Match": `${options.version}` };
+
+  // A znode or its stat can serve as the options, so other properties are fine beside a version.
+  const { version, ...others } = options;
+  if (version !== undefined) return { "If-Match": `${version}` };
+  rejectUnknown(others, "version");
+  return {};
 }
 
 /** The operations on znodes. Reads are linearizable, and a write is applied once however often it is retried. */
@@ -78,7 +94,8 @@ export class Tree {
    * @param {string | Uint8Array} data
    * @param {import("./roost.js").CreateOptions} options
    */
-  async create(path, data = "", { ephemeral = false, sequential = false, parents = false } = {}) {
+  async create(path, data = "", { ephemeral = false, sequential = false, parents = false, ...others } = {}) {
+    rejectUnknown(others, "ephemeral, sequential or parents");
     const query = new URLSearchParams({ mode: this.#mode(ephemeral), sequential, parents });
     return (await this.#write("POST", `/v1/znodes${quotePath(path)}?${query}`, toBuffer(data))).path;
   }
@@ -125,6 +142,11 @@ export class Tree {
 
   /** @param {import("./roost.js").Op} op */
   #encode({ ephemeral, ...encoded }) {
+    // JSON turns NaN into null, which would match every version.
+    if (encoded.version !== undefined && !Number.isInteger(encoded.version)) {
+      throw new TypeError(`the version of ${encoded.path} must be an integer, not ${encoded.version}`);
+    }
+
     if (ephemeral) encoded.mode = this.#mode(ephemeral);
     if (["create", "set"].includes(encoded.op)) {
       encoded.data = toBuffer(encoded.data ?? "").toString("base64");

@@ -53,6 +53,16 @@ const scenarios = {
     assert.ok((await client.children("/")).includes(name));
   },
 
+  async mistakenOptions() {
+    await assert.rejects(client.create(path, "", { mode: "ephemeral" }), /unknown option "mode"/);
+    await client.create(path, "kept");
+
+    await assert.rejects(client.set(path, "", { expectedVersion: 7 }), /unknown option/);
+    await assert.rejects(client.delete(path, { expectedVersion: 7 }), /unknown option/);
+    await assert.rejects(client.multi([{ op: "delete", path, version: NaN }]), /must be an integer/);
+    assert.equal((await client.get(path)).text, "kept");
+  },
+
   async session() {
     await assert.rejects(client.create(path, "", { ephemeral: true }), /needs a session/);
     const session = await client.session();
@@ -110,6 +120,11 @@ const scenarios = {
     const registration = await balanced.register(name, { port: 9001, ttl: 600_000, timeout: PATIENCE_MS });
     await registration.close();
     await waitFor(async () => !(await client.service(name).providers()).length);
+  },
+
+  async unknownOutcome() {
+    await assert.rejects(new roost.Client({ endpoints, timeout: 3_000 }).create(path), /may have been applied.*no_leader/);
+    assert.equal((await client.get(path)).version, 0);
   },
 
   async wrongPort() {

@@ -11,6 +11,7 @@ import http.server
 import itertools
 import os
 import pathlib
+import pickle
 import re
 import select
 import signal
@@ -41,6 +42,11 @@ class BalancedRequest(http.server.BaseHTTPRequestHandler):
             return self.send_error(404)
         if fault == "hanging":
             return self.connection.recv(1)
+        if fault == "without a leader":
+            self.send_response(503)
+            self.send_header("Roost-Node", "1")
+            self.end_headers()
+            return self.wfile.write(b'{"code": "no_leader", "message": "the request was not applied"}')
 
         if fault is None:
             self.server.served.append(self.path)
@@ -127,6 +133,25 @@ class Znodes(LibraryTest):
         self.assertEqual(len(asyncio.run(create_many())), 101)
         self.assertIn(self.name, client.children("/"))
         self.javascript("znodes")
+
+    def test_a_mistaken_option_does_not_make_a_write_unconditional(self):
+        self.javascript("mistakenOptions")
+
+    def test_an_error_can_be_passed_to_another_process(self):
+        with self.assertRaises(roost.NoNode) as caught:
+            self.client.multi([{"op": "delete", "path": self.path}])
+
+        error = pickle.loads(pickle.dumps(caught.exception))
+        self.assertIsInstance(error, roost.NoNode)
+        self.assertEqual((str(error), error.code, error.multi_index), (str(caught.exception), "no_node", 0))
+
+    def test_a_rejected_retry_does_not_hide_that_the_write_may_be_applied(self):
+        balancer = self.serve(Balancer(["losing the response"] + ["without a leader"] * 100))
+        with self.assertRaisesRegex(roost.Unavailable, "may have been applied.*no_leader"):
+            roost.Client(balancer.endpoint, timeout=3).create(self.path)
+
+        self.assertEqual(self.client.get(self.path).version, 0)
+        self.javascript("unknownOutcome", balancer.endpoint)
 
     def test_ephemeral_znodes_end_with_their_session(self):
         self.assertRaisesRegex(ValueError, "needs a session", self.client.create, self.path, ephemeral=True)

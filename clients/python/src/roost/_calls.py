@@ -170,7 +170,12 @@ class Caller:
             for attempt in attempts:
                 attempt.abandon()
 
-        message = f"no response from {', '.join(self._registry.endpoints)}: {problem or 'the request timed out'}"
+        reason = str(problem or "the request timed out")
+        # A node that says "not applied" knows nothing about the other attempts.
+        if method != "GET" and isinstance(problem, RoostError) and problem.status:
+            reason = f"the write may have been applied, although one attempt failed with {reason}"
+
+        message = f"no response from {', '.join(self._registry.endpoints)}: {reason}"
         raise Unavailable("unreachable", message, is_temporary=True) from problem
 
     def _start(

@@ -18,6 +18,10 @@ class RoostError(Exception):
         self.is_temporary = is_temporary
         self.retry_after_ms = retry_after_ms
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # A process pool pickles its workers' errors. By default, that would call the constructor with only the text.
+        return type(self).__new__, (type(self), *self.args), self.__dict__
+
 
 class NoNode(RoostError):
     """The znode, or the parent of a new one, does not exist."""
