@@ -31,6 +31,19 @@ fn drain_call(path: impl Into<String>, drain: &Drain) -> Call {
     Call { wait: requested_wait(drain), ..Call::write(Method::POST, path) }
 }
 
+/// Adds what only the start of a drain could report to its `latest` progress. A ZooKeeper consumer,
+/// for example, is recognized by its watch, which is gone once the drain has triggered it.
+fn merge_reports(started: DrainReport, mut latest: DrainReport) -> DrainReport {
+    for consumer in started.unreachable {
+        if !latest.unreachable.contains(&consumer) {
+            latest.unreachable.push(consumer);
+        }
+    }
+
+    latest.progress.warning = latest.progress.warning.or(started.progress.warning);
+    latest
+}
+
 impl Client {
     fn services_url(&self) -> String {
         match self.namespace() {
@@ -155,16 +168,17 @@ impl Client {
 
         let waiter = self.with_timeout(self.timeout().saturating_sub(began_at.elapsed()));
         let wait_left = wait.saturating_sub(began_at.elapsed());
-        match waiter.drain_report(&started.progress.path, wait_left).await {
+        let latest = match waiter.drain_report(&started.progress.path, wait_left).await {
             // The subscribers have had all of their time, or the drain is already over.
-            Err(Error::Timeout(_)) if began_at.elapsed() >= wait => Ok(started),
-            Err(error) if error.is("no_node") => Ok(started),
+            Err(Error::Timeout(_)) if began_at.elapsed() >= wait => return Ok(started),
+            Err(error) if error.is("no_node") => return Ok(started),
             // The node is too old to report the progress, or the client may not read the service.
             Err(error) if matches!(error.status(), Some(400..=405)) => {
-                waiter.send_drain(service, instance, drain).await
+                waiter.send_drain(service, instance, drain).await?
             }
-            outcome => outcome,
-        }
+            outcome => outcome?,
+        };
+        Ok(merge_reports(started, latest))
     }
 
     async fn send_drain(
