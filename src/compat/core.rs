@@ -285,7 +285,15 @@ pub mod system {
     //! [`roost_core::system`], with its old names.
 
     pub use roost_core::registry::Claim;
-    pub use roost_core::system::*;
+    pub use roost_core::system::{
+        BACKUP, BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, EFFECTS, EVACUATION_OVERRIDE,
+        Effect, INCIDENTS, IncidentRecord, LINK_SECRETS, LINKS, LOSSES, LastBackup, Loss,
+        MIRROR_REMOVAL_REASON, MIRRORS, Patched, RETIRED, RUN_ID_FIELD, Remark, SITES, SUSPECTS,
+        Suspect, TOMBSTONES, Tombstone, WITHDRAWN, address_prefix, copy_site, exemptions_path,
+        is_automatic_record, is_mirror_record, mirror_record_path, parse_scope, pointer_to,
+        read_run_id, set_at_pointer, split_namespace, tombstone_scope, withdrawal_path,
+        withdrawn_list,
+    };
     pub use roost_core::system::{
         IncidentRecord as IncidentNote, is_automatic_record as is_note, parse_scope as scope_of,
         set_at_pointer as put_at,
