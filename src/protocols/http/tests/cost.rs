@@ -21,6 +21,8 @@ const SCANNING: &[&str] = &[
     "POST /v1/mirrors",
     "POST /v1/prune",
     "PUT /v1/mode",
+    // Its pattern spans all services, and the response warns of any that it covers only in part.
+    "PUT /v1/policies/disconnect/",
 ];
 
 /// Opens a session, registers the instances that the table refers to, and returns the requests.
