@@ -105,7 +105,10 @@ class Program:
 
     def restart(self):
         self.process.send_signal(signal.SIGTERM)
-        self.process.wait(PATIENCE_S)
+        try:
+            self.process.wait(PATIENCE_S)
+        except subprocess.TimeoutExpired:
+            raise AssertionError(f"the server did not stop:\n{self.text()}") from None
         self.start()
 
     def kill(self):
