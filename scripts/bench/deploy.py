@@ -38,7 +38,7 @@ Report = dict[str, Any]
 
 PHASES = ("start", "deploy", "verify")
 # The variable of ensemble.py with roost's addresses for each protocol.
-ADDRESSES = {"http": "ROOST_HTTP", "zookeeper": "ROOST_ZK", "etcd": "ROOST_ETCD"}
+ADDRESSES = {"http": "ROOST_HTTP", "http-0.9": "ROOST_HTTP", "zookeeper": "ROOST_ZK", "etcd": "ROOST_ETCD"}
 # The pause before the deployment, in which the servers finish the work of the start phase.
 REST_S = 2
 RESTART_DELAY_S = 1
