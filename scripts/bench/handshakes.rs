@@ -14,8 +14,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
+use nix::time::{ClockId, clock_gettime};
 use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject};
 use rustls::client::Resumption;
@@ -108,7 +107,5 @@ fn connect(address: SocketAddr, config: Arc<ClientConfig>) -> Outcome<()> {
 
 /// Returns the CPU time that this thread has used so far.
 fn thread_time() -> Outcome<Duration> {
-    let usage = getrusage(UsageWho::RUSAGE_THREAD)?;
-    let micros = (usage.user_time() + usage.system_time()).num_microseconds();
-    Ok(Duration::from_micros(micros.try_into()?))
+    Ok(Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)?))
 }

@@ -206,11 +206,13 @@ impl Burst {
 
 #[cfg(test)]
 mod tests {
+    #[cfg(target_os = "linux")]
     use std::io::Read;
     use std::net::TcpStream as Client;
     use std::time::Duration;
 
     use super::*;
+    #[cfg(target_os = "linux")]
     use crate::testing::PollDeadline;
 
     async fn acceptor(gates: Vec<Gate>) -> (Acceptor, SocketAddr) {
