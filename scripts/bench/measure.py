@@ -20,6 +20,7 @@ C compiler. On two cores, the builds take about two hours, and so do the section
 
 In the first three, the last two releases take turns with the current version. That version counts
 as slower if the middle half of its rounds is worse than that of the release with the better median.
+With a single --release, the older release is left out.
 
 The page only shows the sections that were measured with the same programs. The exception is deploy,
 which lists its own. On its own, it needs only the last release, and accepts any etcd version:
@@ -90,7 +91,8 @@ def is_only_deploy(args: argparse.Namespace) -> bool:
 
 
 def needed_releases(args: argparse.Namespace) -> dict[str, tuple[str, str]]:
-    return {PREVIOUS: RELEASES[PREVIOUS]} if is_only_deploy(args) else RELEASES
+    needs_only_last = is_only_deploy(args) or len(args.release or RELEASES) == 1
+    return {PREVIOUS: RELEASES[PREVIOUS]} if needs_only_last else RELEASES
 
 
 def find_binaries(args: argparse.Namespace) -> dict[str, pathlib.Path]:
@@ -264,9 +266,9 @@ def parse_args() -> argparse.Namespace:
         parser.error("--check only applies to render")
     if args.binary and not args.commit:
         parser.error("--binary requires --commit")
-    versions = [version for version, _ in needed_releases(args).values()]
-    if args.release and not len(versions) <= len(args.release) <= len(RELEASES):
-        parser.error(f"pass --release once for each of {' and '.join(versions)}")
+    if args.release and len(args.release) > len(RELEASES):
+        versions = " and ".join(version for version, _ in RELEASES.values())
+        parser.error(f"pass --release at most once for each of {versions}")
     if args.profile != "dist" and not is_only_deploy(args):
         parser.error("--profile release requires --only deploy, because the other tables are of dist builds")
     if min(args.jobs, args.link_jobs) < 1:

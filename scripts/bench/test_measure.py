@@ -7,6 +7,7 @@ import json
 import pathlib
 import tempfile
 import unittest
+import unittest.mock
 
 from measurement import page
 from measurement.deployments import Deployments
@@ -150,6 +151,14 @@ class Comparing(WithResults):
         self.assertIn(
             "| 203 (202 to 204) | 103 (102 to 104) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page()
         )
+
+    def test_the_older_release_can_be_left_out(self):
+        with unittest.mock.patch.dict(SETUP):
+            del SETUP["older"]
+            section = self.finish_failovers(current=200)
+
+        self.assertNotIn("older", [run.system for run in section.plan()])
+        self.assertIn("(ms) | 203 (202 to 204) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page())
 
 
 class RunningTheSuite(WithResults):

@@ -114,7 +114,7 @@ class Failovers(Section):
     def plan(self) -> list[Run]:
         runs = []
         for number in range(1, self.sizes["rounds"] + 1):
-            systems = take_turns(VERSIONS, number)
+            systems = take_turns(self.versions, number)
             if number <= self.sizes["peer_rounds"]:
                 systems += PEERS
             runs += [Run(fault, system, number) for fault in FAULTS for system in systems]

@@ -115,13 +115,13 @@ def releases_table(sections: Sequence[Section]) -> Table:
     if not compared:
         return []
 
-    names = [system_name(compared[0].results.setup, version) for version in VERSIONS]
+    names = [system_name(compared[0].results.setup, version) for version in compared[0].versions]
     table = [["", *names, "Ratio to the better release", "Slower beyond the spread"]]
     table += [comparison.row() for section in compared for comparison in section.comparisons()]
 
     for section in COMPARED_WITH_RELEASES:
         if section not in map(type, compared):
-            table.append([f"`{section.NAME}`", "not measured", "", "", "", ""])
+            table.append([f"`{section.NAME}`", "not measured", *[""] * (len(names) + 1)])
     return table
 
 

@@ -33,6 +33,11 @@ class SetupError(Exception):
     """Something that the benchmarks require is missing."""
 
 
+def measured_versions(setup: dict[str, Any]) -> list[str]:
+    """Returns those of `VERSIONS` that take part in a measurement. The older release is optional."""
+    return [version for version in VERSIONS if version in setup]
+
+
 def cache_directory() -> pathlib.Path:
     return pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache") / "roost/measure"
 

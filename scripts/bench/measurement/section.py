@@ -3,6 +3,7 @@
 import abc
 from typing import Any, ClassVar
 
+from .programs import measured_versions
 from .results import Results, Run
 from .running import Bench
 from .tables import Comparison, Table
@@ -25,6 +26,10 @@ class Section(abc.ABC):
     @property
     def sizes(self) -> Sizes:
         return dict(self.results.setup["sizes"])
+
+    @property
+    def versions(self) -> list[str]:
+        return measured_versions(self.results.setup)
 
     @abc.abstractmethod
     def plan(self) -> list[Run]:

@@ -10,7 +10,7 @@ from typing import ClassVar
 
 import storm
 
-from .programs import CURRENT, VERSIONS
+from .programs import CURRENT
 from .results import Figures, Run
 from .running import Bench, Clusters, run_in_sequence, take_turns
 from .section import Section, Sizes
@@ -85,7 +85,8 @@ class Storms(Section):
     def plan(self) -> list[Run]:
         runs = []
         for number in range(1, self.sizes["release_rounds"] + 1):
-            runs += [Run(test, version, number) for test in RELEASE_TESTS for version in take_turns(VERSIONS, number)]
+            versions = take_turns(self.versions, number)
+            runs += [Run(test, version, number) for test in RELEASE_TESTS for version in versions]
 
         # The systems take turns at each size.
         return runs + sorted((run for name in SERIES for run in self.series(name)), key=lambda run: int(run.test))
@@ -138,7 +139,7 @@ class Storms(Section):
                 # Rates are comparable even if a storm ends before all of its clients are served.
                 rates = {}
                 costs = {}
-                for version in VERSIONS:
+                for version in self.versions:
                     rounds = self.results.rounds(test, version)
                     rates[version] = [figures[f"{half}_per_s"] for figures in rounds]
                     costs[version] = [figures[f"{half}_cpu_s"] * 1e6 / max(figures[half], 1) for figures in rounds]

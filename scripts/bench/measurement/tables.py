@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from .programs import CURRENT, RELEASES, VERSIONS
+from .programs import CURRENT, VERSIONS, measured_versions
 from .results import Results
 
 # The rows of a table, starting with its header.
@@ -48,20 +48,21 @@ class Comparison:
     """One figure of the current version and of the releases."""
 
     label: str
-    # The value of each round, for each of `VERSIONS`.
+    # The value of each round, for each measured version.
     rounds: dict[str, list[float]]
     decimals: int = 0
     is_higher_better: bool = False
 
     def has_results(self) -> bool:
-        return all(self.rounds[version] for version in VERSIONS)
+        return all(self.rounds.values())
 
     def costs(self, version: str) -> list[float]:
         """Returns the rounds of `version` in a form in which lower is better."""
         return [-value if self.is_higher_better else value for value in self.rounds[version]]
 
     def better_release(self) -> str:
-        return min(RELEASES, key=lambda release: statistics.median(self.costs(release)))
+        releases = [version for version in self.rounds if version != CURRENT]
+        return min(releases, key=lambda release: statistics.median(self.costs(release)))
 
     def is_slower(self) -> bool:
         """Returns whether the middle half of the rounds is worse than that of the better release."""
@@ -82,7 +83,7 @@ class Comparison:
         return f"{format_median(values, self.decimals)} ({low:,.{self.decimals}f} to {high:,.{self.decimals}f})"
 
     def row(self) -> list[str]:
-        cells = [self.cell(version) for version in VERSIONS]
+        cells = [self.cell(version) for version in self.rounds]
         if not self.has_results():
             return [self.label, *cells, "", NO_RESULT]
 
@@ -91,4 +92,5 @@ class Comparison:
 
 
 def values_by_version(results: Results, test: str, figure: str) -> dict[str, list[float]]:
-    return {version: [figures[figure] for figures in results.rounds(test, version)] for version in VERSIONS}
+    versions = measured_versions(results.setup)
+    return {version: [figures[figure] for figures in results.rounds(test, version)] for version in versions}

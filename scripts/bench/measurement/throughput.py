@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 import compare
 import servers
 
-from .programs import CURRENT, VERSIONS
+from .programs import CURRENT
 from .results import Figures, Run
 from .running import Bench, Clusters, run_in_sequence, take_turns
 from .section import Section, Sizes
@@ -88,7 +88,8 @@ class Throughput(Section):
         runs += [Run(MEMORY, column) for column in compare.KINDS if column != compare.HTTP]
 
         for number in range(1, self.sizes["release_rounds"] + 1):
-            runs += [Run(test, version, number) for test in RELEASE_TESTS for version in take_turns(VERSIONS, number)]
+            versions = take_turns(self.versions, number)
+            runs += [Run(test, version, number) for test in RELEASE_TESTS for version in versions]
         return runs
 
     def measure(self, bench: Bench, runs: list[Run]) -> None:
