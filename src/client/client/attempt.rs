@@ -38,6 +38,8 @@ pub(super) struct Round {
     has_rejection: bool,
     /// Whether the lookup of some endpoint's name is still in progress.
     has_slow_lookup: bool,
+    /// Whether that was so in the previous round.
+    pub(super) had_slow_lookup: bool,
 }
 
 impl Round {
@@ -49,6 +51,7 @@ impl Round {
             error: error.filter(|_| is_unknown),
             is_outcome_unknown: is_unknown,
             was_connected: was_connected || is_connected,
+            had_slow_lookup: self.has_slow_lookup,
             ..Round::default()
         }
     }

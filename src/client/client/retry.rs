@@ -159,7 +159,10 @@ impl Client {
         round: &mut Round,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
+        // A copy would wait for the same slow lookup. If it ran out of time there, a write that was
+        // never sent would seem to have an unknown outcome.
         let sends_copies = self.usable_endpoints().count() == 1
+            && !round.had_slow_lookup
             && self.patience != Patience::OneAttemptEach
             && call.retry_policy != RetryPolicy::Never;
         let next_copy_time = || {

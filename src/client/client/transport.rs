@@ -352,8 +352,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_write_whose_lookup_hangs_is_known_to_have_had_no_effect() {
         let client = client_with(RotatingResolver::with_look_up(|_| Box::pin(pending())), 8081);
-        let error = client.delete("/a", None).await.unwrap_err();
-        assert!(matches!(&error, Error::Unreachable(why) if why.ends_with(SLOW_LOOKUP)), "{error}");
+
+        // The timeout decides how much time the last attempt has left.
+        for timeout in (3_000..=10_000).step_by(100).map(Duration::from_millis) {
+            let error = client.with_timeout(timeout).delete("/a", None).await.unwrap_err();
+            let is_unsent = matches!(&error, Error::Unreachable(why) if why.ends_with(SLOW_LOOKUP));
+            assert!(is_unsent, "{timeout:?}: {error}");
+        }
     }
 
     #[tokio::test(start_paused = true)]
