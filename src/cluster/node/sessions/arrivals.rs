@@ -1,5 +1,5 @@
-//! Paces new sessions and connections, which keeps a reconnect storm from
-//! overloading the node.
+//! Paces new sessions, connections and drains, which keeps a reconnect storm or a mass deployment
+//! from overloading the node.
 
 use std::time::Duration;
 
@@ -22,6 +22,9 @@ const RETRY_AFTER_MS: u64 = 1_000;
 const STORM_MS: u64 = 500;
 /// During a storm, requests for sessions are submitted together at this interval, in milliseconds.
 const STORM_BATCH_MS: u64 = 100;
+/// How many drains a node with two cores starts at a time. A drain needs a read before its write,
+/// so it takes about twice as long as a new session.
+pub(super) const DRAINS_STARTING_MAX: usize = SESSIONS_OPENING_MAX / 2;
 
 impl NodeSessions<'_> {
     /// Raises the limits on concurrent new sessions, logins and long work, which initially suit two
@@ -31,6 +34,7 @@ impl NodeSessions<'_> {
         for gate in [&state.zk_gate, &state.request_gate] {
             gate.allow_up_to(SESSIONS_OPENING_MAX * pools.admission_factor);
         }
+        state.drain_gate.allow_up_to(DRAINS_STARTING_MAX * pools.admission_factor);
         self.node.inner.fairness.turns.scale(pools.client_threads);
         self.node.access().allow_more_hashes(pools.password_hashes.saturating_sub(1));
     }
@@ -65,7 +69,17 @@ impl NodeSessions<'_> {
         })
     }
 
-    /// In a storm, waits for other clients that open or close a session.
+    /// Waits until this node has capacity to start a drain. The limit on connections bounds the
+    /// queue.
+    ///
+    /// A client repeats a slow request at another node, and cancels the others once one succeeds.
+    /// If all drains started at once, all of them would be slow, and each would run several times.
+    pub(crate) async fn drain_turn(self) -> Turn {
+        self.wait_for_storm_batch().await;
+        self.node.inner.sessions.drain_gate.turn().await
+    }
+
+    /// In a storm, waits for other clients that open or close a session, or start a drain.
     ///
     /// Connections are accepted a few at a time, which spaces out their requests. Each would get a
     /// log entry of its own, at several times the cost of the request itself.
@@ -135,11 +149,11 @@ mod tests {
     use futures::FutureExt;
 
     use roost_core::identity::address_identity;
-    use roost_core::types::SessionId;
+    use roost_core::types::{Code, SessionId, ZnodePath};
 
     use super::*;
-    use crate::node::Node;
     use crate::node::testing::create;
+    use crate::node::{DrainRequest, Node};
 
     #[tokio::test]
     async fn overloaded_node_rejects_new_sessions_but_serves_other_requests() {
@@ -163,6 +177,30 @@ mod tests {
 
         drop(turns);
         assert!(submit(open()).await.unwrap().result.is_ok());
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_drain_does_no_work_until_it_has_a_turn() {
+        let node = Node::in_memory().await;
+        let request = DrainRequest {
+            path: ZnodePath::parse("/services/web/providers/a").unwrap(),
+            session: SessionId::NONE,
+            authority: Vec::new(),
+            deadline_ms: 1_000,
+            set_by: String::new(),
+            reason: String::new(),
+        };
+
+        let gate = &node.inner.sessions.drain_gate;
+        let turns: Vec<_> = std::iter::from_fn(|| gate.turn().now_or_never()).collect();
+        let mut drain = Box::pin(node.instances().drain(&request));
+        assert!(drain.as_mut().now_or_never().is_none());
+        assert_eq!(gate.load().waiting, 1);
+
+        drop(turns);
+        assert_eq!(drain.await.unwrap(), Err(Code::NoNode));
+        assert_eq!(gate.load().running, 0);
         node.stop().await;
     }
 

@@ -45,6 +45,8 @@ pub(super) struct SessionsState {
     zk_gate: Gate,
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
+    /// The queue of drains that have not started yet.
+    drain_gate: Gate,
     read_queue: ReadQueue,
 }
 
@@ -54,6 +56,7 @@ impl SessionsState {
         SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
+            drain_gate: Gate::new("a drain", clock.clone(), arrivals::DRAINS_STARTING_MAX),
             read_queue: ReadQueue::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),

@@ -122,7 +122,7 @@ async fn wait_for_status(
     let restart = restart_caveat(&node.local(), &draining.path);
 
     // The time that consumers need to be notified does not count towards their delay.
-    let (progress, unconnected) = wait_until_notified(node, draining, wait_ms).await;
+    let (progress, unconnected) = wait_until_notified(node, draining, age_ms, wait_ms).await;
     let delay = frameworks.wait(node, age_ms, (started_us, wait_ms)).await;
     let delay = with_reconnect_delay(delay, &unconnected);
 
@@ -188,6 +188,7 @@ fn describe_failure(code: Code, path: &ZnodePath) -> String {
 async fn wait_until_notified(
     node: &Node,
     draining: &ActiveDrain,
+    age_ms: u64,
     wait_ms: u64,
 ) -> (DrainProgress, UnconnectedConsumers) {
     let list = draining.path.parent_str().unwrap_or_default();
@@ -210,9 +211,10 @@ async fn wait_until_notified(
         }
 
         // Each check asks every member. Thousands of drains that kept the shortest interval would
-        // take the CPU from the subscribers that they are waiting for.
-        let waited_us = node.now_micros().saturating_sub(started_us);
-        let interval_us = (waited_us / 2).clamp(POLL_INTERVAL_US_MIN, POLL_INTERVAL_US_MAX);
+        // take the CPU from the subscribers that they are waiting for. The interval follows the age
+        // of the drain, so that a client's next request does not start with the shortest one again.
+        let age_us = age_ms * 1_000 + node.now_micros().saturating_sub(started_us);
+        let interval_us = (age_us / 2).clamp(POLL_INTERVAL_US_MIN, POLL_INTERVAL_US_MAX);
         tokio::time::sleep(Duration::from_micros(interval_us.min(remaining_us))).await;
     }
 }

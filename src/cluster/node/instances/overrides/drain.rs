@@ -101,6 +101,8 @@ impl NodeInstances<'_> {
     /// - `Unimplemented` if consumers would have no way to see the drain before the instance is
     ///   removed.
     pub async fn drain(self, leaving: &DrainRequest) -> Result<Result<ActiveDrain, Code>, Error> {
+        let _turn = self.node.sessions().drain_turn().await;
+
         for _ in 0..ATTEMPTS_MAX {
             let tree = self.node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
             let (draining, op) = match plan(&tree, leaving, self.node.wall_ms()) {
