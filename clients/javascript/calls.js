@@ -9,8 +9,8 @@ import os from "node:os";
 import { RoostError, Unavailable } from "./errors.js";
 import { PAUSE_MS_MAX, PAUSE_MS_MIN } from "./stream.js";
 
-// A silent attempt gets this share of the call's timeout before the next one starts, within these bounds.
-const STAGGER_FRACTION = 0.25;
+// A silent attempt gets this share of the call's remaining time before the next one starts, within these bounds.
+const STAGGER_FRACTION = 0.4;
 const STAGGER_MS_MIN = 500;
 export const STAGGER_MS_MAX = 2_000;
 // A large request is slow by nature, and expensive to repeat. It gets another ms for so many bytes, up to half of the timeout.
@@ -25,10 +25,11 @@ export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : p
 
 /**
  * @param {number} timeout
+ * @param {number} left
  * @param {number} size
  */
-function defaultStagger(timeout, size) {
-  const usual = Math.min(timeout * STAGGER_FRACTION, STAGGER_MS_MAX);
+function defaultStagger(timeout, left, size) {
+  const usual = Math.min(left * STAGGER_FRACTION, STAGGER_MS_MAX);
   return Math.max(Math.min(usual + size / BYTES_PER_MS, timeout / 2), STAGGER_MS_MIN);
 }
 
@@ -51,7 +52,8 @@ function isTransient(error) {
 export function call(registry, method, url, { body, headers, timeout, stagger, signal }) {
   timeout = Math.min(Math.max(Math.ceil(timeout), 1), TIMER_MS_MAX);
   if (body && !Buffer.isBuffer(body)) body = Buffer.from(JSON.stringify(body));
-  stagger ??= defaultStagger(timeout, body?.length ?? 0);
+  const deadline = now() + timeout;
+  const silence = () => stagger ?? defaultStagger(timeout, deadline - now(), body?.length ?? 0);
 
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
@@ -74,7 +76,7 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
       const sentAt = now();
       attempts.add(attempt);
       // Calls that retry in step can get the same node from a round-robin balancer every time.
-      startAfter(stagger * (1 + Math.random() / 5));
+      startAfter(silence() * (1 + Math.random() / 5));
 
       const began = request => (attempt.request = request);
       attempt.node.exchange(method, url, { body, headers, timeout, began, ...connection }).then(
@@ -105,7 +107,7 @@ export function call(registry, method, url, { body, headers, timeout, stagger, s
       // Only a busy node's advice also applies to the other nodes.
       const advised = error.status === 429 ? Math.min(error.retryAfter, timeout * STAGGER_FRACTION) : 0;
       startAfter(Math.max(pause, advised) * (1 + Math.random() / 2));
-      pause = Math.min(2 * pause, stagger, PAUSE_MS_MAX);
+      pause = Math.min(2 * pause, silence(), PAUSE_MS_MAX);
     }
 
     function abandon(attempt) {

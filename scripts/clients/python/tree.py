@@ -266,6 +266,20 @@ class Surroundings(LibraryTest):
 
         self.assertEqual(sum(path.startswith("/v1/drain?") for path in balancer.served), 2)
 
+    def test_a_provider_stops_through_the_connection_of_its_heartbeats(self):
+        link = self.serve(Link(HTTP_ADDRESSES[0]))
+        client = roost.Client(f"127.0.0.1:{link.server_address[1]}")
+        registration = client.register(self.name, port=9001, ttl=600).start(PATIENCE_S)
+        wait_for(lambda: registration._registry._kept, "the first heartbeat")
+
+        # From now on, new connections wait in the backlog, as they do at an overloaded node.
+        link.shutdown()
+        with unittest.mock.patch.object(roost._calls, "STAGGER_S_MIN", PATIENCE_S):
+            registration.drain(grace=0)
+
+        self.assertEqual(select.select([link], [], [], 0)[0], [])
+        wait_for(lambda: not self.client.service(self.name).providers(), "the deregistration")
+
     def test_another_servers_404_is_not_a_missing_znode(self):
         endpoint = self.serve(Balancer(itertools.repeat("starting"))).endpoint
         javascript = self.start_javascript("wrongPort", endpoint)

@@ -17,14 +17,14 @@ import socket
 import threading
 import time
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from ._errors import RoostError, Unavailable
 from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status
 
-# A silent attempt gets this share of the call's timeout before the next one starts, within these bounds.
-STAGGER_FRACTION = 0.25
+# A silent attempt gets this share of the call's remaining time before the next one starts, within these bounds.
+STAGGER_FRACTION = 0.4
 STAGGER_S_MIN = 0.5
 STAGGER_S_MAX = 2.0
 # A large request is slow by nature, and expensive to repeat. It gets another second for so many bytes, up to half of
@@ -83,8 +83,8 @@ class _Attempt:
         self.node.close()
 
 
-def _default_stagger(timeout: float, size: int) -> float:
-    usual = min(timeout * STAGGER_FRACTION, STAGGER_S_MAX)
+def _default_stagger(timeout: float, left: float, size: int) -> float:
+    usual = min(left * STAGGER_FRACTION, STAGGER_S_MAX)
     return max(min(usual + size / BYTES_PER_S, timeout / 2), STAGGER_S_MIN)
 
 
@@ -126,13 +126,15 @@ class Caller:
         """
         deadline = now() + timeout
         payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-        silence = stagger or _default_stagger(timeout, len(payload or b""))
         all_headers = {**self._registry.headers, **(headers or {})}
         calling_thread = threading.get_ident()
 
+        def silence() -> float:
+            return stagger or _default_stagger(timeout, deadline - now(), len(payload or b""))
+
         def send(attempt: _Attempt) -> Any:
             # An attempt without a thread of its own has to end before the next one can start.
-            limit = silence if threading.get_ident() == calling_thread else timeout
+            limit = silence() if threading.get_ident() == calling_thread else timeout
             return attempt.node.exchange(method, url, payload, all_headers, limit, attempt.note_socket)
 
         finished: queue.Queue[_Attempt] = queue.Queue()
@@ -146,7 +148,7 @@ class Caller:
                     raise RoostError("cancelled", "the request was cancelled")
                 if now() >= next_at:
                     # Calls that retry in step can get the same node from a round-robin balancer every time.
-                    next_at = now() + silence * random.uniform(1, 1.2)
+                    next_at = now() + silence() * random.uniform(1, 1.2)
                     self._start(attempts, send, finished, is_retry=bool(attempts or problem))
 
                 try:
@@ -165,7 +167,7 @@ class Caller:
                 # Only a busy node's advice also applies to the other nodes.
                 advised = getattr(problem, "retry_after_ms", 0) / 1000 if error_status(problem) == 429 else 0
                 next_at = now() + max(pause, min(advised, timeout * STAGGER_FRACTION)) * random.uniform(1, 1.5)
-                pause = min(2 * pause, silence, PAUSE_S_MAX)
+                pause = min(2 * pause, silence(), PAUSE_S_MAX)
         finally:
             for attempt in attempts:
                 attempt.abandon()
@@ -216,6 +218,18 @@ class Caller:
         if attempt.error is not None:
             raise attempt.error
         return Reply(attempt.body, attempt.sent_at)
+
+    @contextlib.contextmanager
+    def borrow_connection(self) -> Iterator[None]:
+        """Lets the calls in this block use the registry's own idle connection, and returns it afterwards."""
+        borrower = self._registry.branch()
+        self._registry.pass_connection(borrower)
+        self._idle.append(borrower)
+        try:
+            yield
+        finally:
+            for node in self._idle:
+                node.pass_connection(self._registry)
 
     def close(self) -> None:
         """Closes the idle connections."""

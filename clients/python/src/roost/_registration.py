@@ -206,7 +206,9 @@ class Registration(Stream):
     ) -> Any:
         """Sends a request in the registration's session, and repeats it until a node responds or `timeout` has passed."""
         headers = {**headers, "Roost-Session": self._token}
-        with contextlib.closing(Caller(self._registry)) as caller:
+
+        # A busy node serves the heartbeats' connection before new ones, and that connection leads past a hung node.
+        with contextlib.closing(Caller(self._registry)) as caller, caller.borrow_connection():
             return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S), stagger=stagger).body
 
     def _refused(self, error: RoostError) -> None:

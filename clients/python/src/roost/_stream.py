@@ -64,8 +64,8 @@ class Registry:
         # Addresses that have failed, the last one last, and the present one. One name may stand for all nodes.
         self._avoided: list[str] = []
         self._address: Optional[str] = None
-        # A connection for signs of life, and its endpoint.
-        self._kept: Optional[tuple[str, http.client.HTTPConnection]] = None
+        # The idle connection, if any, and its endpoint. It is in a list so that only one thread can take it.
+        self._kept: list[tuple[str, http.client.HTTPConnection]] = []
         # The last TLS session, which can continue once, at any node of the cluster, and what it belongs to.
         self._tls_session: Optional[tuple[ssl.SSLContext, ssl.SSLSession]] = None
         self._avoid_failures()
@@ -80,10 +80,22 @@ class Registry:
     def branch(self) -> Registry:
         """Returns a copy without a connection, for another thread. It stays at the present node unless that has failed."""
         node = copy.copy(self)
-        node._kept = None
+        node._kept = []
         self._tls_session = None
         node._avoid_failures()
         return node
+
+    def _take_kept(self) -> Optional[tuple[str, http.client.HTTPConnection]]:
+        try:
+            return self._kept.pop()
+        except IndexError:
+            return None
+
+    def pass_connection(self, other: Registry) -> None:
+        """Gives the idle connection to `other`, if that is at the same node and has none."""
+        is_same_node = (self.endpoints[0], self._address) == (other.endpoints[0], other._address)
+        if is_same_node and not other._kept and (kept := self._take_kept()) is not None:
+            other._kept.append(kept)
 
     def note_failure(self) -> None:
         """Makes the later requests of this process avoid the present node."""
@@ -256,7 +268,7 @@ class Registry:
         began: Callable[[Any], None] = lambda _: None,
     ) -> Any:
         """Sends a request that is safe to repeat to the present node, and keeps the connection. Returns the response's JSON."""
-        endpoint, (kept, self._kept) = self.endpoints[0], (self._kept, None)
+        endpoint, kept = self.endpoints[0], self._take_kept()
         connection = kept[1] if kept is not None and kept[0] == endpoint else None
         if kept is not None and connection is None:
             kept[1].close()
@@ -289,22 +301,21 @@ class Registry:
 
         _failures.clear(endpoint, self._address or "")
         if connection is not None and connection.sock is not None:
-            self._kept = endpoint, connection
+            self.close()
+            self._kept.append((endpoint, connection))
         if refusal is not None:
             raise refusal
         return answer
 
     def close(self) -> None:
         """Closes the connection for signs of life."""
-        kept, self._kept = self._kept, None
-        if kept is not None:
+        while (kept := self._take_kept()) is not None:
             kept[1].close()
 
     def forget(self) -> None:
         """Leaves the connection to the parent, after a fork."""
-        if self._kept is not None:
-            _detach(self._kept[1].sock)
-            self._kept = None
+        while (kept := self._take_kept()) is not None:
+            _detach(kept[1].sock)
 
 
 def _addresses(url: urllib.parse.SplitResult) -> list[str]:

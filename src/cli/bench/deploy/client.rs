@@ -73,6 +73,11 @@ impl DeployClient {
         self.rotation.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Makes the server with `host_index` the current one again.
+    pub(super) fn return_to(&self, host_index: usize) {
+        self.rotation.store(host_index, Ordering::Relaxed);
+    }
+
     /// Records a failure, and moves on to the next server after a random delay.
     pub(super) async fn fail_over(&self, activity: ClientActivity, code: &str) {
         self.progress().record_failure(activity, code);

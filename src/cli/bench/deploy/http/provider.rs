@@ -1,6 +1,8 @@
-//! A provider. It keeps one connection for its heartbeats, and opens another for each other
-//! request. If a heartbeat fails, it repeats its registration on the next node. If the heartbeat
-//! was merely late, only version 0.9.0 does so.
+//! A provider. It keeps one connection for its heartbeats, its drain and its deregistration. If a
+//! heartbeat fails, it repeats its registration on the next node.
+//!
+//! Version 0.9.0 also does so if the heartbeat was merely late, and opens a new connection for
+//! every other request.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -13,6 +15,8 @@ use parking_lot::Mutex;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, sleep};
+
+use roost_client::client::encode_path;
 
 use super::connection::{Connection, RESPONSE_TIMEOUT};
 use super::events::UnparsedEvents;
@@ -31,8 +35,11 @@ const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 const RETURN_DELAY_MIN: Duration = Duration::from_secs(2);
 
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the library derives from [`DRAIN_TIMEOUT`] and [`DRAIN_GRACE`].
-const DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 4500}"#;
+/// What the library derives from [`DRAIN_TIMEOUT`] and [`DRAIN_GRACE`]. If the consumers need
+/// longer, it waits for them with a second request.
+const DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 500}"#;
+/// The same for version 0.9.0, which sends only one request.
+const OLDER_DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 4500}"#;
 /// How long the deregistration may take if no node has accepted the drain.
 const HURRIED_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long a drain or a deregistration waits for a connection while other nodes remain to be
@@ -65,8 +72,24 @@ struct HeartbeatBody {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct DrainStragglers {
+    path: String,
     lagging: u64,
     unknown: Vec<u64>,
+}
+
+impl DrainStragglers {
+    fn is_empty(&self) -> bool {
+        self.lagging == 0 && self.unknown.is_empty()
+    }
+}
+
+/// A request that a provider sends in its session.
+struct SessionCall<'a> {
+    activity: ClientActivity,
+    method: Method,
+    path: &'a str,
+    body: &'a str,
+    limit: Duration,
 }
 
 /// Runs a provider until it is told to stop.
@@ -77,19 +100,24 @@ pub(in crate::cli::bench::deploy) async fn provide(client: DeployClient, control
         idempotency_key: format!("{:032x}", rand::random::<u128>()),
         run_id: format!("{:016x}", rand::random::<u64>()),
         granted: Mutex::default(),
+        kept: Mutex::default(),
     };
 
-    // The heartbeats continue during the drain, and their connection stays open until the end.
-    let mut kept = None;
+    // The heartbeats continue during the drain.
     let limit = tokio::select! {
         biased;
         limit = provider.prepare_to_stop() => limit,
-        never = provider.stay_registered(&mut kept) => match never {},
+        never = provider.stay_registered() => match never {},
     };
 
     // If this fails, the instance stays listed until its session expires.
     let path = format!("/v1/sessions/{}", provider.granted.lock().session);
-    let _ = provider.call(ClientActivity::Deregistration, Method::DELETE, &path, "", limit).await;
+    let activity = ClientActivity::Deregistration;
+    let call = SessionCall { activity, method: Method::DELETE, path: &path, body: "", limit };
+    let start = Instant::now();
+    if provider.call(&call).await.is_ok() {
+        provider.client.progress().record_latency(activity, start.elapsed());
+    }
 }
 
 struct HttpProvider {
@@ -99,17 +127,19 @@ struct HttpProvider {
     run_id: String,
     /// The latest session. It is empty until the first registration.
     granted: Mutex<GrantedSession>,
+    /// The connection of the heartbeats, while it is idle.
+    kept: Mutex<Option<Connection>>,
 }
 
 impl HttpProvider {
-    /// Registers and sends heartbeats. `kept` holds their connection while it is idle.
-    async fn stay_registered(&self, kept: &mut Option<Connection>) -> Infallible {
+    /// Registers and sends heartbeats.
+    async fn stay_registered(&self) -> Infallible {
         let mut backoff = StreamBackoff::new(self.client.session_timeout() / 2);
         loop {
             let (activity, failure) = match self.register(&mut backoff).await {
                 Ok(granted) => {
                     self.record_registration(&granted);
-                    let Err(failure) = self.send_heartbeats(&granted, kept, &mut backoff).await;
+                    let Err(failure) = self.send_heartbeats(&granted, &mut backoff).await;
                     (ClientActivity::Heartbeat, failure)
                 }
                 Err(failure) => (ClientActivity::Registration, failure),
@@ -121,10 +151,9 @@ impl HttpProvider {
         }
     }
 
-    /// Starts a request that has a connection of its own.
+    /// Starts a request other than a heartbeat.
     fn request(&self, method: Method, path: &str) -> Builder {
-        let request = Request::builder().method(method).uri(path);
-        request.header(CONNECTION, "close").header("roost-run-id", &self.run_id)
+        Request::builder().method(method).uri(path).header("roost-run-id", &self.run_id)
     }
 
     /// Opens a live registration, and closes its stream as soon as the instance is registered.
@@ -136,6 +165,7 @@ impl HttpProvider {
         let session_timeout = self.client.session_timeout();
         let request = self
             .request(Method::POST, &format!("/v1/services/{}/live", instance.service.name()))
+            .header(CONNECTION, "close")
             .header(ACCEPT, "text/event-stream")
             .header("idempotency-key", &self.idempotency_key);
         let body = format!(
@@ -179,18 +209,20 @@ impl HttpProvider {
     async fn send_heartbeats(
         &self,
         granted: &GrantedSession,
-        kept: &mut Option<Connection>,
         backoff: &mut StreamBackoff,
     ) -> Result<Infallible, RequestFailure> {
         let interval = Duration::from_millis(granted.timeout_ms) / HEARTBEATS_PER_TIMEOUT;
         sleep(FIRST_HEARTBEAT_DELAY).await;
+
+        let path = format!("/v1/sessions/{}", granted.session);
+        let heartbeat = || Request::put(&path).header(SESSION_HEADER, &granted.token);
 
         let mut is_drained = false;
         let mut renewed_at = Instant::now();
         loop {
             let sent_at = Instant::now();
             let limit = self.heartbeat_timeout(interval, renewed_at);
-            let body = match self.renew(granted, kept, limit).await {
+            let body = match self.exchange(heartbeat, "", limit).await {
                 Err(failure) if failure.is_timeout() && !self.client.is_older_library() => {
                     self.client.progress().record_failure(ClientActivity::Heartbeat, &failure.code);
                     self.client.rotate();
@@ -226,13 +258,15 @@ impl HttpProvider {
         usual.min(HEARTBEAT_TIMEOUT_MIN.max(left / 4))
     }
 
-    /// Sends one heartbeat. If the `kept` connection turns out to be closed, opens a new one.
-    async fn renew(
+    /// Sends one request, and keeps its connection. Opens a new one if the kept connection is in
+    /// use, or turns out to be closed.
+    async fn exchange(
         &self,
-        granted: &GrantedSession,
-        kept: &mut Option<Connection>,
+        request: impl Fn() -> Builder,
+        body: &str,
         limit: Duration,
     ) -> Result<Bytes, RequestFailure> {
+        let mut kept = self.kept.lock().take();
         kept.take_if(|connection| connection.host_index != self.client.host_index());
         loop {
             let is_reused = kept.is_some();
@@ -241,11 +275,9 @@ impl HttpProvider {
                 None => Connection::open(&self.client, RESPONSE_TIMEOUT).await?,
             };
 
-            let request = Request::put(format!("/v1/sessions/{}", granted.session))
-                .header(SESSION_HEADER, &granted.token);
-            match connection.fetch(request, String::new(), limit).await {
+            match connection.fetch(request(), body.to_owned(), limit).await {
                 Ok(body) => {
-                    *kept = Some(connection);
+                    *self.kept.lock() = Some(connection);
                     return Ok(body);
                 }
                 Err(failure) if is_reused && failure.status.is_none() && !failure.is_timeout() => {}
@@ -262,15 +294,11 @@ impl HttpProvider {
             return RESPONSE_TIMEOUT;
         }
 
-        let instance = self.control.instance;
-        let path =
-            format!("/v1/services/{}/providers/{}/drain", instance.service.name(), instance.id());
-        let drain =
-            self.call(ClientActivity::Drain, Method::POST, &path, DRAIN_BODY, DRAIN_TIMEOUT);
-        let is_outage = match drain.await {
-            Ok(body) => {
-                let stragglers = serde_json::from_slice::<DrainStragglers>(&body);
-                if !stragglers.is_ok_and(|left| left.lagging == 0 && left.unknown.is_empty()) {
+        let start = Instant::now();
+        let is_outage = match self.drain().await {
+            Ok(stragglers) => {
+                self.client.progress().record_latency(ClientActivity::Drain, start.elapsed());
+                if !stragglers.is_empty() {
                     self.client.progress().record_failure(ClientActivity::Drain, "unconfirmed");
                 }
                 false
@@ -282,56 +310,83 @@ impl HttpProvider {
         if is_outage { HURRIED_TIMEOUT } else { RESPONSE_TIMEOUT }
     }
 
-    /// Sends a request of the session until a node handles it or `limit` has passed. Records the
-    /// latency or the failures under `activity`.
-    async fn call(
-        &self,
-        activity: ClientActivity,
-        method: Method,
-        path: &str,
-        body: &str,
-        limit: Duration,
-    ) -> Result<Bytes, RequestFailure> {
-        if self.client.is_older_library() {
-            return self.call_each_node(activity, method, path, body, limit).await;
+    /// Starts the drain, and returns the latest report on its consumers.
+    async fn drain(&self) -> Result<DrainStragglers, RequestFailure> {
+        let start = Instant::now();
+        let instance = self.control.instance;
+        let path =
+            format!("/v1/services/{}/providers/{}/drain", instance.service.name(), instance.id());
+        let call = SessionCall {
+            activity: ClientActivity::Drain,
+            method: Method::POST,
+            path: &path,
+            body: if self.client.is_older_library() { OLDER_DRAIN_BODY } else { DRAIN_BODY },
+            limit: DRAIN_TIMEOUT,
+        };
+        let stragglers: DrainStragglers = serde_json::from_slice(&self.call(&call).await?)?;
+
+        let left = DRAIN_TIMEOUT.saturating_sub(start.elapsed());
+        if stragglers.is_empty() || left.is_zero() || self.client.is_older_library() {
+            return Ok(stragglers);
         }
 
-        let start = Instant::now();
-        let attempt = || self.attempt(activity, method.clone(), path, body, limit);
-        let Some(result) = call_staggered(&self.client, limit, attempt).await else {
-            self.client.progress().record_failure(activity, CLIENT_TIMEOUT);
-            return Err(RequestFailure::new(CLIENT_TIMEOUT));
-        };
-        result.inspect(|_| self.client.progress().record_latency(activity, start.elapsed()))
+        let wait_ms = left.as_millis() * 9 / 10;
+        let path =
+            format!("/v1/drain?instance={}&wait_ms={wait_ms}", encode_path(&stragglers.path));
+        let limit = left.max(HURRIED_TIMEOUT);
+        let wait = SessionCall { method: Method::GET, path: &path, body: "", limit, ..call };
+
+        // The node is expected to be silent, so that is no reason to repeat this request.
+        match self.call_with_stagger(&wait, Some(DRAIN_TIMEOUT)).await {
+            Ok(body) => Ok(serde_json::from_slice(&body)?),
+            Err(_) => Ok(stragglers),
+        }
     }
 
-    /// Sends a request of the session once, on a new connection.
-    async fn attempt(
+    /// Repeats `call` until a node handles it or its limit has passed. Records the failures.
+    async fn call(&self, call: &SessionCall<'_>) -> Result<Bytes, RequestFailure> {
+        if self.client.is_older_library() {
+            return self.call_each_node(call).await;
+        }
+        self.call_with_stagger(call, None).await
+    }
+
+    /// Like [`call`](Self::call). `stagger` overrides how long an attempt may be silent.
+    async fn call_with_stagger(
         &self,
-        activity: ClientActivity,
-        method: Method,
-        path: &str,
-        body: &str,
-        limit: Duration,
+        call: &SessionCall<'_>,
+        stagger: Option<Duration>,
     ) -> Result<Bytes, RequestFailure> {
         let token = self.granted.lock().token.clone();
-        let request = self.request(method, path).header(SESSION_HEADER, &token);
-        let result = match Connection::open(&self.client, limit).await {
-            Ok(mut connection) => connection.fetch(request, body.to_owned(), limit).await,
-            Err(failure) => Err(failure),
+        let request =
+            || self.request(call.method.clone(), call.path).header(SESSION_HEADER, &token);
+        let record_failure =
+            |code: &str| self.client.progress().record_failure(call.activity, code);
+        let attempt = || async {
+            let result = self.exchange(&request, call.body, call.limit).await;
+            // A timeout counts once, when the whole call has failed.
+            if let Err(failure) = &result
+                && !failure.is_timeout()
+            {
+                record_failure(&failure.code);
+            }
+            result
         };
-        result.inspect_err(|failure| self.client.progress().record_failure(activity, &failure.code))
+
+        // The heartbeats stay with their node, wherever the attempts go.
+        let host_index = self.client.host_index();
+        let outcome = call_staggered(&self.client, call.limit, stagger, attempt).await;
+        self.client.return_to(host_index);
+
+        outcome.unwrap_or_else(|| {
+            record_failure(CLIENT_TIMEOUT);
+            Err(RequestFailure::new(CLIENT_TIMEOUT))
+        })
     }
 
     /// Like [`call`](Self::call), but tries each node once and in turn, as version 0.9.0 does.
-    async fn call_each_node(
-        &self,
-        activity: ClientActivity,
-        method: Method,
-        path: &str,
-        body: &str,
-        limit: Duration,
-    ) -> Result<Bytes, RequestFailure> {
+    async fn call_each_node(&self, call: &SessionCall<'_>) -> Result<Bytes, RequestFailure> {
+        let SessionCall { activity, path, body, limit, .. } = *call;
         let token = self.granted.lock().token.clone();
         let start = Instant::now();
         let mut nodes_left = self.client.host_count();
@@ -340,14 +395,16 @@ impl HttpProvider {
             nodes_left -= 1;
             let remaining = limit.saturating_sub(start.elapsed()).max(ATTEMPT_TIMEOUT_MIN);
             let connect_limit = if nodes_left > 0 { CONNECT_TIMEOUT } else { RESPONSE_TIMEOUT };
-            let request = self.request(method.clone(), path).header(SESSION_HEADER, &token);
+            let request = self
+                .request(call.method.clone(), path)
+                .header(CONNECTION, "close")
+                .header(SESSION_HEADER, &token);
             let result = match Connection::open(&self.client, remaining.min(connect_limit)).await {
                 Ok(mut connection) => connection.fetch(request, body.to_owned(), remaining).await,
                 Err(failure) => Err(failure),
             };
 
             let Err(failure) = &result else {
-                self.client.progress().record_latency(activity, start.elapsed());
                 return result;
             };
             self.client.progress().record_failure(activity, &failure.code);

@@ -19,6 +19,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(10);
 /// How long a new client waits in the queue of a busy node.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
+/// By default, a silent attempt gets this share of the remaining time, within these bounds.
+const STAGGER_FRACTION: f64 = 0.4;
+const STAGGER_MIN: Duration = Duration::from_millis(500);
+const STAGGER_MAX: Duration = Duration::from_secs(2);
 /// How many attempts of one call can be open. One more replaces the second oldest.
 const OPEN_ATTEMPTS_MAX: usize = 3;
 
@@ -130,17 +134,23 @@ impl StreamBackoff {
 }
 
 /// Repeats a request until a node handles it or `limit` has passed. Another attempt starts on the
-/// next node whenever one has failed, or the latest has been silent for a quarter of that time.
+/// next node whenever one has failed, or the latest has been silent for too long.
 pub(super) async fn call_staggered<T, F: Future<Output = Result<T, RequestFailure>>>(
     client: &DeployClient,
     limit: Duration,
+    stagger: Option<Duration>,
     attempt: impl Fn() -> F,
 ) -> Option<Result<T, RequestFailure>> {
     let deadline = Instant::now() + limit;
-    let stagger = limit / 4;
+    let silence = || {
+        let left = deadline.saturating_duration_since(Instant::now());
+        stagger.unwrap_or(left.mul_f64(STAGGER_FRACTION).clamp(STAGGER_MIN, STAGGER_MAX))
+    };
+    let after_stagger = || Instant::now() + silence().mul_f64(rand::random_range(1.0..1.2));
+
     let mut pause = PAUSE_MIN;
     let mut open = vec![Box::pin(attempt())];
-    let mut next_at = Instant::now() + stagger;
+    let mut next_at = after_stagger();
 
     loop {
         while !open.is_empty() {
@@ -162,9 +172,13 @@ pub(super) async fn call_staggered<T, F: Future<Output = Result<T, RequestFailur
                 result => return Some(result),
             };
             let is_busy = failure.status == Some(StatusCode::TOO_MANY_REQUESTS);
-            let advised = failure.retry_after.filter(|_| is_busy).unwrap_or_default().min(stagger);
+            let advised = failure
+                .retry_after
+                .filter(|_| is_busy)
+                .unwrap_or_default()
+                .min(limit.mul_f64(STAGGER_FRACTION));
             next_at = Instant::now() + pause.max(advised).mul_f64(rand::random_range(1.0..1.5));
-            pause = stagger.min(pause * 2);
+            pause = silence().min(pause * 2).min(PAUSE_MAX);
         }
 
         sleep_until(next_at.min(deadline)).await;
@@ -177,6 +191,6 @@ pub(super) async fn call_staggered<T, F: Future<Output = Result<T, RequestFailur
         }
         client.rotate();
         open.push(Box::pin(attempt()));
-        next_at = Instant::now() + stagger;
+        next_at = after_stagger();
     }
 }
