@@ -13,6 +13,7 @@ C compiler. On two cores, the builds take about two hours, and so do the section
     throughput   Reads, writes, notifications and memory, beside ZooKeeper and etcd.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
     storms       Clients that all connect at once, and then all reconnect at once.
+    warm         Several rounds of one such storm, against new servers and against warm ones.
     deploy       Providers that are all replaced while consumers watch, beside the last release.
     faults       The chaos suite's comparison of CP and AP registries, in docs/FAULTS.md.
     links        Clusters on a network that only partly works.

@@ -46,6 +46,10 @@ CAPACITY_MIN = 100
 HALVES = ("came", "back")
 # The clients' time between both halves.
 REST_S = 2
+# How late a session can expire, which is one tick of ZooKeeper.
+EXPIRY_DELAY_S = 2
+# Servers that together use less of a core than this are idle.
+IDLE_CPU_SHARE = 0.1
 # For each processor of the clients. Handshakes cost clients as much as servers, so with more of them the clients would be measured.
 SECURE_CLIENTS_MAX = 20_000
 # Open files that a process needs besides its clients' connections.
@@ -97,9 +101,24 @@ def share_of_processor(share):
         group.rmdir()
 
 
-def storm(kind, clients, args, protocol="zookeeper", uses_tls=False, is_secure=False, program=None):
+def warm_up(servers: Servers, command: list[str], storms: int, args: argparse.Namespace) -> None:
+    """Runs both halves of several storms, and waits until the servers have removed their sessions."""
+    for _ in range(storms):
+        subprocess.run(command, env=servers.env, input=b"\n", stdout=subprocess.DEVNULL, check=True)
+
+    # The clients leave without closing their sessions, so the servers still have to expire them.
+    time.sleep(args.session_ms / 1000 + EXPIRY_DELAY_S)
+    for _ in range(args.seconds):
+        before_s = servers.cpu_s()
+        time.sleep(1)
+        if servers.cpu_s() - before_s <= IDLE_CPU_SHARE:
+            return
+    raise SystemExit("storm: the servers are still busy after the warm-up")
+
+
+def storm(kind, clients, args, protocol="zookeeper", uses_tls=False, is_secure=False, program=None, warm_ups=0):
     """Returns the figures of one storm. Each half has the clients that came, the seconds, and the CPU seconds of the servers. `program` is that
-    of roost's servers, if it is another one than that of the clients."""
+    of roost's servers, if it is another one than that of the clients. `warm_ups` storms of the same size come first."""
     figures = {"clients": clients, "expired": 0, "refused": 0}
     within = [*args.within, "taskset", "--cpu-list", args.cpus]
     options = ["--secure"] * is_secure + ["--etcd"] * (protocol == "etcd")
@@ -113,6 +132,8 @@ def storm(kind, clients, args, protocol="zookeeper", uses_tls=False, is_secure=F
         # Servers that have just started are slower, above all those in Java. Without a line on stdin, the clients leave.
         first = [*words, "--clients", str(FIRST_CLIENTS), "--patience", f"{args.seconds}s"]
         subprocess.run(first, env=servers.env, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, check=True)
+        if warm_ups:
+            warm_up(servers, [*words, "--clients", str(clients), "--patience", f"{args.seconds}s"], warm_ups, args)
         # etcd clients have separate timeouts for connecting and for calls, and --patience would replace both.
         if protocol != "etcd" or args.ratio:
             words += ["--patience", f"{args.patience_ms}ms"]

@@ -20,9 +20,10 @@ from .section import Section
 from .storms import Storms
 from .tables import Table, system_name
 from .throughput import Throughput
+from .warm_storms import WarmStorms
 
 # The sections, in the order in which they run.
-SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, Deployments, Faults, Links, Conditions)
+SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, WarmStorms, Deployments, Faults, Links, Conditions)
 COMPARED_WITH_RELEASES = (Throughput, Failovers, Storms)
 
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.

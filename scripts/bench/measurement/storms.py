@@ -37,6 +37,23 @@ RELEASE_TESTS = {"ZooKeeper": "zookeeper", "etcd": "etcd"}
 HALVES = {"came": "connect", "back": "reconnect"}
 
 
+def storm_options(bench: Bench, limit_s: int) -> argparse.Namespace:
+    """Returns the options of storm.py, with the servers on the first core and the clients on the others."""
+    server_cpu, *other_cpus = map(str, sorted(os.sched_getaffinity(0)))
+    return argparse.Namespace(
+        # The current binary provides the clients for all versions, so that only the servers differ.
+        binary=str(bench.binaries[CURRENT]),
+        dir=bench.scratch,
+        cpus=server_cpu,
+        within=[],
+        beside=["taskset", "--cpu-list", ",".join(other_cpus)] if other_cpus else [],
+        session_ms=SESSION_MS,
+        patience_ms=SESSION_MS // storm.SERVERS,
+        seconds=limit_s,
+        ratio=False,
+    )
+
+
 def has_collapsed(figures: Figures | None) -> bool:
     return figures is not None and figures["came"] < figures["clients"] / 2
 
@@ -97,19 +114,7 @@ class Storms(Section):
         run_in_sequence(self.results, still_planned, partial(self.measure_run, bench))
 
     def measure_run(self, bench: Bench, run: Run, _: Clusters) -> Figures:
-        server_cpu, *other_cpus = map(str, sorted(os.sched_getaffinity(0)))
-        options = argparse.Namespace(
-            # The current binary provides the clients for all versions, so that only the servers differ.
-            binary=str(bench.binaries[CURRENT]),
-            dir=bench.scratch,
-            cpus=server_cpu,
-            within=[],
-            beside=["taskset", "--cpu-list", ",".join(other_cpus)] if other_cpus else [],
-            session_ms=SESSION_MS,
-            patience_ms=SESSION_MS // storm.SERVERS,
-            seconds=self.sizes["limit_s"],
-            ratio=False,
-        )
+        options = storm_options(bench, self.sizes["limit_s"])
 
         if run.test in RELEASE_TESTS:
             clients = self.sizes["release_clients"]
