@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use tempfile::TempDir;
 use tokio::time::sleep;
 
 use crate::check::Verdict;
@@ -18,7 +17,7 @@ use crate::history::save;
 use crate::judge;
 use crate::net::Links;
 use crate::schedule::Schedule;
-use crate::target::{Cluster, System};
+use crate::target::{Cluster, NodeFiles, System};
 use crate::workload::coordination::Coordination;
 use crate::workload::{
     Workload, World, lock, mixed, progress, register, registry, session, set, watch,
@@ -103,10 +102,7 @@ pub async fn run(
     net: Net,
     dir: &Path,
 ) -> Result<RunResult, String> {
-    let mut testbed = Testbed::start(system, schedule, workload, net).await?;
-    let mut result = testbed.run(timeout_ms, dir).await?;
-    testbed.check_nodes(&mut result).await;
-    Ok(result)
+    Testbed::start(system, schedule, workload, net, dir).await?.complete(timeout_ms, dir).await
 }
 
 /// A running cluster, with everything that its faults need.
@@ -114,18 +110,20 @@ pub(crate) struct Testbed {
     // The fields are dropped in this order, so the nodes stop before their files disappear.
     cluster: Cluster,
     rig: Rig,
-    _nodes_dir: TempDir,
+    files: NodeFiles,
     schedule: Schedule,
     workload: Workload,
 }
 
 impl Testbed {
-    /// Starts a fresh cluster of `system` that is ready for `schedule` and `workload`.
+    /// Starts a fresh cluster of `system` that is ready for `schedule` and `workload`. `dir` is the
+    /// output directory.
     pub(crate) async fn start(
         system: Arc<dyn System>,
         schedule: &Schedule,
         workload: Workload,
         net: Net,
+        dir: &Path,
     ) -> Result<Testbed, String> {
         if !system.runs(workload) {
             return Err(format!(
@@ -136,20 +134,42 @@ impl Testbed {
         }
 
         let system = system.configure_for(workload).unwrap_or(system);
-        let nodes_dir = tempfile::tempdir()
-            .map_err(|err| format!("cannot create a directory for the nodes: {err}"))?;
+        let kept_dir = dir.join(format!("{}-{}-nodes", system.name(), workload.name()));
+        let files = NodeFiles::create(schedule.nodes, kept_dir)?;
         let links = Links::seeded(schedule.seed);
-        let rig = Rig::build(schedule, system.as_ref(), nodes_dir.path(), net, &links)?;
-        let cluster = Cluster::start(
-            Arc::clone(&system),
-            schedule.nodes,
-            nodes_dir.path(),
-            rig.surroundings(),
-            links,
-        )
-        .await?;
+        let rig = Rig::build(schedule, system.as_ref(), files.path(), net, &links)?;
 
-        Ok(Testbed { cluster, rig, _nodes_dir: nodes_dir, schedule: schedule.clone(), workload })
+        let cluster =
+            Cluster::start(system, schedule.nodes, files.path(), rig.surroundings(), links).await;
+        if cluster.is_err() {
+            files.keep().await;
+        }
+        Ok(Testbed { cluster: cluster?, rig, files, schedule: schedule.clone(), workload })
+    }
+
+    /// Runs the workload and all checks. Keeps the nodes' files unless every verdict held.
+    pub(crate) async fn complete(
+        mut self,
+        timeout_ms: u64,
+        dir: &Path,
+    ) -> Result<RunResult, String> {
+        let mut outcome = self.run(timeout_ms, dir).await;
+        if let Ok(result) = &mut outcome {
+            self.check_nodes(result).await;
+        }
+
+        if !outcome.as_ref().is_ok_and(|result| result.verdicts.values().all(Verdict::is_ok)) {
+            self.keep_files().await;
+        }
+        outcome
+    }
+
+    /// Stops the nodes, and copies their logs and data to the output directory.
+    pub(crate) async fn keep_files(&mut self) {
+        for node in 1..=self.schedule.nodes {
+            self.cluster.kill(node);
+        }
+        self.files.keep().await;
     }
 
     pub(crate) fn cluster(&self) -> &Cluster {

@@ -151,14 +151,12 @@ impl PlannedRun {
         };
 
         let _starting = self.starting.lock().await;
-        Testbed::start(system, &schedule, self.workload, self.net).await
+        Testbed::start(system, &schedule, self.workload, self.net, &self.dir).await
     }
 
     /// Runs the workload and the faults on the cluster that [`Self::start`] returned.
-    pub(super) async fn run_on(&self, mut testbed: Testbed) -> Result<RunResult, String> {
-        let mut result = testbed.run(self.timeout_ms, &self.dir).await?;
-        testbed.check_nodes(&mut result).await;
-        Ok(result)
+    pub(super) async fn run_on(&self, testbed: Testbed) -> Result<RunResult, String> {
+        testbed.complete(self.timeout_ms, &self.dir).await
     }
 }
 

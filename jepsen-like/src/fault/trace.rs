@@ -11,6 +11,8 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use crate::target::ProcessGroup;
+
 /// The system calls that make files durable.
 const SYNCS: &str = "fsync,fdatasync,sync_file_range";
 
@@ -29,6 +31,7 @@ const DETACH_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(super) struct Trace {
     child: Child,
     output: PathBuf,
+    _group: ProcessGroup,
 }
 
 impl Trace {
@@ -46,8 +49,9 @@ impl Trace {
             command.args(["-e", &format!("inject={SYNCS}:{injection}")]);
         }
 
-        let child = command.spawn().map_err(|err| format!("strace: {err}"))?;
-        let mut trace = Trace { child, output };
+        let (child, group) =
+            ProcessGroup::spawn(&mut command).map_err(|err| format!("strace: {err}"))?;
+        let mut trace = Trace { child, output, _group: group };
         let stderr = trace.child.stderr.take().ok_or("strace has no stderr")?;
 
         // The first line reports either that strace has attached or why it could not.

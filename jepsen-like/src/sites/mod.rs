@@ -99,6 +99,21 @@ pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, Stri
     let [east_dir, west_dir] = NAMES.map(|name| dir.join(name));
     let mut east = start_site(options, options.seed, &east_dir).await?;
     let mut west = start_site(options, !options.seed, &west_dir).await?;
+
+    let outcome = run_phases(options, [&mut east, &mut west], dir).await;
+    if !outcome.as_ref().is_ok_and(SitesResult::is_success) {
+        east.keep_files().await;
+        west.keep_files().await;
+    }
+    outcome
+}
+
+async fn run_phases(
+    options: &SitesOptions,
+    [east, west]: [&mut Testbed; 2],
+    dir: &Path,
+) -> Result<SitesResult, String> {
+    let [east_dir, west_dir] = NAMES.map(|name| dir.join(name));
     let link = SiteLink::start([east.cluster(), west.cluster()]).await?;
 
     let east_client = SiteClient::new(NAMES[0], east.cluster())?;
@@ -138,7 +153,7 @@ pub async fn run(options: &SitesOptions, dir: &Path) -> Result<SitesResult, Stri
 
     // The nodes can only be compared once the writes across the sites have stopped.
     tasks.shutdown().await;
-    for ((result, site), name) in within.iter_mut().zip([&mut east, &mut west]).zip(NAMES) {
+    for ((result, site), name) in within.iter_mut().zip([east, west]).zip(NAMES) {
         site.check_nodes(result).await;
         result.target = name.to_owned();
     }
@@ -164,7 +179,7 @@ async fn start_site(options: &SitesOptions, seed: u64, dir: &Path) -> Result<Tes
     let is_strict = options.is_strict;
     let system =
         Roost { program, access: AccessMode::Http, is_strict, is_automatic: false, workload };
-    Testbed::start(Arc::new(system), &schedule, workload, Net::Proxies).await
+    Testbed::start(Arc::new(system), &schedule, workload, Net::Proxies, dir).await
 }
 
 /// Ends `cut`, and waits until each site lists what the other one had registered by then.

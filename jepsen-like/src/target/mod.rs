@@ -3,12 +3,14 @@
 //! A [`System`] describes how to start a node of some registry and how to bootstrap its cluster. A
 //! [`Cluster`] runs the nodes on this machine, with proxies from `net` in front of each node, both
 //! for its peers and for the clients of each site. Processes are killed and paused by pid, and die
-//! when the cluster is dropped.
+//! when the cluster is dropped or the suite dies.
 //!
 //! This module deliberately knows nothing about schedules or about how guarantees are checked.
 
 mod ap;
 mod etcd;
+mod files;
+mod group;
 mod place;
 mod process;
 mod rnacos;
@@ -17,6 +19,8 @@ mod zookeeper;
 
 pub use ap::ApRegistry;
 pub use etcd::Etcd;
+pub(crate) use files::NodeFiles;
+pub(crate) use group::ProcessGroup;
 pub use place::{NodeEnv, Placement};
 pub use process::Process;
 pub use rnacos::Rnacos;

@@ -7,14 +7,17 @@ use std::process::{Child, Command, Stdio};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+use super::ProcessGroup;
+
 /// How many lines of output to show for a process that exited on its own.
 const TAIL_LINES: usize = 4;
 
-/// A child process that is killed on drop.
+/// A child process that is killed on drop, or when the suite dies.
 #[derive(Debug)]
 pub struct Process {
     child: Child,
     log: PathBuf,
+    _group: ProcessGroup,
 }
 
 impl Process {
@@ -32,8 +35,9 @@ impl Process {
         command.stdin(Stdio::null()).stdout(open(log)?).stderr(open(stderr.unwrap_or(log))?);
 
         let program = command.get_program().to_string_lossy().into_owned();
-        let child = command.spawn().map_err(|err| format!("cannot run {program}: {err}"))?;
-        Ok(Process { child, log: log.to_owned() })
+        let (child, group) = ProcessGroup::spawn(&mut command)
+            .map_err(|err| format!("cannot run {program}: {err}"))?;
+        Ok(Process { child, log: log.to_owned(), _group: group })
     }
 
     /// Returns the process id.

@@ -4,6 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use roost_jepsen::clock::Clock;
 use roost_jepsen::schedule::Schedule;
 use serde_json::Value;
 
@@ -24,6 +27,13 @@ fn run(out: &Path, arguments: &[&str]) -> (i32, String) {
     let output = command.output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     (output.status.code().unwrap(), text.into_owned())
+}
+
+/// Writes a schedule of 50 s with these `steps` to `dir`, and returns the option that selects it.
+fn schedule_option(dir: &Path, steps: &str) -> String {
+    let file = dir.join("schedule");
+    fs::write(&file, format!("schedule seed 3 nodes 3 duration 50s\n{steps}\n")).unwrap();
+    format!("--schedule={}", file.display())
 }
 
 fn results(out: &Path) -> Vec<Value> {
@@ -161,27 +171,60 @@ fn children(parent: u32) -> Vec<u32> {
     pids.filter(is_child).collect()
 }
 
+/// Returns the state of a process, such as `T` if it is paused, or `None` if it has exited.
+fn state(pid: u32) -> Option<char> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    stat.rsplit(") ").next()?.chars().next().filter(|state| *state != 'Z')
+}
+
+fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    let clock = Clock::start();
+    while !condition() {
+        assert!(clock.now_ms() < 60_000, "timed out waiting until {what}");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+    }
+}
+
 #[test]
-fn a_run_that_gets_sigterm_leaves_no_process_behind() {
+fn a_run_that_is_terminated_or_killed_leaves_no_process_behind() {
+    for (signal, code) in [(Signal::SIGTERM, Some(2)), (Signal::SIGKILL, None)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.args(["run", "--target=ap-careful", "--out"]).arg(dir.path());
+        command.arg(schedule_option(dir.path(), "at 0s for 50s pause n1"));
+        command.env("TMPDIR", dir.path());
+        let mut run = command.stdout(std::process::Stdio::null()).spawn().unwrap();
+
+        let is_paused = |pid: &u32| state(*pid) == Some('T');
+        wait_until("a node is paused", || children(run.id()).iter().any(is_paused));
+        let processes = children(run.id());
+
+        kill(Pid::from_raw(run.id().cast_signed()), signal).unwrap();
+        assert_eq!(run.wait().unwrap().code(), code);
+        wait_until("all have exited", || processes.iter().all(|pid| state(*pid).is_none()));
+    }
+}
+
+#[test]
+fn the_logs_of_the_nodes_are_kept_after_a_violation() {
     let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("schedule");
+    fs::write(&file, "schedule seed 1 nodes 3 duration 4s\nat 0s for 4s pause n1\n").unwrap();
     let mut command = Command::new(PROGRAM);
-    command.args(["run", "--target=ap-careful", "--duration=50s", "--out"]).arg(dir.path());
+    command.args(["run", "--target=ap-careful", "--out"]).arg(dir.path());
+    command.arg("--schedule").arg(file);
     let mut run = command.stdout(std::process::Stdio::null()).spawn().unwrap();
 
-    let mut nodes = children(run.id());
-    let deadline = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
-    while nodes.len() < 3 {
-        assert!(tokio::time::Instant::now() < deadline, "the nodes did not start");
-        assert!(run.try_wait().unwrap().is_none(), "the process exited on its own");
-        std::thread::sleep(std::time::Duration::from_millis(20));
-        nodes = children(run.id());
-    }
+    // A node that exits although no fault has killed it is a violation.
+    wait_until("a node is killed", || {
+        let paused = children(run.id()).into_iter().find(|pid| state(*pid) == Some('T'));
+        paused.is_some_and(|pid| kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL).is_ok())
+    });
 
-    let pid = nix::unistd::Pid::from_raw(run.id().try_into().unwrap());
-    nix::sys::signal::kill(pid, nix::sys::signal::Signal::SIGTERM).unwrap();
-    assert_eq!(run.wait().unwrap().code(), Some(2));
-    let survivors = nodes.iter().filter(|pid| Path::new(&format!("/proc/{pid}")).exists());
-    assert_eq!(survivors.count(), 0, "{nodes:?}");
+    assert_eq!(run.wait().unwrap().code(), Some(1));
+    for node in ["n1", "n2", "n3"] {
+        assert!(dir.path().join("ap-careful-registry-nodes").join(node).join("log").is_file());
+    }
 }
 
 #[test]
