@@ -28,7 +28,14 @@ pub(super) enum Evidence {
     },
     /// A link was delayed. `probe` returns the duration of a request over it, which must be at
     /// least `ms_min`. With a switch, `dial` does the same for a connection between two nodes.
-    Slow { probe: JoinHandle<u64>, ms_min: u64, dial: Option<JoinHandle<u64>> },
+    /// `delayed` is how many segments the `links` had delayed before.
+    Slow {
+        links: Vec<(End, End)>,
+        delayed: u64,
+        probe: JoinHandle<u64>,
+        ms_min: u64,
+        dial: Option<JoinHandle<u64>>,
+    },
     /// Links are hit at random. `hits` selects the relevant counter, and `before` has the initial
     /// number of segments that were hit and that could have been hit.
     Random { links: Vec<(End, End)>, hits: fn(LinkStats) -> u64, before: (u64, u64), percent: u64 },
@@ -79,6 +86,8 @@ impl Evidence {
 
         match fault {
             Fault::Delay { ms, .. } => {
+                let delayed = total_delayed(&links, cluster);
+
                 // Each probe returns how long it took in milliseconds, or 0 if it failed.
                 let addr = client.map(|(addr, _)| addr).unwrap_or_default();
                 let probe = tokio::spawn(async move {
@@ -95,7 +104,7 @@ impl Evidence {
                         if is_connected { clock.now_ms() } else { 0 }
                     })
                 });
-                Evidence::Slow { probe, ms_min: *ms, dial }
+                Evidence::Slow { links, delayed, probe, ms_min: *ms, dial }
             }
             Fault::Loss { percent, .. } => random(percent, |tally| tally.lost),
             Fault::Slow { .. } => random(&100, |tally| tally.queued),
@@ -149,8 +158,9 @@ impl Evidence {
                     None => total_held(&links, cluster) > before,
                 }
             }
-            Evidence::Slow { probe, ms_min, dial } => {
-                let mut is_late = false;
+            Evidence::Slow { links, delayed, probe, ms_min, dial } => {
+                // A long delay outlasts the probes, so only the proxies can confirm it.
+                let mut is_late = total_delayed(&links, cluster) > delayed;
                 for probe in [Some(probe), dial].into_iter().flatten() {
                     // A probe that is still pending or has failed proves nothing.
                     let took_ms = if probe.is_finished() { probe.await.unwrap_or(0) } else { 0 };
@@ -184,6 +194,11 @@ impl Evidence {
 /// Returns how much `links` have held back so far, in total.
 fn total_held(links: &[(End, End)], cluster: &Cluster) -> u64 {
     links.iter().map(|(from, to)| cluster.links().stats(*from, *to).held).sum()
+}
+
+/// Returns how many segments `links` have delayed so far, in total.
+fn total_delayed(links: &[(End, End)], cluster: &Cluster) -> u64 {
+    links.iter().map(|(from, to)| cluster.links().stats(*from, *to).delayed).sum()
 }
 
 /// Returns the number of segments on `links` that were hit, according to `hits`, and the number

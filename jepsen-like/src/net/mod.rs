@@ -83,6 +83,8 @@ pub struct LinkStats {
     /// Connections and segments that were held back, and frames that were dropped, because the link
     /// was cut or they exceeded its MTU.
     pub held: u64,
+    /// Segments that a proxy delayed because of a `delay` fault.
+    pub delayed: u64,
     /// Segments that were lost.
     pub lost: u64,
     /// Segments that were queued because of a bandwidth limit.

@@ -245,6 +245,9 @@ async fn send(
         if link.jitter_ms > 0 {
             delay += Duration::from_millis(links.draw(ends, 0..=link.jitter_ms));
         }
+        if !delay.is_zero() {
+            links.update_stats(ends, |tally| tally.delayed += 1);
+        }
 
         // A proxy cannot drop bytes from a TCP stream, so a loss is simulated by the delay of a
         // retransmission.
