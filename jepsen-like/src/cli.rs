@@ -2,10 +2,10 @@
 
 mod baseline;
 mod demo;
+mod options;
 mod planned;
 mod publish;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -17,17 +17,20 @@ use tokio::signal::ctrl_c;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::ap::{self, Form};
-use crate::fault::{Kit, Net};
+use crate::fault::Net;
 use crate::history::load;
 use crate::history::registry::TimedEvent;
 use crate::report;
 use crate::run::{RunResult, run};
-use crate::schedule::{Family, Scenario, Schedule, parse_ms};
+use crate::schedule::{Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
 use baseline::{BaselineArgs, baseline};
 use demo::demo;
+use options::{
+    check_faults_apply, make_schedule, select_families, select_schedules, select_workloads,
+};
 use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
 /// The targets that run when `--target` is not given.
@@ -40,6 +43,8 @@ const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consu
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
 const DEFAULT_FAMILIES: &str = "network,process";
+/// The number of seeds of a published comparison when `--seeds` is not given.
+const DEFAULT_SEEDS: u64 = 5;
 /// The results of the runs with two sites. A comparison in the same directory includes them.
 const SITES_FILE: &str = "sites.json";
 
@@ -67,7 +72,7 @@ enum Verb {
     /// Run workloads against targets while injecting faults, and write a report.
     Run(RunArgs),
     /// Run the registry workload against all targets under the same schedule, and the register
-    /// workload against those that guarantee linearizability.
+    /// workload against those that guarantee linearizability. `--workload` selects other ones.
     Compare {
         #[command(flatten)]
         run: RunArgs,
@@ -75,18 +80,19 @@ enum Verb {
         /// seeds, and write `comparison.html`, a page with everything that others need to verify
         /// and reproduce the comparison. Takes about targets x workloads x scenarios x seeds x
         /// duration / jobs.
-        #[arg(long, conflicts_with = "schedule")]
+        #[arg(long)]
         publish: bool,
-        /// Number of consecutive seeds in a published comparison, starting at `--seed`.
-        #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
-        seeds: u64,
+        /// Number of consecutive seeds in a published comparison, starting at `--seed`. Default: 5.
+        /// More than one seed implies `--publish`.
+        #[arg(long, value_parser = clap::value_parser!(u64).range(1..=100))]
+        seeds: Option<u64>,
         /// Number of runs of a published comparison that may overlap. Each has its own cluster and
         /// mostly waits, but too many of them distort the results.
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=32))]
         jobs: u8,
         /// Continue a published comparison that was interrupted: keep the runs that have finished
         /// in the output directory with the same schedule, versions and settings.
-        #[arg(long, requires = "publish")]
+        #[arg(long)]
         resume: bool,
     },
     /// Run every workload that each target supports without faults. All checks must pass, even
@@ -105,8 +111,9 @@ enum Verb {
         nodes: u8,
         #[arg(long, value_parser = parse_ms)]
         duration: Option<u64>,
-        #[arg(long, default_value = DEFAULT_FAMILIES)]
-        faults: String,
+        /// Comma-separated fault families, as for `run`. Default: network,process.
+        #[arg(long)]
+        faults: Option<String>,
         #[arg(long, value_enum, default_value = "proxies")]
         net: Net,
     },
@@ -168,24 +175,25 @@ struct TargetArgs {
 struct RunArgs {
     #[command(flatten)]
     targets: TargetArgs,
-    /// Comma-separated workloads, which run in sequence.
-    #[arg(long, value_enum, default_value = "registry", value_delimiter = ',')]
+    /// Comma-separated workloads, which run in sequence. Default: registry, and for `compare` with
+    /// one seed also register.
+    #[arg(long, value_enum, value_delimiter = ',')]
     workload: Vec<Workload>,
-    /// The random seed for the fault schedule and the workload.
-    #[arg(long, default_value_t = 1)]
-    seed: u64,
+    /// The random seed for the fault schedule and the workload. Default: 1.
+    #[arg(long)]
+    seed: Option<u64>,
     /// The scenario: zone-cut, broken-link, quorum-loss, registry-unreachable, host-hang,
     /// mass-reconnect, random or no-faults. A published comparison accepts a comma-separated list,
-    /// or all, which leaves out no-faults.
+    /// in which all stands for every scenario except no-faults.
     #[arg(long, default_value = "random", conflicts_with = "schedule")]
     scenario: String,
     /// Duration of each run. Default: 60s, or 100s for a named scenario, whose outage takes 60% of
     /// the run.
     #[arg(long, value_parser = parse_ms)]
     duration: Option<u64>,
-    /// Number of nodes in each cluster.
-    #[arg(long, default_value_t = 3)]
-    nodes: u8,
+    /// Number of nodes in each cluster. Default: 3.
+    #[arg(long)]
+    nodes: Option<u8>,
     /// Comma-separated fault families to generate the schedule from: network, slow, packet,
     /// process, clock, rate, fsync, full, power, damage, member; or all. Families that this machine
     /// does not support are skipped with a warning. Default: network,process, plus clock for a
@@ -195,7 +203,8 @@ struct RunArgs {
     /// How the nodes are connected, which determines how network faults are injected.
     #[arg(long, value_enum, default_value = "proxies")]
     net: Net,
-    /// Read the schedule from this file instead of generating it from the seed.
+    /// Read the schedule from this file instead of generating it from the seed. `--seed`, `--nodes`
+    /// and `--duration` override its first line. jepsen-like/README.md describes the language.
     #[arg(long)]
     schedule: Option<PathBuf>,
     /// Output directory for the histories, the summary and the report. Created if missing.
@@ -272,15 +281,22 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
 async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Demo { out, roost } => demo(roost.as_deref(), &out).await,
-        Verb::Run(args) => run_all(&args, &args.workload).await,
-        Verb::Compare { run, publish: true, seeds, jobs, resume } => {
-            publish(&run, seeds, jobs, resume).await
+        Verb::Run(args) => run_all(&args, &[Workload::Registry]).await,
+        Verb::Compare { run, publish: is_published, seeds, jobs, resume } => {
+            if is_published || seeds.is_some_and(|seeds| seeds > 1) {
+                return publish(&run, seeds.unwrap_or(DEFAULT_SEEDS), jobs, resume).await;
+            }
+            if jobs > 1 || resume {
+                return Err("--jobs and --resume require --publish, or several --seeds".into());
+            }
+            run_all(&run, &[Workload::Registry, Workload::Register]).await
         }
-        Verb::Compare { run, .. } => run_all(&run, &[Workload::Registry, Workload::Register]).await,
         Verb::Baseline(args) => baseline(&args).await,
         Verb::Sites(args) => run_sites(&args).await,
         Verb::Schedule { scenario, seed, nodes, duration, faults, net } => {
-            let families = select_families(&faults, seed, net)?;
+            check_faults_apply(faults.as_deref(), scenario == Scenario::Random)?;
+            let families =
+                select_families(faults.as_deref().unwrap_or(DEFAULT_FAMILIES), seed, net)?;
             print!("{}", make_schedule(scenario, seed, nodes, duration, &families)?);
             Ok(true)
         }
@@ -299,60 +315,6 @@ async fn execute(command: Command) -> Result<bool, String> {
             ap::serve_with_bus(options, bus).await.map(|()| true)
         }
     }
-}
-
-/// Parses the comma-separated fault families in `names`. Families that this machine does not
-/// support are dropped with a warning.
-fn select_families(names: &str, seed: u64, net: Net) -> Result<BTreeSet<Family>, String> {
-    let mut families: BTreeSet<Family> = match names {
-        "all" => Family::ALL.into(),
-        names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
-    };
-
-    // Clock jumps and clock rates cannot be combined in one run, so the seed picks one.
-    if families.contains(&Family::Clock) && families.contains(&Family::Rate) {
-        families.remove(if seed.is_multiple_of(2) { &Family::Rate } else { &Family::Clock });
-    }
-
-    for (family, reason) in Kit::detect(&families, net).unsupported() {
-        eprintln!("SKIPPED: cannot inject {family} faults: {reason}");
-        families.remove(family);
-    }
-
-    Ok(families)
-}
-
-/// Returns the schedule of a named scenario, or generates a random one from `families`.
-fn make_schedule(
-    scenario: Scenario,
-    seed: u64,
-    nodes: u8,
-    duration_ms: Option<u64>,
-    families: &BTreeSet<Family>,
-) -> Result<Schedule, String> {
-    let duration_ms = duration_ms.unwrap_or(scenario.default_duration_ms());
-    match scenario {
-        Scenario::Random => Ok(Schedule::generate(seed, nodes, duration_ms, families)),
-        named if nodes == Scenario::NODES => Ok(named.schedule(seed, duration_ms)),
-        named => Err(format!("--nodes: the scenario {named} needs {} nodes", Scenario::NODES)),
-    }
-}
-
-/// Reads the schedule from the `--schedule` file, or makes one from the scenario and the seed.
-fn load_schedule(args: &RunArgs) -> Result<Schedule, String> {
-    let Some(path) = &args.schedule else {
-        if !(1..=9).contains(&args.nodes) {
-            return Err("--nodes: expected 1 to 9".into());
-        }
-
-        let faults = args.faults.as_deref().unwrap_or(DEFAULT_FAMILIES);
-        let families = select_families(faults, args.seed, args.net)?;
-        let scenario = args.scenario.parse()?;
-        return make_schedule(scenario, args.seed, args.nodes, args.duration, &families);
-    };
-
-    let text = std::fs::read_to_string(path).map_err(|err| format!("{}: {err}", path.display()))?;
-    text.parse().map_err(|reason| format!("{}: {reason}", path.display()))
 }
 
 fn current_exe() -> Result<PathBuf, String> {
@@ -435,7 +397,10 @@ fn select_systems(args: &TargetArgs) -> Result<Vec<Arc<dyn System>>, String> {
         return args.target.iter().map(|name| find_system(name, args)).collect();
     }
 
-    let is_optional = |name: &str| matches!(name, "rnacos" | "zookeeper" | "etcd");
+    let is_optional = |name: &str| match name {
+        "rnacos" => args.rnacos.is_none(),
+        name => matches!(name, "zookeeper" | "etcd"),
+    };
     let mut systems = Vec::new();
     for name in TARGETS {
         match find_system(name, args) {
@@ -448,11 +413,16 @@ fn select_systems(args: &TargetArgs) -> Result<Vec<Arc<dyn System>>, String> {
     Ok(systems)
 }
 
-/// Runs each of `workloads` against the selected targets and writes the report. Returns whether all
-/// guarantees held.
-async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String> {
-    let schedule = load_schedule(args)?;
+/// Runs the selected workloads, or else the `defaults`, against the selected targets and writes the
+/// report. Returns whether all guarantees held.
+async fn run_all(args: &RunArgs, defaults: &[Workload]) -> Result<bool, String> {
+    let Ok([schedule]) = <[Schedule; 1]>::try_from(select_schedules(args, 1, DEFAULT_FAMILIES)?)
+    else {
+        return Err("--scenario: several scenarios require `compare --publish`".into());
+    };
     let systems = select_systems(&args.targets)?;
+    let defaults = if schedule.stops_providers() { &[Workload::Registry] } else { defaults };
+    let workloads = select_workloads(&args.workload, defaults, &systems, &args.targets)?;
 
     let with_path = |err: std::io::Error| format!("{}: {err}", args.out.display());
     std::fs::create_dir_all(&args.out).map_err(with_path)?;
@@ -462,9 +432,8 @@ async fn run_all(args: &RunArgs, workloads: &[Workload]) -> Result<bool, String>
     let mut results = Vec::new();
     for workload in workloads {
         for system in &systems {
-            // Skip unsupported combinations, unless the user asked for exactly this workload on
-            // these targets. In that case `run` reports the error.
-            if (workloads.len() > 1 || args.targets.target.is_empty()) && !system.runs(*workload) {
+            if !system.runs(*workload) {
+                println!("skipping {}: it does not support {}", system.name(), workload.name());
                 continue;
             }
 

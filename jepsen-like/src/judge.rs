@@ -105,9 +105,11 @@ impl RunResult {
         (self.frame.end_us / 1_000_000) as usize
     }
 
-    /// Returns the start and the end of each fault, in µs.
+    /// Returns the start and the end of each fault, in µs. Stopped providers excuse nothing that a
+    /// registry does, so those faults are left out.
     fn fault_periods(&self) -> Vec<(u64, u64)> {
-        self.bands.iter().map(|band| (band.from_ms * 1_000, band.until_ms * 1_000)).collect()
+        let bands = self.bands.iter().filter(|band| band.affects_registry());
+        bands.map(|band| (band.from_ms * 1_000, band.until_ms * 1_000)).collect()
     }
 
     /// Counts `requests` by outcome and records whether there was enough activity for a conclusive

@@ -183,7 +183,8 @@ impl Testbed {
         let system = Arc::clone(cluster.system());
 
         let clock = Clock::start();
-        let world = World::new(cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms);
+        let world = World::new(cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms)
+            .with_steps(&schedule.steps);
         let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
         let mut result = RunResult {
             target: system.name(),

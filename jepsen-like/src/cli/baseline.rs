@@ -7,6 +7,7 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum};
 use futures::StreamExt;
 
+use super::options::select_workloads;
 use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{TargetArgs, select_systems, to_json, write_file};
 use crate::fault::Net;
@@ -73,12 +74,13 @@ pub(super) async fn baseline(args: &BaselineArgs) -> Result<bool, String> {
 }
 
 fn plan(args: &BaselineArgs) -> Result<Vec<(PlannedRun, Attempts)>, String> {
+    let systems = select_systems(&args.targets)?;
     let workloads =
-        if args.workload.is_empty() { Workload::value_variants() } else { &args.workload };
+        select_workloads(&args.workload, Workload::value_variants(), &systems, &args.targets)?;
     let starting = Arc::default();
 
     let mut runs = Vec::new();
-    for system in select_systems(&args.targets)? {
+    for system in systems {
         let version = system.version();
         for &workload in workloads.iter().filter(|workload| system.runs(**workload)) {
             let run = PlannedRun {
@@ -96,9 +98,6 @@ fn plan(args: &BaselineArgs) -> Result<Vec<(PlannedRun, Attempts)>, String> {
         }
     }
 
-    if runs.is_empty() {
-        return Err("--workload: none of the targets supports these workloads".into());
-    }
     Ok(runs)
 }
 

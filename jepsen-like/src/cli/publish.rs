@@ -7,16 +7,18 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::Mutex;
 
+use super::options::select_schedules;
 use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{
-    RunArgs, SITES_FILE, current_exe, load_results, make_schedule, print_result, profile_flag,
-    select_families, select_systems, to_json, write_file,
+    RunArgs, SITES_FILE, current_exe, load_results, print_result, profile_flag, select_systems,
+    to_json, write_file,
 };
 use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo};
 use crate::run::RunResult;
-use crate::schedule::{Scenario, Schedule};
+use crate::schedule::{Family, Scenario, Schedule};
 use crate::sites::SitesResult;
 use crate::target::System;
+use crate::workload::Workload;
 
 /// The default fault families of `compare --publish`.
 const DEFAULT_PUBLISH_FAMILIES: &str = "network,process,clock";
@@ -34,30 +36,21 @@ pub(super) async fn publish(
     jobs: u8,
     is_resumed: bool,
 ) -> Result<bool, String> {
-    if !(1..=9).contains(&args.nodes) {
-        return Err("--nodes: expected 1 to 9".into());
+    let workloads =
+        if args.workload.is_empty() { &[Workload::Registry] } else { &args.workload[..] };
+    let systems = select_compared_systems(args, workloads)?;
+    let schedules = select_schedules(args, seeds, DEFAULT_PUBLISH_FAMILIES)?;
+    if args.schedule.is_some() {
+        check_clocks(&schedules[0], &systems)?;
     }
 
-    let systems = select_compared_systems(args)?;
-    let faults = args.faults.as_deref().unwrap_or(DEFAULT_PUBLISH_FAMILIES);
-    let families = select_families(faults, args.seed, args.net)?;
     let mut about = Comparison {
         command: command_line(args)?,
-        workloads: args.workload.clone(),
+        workloads: workloads.to_vec(),
         systems: systems.iter().map(|system| describe_system(system.as_ref())).collect(),
+        has_schedule_file: args.schedule.is_some(),
         ..Comparison::default()
     };
-
-    let scenarios: BTreeSet<Scenario> = match args.scenario.as_str() {
-        "all" => Scenario::ALL.into(),
-        names => names.split(',').map(str::parse).collect::<Result<_, _>>()?,
-    };
-    let mut schedules = Vec::new();
-    for seed in args.seed..args.seed + seeds {
-        for scenario in &scenarios {
-            schedules.push(make_schedule(*scenario, seed, args.nodes, args.duration, &families)?);
-        }
-    }
 
     let starting = Arc::new(Mutex::new(()));
     let mut planned = Vec::new();
@@ -66,7 +59,7 @@ pub(super) async fn publish(
         std::fs::create_dir_all(&dir).map_err(|err| format!("{}: {err}", dir.display()))?;
         write_schedule(&dir, schedule, is_resumed)?;
 
-        for &workload in &args.workload {
+        for &workload in workloads {
             for (system, info) in systems.iter().zip(&about.systems) {
                 let run = PlannedRun {
                     workload,
@@ -87,7 +80,7 @@ pub(super) async fn publish(
     let labels: Vec<String> = planned.iter().map(|(run, _)| run.label()).collect();
     let mut outcomes = complete_all(planned, jobs, has_late_timers);
     let mut ended: BTreeMap<usize, Attempts> = BTreeMap::new();
-    let runs_per_schedule = systems.len() * args.workload.len();
+    let runs_per_schedule = systems.len() * workloads.len();
 
     let mut all_results = Vec::new();
     let mut all_jobs = BTreeSet::new();
@@ -122,6 +115,17 @@ pub(super) async fn publish(
     Ok(is_success(&about, &all_results))
 }
 
+/// Fails if one of `systems` would run `schedule` without its clock faults.
+fn check_clocks(schedule: &Schedule, systems: &[Arc<dyn System>]) -> Result<(), String> {
+    let mut steps = schedule.steps.iter();
+    if let Some(step) = steps.find(|it| matches!(it.fault.family(), Family::Clock | Family::Rate))
+        && let Some(system) = systems.iter().find(|system| !system.heeds_clocks())
+    {
+        return Err(format!("`{step}`: the suite cannot change the clock of {}", system.name()));
+    }
+    Ok(())
+}
+
 /// Saves `schedule` in `dir`. A resumed comparison must not change it, because the earlier results
 /// in `dir` would no longer match.
 fn write_schedule(dir: &Path, schedule: &Schedule, is_resumed: bool) -> Result<(), String> {
@@ -138,14 +142,17 @@ fn write_schedule(dir: &Path, schedule: &Schedule, is_resumed: bool) -> Result<(
 }
 
 /// Returns the targets of the comparison. Each of them runs all of its workloads.
-fn select_compared_systems(args: &RunArgs) -> Result<Vec<Arc<dyn System>>, String> {
-    if !args.workload.iter().all(|workload| COMPARED_WORKLOADS.contains(workload)) {
+fn select_compared_systems(
+    args: &RunArgs,
+    workloads: &[Workload],
+) -> Result<Vec<Arc<dyn System>>, String> {
+    if !workloads.iter().all(|workload| COMPARED_WORKLOADS.contains(workload)) {
         return Err("--workload: a published comparison runs only registry and coordination".into());
     }
 
     let mut systems = Vec::new();
     for system in select_systems(&args.targets)? {
-        let Some(workload) = args.workload.iter().find(|workload| !system.runs(**workload)) else {
+        let Some(workload) = workloads.iter().find(|workload| !system.runs(**workload)) else {
             systems.push(system);
             continue;
         };

@@ -13,6 +13,8 @@ impl Nemesis<'_> {
         let node = target_node(fault);
         Ok(match fault {
             Fault::Kill(_) | Fault::KillAll => Evidence::Known(true),
+            // The workload runs the providers, and has planned their lives around these faults.
+            Fault::CrashProviders(_) | Fault::HangProviders(_) => Evidence::Known(true),
             Fault::Pause(_) => {
                 let pids = fault
                     .nodes(self.schedule.nodes)

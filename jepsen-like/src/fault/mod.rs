@@ -58,6 +58,8 @@ pub use rig::{Net, Rig};
 
 use serde::{Deserialize, Serialize};
 
+use crate::schedule::Fault;
+
 /// A fault that was injected, with its actual time span.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FaultSpan {
@@ -67,4 +69,11 @@ pub struct FaultSpan {
     pub until_ms: u64,
     /// A description of the fault, with roles resolved to node numbers.
     pub fault: String,
+}
+
+impl FaultSpan {
+    /// Returns whether the fault hit the nodes or the network, and not just providers.
+    pub(crate) fn affects_registry(&self) -> bool {
+        self.fault.parse::<Fault>().ok().is_none_or(|fault| fault.provider_sites().is_empty())
+    }
 }

@@ -299,6 +299,7 @@ impl Nemesis<'_> {
     fn begin(&mut self, index: usize, fault: Fault) -> Result<(), String> {
         let from_ms = self.clock.now_ms();
         if let Some(reason) = self.skip_reason(&fault) {
+            eprintln!("SKIPPED: `{fault}` at {from_ms} ms: {reason}");
             let fault = format!("{fault} (skipped: {reason})");
             self.result.bands.push(FaultSpan { from_ms, until_ms: from_ms, fault });
             return Ok(());

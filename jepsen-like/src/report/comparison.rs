@@ -29,6 +29,9 @@ pub struct Comparison {
     pub workloads: Vec<Workload>,
     /// The schedule of each scenario and seed, in text form.
     pub schedules: Vec<String>,
+    /// Whether the faults came from a file, so that no named scenario describes them.
+    #[serde(default)]
+    pub has_schedule_file: bool,
     /// The runs that failed, with the reasons.
     pub failed: Vec<String>,
     /// The runs that were repeated because the suite's timers were late. They do not count.

@@ -116,7 +116,12 @@ impl Results {
 
         let repeated = about.repeated.iter();
         let repeated = repeated.map(|run| RunValues { is_repeated: true, ..RunValues::new(run) });
-        let runs = runs.iter().map(RunValues::new).chain(repeated).collect();
+        let mut runs: Vec<_> = runs.iter().map(RunValues::new).chain(repeated).collect();
+        if about.has_schedule_file {
+            for run in &mut runs {
+                run.scenario = Scenario::Custom;
+            }
+        }
         Results { batches: vec![Batch { header, runs }] }
     }
 

@@ -18,8 +18,10 @@ const LAYERS: [(&str, &str); 3] =
 /// Renders the views of `results`, which ran under the same schedule.
 pub(super) fn section(results: &[&RunResult]) -> String {
     let mut out = String::from("<h2>What the consumers saw</h2>\n");
-    if let Some(RunResult { frame, seed, .. }) = results.first()
+    if let Some(RunResult { frame, seed, bands, .. }) = results.first()
         && frame.scenario != Scenario::Random
+        // A schedule file can add faults to the providers of this scenario.
+        && (frame.scenario != Scenario::NoFaults || bands.is_empty())
     {
         let story = frame.scenario.description();
         let _ = writeln!(out, "<p>{story} This is <b>{}</b> with seed {seed}.</p>", frame.scenario);

@@ -120,6 +120,7 @@ pub fn resolve_roles(fault: &Fault, leader: u8, nodes: u8) -> Fault {
         Fault::Leave(who) => Fault::Leave(number(*who)),
         Fault::Transfer(who) => Fault::Transfer(number(*who)),
         Fault::Copy(who) => Fault::Copy(number(*who)),
+        Fault::CrashProviders(_) | Fault::HangProviders(_) => fault.clone(),
     }
 }
 
@@ -136,6 +137,14 @@ impl Fault {
                 | Fault::Tear { .. }
                 | Fault::Flip { .. }
         )
+    }
+
+    /// Returns the sites whose providers this fault stops. Faults of the registry have none.
+    pub fn provider_sites(&self) -> &[u8] {
+        match self {
+            Fault::CrashProviders(sites) | Fault::HangProviders(sites) => sites,
+            _ => &[],
+        }
     }
 
     /// Returns the node that keeps running during this fault, but cannot store or replicate writes.
@@ -187,7 +196,9 @@ impl Fault {
             | Fault::Slow { .. }
             | Fault::Duplicate { .. }
             | Fault::Reorder { .. }
-            | Fault::Mtu { .. } => BTreeSet::new(),
+            | Fault::Mtu { .. }
+            | Fault::CrashProviders(_)
+            | Fault::HangProviders(_) => BTreeSet::new(),
         }
     }
 }

@@ -99,9 +99,12 @@ impl Fault {
     /// Returns the family that this fault belongs to.
     pub fn family(&self) -> Family {
         match self {
-            Fault::Kill(_) | Fault::KillAll | Fault::Pause(_) | Fault::StderrBlock(_) => {
-                Family::Process
-            }
+            Fault::Kill(_)
+            | Fault::KillAll
+            | Fault::Pause(_)
+            | Fault::StderrBlock(_)
+            | Fault::CrashProviders(_)
+            | Fault::HangProviders(_) => Family::Process,
             Fault::Partition(_)
             | Fault::OneWay { .. }
             | Fault::Block { .. }
@@ -130,6 +133,11 @@ impl Schedule {
         schedule.families.retain(|family| !families.contains(family));
         schedule.steps.retain(|step| !families.contains(&step.fault.family()));
         schedule
+    }
+
+    /// Returns whether any step crashes or hangs providers.
+    pub fn stops_providers(&self) -> bool {
+        self.steps.iter().any(|step| !step.fault.provider_sites().is_empty())
     }
 
     /// Returns the families that the schedule's steps actually use.

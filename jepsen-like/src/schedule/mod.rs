@@ -8,42 +8,7 @@
 //! at 26s for 4s one-way n1 -> n3
 //! ```
 //!
-//! A *party* is a node (`n1` to `n9`), the clients at a node's site (`c1` to `c9`), or a role. The
-//! roles `leader`, `follower` and `last` are nodes, and `c-leader` and so on are their clients.
-//! Roles are resolved when the fault starts. In a registry without a leader, node 1 has that role.
-//! `rest` is every party that is in no other group.
-//!
-//! | fault | effect while it lasts |
-//! |---|---|
-//! | `kill a b` | kills the nodes with SIGKILL, and restarts them with their disks at the end |
-//! | `kill-all` | kills all nodes simultaneously |
-//! | `wipe a` | like `kill`, but restarts with an empty disk, as a new member if the system requires that |
-//! | `pause a b` | SIGSTOP, and SIGCONT at the end, which simulates a long garbage collection pause |
-//! | `partition a b \| c` | blocks all traffic between the groups; parties in no group are unaffected |
-//! | `one-way a -> b` | blocks traffic from a to b, but not from b to a |
-//! | `block a -> b` | blocks the connections that node a opens to node b, including open ones; those that b opens work |
-//! | `bridge a` | all other nodes can reach only a |
-//! | `ring` | each node can reach only its two neighbours by number |
-//! | `delay a 50ms jitter 20ms` | delays all traffic from and to the parties, in each direction |
-//! | `loss a 20%` | drops this share of the segments from and to the parties; they are retransmitted after 200 ms |
-//! | `slow a 64kB/s` | limits the bandwidth of each link from and to the parties, in each direction; 1 kB is 1,000 bytes |
-//! | `duplicate a b 10%` | duplicates this share of the packets between these and other nodes |
-//! | `reorder a b 25% 20ms` | holds back this share of those packets, so that later ones overtake them |
-//! | `mtu a 1200` | drops the packets of more than this many bytes between the node and other nodes |
-//! | `clock a +3600s` | sets the wall clock ahead, or back with `-`; the monotonic clock is unaffected |
-//! | `rate a 150%` | restarts the node with all its clocks running at this speed, and restarts it again at the end |
-//! | `fsync-fail a` | fails the node's syncs with EIO |
-//! | `fsync-slow a 50ms` | delays the node's syncs |
-//! | `fsync-hang a` | holds up the node's syncs until the end |
-//! | `stderr-block a b` | blocks every write to the nodes' standard error |
-//! | `disk-full a` | fills the file system that holds the node's data |
-//! | `power-cut a b` | discards all data that has not reached the disk, and restarts the nodes at the end |
-//! | `power-cut-all` | cuts the power of all nodes simultaneously |
-//! | `tear a 4096` | like `kill`, but removes this many bytes from the end of the store before the restart |
-//! | `flip a 3` | like `kill`, but flips this many bits of the store, chosen by the seed, before the restart |
-//! | `leave a` | removes the node from the cluster; at the end it rejoins as a new member with an empty disk |
-//! | `transfer a` | transfers leadership to the node, once |
-//! | `copy a` | starts a copy of the node's data on other ports, and kills it at the end |
+//! The section "Write a schedule" of this crate's README defines the language and every fault.
 //!
 //! Faults may overlap. A node runs unless some fault keeps it down, and a link is open unless some
 //! fault cuts it. There is no healing step, because each fault ends on its own.
@@ -63,6 +28,7 @@ mod family;
 mod generate;
 mod scenario;
 mod text;
+mod validate;
 
 pub(crate) use text::parse_ms;
 
@@ -72,7 +38,7 @@ pub use scenario::Scenario;
 
 use std::collections::BTreeSet;
 
-/// A plan of faults. The module documentation describes its text form, which round-trips through
+/// A plan of faults. The crate's README describes its text form, which round-trips through
 /// [`std::fmt::Display`] and [`std::str::FromStr`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
@@ -110,7 +76,7 @@ impl Step {
 
 /// A fault that the nemesis can inject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the table above explains them")]
+#[allow(missing_docs, reason = "the README explains them")]
 pub enum Fault {
     Kill(Vec<NodeRef>),
     KillAll,
@@ -141,6 +107,8 @@ pub enum Fault {
     Leave(NodeRef),
     Transfer(NodeRef),
     Copy(NodeRef),
+    CrashProviders(Vec<u8>),
+    HangProviders(Vec<u8>),
 }
 
 /// Refers to a node by number or by role.

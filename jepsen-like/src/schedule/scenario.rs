@@ -33,6 +33,8 @@ pub enum Scenario {
     Random,
     /// Nothing fails, and providers are only deployed. This is the baseline for the others.
     NoFaults,
+    /// The label of a schedule file in the results of a comparison. It cannot be selected by name.
+    Custom,
 }
 
 impl Scenario {
@@ -61,6 +63,7 @@ impl Scenario {
             Scenario::MassReconnect => "mass-reconnect",
             Scenario::Random => "random",
             Scenario::NoFaults => "no-faults",
+            Scenario::Custom => "custom",
         }
     }
 
@@ -89,6 +92,7 @@ impl Scenario {
             }
             Scenario::Random => "Short faults overlap at random, while providers come and go.",
             Scenario::NoFaults => "Nothing fails, while providers are deployed.",
+            Scenario::Custom => "The faults come from a schedule file.",
         }
     }
 
@@ -144,7 +148,7 @@ impl Scenario {
             Scenario::QuorumLoss => Some(Fault::Kill(vec![NodeRef::Leader, NodeRef::Follower])),
             Scenario::RegistryUnreachable => Some(without_registry(2)),
             Scenario::MassReconnect => Some(without_registry(Scenario::NODES)),
-            Scenario::HostHang | Scenario::Random | Scenario::NoFaults => None,
+            Scenario::HostHang | Scenario::Random | Scenario::NoFaults | Scenario::Custom => None,
         }
     }
 }

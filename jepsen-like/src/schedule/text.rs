@@ -17,6 +17,10 @@ fn join_words<T: Display>(parts: &[T]) -> String {
     parts.iter().map(T::to_string).collect::<Vec<_>>().join(" ")
 }
 
+fn join_sites(sites: &[u8]) -> String {
+    join_words(&sites.iter().map(|site| format!("c{site}")).collect::<Vec<_>>())
+}
+
 impl Display for NodeRef {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,6 +99,8 @@ impl Display for Fault {
             Fault::Leave(node) => write!(f, "leave {node}"),
             Fault::Transfer(node) => write!(f, "transfer {node}"),
             Fault::Copy(node) => write!(f, "copy {node}"),
+            Fault::CrashProviders(sites) => write!(f, "crash-providers {}", join_sites(sites)),
+            Fault::HangProviders(sites) => write!(f, "hang-providers {}", join_sites(sites)),
         }
     }
 }
@@ -186,6 +192,16 @@ fn parse_list<T: FromStr<Err = String>>(words: &[&str]) -> Result<Vec<T>, String
     }
 }
 
+/// Parses the sites of providers. Their lives are planned before there is a leader, so roles cannot
+/// select them.
+fn parse_sites(words: &[&str]) -> Result<Vec<u8>, String> {
+    let site = |party| match party {
+        Party::Clients(NodeRef::Number(site)) => Ok(site),
+        other => Err(format!("`{other}` cannot select providers: expected c1 to c9")),
+    };
+    parse_list(words)?.into_iter().map(site).collect()
+}
+
 fn parse_group(words: &[&str]) -> Result<Group, String> {
     match words {
         ["rest"] => Ok(Group::Rest),
@@ -227,6 +243,9 @@ impl FromStr for Fault {
                 ms: parse_ms(ms)?,
                 jitter_ms: parse_ms(jitter)?,
             }),
+            ["delay", parties @ .., ms] => {
+                Ok(Fault::Delay { ms: parse_ms(ms)?, parties: parse_list(parties)?, jitter_ms: 0 })
+            }
             ["loss", parties @ .., percent] => {
                 Ok(Fault::Loss { parties: parse_list(parties)?, percent: parse_percent(percent)? })
             }
@@ -248,6 +267,8 @@ impl FromStr for Fault {
             ["stderr-block", nodes @ ..] => Ok(Fault::StderrBlock(parse_list(nodes)?)),
             ["power-cut", nodes @ ..] => Ok(Fault::PowerCut(parse_list(nodes)?)),
             ["power-cut-all"] => Ok(Fault::PowerCutAll),
+            ["crash-providers", sites @ ..] => Ok(Fault::CrashProviders(parse_sites(sites)?)),
+            ["hang-providers", sites @ ..] => Ok(Fault::HangProviders(parse_sites(sites)?)),
             [word, node] => parse_node_fault(word, node.parse(), text),
             [word, node, amount] => parse_node_fault_with_amount(word, node.parse(), amount, text),
             _ => Err(unknown_fault(text)),
@@ -263,7 +284,7 @@ fn parse_percent(word: &str) -> Result<u8, String> {
 }
 
 fn unknown_fault(text: &str) -> String {
-    format!("{text:?} is not a fault")
+    format!("{text:?} is not a fault: see \"Write a schedule\" in jepsen-like/README.md")
 }
 
 /// Parses a fault whose only argument is a node. An unknown fault name takes precedence over an
@@ -374,11 +395,13 @@ fn parse_header(line: &str) -> Result<Schedule, String> {
 }
 
 fn parse_step(line: &str) -> Result<Step, String> {
-    let mut words = line.splitn(5, char::is_whitespace);
-    match (words.next(), words.next(), words.next(), words.next(), words.next()) {
-        (Some("at"), Some(at), Some("for"), Some(length), Some(fault)) => {
-            Ok(Step { at_ms: parse_ms(at)?, for_ms: parse_ms(length)?, fault: fault.parse()? })
-        }
+    let words: Vec<&str> = line.split_whitespace().collect();
+    match &words[..] {
+        ["at", at, "for", length, fault @ ..] => Ok(Step {
+            at_ms: parse_ms(at)?,
+            for_ms: parse_ms(length)?,
+            fault: fault.join(" ").parse()?,
+        }),
         _ => Err("expected `at 5s for 3s …`".into()),
     }
 }

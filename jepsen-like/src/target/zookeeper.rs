@@ -154,7 +154,7 @@ impl System for ZooKeeper {
         let init_limit = INIT_LIMIT.min(INIT_LIMIT_MS_MAX.div_ceil(self.tick_ms.max(1)));
         let config = format!(
             "tickTime={}\ninitLimit={init_limit}\nsyncLimit={SYNC_LIMIT}\n\
-             minSessionTimeout=1000\nmaxClientCnxns=0\n\
+             minSessionTimeout=1000\nmaxSessionTimeout=3600000\nmaxClientCnxns=0\n\
              admin.enableServer=false\n4lw.commands.whitelist=srvr\ndataDir={}\nclientPort={}\n\
              clientPortAddress=127.0.0.1\n{members}",
             self.tick_ms,

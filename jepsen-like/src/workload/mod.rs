@@ -57,6 +57,7 @@ use tokio::time::sleep;
 use crate::client::{Reply, RequestError, TargetClient};
 use crate::clock::Clock;
 use crate::net::Links;
+use crate::schedule::Step;
 use crate::target::{Cluster, Placement, System};
 
 /// How long a client waits for a response.
@@ -131,6 +132,8 @@ pub struct World {
     pub end_ms: u64,
     /// The session timeout.
     pub timeout_ms: u64,
+    /// The steps of the schedule, some of which may stop providers.
+    steps: Arc<[Step]>,
     system: Arc<dyn System>,
     places: Vec<Placement>,
     addrs: BTreeMap<(u8, u8), String>,
@@ -146,7 +149,23 @@ impl World {
         let links = cluster.links().clone();
         let system = Arc::clone(cluster.system());
         let places = cluster.places().to_vec();
-        World { clock, seed, links, nodes, end_ms, timeout_ms, system, places, addrs }
+        World {
+            clock,
+            seed,
+            links,
+            nodes,
+            end_ms,
+            timeout_ms,
+            steps: Arc::default(),
+            system,
+            places,
+            addrs,
+        }
+    }
+
+    /// Makes the providers crash and hang as `steps` say.
+    pub(crate) fn with_steps(self, steps: &[Step]) -> World {
+        World { steps: steps.into(), ..self }
     }
 
     /// Creates connections from `site` to all nodes, starting with the site's own node.

@@ -2,7 +2,7 @@
 //!
 //! Each site has several provider *slots*. When a slot's provider leaves gracefully, crashes or
 //! hangs, the next one starts under a new id. The timing and the manner depend only on the seed and
-//! the scenario, so every registry gets the same sequence.
+//! the schedule, so every registry gets the same sequence.
 
 use std::ops::RangeInclusive;
 
@@ -11,7 +11,7 @@ use rand::{Rng, SeedableRng};
 
 use super::World;
 use crate::history::registry::StopReason;
-use crate::schedule::Scenario;
+use crate::schedule::{Fault, Scenario, Step};
 
 /// The number of provider slots per site in a random run.
 const SLOTS: u32 = 3;
@@ -34,10 +34,38 @@ pub(super) struct Plan {
 /// Plans the lifetimes of all providers.
 pub(super) fn plan_providers(world: &World, scenario: Scenario) -> Vec<Plan> {
     let begin_ms = world.clock.now_ms();
-    match scenario {
+    let mut plans = match scenario {
         Scenario::Random => plan_random(world.seed, world.nodes, begin_ms, world.end_ms),
         named => plan_scenario(named, world.seed, world.nodes, world.end_ms),
+    };
+
+    for step in world.steps.iter() {
+        plans = plans.into_iter().flat_map(|plan| interrupt(plan, step, world.end_ms)).collect();
     }
+    plans
+}
+
+/// Returns what becomes of `plan` if `step` stops the providers of its site: the provider stops
+/// when the fault starts, and a replacement takes over the rest of its life when the fault ends.
+fn interrupt(plan: Plan, step: &Step, end_ms: u64) -> Vec<Plan> {
+    let until_ms = plan.end.map_or(end_ms, |(at_ms, _)| at_ms);
+    let overlaps = plan.from_ms < step.until_ms() && step.at_ms < until_ms;
+    if !overlaps || !step.fault.provider_sites().contains(&plan.site) {
+        return vec![plan];
+    }
+
+    let mut parts = Vec::new();
+    if plan.from_ms < step.at_ms {
+        let reason = match step.fault {
+            Fault::HangProviders(_) => StopReason::Hung,
+            _ => StopReason::Crashed,
+        };
+        parts.push(Plan { end: Some((step.at_ms, reason)), ..plan.clone() });
+    }
+    if step.until_ms() < until_ms {
+        parts.push(Plan { id: format!("{}r", plan.id), from_ms: step.until_ms(), ..plan });
+    }
+    parts
 }
 
 /// Returns the random number generator of one slot.
@@ -115,7 +143,26 @@ fn plan_random(seed: u64, nodes: u8, begin_ms: u64, end_ms: u64) -> Vec<Plan> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Scenario, StopReason, plan_random, plan_scenario};
+    use super::{Fault, Plan, Scenario, Step, StopReason, interrupt, plan_random, plan_scenario};
+
+    #[test]
+    fn no_provider_of_a_site_serves_while_a_fault_stops_them() {
+        let step = Step { at_ms: 10, for_ms: 10, fault: Fault::HangProviders(vec![1]) };
+        let plan = |id: &str, site, from_ms, end| Plan { id: id.into(), site, from_ms, end };
+        let hung = plan("a", 1, 0, Some((10, StopReason::Hung)));
+        let leaves = Some((15, StopReason::Left));
+
+        for (before, after) in [
+            (plan("a", 1, 0, None), vec![hung.clone(), plan("ar", 1, 20, None)]),
+            (plan("a", 1, 0, leaves), vec![hung]),
+            (plan("a", 1, 12, None), vec![plan("ar", 1, 20, None)]),
+            (plan("a", 1, 12, leaves), vec![]),
+            (plan("a", 1, 20, None), vec![plan("a", 1, 20, None)]),
+            (plan("a", 2, 0, None), vec![plan("a", 2, 0, None)]),
+        ] {
+            assert_eq!(interrupt(before, &step, 30), after);
+        }
+    }
 
     #[test]
     fn provider_plans_depend_only_on_the_seed_and_leave_the_end_quiet() {

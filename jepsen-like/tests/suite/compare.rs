@@ -158,6 +158,34 @@ fn a_comparison_over_several_seeds_is_one_page_that_can_be_regenerated() {
     }
 }
 
+#[test]
+fn a_schedule_file_stops_providers_and_is_compared_across_the_given_seeds() {
+    let dir = tempfile::tempdir().unwrap();
+    let steps = "at 1s for 1s crash-providers c1\n\
+                 at 1s for 1s hang-providers c2\n\
+                 at 2s for 2s delay n3 1500ms";
+    let schedule = schedule_option(dir.path(), steps);
+    let options = ["--seed=8", "--seeds=2", "--jobs=2", "--duration=4s", "--target=ap-careful"];
+    let (code, output) = run(dir.path(), &[&["compare", schedule.as_str()][..], &options].concat());
+    assert_ne!(code, 2, "{output}");
+    assert_eq!(output.matches("faults acted: Ok").count(), 2, "{output}");
+
+    for seed in [8, 9] {
+        let out = dir.path().join(format!("seed-{seed}"));
+        let result = &results(&out)[0];
+        assert_eq!(result["seed"], seed);
+        assert_eq!(result["frame"]["end_us"], 4_000_000);
+
+        // No provider stops on its own in such a short run.
+        let history = fs::read_to_string(out.join("ap-careful-registry.jsonl")).unwrap();
+        let count = |end| history.matches(&format!(r#""end":"{end}""#)).count();
+        assert_eq!(["crashed", "hung"].map(count), [3, 3]);
+    }
+
+    let tables = fs::read_to_string(dir.path().join("results.md")).unwrap();
+    assert!(tables.contains("## custom"), "{tables}");
+}
+
 /// Returns the pids of the running children of `parent`.
 fn children(parent: u32) -> Vec<u32> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
@@ -233,8 +261,20 @@ fn invalid_arguments_fail_with_a_one_line_error() {
     let file = dir.path().join("schedule");
     fs::write(&file, "schedule seed 3 nodes 3 duration 9s\nat 1s for 1s explode n1\n").unwrap();
     let schedule = format!("--schedule={}", file.display());
+    let other_dir = tempfile::tempdir().unwrap();
+    let steps = "at 9s for 1s delay n3 50ms\nat 9s for 1s crash-providers c1";
+    let valid = schedule_option(other_dir.path(), steps);
 
     for (arguments, expected) in [
+        (vec!["run", valid.as_str(), "--nodes=2"], "there is no n3"),
+        (vec!["run", valid.as_str(), "--duration=5s"], "the run ends after 5s"),
+        (vec!["run", valid.as_str(), "--faults=clock"], "--faults applies only"),
+        (vec!["run", valid.as_str(), "--workload=lock"], "only the registry workload"),
+        (vec!["run", valid.as_str(), "--net=namespaces"], "requires --net proxies"),
+        (vec!["run", "--scenario=zone-cut", "--faults=clock"], "--faults applies only"),
+        (vec!["run", "--scenario=all"], "several scenarios"),
+        (vec!["compare", "--jobs=2"], "require --publish"),
+        (vec!["compare", "--target=ap-careful", "--workload=lock"], "none of the targets"),
         (vec!["run", "--target=zebra"], "unknown target \"zebra\""),
         (vec!["run", "--target=ap-careful", schedule.as_str()], "line 2: \"explode n1\""),
         (vec!["run", "--target=ap-careful", "--nodes=0"], "--nodes"),

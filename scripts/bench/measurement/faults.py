@@ -28,6 +28,8 @@ NOT_ALL_HELD = 1
 COORDINATION_JOBS_FACTOR = 2
 # The suite rejects a higher value of --jobs.
 JOBS_MAX = 32
+# The fault families of the scenario `random`, which all targets support.
+RANDOM_FAULTS = ("--faults", "network,process")
 # The lines of the suite's output that report the end of a run.
 PROGRESS = ("passed", "FAILED", "with seed")
 
@@ -37,11 +39,11 @@ class Faults(Section):
     FULL: ClassVar[Sizes] = {
         "registry": {
             "targets": ["roost-strict", "roost-zk", "zookeeper", "etcd", "ap-described", "ap-careful"],
-            "options": ["--scenario", "all", "--seeds", "3"],
+            "options": ["--scenario", "all,no-faults", "--seeds", "3", *RANDOM_FAULTS],
         },
         "coordination": {
             "targets": ["roost-strict", "zookeeper", "etcd", "ap-described", "ap-careful"],
-            "options": ["--scenario", "zone-cut,broken-link,quorum-loss,random", "--seeds", "3"],
+            "options": ["--scenario", "zone-cut,broken-link,quorum-loss,random", "--seeds", "3", *RANDOM_FAULTS],
         },
         "baseline": {"options": []},
     }
@@ -89,7 +91,7 @@ class Faults(Section):
         if run == BASELINE:
             command = ["baseline"]
         else:
-            command = ["compare", "--publish", "--workload", run.test, "--faults", "network,process"]
+            command = ["compare", "--publish", "--workload", run.test]
 
         jobs = bench.fault_jobs
         if run.test == "coordination":

@@ -34,13 +34,31 @@ at 27s for 10s block follower -> n1
 at 28s for 1s mtu leader 1200
 at 29s for 1s fsync-hang follower
 at 30s for 1s stderr-block leader n2
+at 31s for 1s crash-providers c1 c2
+at 32s for 1s hang-providers c3
 ";
 
 #[test]
 fn every_fault_round_trips() {
     let schedule: Schedule = ALL.parse().unwrap();
-    assert_eq!(schedule.steps.len(), 30);
+    assert_eq!(schedule.steps.len(), 32);
     assert_eq!(schedule.to_string(), ALL);
+}
+
+#[test]
+fn the_readme_describes_every_fault() {
+    let readme = include_str!("../../../README.md");
+    for name in ALL.lines().skip(1).filter_map(|line| line.split(' ').nth(4)) {
+        let is_listed = [' ', '`'].iter().any(|end| readme.contains(&format!("| `{name}{end}")));
+        assert!(is_listed, "{name}");
+    }
+}
+
+#[test]
+fn columns_can_be_aligned_and_a_delay_needs_no_jitter() {
+    let text = "schedule seed 1 nodes 3 duration 9s\nat  2s  for 1s   delay n1 1.5s";
+    let schedule: Schedule = text.parse().unwrap();
+    assert_eq!(schedule.steps[0].to_string(), "at 2s for 1s delay n1 1500ms jitter 0ms");
 }
 
 #[test]
@@ -73,6 +91,7 @@ fn a_parse_error_reports_its_line() {
         ("at 1s for 1s tear n1 0", "expected a number"),
         ("at 1s for 1s leave n0", "\"n0\" is not a node"),
         ("at 1s for 1s block c1 -> n1", "\"c1\" is not a node"),
+        ("at 1s for 1s hang-providers c-leader", "cannot select providers"),
         ("at 1s ring", "expected `at"),
     ] {
         let text = format!("schedule seed 1 nodes 3 duration 9s\n{line}\n");
