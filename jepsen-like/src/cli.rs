@@ -20,14 +20,14 @@ use crate::ap::{self, Form};
 use crate::fault::Net;
 use crate::history::load;
 use crate::history::registry::TimedEvent;
-use crate::report;
+use crate::report::{self, LookupReport};
 use crate::run::{RunResult, run};
 use crate::schedule::{Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
 use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
 use baseline::{BaselineArgs, baseline};
-use demo::demo;
+use demo::{demo, timeline};
 use options::{
     check_faults_apply, make_schedule, select_families, select_schedules, select_workloads,
 };
@@ -68,6 +68,18 @@ enum Verb {
         /// Path to the roost binary. Defaults to the one next to this binary.
         #[arg(long)]
         roost: Option<PathBuf>,
+    },
+    /// Cut one zone off, and draw what each node's lookups return. This makes the picture in
+    /// roost's README, and takes under a minute. The default targets are roost-strict and
+    /// ap-careful.
+    Timeline {
+        /// The SVG file to write.
+        file: PathBuf,
+        #[command(flatten)]
+        targets: TargetArgs,
+        /// Output directory for the histories, the summary and the report. Created if missing.
+        #[arg(long, default_value = "target/timeline")]
+        out: PathBuf,
     },
     /// Run workloads against targets while injecting faults, and write a report.
     Run(RunArgs),
@@ -281,6 +293,7 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
 async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
         Verb::Demo { out, roost } => demo(roost.as_deref(), &out).await,
+        Verb::Timeline { file, targets, out } => timeline(&file, targets, &out).await,
         Verb::Run(args) => run_all(&args, &[Workload::Registry]).await,
         Verb::Compare { run, publish: is_published, seeds, jobs, resume } => {
             if is_published || seeds.is_some_and(|seeds| seeds > 1) {
@@ -452,6 +465,7 @@ async fn run_all(args: &RunArgs, defaults: &[Workload]) -> Result<bool, String> 
         }
     }
 
+    print_lookups(&results);
     write_file(&args.out.join("summary.json"), &to_json(&results)?)?;
     write_report(&args.out, &results)?;
     Ok(results.iter().all(RunResult::is_success))
@@ -513,6 +527,12 @@ fn print_result(result: &RunResult) {
     for (name, verdict) in &result.verdicts {
         let remark = if result.unpromised.contains(name) { " (not guaranteed)" } else { "" };
         println!("  {name}{remark}: {verdict:?}");
+    }
+}
+
+fn print_lookups(results: &[RunResult]) {
+    if let Some(lookups) = LookupReport::new(results) {
+        println!("\n{}", lookups.to_text());
     }
 }
 

@@ -36,6 +36,9 @@ const CONVERGE_INTERVAL: Duration = Duration::from_millis(50);
 pub struct RunResult {
     /// The name of the system under test.
     pub target: String,
+    /// Whether the system needs a quorum to accept writes. Older results lack this.
+    #[serde(default)]
+    pub needs_majority: Option<bool>,
     /// The workload that the clients ran.
     pub workload: Workload,
     /// The seed of the schedule and the workload.
@@ -188,6 +191,7 @@ impl Testbed {
         let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
         let mut result = RunResult {
             target: system.name(),
+            needs_majority: Some(system.needs_majority()),
             workload,
             seed: schedule.seed,
             frame: RunInfo {

@@ -134,6 +134,12 @@ impl Conditions {
             .collect()
     }
 
+    /// Returns whether no fault killed or paused `node` between `from_us` and `until_us`.
+    pub(super) fn runs_throughout(&self, node: u8, from_us: u64, until_us: u64) -> bool {
+        let phases = &self.phases[self.index_at(from_us)..=self.index_at(until_us)];
+        phases.iter().all(|phase| phase.running.contains(&node))
+    }
+
     /// Returns the side that `node` was on from `from_us` until `until_us`. Returns `None` if the
     /// side changed, if there was no outage, or if the node's own site could not reach the node.
     pub(super) fn side_throughout(&self, node: u8, from_us: u64, until_us: u64) -> Option<Side> {

@@ -22,6 +22,8 @@ pub(super) struct Lifecycle {
     pub(super) pings: Vec<(u64, u64)>,
     /// When each successful registration was sent.
     pub(super) registrations_us: Vec<u64>,
+    /// When each successful registration was acknowledged.
+    pub(super) acknowledgements_us: Vec<u64>,
     /// When the first registration was acknowledged.
     pub(super) registered_us: Option<u64>,
     /// When a deregistration was first sent.
@@ -93,6 +95,7 @@ pub(super) fn lifecycles(events: &[TimedEvent]) -> Lifecycles {
                     RequestKind::Open if succeeded => life.opened_us = Some(*start_us),
                     RequestKind::Register if succeeded => {
                         life.registrations_us.push(*start_us);
+                        life.acknowledgements_us.push(*at_us);
                         life.registered_us = life.registered_us.or(Some(*at_us));
                         life.renewals.push((life.opened_us.unwrap_or(*start_us), *at_us));
                     }

@@ -25,6 +25,7 @@
 //! | `stuck` | a stuck node says so and gives way, and no stuck or slow node causes flapping or costs a session |
 //!
 //! `registry`, `callers` and `views` give no verdicts. They measure the impact on consumers.
+//! Neither does `lookups`, which counts the reads that miss an acknowledged change.
 //!
 //! All checkers follow the same rules. An operation with an unknown outcome may or may not have
 //! taken effect, whichever favours the server. A checker that exhausts its budget returns
@@ -39,6 +40,7 @@ mod life;
 pub mod listing;
 pub mod lock;
 pub mod lock_state;
+pub mod lookups;
 pub mod monotonic;
 pub mod multi;
 pub mod progress;

@@ -25,6 +25,7 @@
 //! | notification | the time from the acknowledgement of a change until a consumer has it |
 //! | detection | the time from a crash until a consumer no longer lists the provider |
 //! | callers | see `callers` |
+//! | lookups | see `lookups` |
 //!
 //! Runs in O(events · providers). A run has thousands of events and tens of providers.
 
@@ -35,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use super::callers::{self, CallerImpact};
 use super::conditions::Side;
 use super::listing::find_lost;
+use super::lookups::{self, Lookups};
 use super::truth::{Entry, Truth};
 use super::views::{self, ConsumerView};
 use crate::fault::FaultSpan;
@@ -186,6 +188,9 @@ pub struct Measures {
     /// What a consumer on each side of the faults saw.
     #[serde(default)]
     pub views: Vec<ConsumerView>,
+    /// How current the nodes' own responses were. `None` for an older history without lookups.
+    #[serde(default)]
+    pub lookups: Option<Lookups>,
 }
 
 /// Computes all measurements from the history of a run and the faults that were injected.
@@ -202,6 +207,7 @@ pub fn measure(events: &[TimedEvent], frame: &RunInfo, bands: &[FaultSpan]) -> M
     measures.lost = find_lost(events, &truth);
     measures.callers = callers::measure(events, &truth);
     measures.views = views::on_each_side(events, &truth);
+    measures.lookups = lookups::measure(events, &truth, bands);
 
     measures
 }

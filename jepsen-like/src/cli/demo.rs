@@ -1,5 +1,5 @@
-//! The short comparison for a first look: roost in strict mode and both AP models go through three
-//! outages.
+//! The short comparisons for a first look. In `demo`, roost in strict mode and both AP models go
+//! through three outages. `timeline` draws a single partition.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -8,10 +8,13 @@ use futures::future::join_all;
 use tokio::sync::Mutex;
 
 use super::planned::PlannedRun;
-use super::{current_exe, find_roost, to_json, write_file, write_report};
+use super::{
+    TargetArgs, current_exe, find_roost, print_lookups, select_systems, to_json, write_file,
+    write_report,
+};
 use crate::ap::Form;
 use crate::fault::Net;
-use crate::report::{self, Tradeoff};
+use crate::report::{self, LookupReport, Tradeoff};
 use crate::run::RunResult;
 use crate::schedule::Schedule;
 use crate::target::{AccessMode, ApRegistry, Roost, System};
@@ -24,6 +27,12 @@ at 7s for 12s partition leader | follower
 at 25s for 12s kill leader follower
 at 43s for 12s partition leader c-leader | rest
 ";
+/// One partition, with the deployments and crashes of `zone-cut`.
+const TIMELINE_SCHEDULE: &str = "\
+schedule seed 1 nodes 3 duration 39s scenario zone-cut
+at 7s for 22s partition leader c-leader | rest
+";
+const TIMELINE_TARGETS: [&str; 2] = ["roost-strict", "ap-careful"];
 const TIMEOUT_MS: u64 = 3_000;
 
 const INTRODUCTION: &str = "\
@@ -58,7 +67,40 @@ pub(super) async fn demo(roost: Option<&Path>, out: &Path) -> Result<bool, Strin
 
     let targets: Vec<String> = systems.iter().map(|system| system.name()).collect();
     let seconds = schedule.duration_ms / 1_000;
-    compare(&targets, seconds, out, |workload| run_round(&systems, &schedule, workload, out)).await
+    compare(&targets, seconds, out, |workload| {
+        run_round(&systems, &schedule, workload, TIMEOUT_MS, out)
+    })
+    .await
+}
+
+/// Runs the targets through one partition, and draws their lookups in `file`. Returns whether all
+/// guarantees held.
+pub(super) async fn timeline(
+    file: &Path,
+    mut targets: TargetArgs,
+    out: &Path,
+) -> Result<bool, String> {
+    if targets.target.is_empty() {
+        targets.target = TIMELINE_TARGETS.map(String::from).into();
+    }
+    let systems = select_systems(&targets)?;
+    let schedule: Schedule = TIMELINE_SCHEDULE.parse()?;
+    std::fs::create_dir_all(out).map_err(|err| format!("{}: {err}", out.display()))?;
+    write_file(&out.join("schedule.txt"), TIMELINE_SCHEDULE)?;
+    println!("{schedule}");
+
+    let outcomes = run_round(&systems, &schedule, Workload::Registry, targets.timeout, out).await;
+    let results = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    print_lookups(&results);
+    for sentence in report::warnings(&results) {
+        println!("{}\n", wrap(&sentence));
+    }
+
+    write_file(&out.join("summary.json"), &to_json(&results)?)?;
+    write_report(out, &results)?;
+    write_file(file, &LookupReport::new(&results).ok_or("there were no lookups")?.to_svg())?;
+    println!("timeline: {}", file.display());
+    Ok(results.iter().all(RunResult::is_success))
 }
 
 /// Runs all rounds, and reports the runs that finished. `run` runs one round, and returns an
@@ -95,6 +137,7 @@ async fn compare<F: Future<Output = Vec<Result<RunResult, String>>>>(
 
     let results = by_target.concat();
     if !results.is_empty() {
+        print_lookups(&results);
         let tradeoff = Tradeoff::new(&results);
         println!("\n{}", tradeoff.to_text());
         for sentence in [tradeoff.conclusions(), report::warnings(&results)].concat() {
@@ -116,6 +159,7 @@ async fn run_round(
     systems: &[Arc<dyn System>],
     schedule: &Schedule,
     workload: Workload,
+    timeout_ms: u64,
     out: &Path,
 ) -> Vec<Result<RunResult, String>> {
     let starting = Arc::new(Mutex::new(()));
@@ -124,7 +168,7 @@ async fn run_round(
             system: Arc::clone(system),
             schedule: schedule.clone(),
             workload,
-            timeout_ms: TIMEOUT_MS,
+            timeout_ms,
             net: Net::Proxies,
             dir: out.to_owned(),
             starting: Arc::clone(&starting),

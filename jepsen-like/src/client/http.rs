@@ -20,6 +20,7 @@ use super::{
 use crate::check::set::Added;
 use crate::history::coordination::Weights;
 use crate::history::kv::{KvCall, KvResponse, Rejection, Seen};
+use crate::history::registry::RawList;
 
 /// How long a request waits in the queue of a lock. It must leave time for heartbeats.
 const LOCK_WAIT: Duration = Duration::from_millis(100);
@@ -447,6 +448,17 @@ impl TargetClient for HttpClient {
                 None => self.client.deregister(service, id, true).await,
             };
             response.map(|_| ()).map_err(|error| classify_error(&error, true))
+        }
+        .boxed()
+    }
+
+    fn lookup<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<RawList>> {
+        async move {
+            // This sends no `consistency` parameter. roost then refuses a read that it cannot
+            // confirm, and the AP models never warn, so neither marks a response.
+            let response = self.client.service(service).await;
+            let providers = response.map_err(|error| classify_error(&error, false))?.providers;
+            Ok(RawList::unmarked(providers.into_iter().map(|provider| provider.id)))
         }
         .boxed()
     }

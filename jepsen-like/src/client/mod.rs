@@ -55,7 +55,7 @@ use crate::check::set::Added;
 use crate::history::Outcome;
 use crate::history::coordination::Weights;
 use crate::history::kv::{KvCall, KvResponse, Rejection};
-use crate::history::registry::RequestOutcome;
+use crate::history::registry::{RawList, RequestOutcome};
 
 /// How many updates a subscription buffers. When the buffer is full, it stops reading the stream.
 const UPDATES_MAX: usize = 1_024;
@@ -350,6 +350,13 @@ pub trait TargetClient: Send + Sync {
 
     /// Lists the providers of `service` with a stale read.
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>>;
+
+    /// Lists the providers of `service` with the read that an application gets if it sets no
+    /// option. Override this unless [`providers`](TargetClient::providers) already sends that read.
+    fn lookup<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<RawList>> {
+        async move { Ok(RawList::unmarked(self.providers(service).await?.list.into_keys())) }
+            .boxed()
+    }
 
     /// Returns the weight of each provider of `service`, with a stale read. Only HTTP supports
     /// this.

@@ -76,6 +76,18 @@ pub enum Event {
         #[serde(default)]
         zxid: u64,
     },
+    /// A lookup with the registry's default read ended. It bypassed all network faults.
+    LookedUp {
+        /// The node, starting at 1.
+        node: u8,
+        /// The number of the periodic round, in which all nodes are asked simultaneously. `None` if
+        /// the acknowledgement of a change prompted the lookup.
+        round: Option<u64>,
+        /// When the request was sent.
+        start_us: u64,
+        /// The response, or `None` after an error or a timeout.
+        list: Option<RawList>,
+    },
     /// A consumer's cached list changed.
     Held {
         /// The consumer.
@@ -102,6 +114,22 @@ pub enum Event {
         #[serde(default)]
         provider: String,
     },
+}
+
+/// A node's response to a lookup, before any consumer has filtered it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RawList {
+    /// The provider ids.
+    pub providers: BTreeSet<String>,
+    /// Whether the response warns that it may be out of date.
+    pub is_marked: bool,
+}
+
+impl RawList {
+    /// Returns a response without any warning.
+    pub fn unmarked(providers: impl IntoIterator<Item = String>) -> RawList {
+        RawList { providers: providers.into_iter().collect(), is_marked: false }
+    }
 }
 
 /// Why a provider stopped serving.

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::results::Results;
 use super::spread::{Rank, Spreads, caveats};
-use super::{STYLE, chart, escape, sites, views};
+use super::{LookupReport, STYLE, chart, escape, sites, views};
 use crate::run::RunResult;
 use crate::sites::SitesResult;
 use crate::workload::Workload;
@@ -178,13 +178,14 @@ fn bullet_list(sentences: &[String]) -> String {
     out + "</ul>\n"
 }
 
-/// Shows what the consumers of each system saw with the first seed of the first scenario.
+/// Shows the lookups and what the consumers saw, with the first seed of the first scenario.
 fn consumer_views(results: &[RunResult]) -> String {
     let results = results.iter().filter(|run| run.workload == Workload::Registry);
     let key = |run: &RunResult| (run.frame.scenario, run.seed);
     let Some((scenario, seed)) = results.clone().map(key).min() else { return String::new() };
     let runs: Vec<&RunResult> = results.filter(|run| key(run) == (scenario, seed)).collect();
-    views::section(&runs)
+    let lookups = LookupReport::new(runs.iter().copied());
+    lookups.map(|it| it.to_html()).unwrap_or_default() + &views::section(&runs)
 }
 
 fn table_head(systems: &[&SystemInfo]) -> String {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 use super::comparison::{CONSUMERS, SystemInfo};
+use super::lookups::DEFINITION;
 use super::prose::{as_strs, english_list};
 use super::results::{Batch, Results};
 use super::spread::{Rank, Spreads, caveats};
@@ -29,6 +30,9 @@ the end, the lists never recovered. Before you quote a figure, read the [method 
 /// verdicts.
 pub fn markdown(results: &Results) -> String {
     let mut page = INTRODUCTION.to_owned();
+    if results.has_lookups() {
+        let _ = writeln!(page, "\n{DEFINITION}");
+    }
     for sentence in caveats(results) {
         let _ = writeln!(page, "\n{sentence}");
     }

@@ -2,8 +2,10 @@
 //!
 //! Those of the registry workload are defined by what the processes did, and never by what a
 //! registry acknowledged or promised. A registry's own promises are judged separately, as verdicts.
+//! The lookups are the exception: they show whether reads reflect what was acknowledged.
 //! Those of the coordination workload are the figures that `judge` has computed.
 
+use crate::check::lookups::{Freshness, LookupCounts, Lookups};
 use crate::check::registry::{Distribution, Measures, ResponseCounts};
 use crate::judge::figures;
 use crate::run::RunResult;
@@ -15,7 +17,7 @@ pub(super) struct Metric {
     pub(super) name: &'static str,
     pub(super) unit: &'static str,
     pub(super) is_higher_better: bool,
-    /// The heading of the metric's column in a chart of the registry workload alone.
+    /// The heading of the metric's column in a chart of the registry workload or of lookups.
     pub(super) heading: Option<&'static str>,
     /// How the metric appears where availability is set beside consistency.
     summary: Option<Summary>,
@@ -42,6 +44,8 @@ pub(super) enum Aspect {
 enum Source {
     /// The measures of the registry workload.
     Measures(Value),
+    /// The lookups of the registry workload, which older runs lack.
+    Lookups(fn(&Lookups) -> Option<f64>),
     /// The figure of the coordination workload that has this name.
     Figure(&'static str),
 }
@@ -57,10 +61,14 @@ impl Metric {
         Metric { summary: Some(Summary { aspect, heading, noun }), ..self }
     }
 
+    pub(super) fn is_about_lookups(&self) -> bool {
+        matches!(self.source, Source::Lookups(_))
+    }
+
     /// Returns the workload that measures this metric.
     pub(super) fn workload(&self) -> Workload {
         match self.source {
-            Source::Measures(_) => Workload::Registry,
+            Source::Measures(_) | Source::Lookups(_) => Workload::Registry,
             Source::Figure(_) => Workload::Coordination,
         }
     }
@@ -70,6 +78,7 @@ impl Metric {
         match self.source {
             // An empty sum is a negative zero, which would be printed with its sign.
             Source::Measures(value) => value(run, run.measures.as_ref()?).map(f64::abs),
+            Source::Lookups(value) => value(run.measures.as_ref()?.lookups.as_ref()?),
             Source::Figure(name) => run.figures.get(name).copied(),
         }
     }
@@ -82,6 +91,15 @@ const fn cost(name: &'static str, unit: &'static str, value: Value) -> Metric {
 
 const fn success_rate(name: &'static str, value: Value) -> Metric {
     Metric { is_higher_better: true, ..cost(name, "%", value) }
+}
+
+const fn lookups(
+    name: &'static str,
+    unit: &'static str,
+    value: fn(&Lookups) -> Option<f64>,
+) -> Metric {
+    let source = Source::Lookups(value);
+    Metric { name, unit, is_higher_better: false, heading: None, summary: None, source }
 }
 
 const fn figure(name: &'static str, unit: &'static str, figure: &'static str) -> Metric {
@@ -111,6 +129,10 @@ fn percent(part: u64, total: u64) -> Option<f64> {
     (total > 0).then(|| part as f64 * 100.0 / total as f64)
 }
 
+fn share(counts: &LookupCounts, freshness: Freshness) -> Option<f64> {
+    percent(counts.get(freshness), counts.total())
+}
+
 pub(super) fn success_percent((successes, total): ResponseCounts) -> Option<f64> {
     percent(successes.into(), total.into())
 }
@@ -129,7 +151,7 @@ fn recovery_seconds(run: &RunResult, measures: &Measures) -> Option<f64> {
 pub(super) const UNGUARDED: &str = "A shard has two primaries without the majority rule";
 
 /// The metrics that are compared, in page order.
-pub(super) static METRICS: [Metric; 27] = [
+pub(super) static METRICS: [Metric; 33] = [
     cost("Calls fail after two retries", "%", |_, it| percent(it.failed_all, it.calls))
         .in_chart("Failed after retries")
         .sums_up(Aspect::Availability, "Failed\ncalls", "failed calls"),
@@ -217,6 +239,27 @@ pub(super) static METRICS: [Metric; 27] = [
     cost("Calls fail although failing providers are avoided", "%", |_, it| {
         percent(it.callers.avoiding_failed, it.callers.avoiding_calls)
     }),
+    Metric {
+        is_higher_better: true,
+        ..lookups("Lookups are current", "%", |it| share(&it.periodic, Freshness::Current))
+    }
+    .in_chart("Current"),
+    lookups("Lookups are marked as stale", "%", |it| share(&it.periodic, Freshness::MarkedStale))
+        .in_chart("Marked\nas stale"),
+    lookups("Lookups are silently stale", "%", |it| share(&it.periodic, Freshness::SilentlyStale))
+        .in_chart("Silently\nstale")
+        .sums_up(Aspect::Consistency, "Silently\nstale", "silently stale lookups"),
+    lookups("Lookups are refused", "%", |it| share(&it.periodic, Freshness::Refused))
+        .in_chart("Refused")
+        .sums_up(Aspect::Availability, "Refused", "refused lookups"),
+    lookups("Lookups just after a change are silently stale", "%", |it| {
+        share(&it.after_change, Freshness::SilentlyStale)
+    })
+    .in_chart("Silently stale just\nafter a change"),
+    lookups("The longest time until the nodes agree after a fault", "s", |it| {
+        longest_seconds(&it.agreement_ms)
+    })
+    .in_chart("Time to agree\nafter a fault"),
 ];
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //!
 //! 1. Conclusions, which `prose` generates purely from the measurements. If the coordination
 //!    workload ran, a table of availability and consistency comes first (`tradeoff`).
-//! 2. A table of systems and measurements.
+//! 2. What each node's `lookups` returned, and a table of systems and measurements.
 //! 3. A timeline for each run, with the faults as bands, the availability of each node, failed
 //!    calls, and ghost and missing providers.
 //! 4. What a consumer on each side of the faults saw.
@@ -21,6 +21,7 @@
 
 mod chart;
 mod comparison;
+mod lookups;
 mod markdown;
 mod metrics;
 mod prose;
@@ -35,6 +36,7 @@ mod views;
 
 pub use chart::chart;
 pub use comparison::{Comparison, SystemInfo, comparison};
+pub use lookups::LookupReport;
 pub use markdown::markdown;
 pub(crate) use prose::LAG_MS_MAX;
 pub use prose::warnings;
@@ -102,6 +104,9 @@ pub fn html(results: &[RunResult]) -> String {
     }
     page += "</ul>\n";
 
+    if let Some(lookups) = LookupReport::new(results) {
+        page += &lookups.to_html();
+    }
     if !compared.is_empty() {
         page += "<h2>Side by side</h2>\n";
         page += &table::table(&compared, results);
@@ -183,7 +188,8 @@ const GLOSSARY: &str = "<h2>Definitions</h2><ul><li><b>Failed calls</b>: consume
      three are measured in provider-seconds per consumer, whatever the registry has \
      acknowledged.</li><li><b>Lost</b>: a provider that a consumer lacks at the end of the run, \
      although it is registered and its session has been valid for a whole \
-     timeout.</li><li><b>Stale read</b>: a list that omitted a provider that had registered and \
+     timeout.</li><li><b>Stale read</b>: a consumer&#39;s poll, which unlike a lookup accepts \
+     stale data, that omitted a provider that had registered and \
      that the consumer could call, or included one that had \
      deregistered.</li><li><b>Converged</b>: the time from the end of the last fault until every \
      consumer has the correct list and keeps it.</li><li><b>Answered</b>: the share of requests \

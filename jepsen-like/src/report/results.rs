@@ -159,6 +159,12 @@ impl Results {
         systems
     }
 
+    /// Returns whether any run has measured lookups. Older runs have not.
+    pub(super) fn has_lookups(&self) -> bool {
+        let mut values = self.runs().flat_map(|run| run.values.iter().zip(&METRICS));
+        values.any(|(value, metric)| value.is_some() && metric.is_about_lookups())
+    }
+
     pub(super) fn scenarios(&self) -> BTreeSet<Scenario> {
         self.runs().map(|run| run.scenario).collect()
     }
@@ -278,6 +284,7 @@ mod tests {
     use super::super::{Comparison, chart, markdown};
     use super::{LOST, Results, Scenario, Workload};
     use crate::check::Verdict;
+    use crate::check::lookups::tests::two_nodes;
 
     /// Returns results in which `cp` has fewer failed calls in one scenario, and more in another.
     fn results() -> Results {
@@ -316,7 +323,8 @@ mod tests {
 
         for (_, metric) in metrics_of(Workload::Registry) {
             let row = format!("| {}, {} |", metric.name, metric.unit);
-            assert_eq!(table.matches(&row).count(), 2, "{row}");
+            let expected = if metric.is_about_lookups() { 0 } else { 2 };
+            assert_eq!(table.matches(&row).count(), expected, "{row}");
         }
     }
 
@@ -418,6 +426,22 @@ mod tests {
         let run = results.runs().next().unwrap();
         assert_eq!(run.workload, Workload::Registry);
         assert_eq!((run.values[0], run.values[METRICS.len() - 1]), (Some(2.5), None));
+    }
+
+    #[test]
+    fn lookups_appear_only_for_the_runs_that_measured_them() {
+        assert!(!chart(&results()).contains("Lookups"));
+
+        // Like r-nacos, `ap` does not run the coordination workload.
+        let mut ap = result("ap", 0, &[]);
+        ap.measures.as_mut().unwrap().lookups = Some(two_nodes(&ap.bands, 0));
+        let runs = [result("cp", 0, &[]), coordination_result("cp", 0.0), ap];
+        let systems = vec![system("cp", true), system("ap", false)];
+        let results = Results::new(&Comparison { systems, ..Comparison::default() }, &runs);
+
+        assert!(markdown(&results).contains("| Lookups are refused, % | — | 7.5 |"));
+        let chart = chart(&results);
+        assert!(chart.contains("ap: 7.5") && chart.contains("ap: 6.0"), "{chart}");
     }
 
     #[test]

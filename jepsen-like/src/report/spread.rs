@@ -74,6 +74,7 @@ pub(super) struct Spreads<'a> {
     /// The systems that ran the workload in the scenario.
     pub(super) systems: Vec<&'a SystemInfo>,
     workload: Workload,
+    has_lookups: bool,
     values: Vec<Vec<Distribution>>,
 }
 
@@ -92,12 +93,14 @@ impl<'a> Spreads<'a> {
         let values = (0..METRICS.len())
             .map(|metric| systems.iter().map(|system| distribution(metric, system)).collect())
             .collect();
-        Spreads { systems, workload, values }
+        Spreads { systems, workload, has_lookups: results.has_lookups(), values }
     }
 
     /// Returns the workload's metrics, with the indexes that the other methods take.
     pub(super) fn metrics(&self) -> impl Iterator<Item = (usize, &'static Metric)> + use<> {
+        let has_lookups = self.has_lookups;
         metrics_of(self.workload)
+            .filter(move |(_, metric)| has_lookups || !metric.is_about_lookups())
     }
 
     pub(super) fn get(&self, metric: usize, system: usize) -> &Distribution {

@@ -71,6 +71,15 @@ impl Figure {
         );
     }
 
+    /// Draws text that stays legible when a page scales the figure down.
+    pub(super) fn large_text(&mut self, (x, y): (f64, f64), anchor: &str, style: &str, text: &str) {
+        let text = escape(text);
+        let _ = write!(
+            self.body,
+            "<text x=\"{x:.1}\" y=\"{y:.1}\" text-anchor=\"{anchor}\" style=\"font-size:15px;{style}\">{text}</text>"
+        );
+    }
+
     pub(super) fn line(&mut self, points: &[(f64, f64)], stroke: &str) {
         let points: Vec<String> = points.iter().map(|(x, y)| format!("{x:.1},{y:.1}")).collect();
         let _ = write!(

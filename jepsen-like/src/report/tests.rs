@@ -39,6 +39,7 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
 
     RunResult {
         target: target.into(),
+        needs_majority: None,
         workload: Workload::Registry,
         seed: 7,
         frame: RunInfo {

@@ -40,6 +40,7 @@ pub mod watch;
 
 mod avoidance;
 mod consumer;
+mod lookup;
 mod observer;
 mod plan;
 mod provider;

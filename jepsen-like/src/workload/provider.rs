@@ -247,15 +247,15 @@ impl Registrant<'_> {
         while self.world.clock.now_ms() < until_ms {
             let start_us = self.world.clock.now_us();
             let client = self.clients.client();
-            let reply = match client.deregister(Some(&session), SERVICE, self.id()).await {
-                // An earlier attempt or the session's expiry has already removed the provider.
-                Err(RequestError::Refused(Rejection::NoNode) | RequestError::Expired) => Ok(()),
-                other => other,
-            };
-            if self.record(RequestKind::Deregister, start_us, reply).is_ok() {
-                return;
+            let reply = client.deregister(Some(&session), SERVICE, self.id()).await;
+            match self.record(RequestKind::Deregister, start_us, reply) {
+                // After these errors, there is nothing left to remove. The history still shows a
+                // refusal, because the node has not acknowledged any change.
+                Ok(()) | Err(RequestError::Refused(Rejection::NoNode) | RequestError::Expired) => {
+                    return;
+                }
+                Err(_) => sleep(RETRY_DELAY).await,
             }
-            sleep(RETRY_DELAY).await;
         }
     }
 }

@@ -4,16 +4,17 @@
 //! and a registry's liveness probes are subject to the same network faults as all other traffic.
 //!
 //! Each node also has a prober, which registers and reads only at that node, and an observer, which
-//! reads the node's list and bypasses all network faults.
+//! reads the node's list and bypasses all network faults. So do the lookups (`lookup`).
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::plan::plan_providers;
-use super::{World, consumer, join_clients, observer, provider};
+use super::{World, consumer, join_clients, lookup, observer, provider};
 use crate::check::registry::RunInfo;
 use crate::client::{Address, TargetClient};
 use crate::history::registry::{Event, RequestKind, RequestOutcome, TimedEvent};
@@ -35,6 +36,8 @@ pub fn consumer_count(nodes: u8) -> u32 {
 pub(super) struct Log {
     world: World,
     events: Arc<Mutex<Vec<TimedEvent>>>,
+    /// Signals that a provider's registration or removal has been acknowledged.
+    changes: watch::Sender<()>,
 }
 
 impl Log {
@@ -53,8 +56,18 @@ impl Log {
         start_us: u64,
         result: RequestOutcome,
     ) {
+        let is_change =
+            !provider.is_empty() && matches!(what, RequestKind::Register | RequestKind::Deregister);
         let provider = provider.to_owned();
         self.record(Event::Asked { node, site, what, provider, start_us, result });
+
+        if is_change && result == RequestOutcome::Ok {
+            self.changes.send_replace(());
+        }
+    }
+
+    pub(super) fn watch_changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 }
 
@@ -90,7 +103,7 @@ pub async fn run(
     frame: RunInfo,
     observers: Vec<Arc<dyn TargetClient>>,
 ) -> Result<Vec<TimedEvent>, String> {
-    let log = Log { world: world.clone(), events: Arc::default() };
+    let log = Log { world: world.clone(), events: Arc::default(), changes: watch::Sender::new(()) };
     let routes = Routes::default();
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
 
@@ -106,6 +119,9 @@ pub async fn run(
             tasks.spawn(observer::probe(world.clone(), log.clone(), client.node(), what));
         }
         tasks.spawn(observer::observe(world.clone(), log.clone(), client));
+    }
+    for place in &world.places {
+        tasks.spawn(lookup::run(world.clone(), log.clone(), place.clone()));
     }
 
     join_clients(tasks).await?;

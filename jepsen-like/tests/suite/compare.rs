@@ -67,6 +67,8 @@ fn both_forms_of_the_ap_registry_run_and_are_compared_in_one_report() {
                 assert!(active_seconds * 2 > strip.len(), "{strips} {number}: {strip:?}");
             }
         }
+        // Each side keeps responding, without the providers of the other side.
+        assert!(measures["lookups"]["periodic"]["silently_stale"].as_u64() > Some(0), "{output}");
         // The partition had an effect: at least one request got no response.
         assert!(result["requests"][2].as_u64().unwrap() > 0, "{output}");
     }

@@ -23,6 +23,7 @@ use super::{
 use crate::check::lock::Library;
 use crate::check::set::Added;
 use crate::history::kv::{KvCall, KvResponse, Rejection};
+use crate::history::registry::RawList;
 use json::{
     child_range, classify_error, compare, decode, encode, get, group_events, int, kv, put, read,
     revision,
@@ -476,6 +477,15 @@ impl TargetClient for EtcdClient {
     ) -> BoxFuture<'a, Reply<()>> {
         async move { self.delete(&format!("{}/{id}", providers_path(service))).await.map(|_| ()) }
             .boxed()
+    }
+
+    fn lookup<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<RawList>> {
+        async move {
+            // A range request is linearizable by default.
+            let list = self.list(&providers_path(service), false).await?;
+            Ok(RawList::unmarked(list.children.into_keys()))
+        }
+        .boxed()
     }
 
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>> {

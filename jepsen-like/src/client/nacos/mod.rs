@@ -27,6 +27,7 @@ use super::{
 };
 use crate::check::set::Added;
 use crate::history::kv::{KvCall, KvResponse};
+use crate::history::registry::RawList;
 use connection::Connection;
 
 const GROUP: &str = "DEFAULT_GROUP";
@@ -98,6 +99,18 @@ impl NacosClient {
         Ok(connection)
     }
 
+    /// Returns the server's description of `service`. Nacos has only this kind of read. r-nacos
+    /// omits unhealthy instances whatever `healthyOnly` says.
+    async fn query(&self, service: &str) -> Reply<Value> {
+        let query = json!({
+            "namespace": "", "serviceName": service, "groupName": GROUP, "cluster": "",
+            "healthyOnly": true,
+        });
+        let connection = self.connect_for_queries().await?;
+        let mut response = connection.call("ServiceQueryRequest", query, false).await?;
+        Ok(response["serviceInfo"].take())
+    }
+
     async fn connect_for_queries(&self) -> Reply<Arc<Connection>> {
         let mut slot = self.query_connection.lock().await;
         if let Some(existing) = slot.as_ref().filter(|existing| existing.is_open()) {
@@ -135,6 +148,17 @@ fn parse_instances(info: &Value) -> ChildList {
         Some((host["metadata"]["id"].as_str()?.to_owned(), host.to_string().into_bytes()))
     });
     ChildList { zxid: info["lastRefTime"].as_u64().unwrap_or(0), children: children.collect() }
+}
+
+/// Parses a service's instance list without filtering it. A server that has reached its protection
+/// threshold says so, and then also lists the instances that it believes to be dead.
+fn parse_raw_list(info: &Value) -> RawList {
+    let hosts = info["hosts"].as_array().into_iter().flatten();
+    let ids = hosts.filter_map(|host| host["metadata"]["id"].as_str());
+    RawList {
+        providers: ids.map(str::to_owned).collect(),
+        is_marked: info["reachProtectionThreshold"] == true,
+    }
 }
 
 /// Forwards the lists that the server pushes to `sender` until the connection breaks.
@@ -294,14 +318,12 @@ impl TargetClient for NacosClient {
         .boxed()
     }
 
+    fn lookup<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<RawList>> {
+        async move { Ok(parse_raw_list(&self.query(service).await?)) }.boxed()
+    }
+
     fn providers<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<Providers>> {
-        async move {
-            let query =
-                json!({ "namespace": "", "serviceName": service, "groupName": GROUP, "cluster": "", "healthyOnly": true });
-            let response = self.connect_for_queries().await?.call("ServiceQueryRequest", query, false).await?;
-            Ok(parse_instances(&response["serviceInfo"]).into())
-        }
-        .boxed()
+        async move { Ok(parse_instances(&self.query(service).await?).into()) }.boxed()
     }
 }
 

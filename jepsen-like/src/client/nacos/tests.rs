@@ -14,8 +14,9 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::connection::receive;
 use super::message::Message;
-use super::{NacosClient, SessionInstances};
+use super::{NacosClient, SessionInstances, parse_raw_list};
 use crate::client::{TargetClient, Update, providers_path};
+use crate::history::registry::RawList;
 
 /// The state of the fake server.
 #[derive(Default)]
@@ -147,4 +148,12 @@ async fn instances_are_registered_again_when_their_client_reconnects() {
 
     second.deregister(Some(&session), "web", "a").await.unwrap();
     assert_eq!(first.providers("web").await.unwrap().list, list(&[("b", 9_002)]));
+    assert_eq!(first.lookup("web").await, Ok(RawList::unmarked(["b".to_owned()])));
+}
+
+#[test]
+fn a_raw_list_has_every_instance_and_the_warning_of_the_server() {
+    let hosts = json!([{ "healthy": false, "metadata": { "id": "a" } }]);
+    let list = parse_raw_list(&json!({ "hosts": hosts, "reachProtectionThreshold": true }));
+    assert_eq!(list, RawList { providers: ["a".to_owned()].into(), is_marked: true });
 }

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use roost::client::model::Registration;
-use roost::jute::{Create, PathWatch, Request, Response, WriteOp};
+use roost::jute::{Create, PathWatch, ReadOp, Request, Response, WriteOp};
 
 use super::connection::{Connection, SessionRequest};
 use super::{
@@ -18,6 +18,7 @@ use crate::client::{
     base_name, providers_path, unsupported,
 };
 use crate::history::kv::{KvCall, KvResponse, Rejection};
+use crate::history::registry::RawList;
 
 impl TargetClient for ZkClient {
     fn node(&self) -> u8 {
@@ -234,6 +235,18 @@ impl TargetClient for ZkClient {
                     connection.call(Request::Write(delete), true).await.map(|_| ())
                 }
                 None => self.write(delete).await.map(|_| ()),
+            }
+        }
+        .boxed()
+    }
+
+    fn lookup<'a>(&'a self, service: &'a str) -> BoxFuture<'a, Reply<RawList>> {
+        async move {
+            // One `getChildren` without `sync`. `providers` would repeat it if the list changes.
+            let request = Request::Read(ReadOp::children(&providers_path(service)));
+            match self.own_connection(0).await?.call(request, false).await? {
+                (_, Response::Names(names)) => Ok(RawList::unmarked(names)),
+                other => Err(unexpected(&other)),
             }
         }
         .boxed()

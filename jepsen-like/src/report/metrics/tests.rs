@@ -1,6 +1,7 @@
 //! Shows that each metric can fail, with a history whose values were worked out by hand.
 
 use super::{Workload, metrics_of};
+use crate::check::lookups::tests::two_nodes;
 use crate::check::registry::tests::{SECOND, band, event_at, frame, ids};
 use crate::check::registry::{RunInfo, measure};
 use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
@@ -103,9 +104,16 @@ fn every_metric_has_its_known_value_in_a_faulty_history() {
         ("A node with a quorum serves lists during faults", 50.0),
         ("A node with a quorum accepts subscriptions during faults", 60.0),
         ("Calls fail although failing providers are avoided", 20.0),
+        ("Lookups are current", 80.0),
+        ("Lookups are marked as stale", 2.5),
+        ("Lookups are silently stale", 10.0),
+        ("Lookups are refused", 7.5),
+        ("Lookups just after a change are silently stale", 50.0),
+        ("The longest time until the nodes agree after a fault", 2.0),
     ];
 
-    let run = faulty_run();
+    let mut run = faulty_run();
+    run.measures.as_mut().unwrap().lookups = Some(two_nodes(&run.bands, 0));
     let actual = metrics_of(Workload::Registry).map(|(_, metric)| (metric.name, metric.of(&run)));
     let actual: Vec<_> = actual.collect();
     assert_eq!(actual, expected.map(|(name, value)| (name, Some(value))));
