@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs roost and two AP registries under the same faults, and prints what consistency costs and what
-# it buys. Arguments go to `roost-jepsen demo`.
+# Runs roost and two AP registries under the same faults, and prints what each node's lookups
+# returned, what consistency costs and what it buys. Arguments go to `roost-jepsen demo`.
 #
 # This selects the same packages and features as scripts/dev.sh, so Cargo reuses that build.
 set -euo pipefail

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-use super::planned::PlannedRun;
+use super::planned::{PlannedRun, has_late_timers};
 use super::{
     TargetArgs, current_exe, find_roost, print_lookups, select_systems, to_json, write_file,
     write_report,
@@ -98,6 +98,14 @@ pub(super) async fn timeline(
 
     write_file(&out.join("summary.json"), &to_json(&results)?)?;
     write_report(out, &results)?;
+
+    // On an overloaded machine, the timeouts of healthy nodes would look like refusals.
+    if results.iter().any(|run| has_late_timers(run) || run.is_inconclusive()) {
+        return Err(format!(
+            "{} was not written: repeat the run on an idle machine",
+            file.display()
+        ));
+    }
     write_file(file, &LookupReport::new(&results).ok_or("there were no lookups")?.to_svg())?;
     println!("timeline: {}", file.display());
     Ok(results.iter().all(RunResult::is_success))
