@@ -70,8 +70,8 @@ enum Verb {
         roost: Option<PathBuf>,
     },
     /// Cut one zone off, and draw what each node's lookups return. This makes the picture in
-    /// roost's README, and takes under a minute. The default targets are roost-strict and
-    /// ap-careful.
+    /// roost's README, and takes under a minute per target. The default targets are roost-strict
+    /// and ap-careful.
     Timeline {
         /// The SVG file to write.
         file: PathBuf,

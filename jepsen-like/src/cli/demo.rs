@@ -4,10 +4,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::StreamExt;
 use futures::future::join_all;
 use tokio::sync::Mutex;
 
-use super::planned::{PlannedRun, has_late_timers};
+use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{
     TargetArgs, current_exe, find_roost, print_lookups, select_systems, to_json, write_file,
     write_report,
@@ -67,10 +68,7 @@ pub(super) async fn demo(roost: Option<&Path>, out: &Path) -> Result<bool, Strin
 
     let targets: Vec<String> = systems.iter().map(|system| system.name()).collect();
     let seconds = schedule.duration_ms / 1_000;
-    compare(&targets, seconds, out, |workload| {
-        run_round(&systems, &schedule, workload, TIMEOUT_MS, out)
-    })
-    .await
+    compare(&targets, seconds, out, |workload| run_round(&systems, &schedule, workload, out)).await
 }
 
 /// Runs the targets through one partition, and draws their lookups in `file`. Returns whether all
@@ -89,8 +87,28 @@ pub(super) async fn timeline(
     write_file(&out.join("schedule.txt"), TIMELINE_SCHEDULE)?;
     println!("{schedule}");
 
-    let outcomes = run_round(&systems, &schedule, Workload::Registry, targets.timeout, out).await;
-    let results = outcomes.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut planned = Vec::new();
+    for system in systems {
+        let run = PlannedRun {
+            system,
+            schedule: schedule.clone(),
+            workload: Workload::Registry,
+            timeout_ms: targets.timeout,
+            net: Net::Proxies,
+            dir: out.to_owned(),
+            starting: Arc::default(),
+        };
+        planned.push((run, Attempts::default()));
+    }
+
+    // The runs do not overlap, so that no cluster slows another one down.
+    let mut outcomes = complete_all(planned, 1, has_late_timers);
+    let mut results = Vec::new();
+    while let Some(outcome) = outcomes.next().await {
+        let (_, attempts) = outcome?;
+        results.push(attempts.result.ok_or_else(|| attempts.failures.join("; "))?);
+    }
+
     print_lookups(&results);
     for sentence in report::warnings(&results) {
         println!("{}\n", wrap(&sentence));
@@ -167,7 +185,6 @@ async fn run_round(
     systems: &[Arc<dyn System>],
     schedule: &Schedule,
     workload: Workload,
-    timeout_ms: u64,
     out: &Path,
 ) -> Vec<Result<RunResult, String>> {
     let starting = Arc::new(Mutex::new(()));
@@ -176,7 +193,7 @@ async fn run_round(
             system: Arc::clone(system),
             schedule: schedule.clone(),
             workload,
-            timeout_ms,
+            timeout_ms: TIMEOUT_MS,
             net: Net::Proxies,
             dir: out.to_owned(),
             starting: Arc::clone(&starting),
