@@ -10,7 +10,7 @@ import unittest
 import unittest.mock
 
 from measurement import page
-from measurement.deployments import Deployments
+from measurement.deployments import Deployments, format_rounds
 from measurement.failovers import Failovers
 from measurement.faults import BASELINE, COMPARISONS, Faults
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
@@ -218,6 +218,14 @@ class Deploying(WithResults):
         self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", text)
         self.assertIn("all at once | 1.0 / 3.0 (4 timed out) |", text)
         self.assertIn("all servers restart | 2.0 / 3.0 (4 timed out) |", text)
+
+    def test_a_repeated_deployment_shows_its_median_unless_a_round_went_wrong(self):
+        report = {"server_cpu_ms": 3000, "timeouts": {}, "is_complete": True, "lost_sessions": 0}
+        rounds = [{"deploy": report | {"current_ms": time_ms}} for time_ms in (9000, 1000, 2000)]
+        self.assertEqual(format_rounds("large", rounds), "2.0 / 3.0; range 1.0 to 9.0")
+
+        rounds[0]["deploy"]["lost_sessions"] = 5
+        self.assertEqual(format_rounds("large", rounds), "9.0 / 3.0 (5 expired)")
 
     def test_a_deployment_that_fails_its_verification_gets_no_time(self):
         section = self.finish_deployments(is_complete=False)

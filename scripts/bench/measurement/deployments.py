@@ -7,7 +7,7 @@ import deploy
 
 from .programs import CURRENT, PREVIOUS
 from .results import Figures, Run
-from .running import Bench, Clusters, run_in_sequence
+from .running import Bench, Clusters, run_in_sequence, take_turns
 from .section import Section, Sizes
 from .tables import NO_RESULT, Table, system_name
 
@@ -30,6 +30,10 @@ LABELS = {
     ONE_SERVICE: "one service, rolling with drains",
     RESTART: "all servers restart",
 }
+# The README compares these cells, and one run is too noisy for that.
+REPEATED_TEST = "large"
+REPEATED_SERIES = ("roost", "previous roost", "zookeeper")
+ROUNDS = 3
 
 
 def count_lost_sessions(figures: Figures) -> int:
@@ -53,6 +57,19 @@ def format_deployment(test: str, figures: Figures | None) -> str:
     return f"{time_ms / 1000:.1f} / {report['server_cpu_ms'] / 1000:.1f}" + (f" ({notes})" if notes else "")
 
 
+def format_rounds(test: str, rounds: list[Figures]) -> str:
+    """Formats the round with the median time, and the range of the times. A round that went wrong is shown instead."""
+    for figures in rounds:
+        if count_lost_sessions(figures) or not all(report["is_complete"] for report in figures.values()):
+            return format_deployment(test, figures)
+    if len(rounds) <= 1:
+        return format_deployment(test, rounds[0] if rounds else None)
+
+    rounds = sorted(rounds, key=lambda figures: figures["deploy"]["current_ms"])
+    fastest, *_, slowest = (figures["deploy"]["current_ms"] / 1000 for figures in rounds)
+    return f"{format_deployment(test, rounds[len(rounds) // 2])}; range {fastest:.1f} to {slowest:.1f}"
+
+
 class Deployments(Section):
     NAME = "deploy"
     TITLE = "Providers × consumers"
@@ -65,7 +82,11 @@ class Deployments(Section):
     QUICK: ClassVar[Sizes] = {"tests": {ONE_SERVICE: [8, 4], RESTART: [40, 10]}, "batch_percent": 50, "limit_s": 60}
 
     def plan(self) -> list[Run]:
-        return [Run(test, name) for test in self.sizes["tests"] for name in SERIES]
+        runs = [Run(test, name) for test in self.sizes["tests"] for name in SERIES]
+        if REPEATED_TEST in self.sizes["tests"]:
+            for number in range(2, ROUNDS + 1):
+                runs += [Run(REPEATED_TEST, name, number) for name in take_turns(REPEATED_SERIES, number)]
+        return runs
 
     def measure(self, bench: Bench, runs: list[Run]) -> None:
         run_in_sequence(self.results, runs, partial(self.measure_run, bench))
@@ -97,7 +118,7 @@ class Deployments(Section):
 
         table = [header]
         for test, (providers, consumers) in self.sizes["tests"].items():
-            cells = [format_deployment(test, self.results.figures(Run(test, name))) for name in SERIES]
+            cells = [format_rounds(test, self.results.rounds(test, name)) for name in SERIES]
             table.append([f"{providers:,} × {consumers:,}, {LABELS[test]}", *cells])
         return table
 
