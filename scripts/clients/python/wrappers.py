@@ -17,6 +17,9 @@ from suite import PATIENCE_S, main, wait_for
 ROOST = ["lock", "run"]
 ALL = ["flock", *ROOST]
 
+# What a command prints once it has started. A warning of `roost run` has the same word in the middle of a line.
+READY = "ready\n"
+
 # Prints the name of each signal. SIGPWR serves as a marker: roost forwards it after the others.
 REPORTER = [sys.executable, "-uc", """
 import os, signal
@@ -102,7 +105,7 @@ class JobTest(unittest.TestCase):
 
     def start(self, kind: str, line: list[str], has_terminal: bool = False) -> Job:
         job = self.spawn(line, has_terminal)
-        job.expect("ready")
+        job.expect(READY)
         if kind in ROOST:
             job.wait_for_witness()
         return job
@@ -162,7 +165,7 @@ class Signals(JobTest):
         for kind in ROOST:
             without_cat = ["sh", "-c", 'roost=$(command -v "$0"); PATH=/nowhere exec "$roost" "$@"']
             job = self.spawn(without_cat + wrapper(kind) + REPORTER, has_terminal=True)
-            job.expect("ready")
+            job.expect(READY)
             job.keyboard.write(b"\x03")
             self.assert_arrives_once(kind, job, "SIGINT")
 
@@ -228,7 +231,7 @@ class Locks(JobTest):
         for kind in "flock", "lock":
             lock = wrapper(kind)
             writer = self.spawn([*lock, "bash", "-c", "echo ready; seq 100000 > >(sort | gzip >rows)"])
-            writer.expect("ready")
+            writer.expect(READY)
             self.assertEqual(self.spawn([*lock, "cp", "rows", kind]).wait(), 0)
 
             self.assertEqual(len(gzip.decompress((self.directory / kind).read_bytes()).split()), 100_000, kind)
