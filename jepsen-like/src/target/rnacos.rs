@@ -67,6 +67,7 @@ impl Rnacos {
 /// Returns the version that Cargo recorded when it installed `program`. The binary itself does not
 /// print its version.
 fn installed_version(program: &Path) -> Option<String> {
+    let program = program.canonicalize().ok()?;
     let manifest =
         std::fs::read_to_string(program.parent()?.parent()?.join(".crates.toml")).ok()?;
     let line = manifest.lines().find_map(|line| line.strip_prefix("\"rnacos "))?;
@@ -224,10 +225,16 @@ mod tests {
     fn the_version_is_the_one_that_cargo_has_installed() {
         let dir = tempfile::tempdir().unwrap();
         let program = dir.path().join("bin/rnacos");
+        std::fs::create_dir(dir.path().join("bin")).unwrap();
+        std::fs::write(&program, "").unwrap();
         assert_eq!(installed_version(&program), None);
 
         let manifest = "[v1]\n\"other 1.0.0 (registry)\" = [\"other\"]\n\"rnacos 0.8.8 (registry)\" = [\"rnacos\"]\n";
         std::fs::write(dir.path().join(".crates.toml"), manifest).unwrap();
         assert_eq!(installed_version(&program).as_deref(), Some("0.8.8"));
+
+        let link = dir.path().join("link");
+        std::os::unix::fs::symlink(program, &link).unwrap();
+        assert_eq!(installed_version(&link).as_deref(), Some("0.8.8"));
     }
 }
