@@ -213,7 +213,8 @@ impl FromStr for Fault {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Fault, String> {
-        let words: Vec<&str> = text.split_whitespace().collect();
+        let spaced = text.replace('|', " | ").replace("->", " -> ");
+        let words: Vec<&str> = spaced.split_whitespace().collect();
         match &words[..] {
             ["kill", nodes @ ..] => Ok(Fault::Kill(parse_list(nodes)?)),
             ["kill-all"] => Ok(Fault::KillAll),
@@ -280,11 +281,15 @@ impl FromStr for Fault {
 fn parse_percent(word: &str) -> Result<u8, String> {
     let number = word.strip_suffix('%').and_then(|number| number.parse().ok());
     let percent = number.filter(|percent| *percent <= 100);
-    percent.ok_or_else(|| format!("{word:?} is not a percentage: expected 20%"))
+    percent
+        .ok_or_else(|| format!("{word:?} is not a percentage: expected a whole number, like 20%"))
 }
 
 fn unknown_fault(text: &str) -> String {
-    format!("{text:?} is not a fault: see \"Write a schedule\" in jepsen-like/README.md")
+    format!(
+        "{text:?} is not a fault, or has the wrong arguments: see \"Write a schedule\" in \
+         jepsen-like/README.md"
+    )
 }
 
 /// Parses a fault whose only argument is a node. An unknown fault name takes precedence over an
@@ -345,6 +350,9 @@ impl FromStr for Schedule {
 
     /// Parses a schedule, ignoring blank lines and `#` comments. An error includes the line number.
     fn from_str(text: &str) -> Result<Schedule, String> {
+        // Some editors on Windows start a file with a byte order mark.
+        let text = text.trim_start_matches('\u{feff}');
+
         let mut schedule: Option<Schedule> = None;
         for (index, line) in text.lines().enumerate() {
             let line = line.split('#').next().unwrap_or(line).trim();

@@ -28,6 +28,15 @@ impl Schedule {
         }
         self.validate_parties(&step.fault)?;
 
+        if matches!(
+            step.fault,
+            Fault::Clock { ms: 0, .. }
+                | Fault::Rate { percent: 100, .. }
+                | Fault::FsyncSlow { ms: 0, .. }
+        ) {
+            return Err("this amount changes nothing".into());
+        }
+
         let is_link_fault =
             matches!(step.fault.family(), Family::Network | Family::Slow | Family::Packet);
         if is_link_fault && !self.can_change_a_link(&step.fault) {
@@ -89,6 +98,9 @@ mod tests {
             ("at 9s for 1s kill n1", "the run ends after 9s"),
             ("at 1s for 1s ring", "changes no link"),
             ("at 1s for 1s loss n1 0%", "changes no link"),
+            ("at 1s for 1s clock n1 +0s", "changes nothing"),
+            ("at 1s for 1s rate n1 100%", "changes nothing"),
+            ("at 1s for 1s fsync-slow n1 0ms", "changes nothing"),
             ("at 1s for 1s one-way n1 -> n1", "n1 appears twice"),
             ("at 1s for 1s partition n1 n2 | n2 n3", "n2 appears twice"),
             ("at 1s for 3s hang-providers c1\nat 2s for 1s crash-providers c1", "already stopped"),

@@ -62,6 +62,16 @@ fn columns_can_be_aligned_and_a_delay_needs_no_jitter() {
 }
 
 #[test]
+fn a_file_from_windows_and_separators_without_spaces_are_accepted() {
+    let text = "\u{feff}schedule seed 1 nodes 3 duration 9s\r\n\
+                at 1s for 1s partition n1|rest\r\n\
+                at 2s for 1s one-way n1->n2\r\n";
+    let schedule: Schedule = text.parse().unwrap();
+    assert_eq!(schedule.steps[0].fault.to_string(), "partition n1 | rest");
+    assert_eq!(schedule.steps[1].fault.to_string(), "one-way n1 -> n2");
+}
+
+#[test]
 fn comments_and_order_do_not_matter() {
     let text = "# by hand\nschedule seed 1 nodes 3 duration 9s\n\nat 5s for 1s ring # late\nat 2s for 1s kill n1";
     let schedule: Schedule = text.parse().unwrap();
