@@ -6,6 +6,7 @@ mod options;
 mod planned;
 mod publish;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -29,8 +30,10 @@ use crate::workload::Workload;
 use baseline::{BaselineArgs, baseline};
 use demo::{demo, timeline};
 use options::{
-    check_faults_apply, make_schedule, select_families, select_schedules, select_workloads,
+    check_duration, check_faults_apply, check_support, make_schedule, parse_positive_ms,
+    schedule_for, select_families, select_schedules, select_workloads,
 };
+use planned::has_late_timers;
 use publish::{COMPARISON_FILE, publish, render, write_comparison};
 
 /// The targets that run when `--target` is not given.
@@ -170,10 +173,10 @@ struct TargetArgs {
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Session timeout.
-    #[arg(long, default_value = "3s", value_parser = parse_ms)]
+    #[arg(long, default_value = "3s", value_parser = parse_positive_ms)]
     timeout: u64,
     /// ZooKeeper's tickTime. Its servers consider a peer dead after four ticks.
-    #[arg(long, default_value = "500ms", value_parser = parse_ms)]
+    #[arg(long, default_value = "500ms", value_parser = parse_positive_ms)]
     zk_tick: u64,
     /// Path to the roost binary. Defaults to the one next to this binary.
     #[arg(long)]
@@ -240,7 +243,7 @@ struct SitesArgs {
     #[arg(long, default_value = "60s", value_parser = parse_ms)]
     duration: u64,
     /// Session timeout.
-    #[arg(long, default_value = "3s", value_parser = parse_ms)]
+    #[arg(long, default_value = "3s", value_parser = parse_positive_ms)]
     timeout: u64,
     /// Comma-separated families of the faults within each site, as for `run`.
     #[arg(long, default_value = DEFAULT_FAMILIES)]
@@ -407,7 +410,10 @@ fn find_system(name: &str, args: &TargetArgs) -> Result<Arc<dyn System>, String>
 /// Returns the targets given by `--target`, or by default all installed ones.
 fn select_systems(args: &TargetArgs) -> Result<Vec<Arc<dyn System>>, String> {
     if !args.target.is_empty() {
-        return args.target.iter().map(|name| find_system(name, args)).collect();
+        // Two runs of one target would write to the same files.
+        let mut seen = BTreeSet::new();
+        let names = args.target.iter().filter(|name| seen.insert(*name));
+        return names.map(|name| find_system(name, args)).collect();
     }
 
     let is_optional = |name: &str| match name {
@@ -436,6 +442,9 @@ async fn run_all(args: &RunArgs, defaults: &[Workload]) -> Result<bool, String> 
     let systems = select_systems(&args.targets)?;
     let defaults = if schedule.stops_providers() { &[Workload::Registry] } else { defaults };
     let workloads = select_workloads(&args.workload, defaults, &systems, &args.targets)?;
+    for system in systems.iter().filter(|system| workloads.iter().any(|it| system.runs(*it))) {
+        check_support(args, std::slice::from_ref(&schedule), system.as_ref())?;
+    }
 
     let with_path = |err: std::io::Error| format!("{}: {err}", args.out.display());
     std::fs::create_dir_all(&args.out).map_err(with_path)?;
@@ -453,7 +462,7 @@ async fn run_all(args: &RunArgs, defaults: &[Workload]) -> Result<bool, String> 
             println!("{} with the workload {} …", system.name(), workload.name());
             let result = run(
                 Arc::clone(system),
-                &schedule,
+                &schedule_for(system.as_ref(), &schedule),
                 *workload,
                 args.targets.timeout,
                 args.net,
@@ -468,12 +477,15 @@ async fn run_all(args: &RunArgs, defaults: &[Workload]) -> Result<bool, String> 
     print_lookups(&results);
     write_file(&args.out.join("summary.json"), &to_json(&results)?)?;
     write_report(&args.out, &results)?;
+    print_failures(&results);
     Ok(results.iter().all(RunResult::is_success))
 }
 
 /// Runs each workload in two linked sites and writes their page. Returns whether all guarantees
 /// held.
 async fn run_sites(args: &SitesArgs) -> Result<bool, String> {
+    check_duration(args.duration)?;
+
     let mut results = Vec::new();
     for workload in &args.workload {
         let options = SitesOptions {
@@ -527,6 +539,23 @@ fn print_result(result: &RunResult) {
     for (name, verdict) in &result.verdicts {
         let remark = if result.unpromised.contains(name) { " (not guaranteed)" } else { "" };
         println!("  {name}{remark}: {verdict:?}");
+    }
+}
+
+/// Repeats the verdicts that make the command fail, because they have long scrolled out of view.
+fn print_failures(results: &[RunResult]) {
+    for run in results.iter().filter(|run| !run.is_success()) {
+        println!("FAILED: {} ({}) with seed {}", run.target, run.workload.name(), run.seed);
+        for (name, verdict) in &run.verdicts {
+            if !verdict.is_ok() && !run.unpromised.contains(name) {
+                println!("  {name}: {verdict:?}");
+            }
+        }
+
+        if has_late_timers(run) {
+            let lag_ms = run.lag_ms();
+            println!("  the machine was overloaded: timers fired {lag_ms:.0} ms late (p99)");
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use clap::{Args, ValueEnum};
 use futures::StreamExt;
 
-use super::options::select_workloads;
+use super::options::{check_duration, select_workloads};
 use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{TargetArgs, select_systems, to_json, write_file};
 use crate::fault::Net;
@@ -74,6 +74,7 @@ pub(super) async fn baseline(args: &BaselineArgs) -> Result<bool, String> {
 }
 
 fn plan(args: &BaselineArgs) -> Result<Vec<(PlannedRun, Attempts)>, String> {
+    check_duration(args.duration)?;
     let systems = select_systems(&args.targets)?;
     let workloads =
         select_workloads(&args.workload, Workload::value_variants(), &systems, &args.targets)?;

@@ -83,7 +83,9 @@ pub(super) async fn timeline(
     }
     let systems = select_systems(&targets)?;
     let schedule: Schedule = TIMELINE_SCHEDULE.parse()?;
-    std::fs::create_dir_all(out).map_err(|err| format!("{}: {err}", out.display()))?;
+    for dir in [out].into_iter().chain(file.parent()) {
+        std::fs::create_dir_all(dir).map_err(|err| format!("{}: {err}", dir.display()))?;
+    }
     write_file(&out.join("schedule.txt"), TIMELINE_SCHEDULE)?;
     println!("{schedule}");
 

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use super::{RunArgs, TargetArgs};
 use crate::fault::{Kit, Net};
-use crate::schedule::{Family, Fault, Party, Scenario, Schedule, Step};
-use crate::target::System;
+use crate::schedule::{Family, Fault, Party, Scenario, Schedule, Step, parse_ms};
+use crate::target::{Placement, System};
 use crate::workload::Workload;
 
 const DEFAULT_SEED: u64 = 1;
+const CLOCK_FAMILIES: [Family; 2] = [Family::Clock, Family::Rate];
 
 /// Parses the comma-separated fault families in `names`. Families that this machine does not
 /// support are dropped with a warning.
@@ -73,10 +74,22 @@ fn check_size(nodes: u8, duration_ms: u64) -> Result<(), String> {
     if !(1..=9).contains(&nodes) {
         return Err("--nodes: expected 1 to 9".into());
     }
+    check_duration(duration_ms)
+}
+
+pub(super) fn check_duration(duration_ms: u64) -> Result<(), String> {
     if duration_ms < 1_000 {
-        return Err("--duration: a run must last at least 1s".into());
+        return Err("the duration of a run must be at least 1s".into());
     }
     Ok(())
+}
+
+/// Parses the time of an option that makes no sense as 0, such as a timeout.
+pub(super) fn parse_positive_ms(word: &str) -> Result<u64, String> {
+    match parse_ms(word)? {
+        0 => Err("expected more than 0s".into()),
+        ms => Ok(ms),
+    }
 }
 
 /// Fails if `--faults` is given although no schedule is generated from it.
@@ -113,6 +126,15 @@ pub(super) fn select_schedules(
     }
     check_faults_apply(args.faults.as_deref(), scenarios.contains(&Scenario::Random))?;
 
+    if scenarios.contains(&Scenario::HostHang) {
+        for workload in args.workload.iter().filter(|it| **it != Workload::Registry) {
+            eprintln!(
+                "SKIPPED: host-hang has no providers to hang in the workload {}",
+                workload.name()
+            );
+        }
+    }
+
     let first_seed = args.seed.unwrap_or(DEFAULT_SEED);
     let nodes = args.nodes.unwrap_or(Scenario::NODES);
     let faults = args.faults.as_deref().unwrap_or(default_families);
@@ -143,6 +165,11 @@ fn read_schedule(path: &Path, args: &RunArgs) -> Result<Schedule, String> {
     schedule.validate()?;
     check_net(&schedule, args.net)?;
 
+    // Nothing is measured after the run, so a longer fault would only delay the report.
+    for step in &mut schedule.steps {
+        step.for_ms = step.for_ms.min(schedule.duration_ms - step.at_ms);
+    }
+
     if schedule.stops_providers() && args.workload.iter().any(|it| *it != Workload::Registry) {
         return Err("only the registry workload has providers to crash or hang".into());
     }
@@ -164,6 +191,35 @@ fn check_net(schedule: &Schedule, net: Net) -> Result<(), String> {
         }
         _ => Ok(()),
     }
+}
+
+/// Fails if `system` does not support a fault of `schedules`. Generated clock faults are skipped
+/// instead, because a comparison has them by default.
+pub(super) fn check_support(
+    args: &RunArgs,
+    schedules: &[Schedule],
+    system: &dyn System,
+) -> Result<(), String> {
+    for schedule in schedules {
+        Kit::check_system(schedule, system, &Placement::new(&args.out, 1))?;
+    }
+
+    let mut steps = schedules.iter().flat_map(|schedule| &schedule.steps);
+    if !system.heeds_clocks()
+        && let Some(step) = steps.find(|step| CLOCK_FAMILIES.contains(&step.fault.family()))
+    {
+        let reason = format!("the suite cannot change the clock of {}", system.name());
+        if args.schedule.is_some() {
+            return Err(format!("`{step}`: {reason}"));
+        }
+        eprintln!("SKIPPED: {} faults: {reason}", step.fault.family());
+    }
+    Ok(())
+}
+
+/// Returns `schedule` without the faults that [`check_support`] has reported as skipped.
+pub(super) fn schedule_for(system: &dyn System, schedule: &Schedule) -> Schedule {
+    if system.heeds_clocks() { schedule.clone() } else { schedule.without(&CLOCK_FAMILIES) }
 }
 
 /// Returns the `given` workloads, or else the `defaults`. Each target runs those that it supports.

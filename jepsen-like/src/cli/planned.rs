@@ -8,11 +8,12 @@ use futures::{Stream, StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
+use super::options::schedule_for;
 use super::write_file;
 use crate::fault::Net;
 use crate::report::LAG_MS_MAX;
 use crate::run::{RunResult, Testbed};
-use crate::schedule::{Family, Schedule};
+use crate::schedule::{Scenario, Schedule};
 use crate::target::System;
 use crate::workload::Workload;
 
@@ -78,7 +79,11 @@ impl PlannedRun {
     pub(super) fn label(&self) -> String {
         let Schedule { seed, scenario, .. } = self.schedule;
         let (name, workload) = (self.system.name(), self.workload.name());
-        format!("{name} ({workload}) with seed {seed} in the scenario {scenario}")
+        match scenario {
+            // A schedule file has this scenario too, although its faults are not random.
+            Scenario::Random => format!("{name} ({workload}) with seed {seed}"),
+            _ => format!("{name} ({workload}) with seed {seed} in the scenario {scenario}"),
+        }
     }
 
     fn file(&self, extension: &str) -> PathBuf {
@@ -144,11 +149,7 @@ impl PlannedRun {
     /// Starts a fresh cluster for this run.
     pub(super) async fn start(&self) -> Result<Testbed, String> {
         let system = Arc::clone(&self.system);
-        let schedule = if system.heeds_clocks() {
-            self.schedule.clone()
-        } else {
-            self.schedule.without(&[Family::Clock, Family::Rate])
-        };
+        let schedule = schedule_for(system.as_ref(), &self.schedule);
 
         let _starting = self.starting.lock().await;
         Testbed::start(system, &schedule, self.workload, self.net, &self.dir).await

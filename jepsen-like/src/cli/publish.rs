@@ -7,15 +7,15 @@ use std::sync::Arc;
 use futures::StreamExt;
 use tokio::sync::Mutex;
 
-use super::options::select_schedules;
+use super::options::{check_support, select_schedules};
 use super::planned::{Attempts, PlannedRun, complete_all, has_late_timers};
 use super::{
-    RunArgs, SITES_FILE, current_exe, load_results, print_result, profile_flag, select_systems,
-    to_json, write_file,
+    RunArgs, SITES_FILE, current_exe, load_results, print_failures, print_result, profile_flag,
+    select_systems, to_json, write_file,
 };
 use crate::report::{self, COMPARED_WORKLOADS, Comparison, Results, SystemInfo};
 use crate::run::RunResult;
-use crate::schedule::{Family, Scenario, Schedule};
+use crate::schedule::{Scenario, Schedule};
 use crate::sites::SitesResult;
 use crate::target::System;
 use crate::workload::Workload;
@@ -40,8 +40,8 @@ pub(super) async fn publish(
         if args.workload.is_empty() { &[Workload::Registry] } else { &args.workload[..] };
     let systems = select_compared_systems(args, workloads)?;
     let schedules = select_schedules(args, seeds, DEFAULT_PUBLISH_FAMILIES)?;
-    if args.schedule.is_some() {
-        check_clocks(&schedules[0], &systems)?;
+    for system in &systems {
+        check_support(args, &schedules, system.as_ref())?;
     }
 
     let mut about = Comparison {
@@ -112,18 +112,12 @@ pub(super) async fn publish(
         write_file(&args.out.join(COMPARISON_FILE), &to_json(&about)?)?;
         write_pages(&args.out, about.clone(), &all_results)?;
     }
-    Ok(is_success(&about, &all_results))
-}
 
-/// Fails if one of `systems` would run `schedule` without its clock faults.
-fn check_clocks(schedule: &Schedule, systems: &[Arc<dyn System>]) -> Result<(), String> {
-    let mut steps = schedule.steps.iter();
-    if let Some(step) = steps.find(|it| matches!(it.fault.family(), Family::Clock | Family::Rate))
-        && let Some(system) = systems.iter().find(|system| !system.heeds_clocks())
-    {
-        return Err(format!("`{step}`: the suite cannot change the clock of {}", system.name()));
+    for failure in &about.failed {
+        println!("did not finish: {failure}");
     }
-    Ok(())
+    print_failures(&all_results);
+    Ok(is_success(&about, &all_results))
 }
 
 /// Saves `schedule` in `dir`. A resumed comparison must not change it, because the earlier results

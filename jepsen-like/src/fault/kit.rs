@@ -75,6 +75,15 @@ impl Kit {
             return Err("a run cannot combine clock jumps with clock drift".into());
         }
 
+        Kit::check_system(schedule, system, place)
+    }
+
+    /// Checks that `system` supports the faults of `schedule`, on any machine.
+    pub(crate) fn check_system(
+        schedule: &Schedule,
+        system: &dyn System,
+        place: &Placement,
+    ) -> Result<(), String> {
         for Step { fault, .. } in &schedule.steps {
             // A node that has lost its data usually has to rejoin as a new member, which requires
             // membership changes.
@@ -87,7 +96,7 @@ impl Kit {
                 _ => true,
             };
             if !is_possible {
-                return Err(format!("{} cannot recover from `{fault}`", system.name()));
+                return Err(format!("the suite does not support `{fault}` for {}", system.name()));
             }
         }
 

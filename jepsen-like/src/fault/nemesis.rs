@@ -10,7 +10,7 @@ use super::evidence::{Evidence, Finding};
 use super::rig::Rig;
 use super::{FaultSpan, member};
 use crate::clock::Clock;
-use crate::schedule::{Fault, Network, Schedule, resolve_roles};
+use crate::schedule::{Family, Fault, Network, Schedule, resolve_roles};
 use crate::target::Cluster;
 
 /// How early to look up the leader before a fault that targets a role, so that the fault starts on
@@ -255,9 +255,18 @@ impl Nemesis<'_> {
         Ok(())
     }
 
-    /// Returns why `fault` must be skipped, if it conflicts with an active fault or an ongoing
-    /// recovery.
-    fn skip_reason(&self, fault: &Fault) -> Option<String> {
+    /// Returns whether an active fault keeps `node` down until `until_ms`.
+    fn stays_down(&self, node: u8, until_ms: u64) -> bool {
+        self.active.iter().any(|(index, ActiveFault { fault, .. })| {
+            fault.keeps_down()
+                && fault.nodes(self.schedule.nodes).contains(&node)
+                && self.schedule.steps[*index].until_ms() >= until_ms
+        })
+    }
+
+    /// Returns why `fault`, which would last until `until_ms`, must be skipped, if it conflicts
+    /// with an active fault or an ongoing recovery.
+    fn skip_reason(&self, fault: &Fault, until_ms: u64) -> Option<String> {
         let loses_data = |fault: &Fault| {
             matches!(
                 fault,
@@ -266,6 +275,10 @@ impl Nemesis<'_> {
         };
         let is_power_cut = |fault: &Fault| matches!(fault, Fault::PowerCut(_) | Fault::PowerCutAll);
         let nodes = fault.nodes(self.schedule.nodes);
+
+        if needs_process(fault) && nodes.iter().all(|node| self.stays_down(*node, until_ms)) {
+            return Some("the node is down for the whole time".into());
+        }
 
         // Only one node may be without its data at a time, so skip the fault while another one is
         // still rejoining.
@@ -298,7 +311,7 @@ impl Nemesis<'_> {
 
     fn begin(&mut self, index: usize, fault: Fault) -> Result<(), String> {
         let from_ms = self.clock.now_ms();
-        if let Some(reason) = self.skip_reason(&fault) {
+        if let Some(reason) = self.skip_reason(&fault, self.schedule.steps[index].until_ms()) {
             eprintln!("SKIPPED: `{fault}` at {from_ms} ms: {reason}");
             let fault = format!("{fault} (skipped: {reason})");
             self.result.bands.push(FaultSpan { from_ms, until_ms: from_ms, fault });
@@ -402,6 +415,12 @@ impl Nemesis<'_> {
         self.paused = paused;
         Ok(())
     }
+}
+
+/// Returns whether `fault` can only act on a node that is running.
+fn needs_process(fault: &Fault) -> bool {
+    matches!(fault, Fault::Pause(_) | Fault::StderrBlock(_) | Fault::Transfer(_))
+        || matches!(fault.family(), Family::Fsync | Family::Clock | Family::Rate)
 }
 
 /// Returns whether `fault` may cause its nodes to exit.

@@ -169,8 +169,12 @@ fn timeline_text(run: &RunResult, lookups: &Lookups) -> String {
     let column_ms = column_s * 1_000;
 
     let mut faults = String::new();
-    for at_ms in (column_ms / 2..end_ms).step_by(column_ms as usize) {
-        let is_faulty = run.bands.iter().any(|it| (it.from_ms..it.until_ms).contains(&at_ms));
+    for at_ms in (0..end_ms).step_by(column_ms as usize) {
+        // A short fault may cover the middle of no column, but it starts in one.
+        let is_faulty = run.bands.iter().filter(|it| it.from_ms < it.until_ms).any(|it| {
+            (it.from_ms..it.until_ms).contains(&(at_ms + column_ms / 2))
+                || (at_ms..at_ms + column_ms).contains(&it.from_ms)
+        });
         faults.push(if is_faulty { '=' } else { ' ' });
     }
 
@@ -269,6 +273,16 @@ mod tests {
         assert!(text.contains("faults    ====\n  node 1  ....xxxmSSSS........\n"), "{text}");
         assert!(report.to_html().contains("<td>silently stale</td><td>4</td>"));
         assert_eq!(report.to_svg().matches("<title>refused</title>").count(), 3);
+    }
+
+    #[test]
+    fn a_fault_that_is_shorter_than_a_column_is_shown() {
+        let mut run = result("ap", 0, &[]);
+        run.bands[0].until_ms = run.bands[0].from_ms + 1;
+        run.measures.as_mut().unwrap().lookups = Some(two_nodes(&run.bands, 0));
+
+        let text = LookupReport::new([&run]).unwrap().to_text();
+        assert!(text.contains("faults    =\n"), "{text}");
     }
 
     #[test]

@@ -84,8 +84,8 @@ pub(super) fn overload_warning(lags_ms: impl Iterator<Item = f64>) -> Option<Str
     (worst > LAG_MS_MAX).then(|| {
         format!(
             "The machine was too busy to compare timings and failed calls: client timers \
-                 fired up to {worst:.0} ms late (p99). The verdicts and the counts of lost \
-                 registrations are still valid."
+                 fired up to {worst:.0} ms late (p99). That can also make a registry miss a \
+                 deadline. The other verdicts are still valid."
         )
     })
 }

@@ -325,8 +325,25 @@ impl Cluster {
         for node in 1..=nodes {
             cluster.start_node(node)?;
         }
-        cluster.system.begin(&cluster.places).await?;
+
+        let (system, places) = (Arc::clone(&cluster.system), cluster.places.clone());
+        tokio::select! {
+            begun = system.begin(&places) => begun?,
+            (node, reason) = cluster.first_exit() => {
+                return Err(format!("node {node} exited while the cluster started: {reason}"));
+            }
+        }
         Ok(cluster)
+    }
+
+    /// Waits until a node exits on its own, and returns it with the reason.
+    async fn first_exit(&mut self) -> (u8, String) {
+        loop {
+            if let Some(exit) = self.exited_nodes().into_iter().next() {
+                return exit;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the state of the network.

@@ -188,6 +188,26 @@ fn a_schedule_file_stops_providers_and_is_compared_across_the_given_seeds() {
     assert!(tables.contains("## custom"), "{tables}");
 }
 
+#[test]
+fn a_fault_ends_with_the_run_and_one_on_a_dead_node_is_skipped() {
+    let dir = tempfile::tempdir().unwrap();
+    let schedule = schedule_option(dir.path(), "at 0s for 40s kill n2\nat 1s for 500ms pause n2");
+    let targets = "--target=ap-careful,ap-careful";
+    let (_, output) = run(dir.path(), &["run", &schedule, "--duration=2s", targets]);
+
+    assert!(output.contains("at 0s for 2s kill n2"), "{output}");
+    assert!(output.contains("SKIPPED: `pause n2`"), "{output}");
+    assert_eq!(results(dir.path()).len(), 1, "{output}");
+}
+
+#[test]
+fn a_server_that_exits_at_the_start_is_named_as_the_cause() {
+    let dir = tempfile::tempdir().unwrap();
+    let (code, output) = run(dir.path(), &["run", "--target=roost", "--roost=/bin/false"]);
+    assert_eq!(code, 2, "{output}");
+    assert!(output.contains("exited while the cluster started: exit status: 1"), "{output}");
+}
+
 /// Returns the pids of the running children of `parent`.
 fn children(parent: u32) -> Vec<u32> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
@@ -243,7 +263,7 @@ fn the_logs_of_the_nodes_are_kept_after_a_violation() {
     let mut command = Command::new(PROGRAM);
     command.args(["run", "--target=ap-careful", "--out"]).arg(dir.path());
     command.arg("--schedule").arg(file);
-    let mut run = command.stdout(std::process::Stdio::null()).spawn().unwrap();
+    let run = command.stdout(std::process::Stdio::piped()).spawn().unwrap();
 
     // A node that exits although no fault has killed it is a violation.
     wait_until("a node is killed", || {
@@ -251,7 +271,11 @@ fn the_logs_of_the_nodes_are_kept_after_a_violation() {
         paused.is_some_and(|pid| kill(Pid::from_raw(pid.cast_signed()), Signal::SIGKILL).is_ok())
     });
 
-    assert_eq!(run.wait().unwrap().code(), Some(1));
+    let output = run.wait_with_output().unwrap();
+    assert_eq!(output.status.code(), Some(1));
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("FAILED: ap-careful (registry) with seed 1"), "{text}");
+
     for node in ["n1", "n2", "n3"] {
         assert!(dir.path().join("ap-careful-registry-nodes").join(node).join("log").is_file());
     }
@@ -274,6 +298,9 @@ fn invalid_arguments_fail_with_a_one_line_error() {
         (vec!["run", valid.as_str(), "--workload=lock"], "only the registry workload"),
         (vec!["run", valid.as_str(), "--net=namespaces"], "requires --net proxies"),
         (vec!["run", "--scenario=zone-cut", "--faults=clock"], "--faults applies only"),
+        (vec!["run", "--target=ap-careful", "--faults=member"], "does not support"),
+        (vec!["baseline", "--duration=0s"], "at least 1s"),
+        (vec!["sites", "--duration=0s"], "at least 1s"),
         (vec!["run", "--scenario=all"], "several scenarios"),
         (vec!["compare", "--jobs=2"], "require --publish"),
         (vec!["compare", "--target=ap-careful", "--workload=lock"], "none of the targets"),
