@@ -73,7 +73,8 @@ class Throughput(Section):
         "subscribers": 10_000,
         "znodes": 100_000,
         "warm_up_s": 2,
-        "jvm_warm_up_s": 30,
+        # On two slow cores, three JVMs are still compiling after a minute of load.
+        "jvm_warm_up_s": 150,
     }
     QUICK: ClassVar[Sizes] = dict.fromkeys(FULL, 1) | {"subscribers": 100, "znodes": 2_000}
 
