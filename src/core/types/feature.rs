@@ -27,8 +27,8 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first roost version that supports each level, starting with level 1.
-const KNOWN_SINCE: [&str; 9] =
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0"];
+const KNOWN_SINCE: [&str; 10] =
+    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"];
 
 /// The highest feature level that this binary supports.
 pub const FEATURE_LEVEL_MAX: FeatureLevel = KNOWN_SINCE.len() as FeatureLevel;
