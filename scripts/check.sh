@@ -7,7 +7,7 @@
 #     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos chart
 #     scripts/check.sh macos                type-checks the code for macOS; a part of `long`, but not of `all`
 #
-# A wrong format, a warning or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
+# A wrong format or a compile error ends the run at once. All other steps run even if an earlier one failed; the exit
 # code is 1 if any did. The run ends with a table of its steps.
 #
 # A long run prints its seed. To repeat the run, set ROOST_SEED to that number.
@@ -51,11 +51,8 @@ if [ "$long" ]; then
     export ROOST_SOAK_DAYS="${ROOST_SOAK_DAYS:-365}" ROOST_SIM_TOPOLOGIES=all ROOST_FULL=1
 fi
 
-# The compiler wrapper reports Clippy's lints while it compiles, which saves a pass over the whole source. Warnings are errors.
-# RUSTFLAGS would have the same effect as CLIPPY_ARGS, but would keep this build from sharing its dependencies with any other.
-export RUSTC_WORKSPACE_WRAPPER=clippy-driver CLIPPY_ARGS=-Dwarnings RUSTDOCFLAGS="-D warnings"
-# A first run compiles nothing twice, so incremental compilation would only cost time. It can help later ones.
-export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
+# Nothing else about the compiler is set here, so that these checks share their build with dev.sh and `cargo test`.
+export RUSTDOCFLAGS="-D warnings"
 
 # One line for each step: elapsed time, outcome, CPU time and command. A caller that runs this script several times can collect
 # all steps in one file.
@@ -206,6 +203,7 @@ static_checks() {
 
     # Cargo locks its target directory. With one of their own, these steps cannot make the others wait.
     local -x CARGO_TARGET_DIR=$target/static
+    step cargo clippy --workspace --all-targets -- --deny warnings
     # The binary compiles as users install it. Every other build here has the features that only the tests enable.
     step cargo check --locked --package roost --bin roost
     # Nothing has become public by accident. This reuses the metadata from the step above.
@@ -336,7 +334,7 @@ chaos() {
 
 build_optimized() {
     await_all
-    step env -u RUSTC_WORKSPACE_WRAPPER cargo build --release --bin roost
+    step cargo build --release --bin roost
 }
 
 # Unmodified clients of every protocol, and roost's own. Each group of suites shares one cluster, and the longest groups start first.
@@ -349,7 +347,7 @@ clients() {
     [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
-    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree
+    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
@@ -364,6 +362,9 @@ clients() {
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
     step scripts/clients.sh console:configuration console balancers
+
+    # The libraries under long faults. This runs alone, because its floods of writes keep both cores busy.
+    step scripts/clients.sh ${long:+--binary "$target/release/roost"} "chaos${long:+:long}"
 
     # This needs the installed clients too, so it cannot run beside the first group.
     step scripts/clients.sh --strict manual curator:mixed

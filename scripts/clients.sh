@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree calls chaos)
 fi
 
 work=$target/clients
@@ -81,7 +81,7 @@ install_roost_clients() {
 
 rust_clients() {
     CARGO_TARGET_DIR=$work/rust CARGO_INCREMENTAL=0 \
-        env -u RUSTC_WORKSPACE_WRAPPER cargo "$1" --quiet --locked --manifest-path "$here/rust/Cargo.toml" "${@:2}"
+        cargo "$1" --quiet --locked --manifest-path "$here/rust/Cargo.toml" "${@:2}"
 }
 
 newer() {
@@ -111,6 +111,8 @@ suite() {
     roost-python) install_roost_clients && "$python" -W error "$here/python/roost_client.py" ;;
     # Znodes, sessions and retries in the libraries, and the programs of docs/TEXTBOOK.md under faults.
     tree) install_roost_clients && cp "$here/node/tree.mjs" "$work/roost/" && "$python" "$here/python/tree.py" ;;
+    # Deadlines, cancellation and a lock's writes in the libraries.
+    calls) install_roost_clients && cp "$here/node/calls.mjs" "$work/roost/" && "$python" "$here/python/calls.py" ;;
     # Locks of the libraries and of `roost lock` under faults, and followed values.
     locks) install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) "$python" "$here/python/locks.py" ;;
     roost-javascript)
@@ -129,6 +131,11 @@ suite() {
     balancers)
         install_roost_clients && cp "$here/node/balanced-client.mjs" "$work/roost/" &&
             cp "$here"/node/{browser,balanced-console}.mjs "$work/node/" && "$python" "$here/python/balancers.py"
+        ;;
+    # The three libraries and the example of docs/LOCKS.md under long faults. The long run has to be named.
+    chaos | chaos:long)
+        install_roost_clients && cp "$here/node/chaos-writer.mjs" examples/shards.mjs "$work/roost/" &&
+            ROOST_CHAOS=$1 PYTHONPATH=$here/python "$python" -m chaos
         ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
@@ -196,6 +203,7 @@ suite() {
 # A suite that hangs is ended, and counts as one failure: each of its own tests is bounded already. The limit leaves
 # room for compiling the crate, which is the longest of all on a busy machine.
 limit_s=600
+[[ " ${suites[*]} " != *" chaos:long "* ]] || limit_s=1800
 export -f suite java_class_path newer install_roost_clients rust_clients
 export here work python
 # For the clients and the command of this project.

@@ -42,8 +42,9 @@ files_with py | xargs --no-run-if-empty "$tools/venv/bin/ruff" check --no-cache 
 files_with 'js|mjs|cjs' | xargs --no-run-if-empty "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.mjs" || status=1
 files_with sh | xargs --no-run-if-empty shellcheck || status=1
 
-# Tests need no type annotations.
+# Tests need no type annotations. As a namespace package, examples/grpc would hide the real grpc.
 files_with py | sed -E '\,^(scripts/clients/|scripts/bench/test_|tests/),d' |
-    xargs --no-run-if-empty "$tools/venv/bin/mypy" --strict --follow-imports=silent --cache-dir "$tools/mypy" || status=1
+    xargs --no-run-if-empty "$tools/venv/bin/mypy" --strict --follow-imports=silent --no-namespace-packages \
+        --cache-dir "$tools/mypy" || status=1
 
 exit "$status"

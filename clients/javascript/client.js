@@ -41,9 +41,9 @@ export class Client extends Tree {
     this.#timeout = timeout;
   }
 
-  /** @param {{ttl?: number}} options */
-  session({ ttl = 15_000 } = {}) {
-    return Session.open(this.#settings, this.#timeout, ttl);
+  /** @param {{ttl?: number, signal?: AbortSignal}} options */
+  session({ ttl = 15_000, signal } = {}) {
+    return Session.open(this.#settings, this.#timeout, ttl, signal);
   }
 
   /** @type {typeof import("./roost.js").followChildren} */
@@ -63,7 +63,7 @@ export class Client extends Tree {
 
   /** @type {typeof import("./roost.js").lock} */
   lock(path, options) {
-    return Lock.acquire(path, options, this.#settings);
+    return Lock.acquire(path, options, this.#settings, this.#timeout);
   }
 
   /** @type {typeof import("./roost.js").register} */

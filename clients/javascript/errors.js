@@ -18,10 +18,15 @@ export class NotEmpty extends RoostError {}
 export class SessionExpired extends RoostError {}
 export class Unavailable extends RoostError {}
 
+export class LockLost extends RoostError {
+  outcomeUnknown = false;
+}
+
 export const ERROR_TYPES = new Map([
   ["no_node", NoNode],
   ["node_exists", NodeExists],
   ["bad_version", BadVersion],
   ["not_empty", NotEmpty],
   ["session_expired", SessionExpired],
+  ["lock_lost", LockLost],
 ]);

@@ -3,8 +3,9 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 
-import { call, now } from "./calls.js";
-import { log } from "./stream.js";
+import { call, isTransient, now } from "./calls.js";
+import { Unavailable } from "./errors.js";
+import { log, sleep } from "./stream.js";
 
 // How many times a session is renewed per TTL.
 const RENEWALS_PER_TTL = 4;
@@ -15,6 +16,10 @@ const ATTEMPTS_PER_TTL = 16;
 const TRUSTED_FRACTION = 0.9;
 // How long the client tries to open or to close a session.
 export const SESSION_PATIENCE_MS = 10_000;
+// How long and how often it then tries to close the session in the background. A cluster that recovers from an outage gives
+// each session a new TTL, during which nobody else would get its lock.
+const BACKGROUND_CLOSE_MS_MAX = 3_600_000;
+const BACKGROUND_RETRY_MS = 1_000;
 // The longest timer. Timers do not count the time in which the machine is suspended.
 const WAIT_MS_MAX = 1_000;
 
@@ -79,7 +84,7 @@ export class Lease {
     this.#confirmedAt = now();
     const body = { timeout_ms: Math.round(this.#ttl) };
     const headers = { "Idempotency-Key": randomUUID() };
-    const reply = await call(this.#registry, "POST", "/v1/sessions", { body, headers, timeout, signal });
+    const reply = await call(this.#registry, "POST", "/v1/sessions", { body, headers, timeout, signals: [signal] });
 
     this.#token = reply.body.token;
     this.#ttl = reply.body.timeout_ms;
@@ -104,12 +109,15 @@ export class Lease {
     if (!this.signal.aborted) this.#confirmedAt = Math.max(this.#confirmedAt, sentAt);
   }
 
-  /** Sends a heartbeat. */
-  async renew() {
+  /**
+   * Sends a heartbeat.
+   *
+   * @param {AbortSignal} [signal]
+   */
+  async renew(signal) {
     // Early retries help against a node that hangs, but would only add to the load of a slow cluster.
     const stagger = Math.min(this.#ttl / ATTEMPTS_PER_TTL + 2 * this.#roundTrip, this.#ttl / RENEWALS_PER_TTL);
-    const { headers, signal } = this;
-    const options = { headers, signal, timeout: this.#ttl, stagger };
+    const options = { headers: this.headers, signals: [this.signal, signal], timeout: this.#ttl, stagger };
     const { body, sentAt } = await call(this.#registry, "PUT", `/v1/sessions/${this.id}`, options);
     this.#roundTrip = now() - sentAt;
 
@@ -126,7 +134,7 @@ export class Lease {
   }
 
   /**
-   * Closes the session. If no node responds, the session expires instead.
+   * Closes the session. If no node responds in time, that continues in the background.
    *
    * @param {unknown} reason The reason with which the signal is aborted.
    */
@@ -141,7 +149,25 @@ export class Lease {
       const options = { headers: this.headers, timeout: Math.min(this.#ttl, SESSION_PATIENCE_MS) };
       await call(this.#registry, "DELETE", `/v1/sessions/${this.id}`, options);
     } catch (error) {
-      if (error.status !== 410) log(`cannot release ${this.#subject}, which expires within its ttl: ${error.message}`);
+      if (error.status !== 410) log(`cannot release ${this.#subject} now, so it may last until its ttl ends: ${error.message}`);
+      if (error instanceof Unavailable) this.#deleteInBackground();
+    }
+  }
+
+  /** A socket keeps the process alive while it connects, so these attempts are short, and never overlap as a call's do. */
+  async #deleteInBackground() {
+    const options = { headers: this.headers, agent: false, connectTimeout: BACKGROUND_RETRY_MS };
+    for (const ends = now() + BACKGROUND_CLOSE_MS_MAX; now() < ends; ) {
+      await sleep((BACKGROUND_RETRY_MS * (1 + Math.random())) / 2);
+
+      const node = this.#registry.branch();
+      try {
+        await node.exchange("DELETE", `/v1/sessions/${this.id}`, options);
+        return;
+      } catch (error) {
+        if (!isTransient(error)) return;
+        node.noteFailure();
+      }
     }
   }
 

@@ -1,9 +1,11 @@
 // Exclusive locks. Each one has a session of its own, so closing that session both releases the lock and cancels a wait.
 
 import { STAGGER_MS_MAX, call, now } from "./calls.js";
-import { RoostError, Unavailable } from "./errors.js";
+import { LockLost, RoostError, Unavailable } from "./errors.js";
+import { Fence } from "./fence.js";
 import { Lease, SESSION_PATIENCE_MS } from "./lease.js";
 import { Registry, isSettledWithin } from "./stream.js";
+import { Tree } from "./tree.js";
 
 // How long one request waits in the lock's queue. A node that hangs meanwhile is only noticed afterwards.
 const POLL_MS = 4_000;
@@ -27,34 +29,25 @@ export function lockUrl(path) {
   return `/v1/locks/${names.map(encodeURIComponent).join("/")}`;
 }
 
-/** A lock that this process has acquired. It keeps the process alive until it is released or lost. */
-export class Lock {
-  /** The fencing token. */
-  token = 0;
-
-  #registry;
-  #ttl;
-  /** @type {Lease} */
-  #lease;
-  /** When the client leaves the queue, and when the call returns even if no node responds. */
-  #giveUpAt;
-  #returnAt;
+/**
+ * A lock that this process has acquired. It keeps the process alive until it is released or lost.
+ *
+ * Its operations on znodes throw `LockLost` unless the lock is held, and the cluster applies their writes only while it is.
+ */
+export class Lock extends Tree {
+  #acquisition;
 
   /**
-   * @param {string} path
-   * @param {number} ttl
-   * @param {number} timeout
-   * @param {import("./settings.js").Settings} [settings]
+   * @param {Registry} registry
+   * @param {number} callTimeout
+   * @param {Acquisition} acquisition
    */
-  constructor(path, ttl, timeout, settings) {
+  constructor(registry, callTimeout, acquisition) {
+    const { path, token, lease } = acquisition;
+    super(registry, callTimeout, { fence: new Fence(path, token, lease) });
+    this.token = token;
     this.path = path;
-    this.#registry = new Registry(settings);
-    this.#ttl = ttl;
-    this.#lease = this.#newLease();
-
-    // A timeout of 0 only says that the client does not want to queue.
-    this.#giveUpAt = now() + timeout;
-    this.#returnAt = now() + (timeout ? Math.max(timeout, ACQUISITION_MS_MIN) + LAST_RESPONSE_MS : SESSION_PATIENCE_MS);
+    this.#acquisition = acquisition;
   }
 
   /**
@@ -62,19 +55,15 @@ export class Lock {
    *
    * @param {string} path
    * @param {import("./roost.js").LockOptions} options
-   * @param {import("./settings.js").Settings} [settings]
+   * @param {import("./settings.js").Settings} settings
+   * @param {number} callTimeout The timeout of the lock's operations on znodes.
    * @returns {Promise<Lock>}
    */
-  static async acquire(path, { value = "", ttl = 15_000, timeout = Infinity, signal } = {}, settings = undefined) {
-    const lock = new Lock(path, ttl, timeout, settings);
-    try {
-      await lock.#wait(lockUrl(path), Buffer.from(value), signal);
-      return lock;
-    } catch (error) {
-      // The release continues in the background once the call has to return.
-      await isSettledWithin(lock.release(), lock.#patience);
-      throw error;
-    }
+  static async acquire(path, { value = "", ttl = 15_000, timeout = Infinity, signal } = {}, settings, callTimeout) {
+    const registry = new Registry(settings);
+    const acquisition = new Acquisition(registry, path, ttl, timeout);
+    await acquisition.acquire(Buffer.from(value), signal);
+    return new Lock(registry, callTimeout, acquisition);
   }
 
   /** Whether this process can still be sure that it holds the lock. */
@@ -84,16 +73,63 @@ export class Lock {
 
   /** A signal that is aborted when the lock is no longer held. */
   get signal() {
-    return this.#lease.signal;
+    return this.#acquisition.lease.signal;
   }
 
-  /** Releases the lock. If no node responds, its session expires instead. */
+  /** Releases the lock. If no node responds in time, that continues in the background. */
   release() {
-    return this.#lease.close(new RoostError("released", `the lock ${this.path} was released`));
+    return this.#acquisition.release();
   }
 
   [Symbol.asyncDispose ?? Symbol.for("Symbol.asyncDispose")]() {
     return this.release();
+  }
+}
+
+/** One wait for a lock, and the session that then holds it. */
+class Acquisition {
+  /** The fencing token. */
+  token = 0;
+
+  #registry;
+  #ttl;
+  /** When the client leaves the queue, and when the call returns even if no node responds. */
+  #giveUpAt;
+  #returnAt;
+
+  /**
+   * @param {Registry} registry
+   * @param {string} path
+   * @param {number} ttl
+   * @param {number} timeout
+   */
+  constructor(registry, path, ttl, timeout) {
+    this.path = path;
+    this.#registry = registry;
+    this.#ttl = ttl;
+    this.lease = this.#newLease();
+
+    // A timeout of 0 only says that the client does not want to queue.
+    this.#giveUpAt = now() + timeout;
+    this.#returnAt = now() + (timeout ? Math.max(timeout, ACQUISITION_MS_MIN) + LAST_RESPONSE_MS : SESSION_PATIENCE_MS);
+  }
+
+  /**
+   * @param {Buffer} value
+   * @param {AbortSignal | undefined} signal
+   */
+  async acquire(value, signal) {
+    try {
+      await this.#wait(lockUrl(this.path), value, signal);
+    } catch (error) {
+      // The release continues in the background once the call has to return.
+      await isSettledWithin(this.release(), this.#patience);
+      throw error;
+    }
+  }
+
+  release() {
+    return this.lease.close(new RoostError("released", `the lock ${this.path} was released`));
   }
 
   get #patience() {
@@ -102,7 +138,7 @@ export class Lock {
 
   #newLease() {
     const subject = `the lock ${this.path}`;
-    return new Lease(this.#registry, this.#ttl, subject, new RoostError("lock_lost", `${subject} may be lost`));
+    return new Lease(this.#registry, this.#ttl, subject, new LockLost("lock_lost", `${subject} may be lost`));
   }
 
   /**
@@ -113,7 +149,7 @@ export class Lock {
    * @param {AbortSignal | undefined} signal
    */
   async #wait(url, body, signal) {
-    await this.#lease.open(this.#patience, signal);
+    await this.lease.open(this.#patience, signal);
 
     let isQueued = false;
     let reason = "the cluster responds too slowly";
@@ -136,7 +172,7 @@ export class Lock {
         if (isQueued && isLast) break;
 
         // A client whose session has expired, or whose znode was deleted, starts again at the end of the queue.
-        if (error.status === 410) this.#lease.lose();
+        if (error.status === 410) this.lease.lose();
         else if (!isQueued && error.code !== "no_node" && !(error instanceof Unavailable)) throw error;
       }
     }
@@ -149,14 +185,14 @@ export class Lock {
    * @param {string} url
    * @param {{body: Buffer, stagger?: number, signal?: AbortSignal}} options
    */
-  async #request(url, options) {
-    if (this.#lease.signal.aborted) this.#lease = this.#newLease();
-    if (!this.#lease.id) await this.#lease.open(this.#patience, options.signal);
+  async #request(url, { signal, ...request }) {
+    if (this.lease.signal.aborted) this.lease = this.#newLease();
+    if (!this.lease.id) await this.lease.open(this.#patience, signal);
 
-    const { headers } = this.#lease;
-    const { body, sentAt } = await call(this.#registry, "POST", url, { ...options, headers, timeout: this.#patience });
+    const options = { ...request, headers: this.lease.headers, timeout: this.#patience, signals: [signal] };
+    const { body, sentAt } = await call(this.#registry, "POST", url, options);
     this.token = body.token;
-    this.#lease.confirm(sentAt);
-    return this.#lease.hold(body.zxid);
+    this.lease.confirm(sentAt);
+    return this.lease.hold(body.zxid);
   }
 }

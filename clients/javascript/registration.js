@@ -1,12 +1,12 @@
 // Providers that this program registers.
 
-import { randomUUID } from "node:crypto";
 import { networkInterfaces } from "node:os";
 
 import { call } from "./calls.js";
 import { RoostError, Unavailable } from "./errors.js";
 import { ANSWER_MS, Stream, isSettledWithin, log, promise } from "./stream.js";
 import { Holders } from "./workers.js";
+import { Write } from "./write.js";
 
 // How long a program waits for a registry that does not answer, before it goes on without it.
 const PATIENCE_MS = 5_000;
@@ -147,8 +147,8 @@ export class Registration extends Stream {
   }
 
   /** Sends a request in a session, and repeats it until a node responds or `timeout` has passed. */
-  async ask(token, method, path, { body, headers, timeout = ANSWER_MS, stagger } = {}) {
-    const options = { body, headers: { ...headers, "Roost-Session": token }, timeout: Math.max(timeout, HURRY_MS), stagger };
+  async ask(token, method, path, { headers, timeout = ANSWER_MS, ...others } = {}) {
+    const options = { ...others, headers: { ...headers, "Roost-Session": token }, timeout: Math.max(timeout, HURRY_MS) };
     return (await call(this.registry, method, path, options)).body;
   }
 
@@ -201,8 +201,8 @@ export class Registration extends Stream {
     if (!this.token) return this.sendAgain();
     try {
       // With the key, a delayed attempt cannot undo a later update.
-      const headers = { "Roost-Run-Id": this.holders.runId, "Idempotency-Key": randomUUID() };
-      await this.ask(this.token, "POST", `${this.service}/providers`, { body: { ...this.body, ...this.chosen }, headers });
+      const options = { headers: { "Roost-Run-Id": this.holders.runId }, write: new Write() };
+      await this.ask(this.token, "POST", `${this.service}/providers`, { body: { ...this.body, ...this.chosen }, ...options });
     } catch (error) {
       if (error instanceof RoostError && !error.isTemporary) {
         this.body = before;
@@ -237,7 +237,8 @@ export class Registration extends Stream {
     const ends = performance.now() + timeout;
     const path = `${this.service}/providers/${encodeURIComponent(this.id)}/drain`;
     const times = wait => ({ deadline_ms: timeout + grace + 1_000, wait_ms: Math.max(Math.round(wait), 1) });
-    const report = await this.ask(token, "POST", path, { body: times(Math.min(timeout, DRAIN_MS) / 10), timeout });
+    const post = options => this.ask(token, "POST", path, { ...options, write: new Write() });
+    const report = await post({ body: times(Math.min(timeout, DRAIN_MS) / 10), timeout });
 
     const left = ends - performance.now();
     if (left <= 0 || !(report.lagging || report.unknown?.length || report.delay)) return report;
@@ -246,7 +247,7 @@ export class Registration extends Stream {
     const body = times(left * 0.9);
     const query = new URLSearchParams({ instance: report.path, wait_ms: body.wait_ms });
     const options = { timeout: left, stagger: timeout };
-    const repeat = error => (error.isTemporary ? report : this.ask(token, "POST", path, { ...options, body }));
+    const repeat = error => (error.isTemporary ? report : post({ ...options, body }));
     try {
       return await this.ask(token, "GET", `/v1/drain?${query}`, options).catch(repeat);
     } catch (error) {

@@ -68,6 +68,13 @@ export class SessionExpired extends RoostError {
   readonly code: "session_expired";
 }
 
+/** The lock was released, or this process can no longer be sure that it holds it. */
+export class LockLost extends RoostError {
+  readonly code: "lock_lost";
+  /** Whether the write that threw this error may have been applied while the lock was still held. */
+  readonly outcomeUnknown: boolean;
+}
+
 /** No node gave a definite response in time. A write may have been applied, or may still be. */
 export class Unavailable extends RoostError {
   readonly code: "unreachable";
@@ -142,7 +149,11 @@ export interface LockOptions {
   signal?: AbortSignal;
 }
 
-/** A lock that this process has acquired. It keeps the process alive until it is released or lost. */
+/**
+ * A lock that this process has acquired. It keeps the process alive until it is released or lost.
+ *
+ * Its operations on znodes throw `LockLost` unless the lock is held, and the cluster applies their writes only while it is.
+ */
 export class Lock {
   private constructor();
   readonly path: string;
@@ -152,11 +163,12 @@ export class Lock {
   readonly held: boolean;
   /** Aborted when the lock is no longer held. That happens before it can pass on, even if no node responds. */
   readonly signal: AbortSignal;
-  /** Releases the lock. If no node responds, it is released when its ttl has passed. */
+  /** Releases the lock. If no node responds in time, that continues in the background. */
   release(): Promise<void>;
   /** For `await using`: the same as `release`. */
   [Symbol.asyncDispose](): Promise<void>;
 }
+export interface Lock extends Tree {}
 
 /** Text, or bytes if the value is not valid UTF-8. Null if the key or znode does not exist, or the lock is free. */
 export type Value = string | Uint8Array | null;
@@ -201,8 +213,14 @@ export interface Znode {
   readonly stat: Stat;
 }
 
+/** The options of every operation on znodes. */
+export interface CallOptions {
+  /** Cancels the call, which throws the signal's reason. A write that was already sent may still be applied. */
+  signal?: AbortSignal;
+}
+
 /** The options of `create`. */
-export interface CreateOptions {
+export interface CreateOptions extends CallOptions {
   /** Deletes the znode when its session ends. Only a `Session` can create such a znode. */
   ephemeral?: boolean;
   /** Appends a sequence number to the name. */
@@ -228,15 +246,15 @@ export interface Tree {
   /** Creates a znode, and returns its path with any sequence number. Throws `NodeExists` or `NoNode`. */
   create(path: string, data?: string | Uint8Array, options?: CreateOptions): Promise<string>;
   /** Reads a znode. Throws `NoNode`. */
-  get(path: string): Promise<Znode>;
+  get(path: string, options?: CallOptions): Promise<Znode>;
   /** Replaces a znode's data, and returns its new version. Throws `NoNode` or `BadVersion`. */
-  set(path: string, data: string | Uint8Array, options?: { version?: number }): Promise<number>;
+  set(path: string, data: string | Uint8Array, options?: CallOptions & { version?: number }): Promise<number>;
   /** Deletes a znode. Throws `NoNode`, `BadVersion` or `NotEmpty`. */
-  delete(path: string, options?: { version?: number }): Promise<void>;
+  delete(path: string, options?: CallOptions & { version?: number }): Promise<void>;
   /** Returns the sorted names of a znode's children. Throws `NoNode`. */
-  children(path: string): Promise<string[]>;
+  children(path: string, options?: CallOptions): Promise<string[]>;
   /** Applies all operations or none. An error's `multiIndex` says which one has failed. */
-  multi(ops: readonly Op[]): Promise<OpResult[]>;
+  multi(ops: readonly Op[], options?: CallOptions): Promise<OpResult[]>;
 }
 
 /** A session that renews itself. It keeps the process alive until it is closed or lost, and never comes back. */
@@ -250,7 +268,7 @@ export class Session {
   readonly signal: AbortSignal;
   /** Resolves when the session is no longer alive. */
   waitLost(): Promise<void>;
-  /** Closes the session, which deletes its ephemeral znodes. If no node responds, the session expires instead. */
+  /** Closes the session, which deletes its ephemeral znodes. If no node responds in time, that continues in the background. */
   close(): Promise<void>;
   /** For `await using`: the same as `close`. */
   [Symbol.asyncDispose](): Promise<void>;
@@ -295,8 +313,8 @@ export interface ClientOptions {
 /** A client of one cluster. It connects when it is used, and does not keep the process alive. */
 export class Client {
   constructor(options?: ClientOptions);
-  /** Opens a session. Its ephemeral znodes outlast a process that has crashed by `ttl` ms (15000). */
-  session(options?: { ttl?: number }): Promise<Session>;
+  /** Opens a session. Its ephemeral znodes outlast a process that has crashed by `ttl` ms (15000). `signal` cancels the opening. */
+  session(options?: { ttl?: number; signal?: AbortSignal }): Promise<Session>;
 
   // The functions of this module, in the client's cluster.
   follow: typeof follow;

@@ -4,7 +4,7 @@ import { Client } from "./client.js";
 import { sharedService } from "./service.js";
 
 export { FollowedChildren } from "./children.js";
-export { BadVersion, NoNode, NodeExists, NotEmpty, RoostError, SessionExpired, Unavailable } from "./errors.js";
+export { BadVersion, LockLost, NoNode, NodeExists, NotEmpty, RoostError, SessionExpired, Unavailable } from "./errors.js";
 export { Lock } from "./lock.js";
 export { Registration } from "./registration.js";
 export { Service } from "./service.js";

@@ -17,7 +17,7 @@ export class Session extends Tree {
    * @param {Lease} lease
    */
   constructor(registry, timeout, lease) {
-    super(registry, timeout, lease);
+    super(registry, timeout, { lease });
     this.#lease = lease;
   }
 
@@ -25,15 +25,16 @@ export class Session extends Tree {
    * @param {import("./settings.js").Settings} settings
    * @param {number} timeout
    * @param {number} ttl
+   * @param {AbortSignal} [signal]
    */
-  static async open(settings, timeout, ttl) {
+  static async open(settings, timeout, ttl, signal) {
     const registry = new Registry(settings);
     const lease = new Lease(registry, ttl, "the session", new SessionExpired("session_expired", "the session may be lost"));
     const session = new Session(registry, timeout, lease);
 
     try {
-      await lease.open(timeout);
-      while (!lease.hold()) await lease.renew();
+      await lease.open(timeout, signal);
+      while (!lease.hold()) await lease.renew(signal);
       return session;
     } catch (error) {
       await session.close();

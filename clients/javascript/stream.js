@@ -7,6 +7,7 @@ import https from "node:https";
 import { json } from "node:stream/consumers";
 import { promisify } from "node:util";
 
+import { abandonRequest } from "./cancellation.js";
 import { ERROR_TYPES, RoostError } from "./errors.js";
 import { clearFailure, recentFailures, recordFailure } from "./failures.js";
 import { environmentSettings, optionName } from "./settings.js";
@@ -58,6 +59,10 @@ function refusalOf(endpoint, { statusCode, statusMessage, headers }, text) {
 
   const error = new (ERROR_TYPES.get(code) ?? RoostError)(code, message, statusCode, isTemporary, retryAfter);
   if ("multi_index" in told) error.multiIndex = told.multi_index;
+  if (code === "key_forgotten") {
+    error.zxid = headers["roost-zxid"] ?? "0";
+    error.rememberedMs = Number(headers["roost-remembered-ms"]) || 0;
+  }
   return error;
 }
 
@@ -102,6 +107,8 @@ function authorities(path, option) {
 export class Registry {
   /** Addresses that have failed, the last one last. One name may stand for all nodes. */
   avoided = [];
+  /** The zxid of the latest response, which all branches share. */
+  seen = { zxid: "0" };
 
   constructor(settings = environmentSettings()) {
     const { endpoints, auth, authFile, ca } = settings;
@@ -223,7 +230,7 @@ export class Registry {
       request = (isSecure ? https : http).request(url, options, resolve);
       const fail = () => {
         const isConnected = request.socket && !request.socket.connecting;
-        request.destroy(new RoostError(isConnected ? "timeout" : "unreachable", `${endpoint} does not answer`, 0, true));
+        abandonRequest(request, new RoostError(isConnected ? "timeout" : "unreachable", `${endpoint} does not answer`, 0, true));
       };
       request.on("error", error => reject(explained(error, url, this.settings))).on("timeout", fail);
       const connected = socket => {
@@ -254,6 +261,7 @@ export class Registry {
       if (!statesAddresses) request.end(payload);
       began?.(request);
     });
+    this.seen.zxid = answer.headers["roost-zxid"] ?? this.seen.zxid;
     request.setTimeout(silence);
     answer.setEncoding("utf8");
     if ([200, 201].includes(answer.statusCode)) return answer;
@@ -352,14 +360,14 @@ export class Stream {
   /** Sends the request again at once, because its fields have changed. */
   sendAgain() {
     this.isOutdated = true;
-    this.request?.destroy();
+    abandonRequest(this.request);
     this.wake?.();
   }
 
   /** Ends the request. */
   stop() {
     this.isClosed = true;
-    this.request?.destroy();
+    abandonRequest(this.request);
     this.wake?.();
     return this.running;
   }

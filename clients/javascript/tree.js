@@ -1,11 +1,11 @@
 // Reads and writes znodes.
 
-import { randomUUID } from "node:crypto";
+import { call, now } from "./calls.js";
+import { Turns } from "./turns.js";
+import { Write } from "./write.js";
 
-import { call } from "./calls.js";
-
-// How many calls are in progress at a time. Further ones wait, because each needs a connection.
-const CALLS_MAX = 32;
+/** @typedef {import("./roost.js").CallOptions} CallOptions */
+/** @typedef {CallOptions & {body?: object, headers?: object, write?: Write}} Request */
 
 /** A znode at one moment. */
 export class Znode {
@@ -54,19 +54,19 @@ function rejectUnknown(others, expected) {
 }
 
 /**
- * Returns the header that makes a write conditional.
+ * Returns the signal of a write, and the header that makes it conditional.
  *
- * @param {{version?: number}} options
+ * @param {CallOptions & {version?: number}} options
  */
-function condition(options) {
+function conditional(options) {
   // Other clients take the version as a plain argument. Ignoring it would make the write unconditional.
   if (typeof options !== "object") throw new TypeError(`expected options such as { version: ${options} }`);
 
   // A znode or its stat can serve as the options, so other properties are fine beside a version.
-  const { version, ...others } = options;
-  if (version !== undefined) return { "If-Match": `${version}` };
-  rejectUnknown(others, "version");
-  return {};
+  const { version, signal, ...others } = options;
+  if (version !== undefined) return { signal, headers: { "If-Match": `${version}` } };
+  rejectUnknown(others, "version or signal");
+  return { signal };
 }
 
 /** The operations on znodes. Reads are linearizable, and a write is applied once however often it is retried. */
@@ -74,19 +74,22 @@ export class Tree {
   #registry;
   #timeout;
   #lease;
-  #calls = 0;
-  /** @type {Array<() => void>} */
-  #waiting = [];
+  #fence;
+  #turns = new Turns();
+  #respondedAt = -Infinity;
 
   /**
    * @param {import("./stream.js").Registry} registry
    * @param {number} timeout
-   * @param {import("./lease.js").Lease} [lease] The session in which the requests are sent.
+   * @param {object} scope
+   * @param {import("./lease.js").Lease} [scope.lease] The session in which the requests are sent.
+   * @param {import("./fence.js").Fence} [scope.fence] The lock that has to be held.
    */
-  constructor(registry, timeout, lease) {
+  constructor(registry, timeout, { lease, fence } = {}) {
     this.#registry = registry;
     this.#timeout = timeout;
     this.#lease = lease;
+    this.#fence = fence;
   }
 
   /**
@@ -94,49 +97,59 @@ export class Tree {
    * @param {string | Uint8Array} data
    * @param {import("./roost.js").CreateOptions} options
    */
-  async create(path, data = "", { ephemeral = false, sequential = false, parents = false, ...others } = {}) {
-    rejectUnknown(others, "ephemeral, sequential or parents");
+  async create(path, data = "", { ephemeral = false, sequential = false, parents = false, signal, ...others } = {}) {
+    rejectUnknown(others, "ephemeral, sequential, parents or signal");
     const query = new URLSearchParams({ mode: this.#mode(ephemeral), sequential, parents });
-    return (await this.#write("POST", `/v1/znodes${quotePath(path)}?${query}`, toBuffer(data))).path;
+    return (await this.#write("POST", `/v1/znodes${quotePath(path)}?${query}`, { body: toBuffer(data), signal })).path;
   }
 
-  /** @param {string} path */
-  async get(path) {
-    return new Znode(await this.#send("GET", `/v1/znodes${quotePath(path)}`));
+  /**
+   * @param {string} path
+   * @param {CallOptions} options
+   */
+  async get(path, { signal } = {}) {
+    return new Znode(await this.#send("GET", `/v1/znodes${quotePath(path)}`, { signal }));
   }
 
   /**
    * @param {string} path
    * @param {string | Uint8Array} data
-   * @param {{version?: number}} options
+   * @param {CallOptions & {version?: number}} options
    */
   async set(path, data, options = {}) {
-    return (await this.#write("PUT", `/v1/znodes${quotePath(path)}`, toBuffer(data), condition(options))).stat.version;
+    const request = { body: toBuffer(data), ...conditional(options) };
+    return (await this.#write("PUT", `/v1/znodes${quotePath(path)}`, request)).stat.version;
   }
 
   /**
    * @param {string} path
-   * @param {{version?: number}} options
+   * @param {CallOptions & {version?: number}} options
    */
   async delete(path, options = {}) {
-    await this.#write("DELETE", `/v1/znodes${quotePath(path)}`, undefined, condition(options));
+    await this.#write("DELETE", `/v1/znodes${quotePath(path)}`, conditional(options));
   }
 
-  /** @param {string} path */
-  async children(path) {
+  /**
+   * @param {string} path
+   * @param {CallOptions} options
+   */
+  async children(path, { signal } = {}) {
     const names = [];
     for (let query = ""; ; ) {
-      const page = await this.#send("GET", `/v1/children${quotePath(path)}${query}`);
+      const page = await this.#send("GET", `/v1/children${quotePath(path)}${query}`, { signal });
       for (const { name } of page.children) names.push(name);
       if (!page.next) return names;
       query = `?${new URLSearchParams({ after: page.next })}`;
     }
   }
 
-  /** @param {readonly import("./roost.js").Op[]} ops */
-  async multi(ops) {
+  /**
+   * @param {readonly import("./roost.js").Op[]} ops
+   * @param {CallOptions} options
+   */
+  async multi(ops, { signal } = {}) {
     const encoded = ops.map(op => this.#encode(op));
-    const { results } = await this.#write("POST", "/v1/multi", { ops: encoded });
+    const { results } = await this.#write("POST", "/v1/multi", { body: { ops: encoded }, signal });
     return results.map(({ path, stat }, index) => ({ path: path ?? encoded[index].path, version: stat?.version }));
   }
 
@@ -163,25 +176,49 @@ export class Tree {
     return ephemeral ? "ephemeral" : "persistent";
   }
 
-  /** @type {(method: string, url: string, body?: object, headers?: object) => Promise<any>} */
-  #write(method, url, body, headers) {
-    return this.#send(method, url, body, { ...headers, "Idempotency-Key": randomUUID() });
+  /** @type {(method: string, url: string, request: Request) => Promise<any>} */
+  #write(method, url, request) {
+    return this.#send(method, this.#fence?.addTo(url) ?? url, { ...request, write: new Write() });
   }
 
-  /** @type {(method: string, url: string, body?: object, headers?: object) => Promise<any>} */
-  async #send(method, url, body, headers) {
-    if (++this.#calls > CALLS_MAX) await new Promise(resolve => this.#waiting.push(resolve));
+  /** @type {(method: string, url: string, request: Request) => Promise<any>} */
+  async #send(method, url, { signal, ...request }) {
+    const madeAt = now();
+    const signals = [signal, this.#fence?.signal].filter(Boolean);
 
     try {
-      this.#lease?.signal.throwIfAborted();
-      const options = { body, headers: { ...headers, ...this.#lease?.headers }, timeout: this.#timeout };
-      return (await call(this.#registry, method, url, options)).body;
+      return await this.#turns.run(signals, () => this.#call(method, url, { ...request, signals }, madeAt));
     } catch (error) {
+      this.#fence?.throwIfLost(error, request.write);
+      throw error;
+    }
+  }
+
+  /** @type {(method: string, url: string, request: Request & {signals: AbortSignal[]}, madeAt: number) => Promise<any>} */
+  async #call(method, url, request, madeAt) {
+    this.#lease?.signal.throwIfAborted();
+    const headers = { ...request.headers, ...this.#lease?.headers };
+
+    // The wait for a turn counts towards the timeout, but only since the cluster last responded. That wait needs no timer,
+    // because the calls ahead of this one have earlier deadlines.
+    const since = Math.max(madeAt, this.#respondedAt);
+    try {
+      const { body } = await call(this.#registry, method, url, { ...request, headers, since, timeout: this.#timeout });
+      this.#noteResponse(since);
+      return body;
+    } catch (error) {
+      // A signal's reason can be anything, including the rejection of another call.
+      if (request.signals.some(({ reason }) => reason === error)) throw error;
+      if (error.status) this.#noteResponse(since);
       if (error.status === 410) this.#lease?.lose();
       throw error;
-    } finally {
-      this.#calls--;
-      this.#waiting.shift()?.();
     }
+  }
+
+  /** @param {number} since */
+  #noteResponse(since) {
+    // A response that has waited for a paused process must not revive the calls that expired meanwhile.
+    const respondedAt = now();
+    if (respondedAt < since + this.#timeout) this.#respondedAt = respondedAt;
   }
 }

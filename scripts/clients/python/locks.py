@@ -379,7 +379,7 @@ class Values(ProcessTest):
         commands = {"python": [sys.executable, "-u", "-c"], "js": ["node", "--input-type=module", "-e"]}
         for language, command in commands.items():
             ask("PUT", "/v1/key?store=consul&key=app/port", "8080")
-            program = re.search(rf"^```{language}\n(.*?)^```", GUIDE, re.DOTALL | re.MULTILINE)[1]
+            program = re.findall(rf"^```{language}\n(.*?)^```", GUIDE, re.DOTALL | re.MULTILINE)[-1]
             reader = self.spawn(*command, program, stdout=subprocess.PIPE)
 
             self.assertIn("the leader is 10.0.0.1:5432\n", iter(reader.stdout.readline, ""))

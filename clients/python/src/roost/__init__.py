@@ -13,8 +13,8 @@ from typing import Callable, Mapping, Optional, Union
 
 from ._children import ChildChange, FollowedChildren
 from ._client import Client
-from ._errors import BadVersion, NodeExists, NoNode, NotEmpty, RoostError, SessionExpired, Unavailable
-from ._lock import Lock, LockLost
+from ._errors import BadVersion, LockLost, NodeExists, NoNode, NotEmpty, RoostError, SessionExpired, Unavailable
+from ._lock import Lock
 from ._registration import Registration
 from ._rules import Provider
 from ._service import NoProvider, Service

@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import http.client
 import json
+import math
 import os
 import queue
 import random
@@ -17,11 +18,13 @@ import socket
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from ._errors import RoostError, Unavailable
-from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status
+from ._cancellation import Cancellation
+from ._errors import KeyForgotten, RoostError, Unavailable
+from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status, shut_down
+from ._write import Write
 
 # A silent attempt gets this share of the call's remaining time before the next one starts, within these bounds.
 STAGGER_FRACTION = 0.4
@@ -50,22 +53,31 @@ class Reply(NamedTuple):
 
 
 class _Attempt:
-    """One request on one connection."""
+    """One request to one node."""
 
-    def __init__(self, node: Registry) -> None:
+    def __init__(
+        self, node: Registry, headers: Mapping[str, str], write: Write | None, is_over: Callable[[], bool]
+    ) -> None:
         self.node = node
+        self.headers = {**node.headers, **headers, **(write.headers(node.seen.zxid) if write else {})}
         self.sent_at = now()
         self.body: Any = None
         self.error: Exception | None = None
+        self._write = write
+        self._is_over = is_over
         self._socket: socket.socket | None = None
         self._is_abandoned = False
 
     def note_socket(self, connection: socket.socket) -> None:
+        """Runs just before the request is sent. That happens twice if a kept connection breaks."""
         self._socket = connection
-        if self._is_abandoned:
+        if self._is_abandoned or self._is_over():
+            self._is_abandoned = True
             raise RoostError("cancelled", "the request is no longer needed")
+        if self._write is not None:
+            self._write.note_sent(self.sent_at)
 
-    def run(self, send: Callable[[_Attempt], Any], finished: queue.Queue[_Attempt]) -> None:
+    def run(self, send: Callable[[_Attempt], Any], finished: queue.SimpleQueue[_Attempt | None]) -> None:
         try:
             self.body = send(self)
         except Exception as error:  # noqa: BLE001 (the calling thread handles it)
@@ -73,14 +85,69 @@ class _Attempt:
 
         if self._is_abandoned:
             self.node.close()
-        finished.put(self)
+        finished.put(None if self._is_abandoned else self)
 
     def abandon(self) -> None:
         self._is_abandoned = True
         if self._socket is not None:
-            with contextlib.suppress(OSError):
-                self._socket.shutdown(socket.SHUT_RDWR)
+            shut_down(self._socket)
         self.node.close()
+
+
+class _OpenAttempts:
+    """The attempts of one call that are waiting for a response."""
+
+    def __init__(self, send: Callable[[_Attempt], Any]) -> None:
+        self._send = send
+        self._open: list[_Attempt] = []
+        # `None` only wakes the calling thread.
+        self._finished: queue.SimpleQueue[_Attempt | None] = queue.SimpleQueue()
+
+    def __len__(self) -> int:
+        return len(self._open)
+
+    @contextlib.contextmanager
+    def until_cancelled(self, cancellations: Sequence[Cancellation]) -> Iterator[_OpenAttempts]:
+        """Abandons all attempts on a cancellation, and at the end of the block."""
+        with contextlib.ExitStack() as stack:
+            stack.callback(self._abandon)
+            for cancellation in cancellations:
+                stack.enter_context(cancellation.listen(self._abandon))
+            yield self
+
+    def _abandon(self) -> None:
+        self._finished.put(None)
+        for attempt in self._open.copy():
+            attempt.abandon()
+
+    def note_silence(self) -> None:
+        for attempt in self._open:
+            attempt.node.note_failure()
+
+    def start(self, attempt: _Attempt) -> None:
+        if len(self._open) >= OPEN_ATTEMPTS_MAX:
+            self._open.pop(1).abandon()
+        self._open.append(attempt)
+
+        arguments = self._send, self._finished
+        try:
+            threading.Thread(target=attempt.run, args=arguments, name="roost request", daemon=True).start()
+        except RuntimeError:
+            # Python 3.12 starts no threads while the program exits.
+            attempt.run(*arguments)
+
+    def take_finished(self, until: float) -> _Attempt | None:
+        """Waits for an attempt to finish. May return `None` before `until`."""
+        with contextlib.suppress(queue.Empty):
+            attempt = self._finished.get(timeout=max(until - now(), 0))
+            if attempt is not None and attempt in self._open:
+                self._open.remove(attempt)
+                return attempt
+        return None
+
+
+def _is_cancelled(cancellations: Sequence[Cancellation]) -> bool:
+    return any(cancellation.is_cancelled() for cancellation in cancellations)
 
 
 def _default_stagger(timeout: float, left: float, size: int) -> float:
@@ -118,15 +185,17 @@ class Caller:
         *,
         timeout: float,
         stagger: float | None = None,
-        is_cancelled: Callable[[], bool] = lambda: False,
+        since: float | None = None,
+        write: Write | None = None,
+        cancellations: Sequence[Cancellation] = (),
     ) -> Reply:
-        """Returns the first response. Raises `Unavailable` after `timeout` seconds, or the cluster's rejection.
+        """Returns the first response. Raises the cluster's rejection, or `Unavailable` `timeout` seconds after `since`.
 
-        Another attempt starts whenever the latest one has failed, or has been silent for `stagger` seconds.
+        Another attempt starts whenever the latest one has failed, or has been silent for `stagger` seconds. A request
+        that must not be applied twice needs a `write`. Nothing is sent after the deadline or a cancellation.
         """
-        deadline = now() + timeout
+        deadline = (now() if since is None else since) + timeout
         payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-        all_headers = {**self._registry.headers, **(headers or {})}
         calling_thread = threading.get_ident()
 
         def silence() -> float:
@@ -135,67 +204,62 @@ class Caller:
         def send(attempt: _Attempt) -> Any:
             # An attempt without a thread of its own has to end before the next one can start.
             limit = silence() if threading.get_ident() == calling_thread else timeout
-            return attempt.node.exchange(method, url, payload, all_headers, limit, attempt.note_socket)
+            return attempt.node.exchange(method, url, payload, attempt.headers, limit, attempt.note_socket)
 
-        finished: queue.Queue[_Attempt] = queue.Queue()
-        attempts: list[_Attempt] = []
+        def is_over() -> bool:
+            return now() >= deadline or _is_cancelled(cancellations)
+
         problem: Exception | None = None
         pause = PAUSE_S_MIN
         next_at = now()
-        try:
-            while now() < deadline:
-                if is_cancelled():
-                    raise RoostError("cancelled", "the request was cancelled")
+        with _OpenAttempts(send).until_cancelled(cancellations) as attempts:
+            while not is_over() and (attempts or next_at < math.inf):
                 if now() >= next_at:
                     # Calls that retry in step can get the same node from a round-robin balancer every time.
                     next_at = now() + silence() * random.uniform(1, 1.2)
-                    self._start(attempts, send, finished, is_retry=bool(attempts or problem))
+                    attempts.note_silence()
 
-                try:
-                    attempt = finished.get(timeout=max(min(next_at, deadline) - now(), 0))
-                except queue.Empty:
-                    continue
-                if attempt not in attempts:
-                    continue
+                    # Behind a load balancer, an idle connection may lead to the node that has just failed.
+                    node = self._registry.branch() if attempts or problem else self._take_idle()
+                    attempts.start(_Attempt(node, headers or {}, write, is_over))
 
-                attempts.remove(attempt)
+                if (attempt := attempts.take_finished(min(next_at, deadline))) is None:
+                    continue
                 problem = attempt.error
-                if problem is None or not _is_transient(problem):
+                if write is not None:
+                    write.note_error(attempt.sent_at, problem)
+
+                if write is not None and isinstance(problem, KeyForgotten):
+                    if write.advance(problem, now()):
+                        problem = None
+                        next_at = now() + silence()
+                        attempts.start(_Attempt(attempt.node, headers or {}, write, is_over))
+                    else:
+                        # Only an attempt that is still open can tell the outcome.
+                        next_at = math.inf
+                        attempt.node.close()
+                elif problem is None or not _is_transient(problem):
                     return self._finish(attempt)
-                attempt.node.note_failure()
+                elif next_at < math.inf:
+                    attempt.node.note_failure()
 
-                # Only a busy node's advice also applies to the other nodes.
-                advised = getattr(problem, "retry_after_ms", 0) / 1000 if error_status(problem) == 429 else 0
-                next_at = now() + max(pause, min(advised, timeout * STAGGER_FRACTION)) * random.uniform(1, 1.5)
-                pause = min(2 * pause, silence(), PAUSE_S_MAX)
-        finally:
-            for attempt in attempts:
-                attempt.abandon()
+                    # Only a busy node's advice also applies to the other nodes.
+                    advised = getattr(problem, "retry_after_ms", 0) / 1000 if error_status(problem) == 429 else 0
+                    next_at = now() + max(pause, min(advised, timeout * STAGGER_FRACTION)) * random.uniform(1, 1.5)
+                    pause = min(2 * pause, silence(), PAUSE_S_MAX)
 
+        if _is_cancelled(cancellations):
+            raise RoostError("cancelled", "the request was cancelled")
+        raise self._unavailable(method, problem) from problem
+
+    def _unavailable(self, method: str, problem: Exception | None) -> Unavailable:
         reason = str(problem or "the request timed out")
         # A node that says "not applied" knows nothing about the other attempts.
         if method != "GET" and isinstance(problem, RoostError) and problem.status:
             reason = f"the write may have been applied, although one attempt failed with {reason}"
 
         message = f"no response from {', '.join(self._registry.endpoints)}: {reason}"
-        raise Unavailable("unreachable", message, is_temporary=True) from problem
-
-    def _start(
-        self, attempts: list[_Attempt], send: Callable[[_Attempt], Any], finished: queue.Queue[_Attempt], is_retry: bool
-    ) -> None:
-        for silent in attempts:
-            silent.node.note_failure()
-        if len(attempts) >= OPEN_ATTEMPTS_MAX:
-            attempts.pop(1).abandon()
-
-        # Behind a load balancer, an idle connection may lead to the node that has just failed.
-        attempt = _Attempt(self._registry.branch() if is_retry else self._take_idle())
-        attempts.append(attempt)
-        try:
-            threading.Thread(target=attempt.run, args=[send, finished], name="roost request", daemon=True).start()
-        except RuntimeError:
-            # Python 3.12 starts no threads while the program exits.
-            attempt.run(send, finished)
+        return Unavailable("unreachable", message, is_temporary=True)
 
     def _take_idle(self) -> Registry:
         # After a fork, the connections belong to the parent.

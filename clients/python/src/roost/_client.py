@@ -15,7 +15,7 @@ from ._service import Service
 from ._session import Session
 from ._settings import Settings, split_endpoints
 from ._stream import Registry, path_of
-from ._tree import Tree
+from ._tree import TIMEOUT_S, Tree
 from ._value import FollowedValue, holder_url, value_url
 
 # Clients with equal settings share their services.
@@ -36,7 +36,7 @@ class Client(Tree):
         auth: str | None = None,
         auth_file: str | None = None,
         ca: str | None = None,
-        timeout: float = 15,
+        timeout: float = TIMEOUT_S,
     ) -> None:
         settings = Settings.from_environment() if endpoints is None else Settings(split_endpoints(endpoints))
         if not settings.endpoints:
@@ -76,7 +76,7 @@ class Client(Tree):
         on_lost: Callable[[], object] | None = None,
     ) -> Lock:
         """Like `roost.lock`, in this client's cluster."""
-        return Lock(path, value, ttl, timeout, on_lost, self._settings)
+        return Lock(path, value, ttl, timeout, on_lost, self._settings, self._timeout)
 
     def register(
         self,

@@ -47,10 +47,26 @@ class Unavailable(RoostError):
     """No node gave a definite response in time. A write may have been applied, or may still be."""
 
 
+class KeyForgotten(RoostError):
+    """The cluster may have evicted the result of an earlier copy of this write. The library handles this itself."""
+
+    # The state in which the key had no result, and for how long before it all results are still stored.
+    zxid = 0
+    remembered_ms = 0
+
+
+class LockLost(Exception):
+    """This process can no longer be sure that it holds the lock."""
+
+    # Whether the write that raised this error may have been applied while the lock was still held.
+    outcome_unknown = False
+
+
 ERROR_TYPES: dict[str, type[RoostError]] = {
     "no_node": NoNode,
     "node_exists": NodeExists,
     "bad_version": BadVersion,
     "not_empty": NotEmpty,
     "session_expired": SessionExpired,
+    "key_forgotten": KeyForgotten,
 }

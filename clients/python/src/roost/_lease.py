@@ -12,7 +12,8 @@ import threading
 from collections.abc import Awaitable, Callable
 
 from ._calls import Caller, now
-from ._errors import RoostError
+from ._cancellation import Cancellation
+from ._errors import RoostError, Unavailable
 from ._settings import Settings
 from ._stream import Registry, log
 from ._waiting import Condition
@@ -26,6 +27,10 @@ ATTEMPTS_PER_TTL = 16
 TRUSTED_FRACTION = 0.9
 # How long the client tries to open or to close a session, in seconds.
 SESSION_PATIENCE_S = 10.0
+# How long and how often it then tries to close the session in the background. A cluster that recovers from an outage
+# gives each session a new TTL, during which nobody else would get its lock.
+BACKGROUND_CLOSE_S_MAX = 3600.0
+BACKGROUND_RETRY_S = 1.0
 # The longest wait for the deadline. Timers do not count the time in which the machine is suspended.
 WAIT_S_MAX = 1.0
 
@@ -64,6 +69,7 @@ class Lease:
         self.caller = Caller(Registry(settings))
         self.ttl = ttl
         self.token = ""
+        self.ended = Cancellation(self.is_over)
         self._subject = subject
         self._pid = os.getpid()
         # How long the last successful heartbeat took.
@@ -77,6 +83,7 @@ class Lease:
         # From this zxid on, the session counts as lost if it has no znode.
         self._znode_zxid = math.inf
         self._is_closed = False
+        self._closes_in_background = False
 
     @property
     def id(self) -> str:
@@ -102,7 +109,7 @@ class Lease:
         self._confirmed_at = now()
         body = {"timeout_ms": round(self.ttl * 1000)}
         headers = {"Idempotency-Key": secrets.token_hex(16)}
-        reply = self.caller.call("POST", "/v1/sessions", body, headers, timeout=timeout, is_cancelled=self.is_over)
+        reply = self.caller.call("POST", "/v1/sessions", body, headers, timeout=timeout, cancellations=[self.ended])
 
         self.token = reply.body["token"]
         self.ttl = reply.body["timeout_ms"] / 1000
@@ -136,7 +143,7 @@ class Lease:
             headers=self.headers,
             timeout=self.ttl,
             stagger=stagger,
-            is_cancelled=self.is_over,
+            cancellations=[self.ended],
         )
         self._round_trip = now() - reply.sent_at
 
@@ -160,6 +167,7 @@ class Lease:
         with self._changed:
             self._deadline = -math.inf
             self._changed.notify_all()
+        self.ended.notify()
 
     def _report_loss(self, on_lost: LossHandler) -> None:
         """Waits for the deadline. This has a thread of its own, because a renewal can block for longer."""
@@ -187,7 +195,7 @@ class Lease:
         return not self.is_held() or await self._changed.wait_for_async(self.is_over, timeout)
 
     def close(self) -> None:
-        """Closes the session. If no node responds, the session expires instead."""
+        """Closes the session. If no node responds in time, that continues in the background."""
         if self._pid != os.getpid():
             return
         with self._changed:
@@ -195,12 +203,28 @@ class Lease:
             self._is_closed = self._is_closed or not self.is_over()
             self.lose()
 
+        if self.token and not self._closes_in_background and not self._delete(min(self.ttl, SESSION_PATIENCE_S)):
+            self._close_in_background()
+        self.caller.close()
+
+    def _close_in_background(self) -> None:
+        with self._changed:
+            if self._closes_in_background:
+                return
+            self._closes_in_background = True
+
+        arguments = BACKGROUND_CLOSE_S_MAX, BACKGROUND_RETRY_S
+        with contextlib.suppress(RuntimeError):  # Python 3.12 starts no threads while the program exits.
+            threading.Thread(target=self._delete, args=arguments, name="roost release", daemon=True).start()
+
+    def _delete(self, timeout: float, stagger: float | None = None) -> bool:
+        """Asks the cluster to close the session. Returns `False` if it is worth trying again."""
         try:
-            if self.token:
-                timeout = min(self.ttl, SESSION_PATIENCE_S)
-                self.caller.call("DELETE", f"/v1/sessions/{self.id}", headers=self.headers, timeout=timeout)
+            self.caller.call("DELETE", f"/v1/sessions/{self.id}", None, self.headers, timeout=timeout, stagger=stagger)
         except RoostError as error:
             if error.status != 410:
-                log.warning("cannot release %s, which expires within its ttl: %s", self._subject, error)
+                log.warning("cannot release %s now, so it may last until its ttl ends: %s", self._subject, error)
+            return not isinstance(error, Unavailable)
         finally:
             self.caller.close()
+        return True

@@ -7,19 +7,28 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import functools
 import math
 import os
 import threading
-import urllib.parse
 from collections import deque
 from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
 
 from ._calls import STAGGER_S_MAX, now
-from ._errors import RoostError, Unavailable
+from ._errors import LockLost, RoostError, Unavailable
+from ._fence import FencedTree
 from ._lease import SESSION_PATIENCE_S, Lease, LossHandler
 from ._settings import Settings
 from ._stream import in_thread
+from ._tree import TIMEOUT_S, Tree, quote_path
 from ._waiting import Condition, clean_up
+
+if TYPE_CHECKING:
+    from typing_extensions import Concatenate, ParamSpec  # noqa: UP035 (Python 3.9 has neither)
+
+    P = ParamSpec("P")
+    T = TypeVar("T")
 
 # How long one request waits in the lock's queue, in seconds. A node that hangs meanwhile is only noticed afterwards.
 POLL_S = 4.0
@@ -29,15 +38,11 @@ ACQUISITION_S_MIN = 2.0
 LAST_RESPONSE_S = 0.5
 
 
-class LockLost(Exception):
-    """This process can no longer be sure that it holds the lock."""
-
-
 def lock_url(path: str) -> str:
     """Returns the URL path of the lock at `path`."""
     if not path.startswith("/") or path == "/":
         raise ValueError(f"{path!r} is not a path such as /locks/backup")
-    return f"/v1/locks{urllib.parse.quote(path)}"
+    return f"/v1/locks{quote_path(path)}"
 
 
 class _Acquisition:
@@ -109,7 +114,7 @@ class _Acquisition:
         lease = self.lease
         stagger = wait + STAGGER_S_MAX if wait else None
         reply = lease.caller.call(
-            "POST", url, value, lease.headers, timeout=self._patience(), stagger=stagger, is_cancelled=lease.is_over
+            "POST", url, value, lease.headers, timeout=self._patience(), stagger=stagger, cancellations=[lease.ended]
         )
 
         lease.confirm(reply.sent_at)
@@ -130,11 +135,36 @@ class _Acquisition:
         closing.join(max(self._patience(), 0))
 
 
+def _fenced(method: Callable[Concatenate[Tree, P], T]) -> Callable[Concatenate[Lock, P], T]:
+    """Gives a lock a method of the tree. The call chooses the acquisition, even if its coroutine only starts later."""
+
+    @functools.wraps(method)
+    def call(lock: Lock, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return method(lock._latest_tree(), *args, **kwargs)
+
+    return call
+
+
 class Lock:
     """A lock that is held within a `with` block, or from `acquire` to `release`.
 
-    Threads or tasks that share one object take turns. The lock is not reentrant.
+    It has a client's operations on znodes. They raise `LockLost` unless the lock is held, and the cluster applies their
+    writes only while it is. Threads or tasks that share one object take turns. The lock is not reentrant.
     """
+
+    create = _fenced(Tree.create)
+    get = _fenced(Tree.get)
+    set = _fenced(Tree.set)
+    delete = _fenced(Tree.delete)
+    children = _fenced(Tree.children)
+    multi = _fenced(Tree.multi)
+
+    create_async = _fenced(Tree.create_async)
+    get_async = _fenced(Tree.get_async)
+    set_async = _fenced(Tree.set_async)
+    delete_async = _fenced(Tree.delete_async)
+    children_async = _fenced(Tree.children_async)
+    multi_async = _fenced(Tree.multi_async)
 
     def __init__(
         self,
@@ -144,6 +174,7 @@ class Lock:
         timeout: float | None,
         on_lost: Callable[[], object] | None,
         settings: Settings | None = None,
+        call_timeout: float = TIMEOUT_S,
     ) -> None:
         lock_url(path)
         if not isinstance(value, (str, bytes)):
@@ -155,7 +186,8 @@ class Lock:
         self._timeout = None if timeout == math.inf else timeout
         self._on_lost = on_lost
         self._settings = settings
-        self._token = 0
+        self._call_timeout = call_timeout
+        self._tree: FencedTree | None = None
         self._reset()
 
     def _reset(self) -> None:
@@ -175,9 +207,12 @@ class Lock:
     @property
     def token(self) -> int:
         """The fencing token of the latest acquisition. Every later holder of the lock has a higher one."""
-        if not self._token:
+        return self._latest_tree().token
+
+    def _latest_tree(self) -> FencedTree:
+        if self._tree is None:
             raise RuntimeError(f"the lock {self.path} has not been acquired: use `with`, or call `acquire()`")
-        return self._token
+        return self._tree
 
     @property
     def held(self) -> bool:
@@ -230,7 +265,8 @@ class Lock:
         try:
             if self._acquisition is not acquisition and not acquisition.is_released:
                 raise TimeoutError(f"cannot acquire the lock {self.path}: another thread or task holds or awaits it")
-            self._token = acquisition.acquire(self._value)
+            token = acquisition.acquire(self._value)
+            self._tree = FencedTree(self.path, token, acquisition.lease, self._call_timeout)
         except BaseException:
             acquisition.give_up()
             raise

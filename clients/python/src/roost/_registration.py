@@ -27,6 +27,7 @@ from ._settings import Settings
 from ._stream import Stream, in_thread, log
 from ._waiting import clean_up
 from ._workers import Holders
+from ._write import Write
 
 # How long a program waits for a registry that does not answer, before it goes on without it.
 PATIENCE_S = 5.0
@@ -202,14 +203,14 @@ class Registration(Stream):
             log.warning("%s is registered at %s, although its own address is %s. %s", self._name, host, own, remedy)
 
     def _call(
-        self, method: str, path: str, body: object, timeout: float, headers: Mapping[str, str] = {}, stagger: Optional[float] = None
+        self, method: str, path: str, body: object, timeout: float, write: Optional[Write] = None, stagger: Optional[float] = None
     ) -> Any:
         """Sends a request in the registration's session, and repeats it until a node responds or `timeout` has passed."""
-        headers = {**headers, "Roost-Session": self._token}
+        headers = {"Roost-Session": self._token}
 
         # A busy node serves the heartbeats' connection before new ones, and that connection leads past a hung node.
         with contextlib.closing(Caller(self._registry)) as caller, caller.borrow_connection():
-            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S), stagger=stagger).body
+            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S), stagger=stagger, write=write).body
 
     def _refused(self, error: RoostError) -> None:
         """Goes on trying what was accepted before: a password may be replaced, for example."""
@@ -364,7 +365,7 @@ class Registration(Stream):
         ends = time.monotonic() + timeout
         path = f"{self._service}/providers/{urllib.parse.quote(str(self.id), safe='')}/drain"
         times = {"deadline_ms": round((timeout + grace + 1) * 1000), "wait_ms": max(round(min(timeout, DRAIN_S) * 100), 1)}
-        report = self._call("POST", path, times, timeout)
+        report = self._call("POST", path, times, timeout, Write())
 
         left_s = ends - time.monotonic()
         if left_s <= 0 or not (report.get("lagging") or report.get("unknown") or report.get("delay")):
@@ -378,7 +379,7 @@ class Registration(Stream):
                 return self._call("GET", f"/v1/drain?{query}", None, left_s, stagger=timeout)
             except RoostError as error:
                 if not error.is_temporary:
-                    return self._call("POST", path, times, left_s, stagger=timeout)
+                    return self._call("POST", path, times, left_s, Write(), stagger=timeout)
         return report
 
     def _announce(self, timeout: float, grace: float) -> bool:
@@ -439,8 +440,7 @@ class Registration(Stream):
             return self._send_again()
         try:
             # With the key, a delayed attempt cannot undo a later update.
-            headers = {"Idempotency-Key": secrets.token_hex(16)}
-            self._call("POST", f"{self._service}/providers", {**self._body, **self._chosen}, _stream.ANSWER_S, headers)
+            self._call("POST", f"{self._service}/providers", {**self._body, **self._chosen}, _stream.ANSWER_S, Write())
         except (RoostError, OSError, http.client.HTTPException) as error:
             if isinstance(error, RoostError) and not error.is_temporary:
                 self._body = before

@@ -13,6 +13,7 @@ from ._settings import Settings
 from ._stream import in_thread
 from ._tree import Tree
 from ._waiting import clean_up
+from ._write import Write
 
 
 class Session(Tree):
@@ -54,10 +55,10 @@ class Session(Tree):
     def _mode(self, ephemeral: bool) -> str:
         return "ephemeral" if ephemeral else "persistent"
 
-    def _send(self, method: str, url: str, body: object, headers: Mapping[str, str]) -> Any:
+    def _send(self, method: str, url: str, body: object, headers: Mapping[str, str], write: Write | None = None) -> Any:
         self.check()
         try:
-            return super()._send(method, url, body, {**headers, **self._lease.headers})
+            return super()._send(method, url, body, {**headers, **self._lease.headers}, write)
         except SessionExpired:
             self._lease.lose()
             raise
@@ -84,7 +85,7 @@ class Session(Tree):
         atexit.register(self.close)
 
     def close(self) -> None:
-        """Closes the session, which deletes its ephemeral znodes. If no node responds, the session expires instead."""
+        """Closes the session, which deletes its ephemeral znodes. During an outage, that goes on in the background."""
         self._lease.close()
         atexit.unregister(self.close)
 

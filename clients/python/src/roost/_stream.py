@@ -15,14 +15,16 @@ import os
 import random
 import socket
 import ssl
+import struct
 import threading
 import time
+import types
 import urllib.parse
 import weakref
-from typing import Any, Callable, Generator, Iterable, Mapping, Optional, TypeVar
+from typing import Any, Callable, Generator, Iterable, Iterator, Mapping, Optional, TypeVar
 
 from . import _failures
-from ._errors import ERROR_TYPES, RoostError
+from ._errors import ERROR_TYPES, KeyForgotten, RoostError
 from ._settings import Settings
 
 # How long a node may take to answer, and one of several addresses of a name to be reached.
@@ -59,6 +61,8 @@ class Registry:
         self.states_addresses = False
         # Additional headers for every request except heartbeats.
         self.headers: dict[str, str] = {}
+        # The zxid of the latest response to `exchange`, which all branches share.
+        self.seen = types.SimpleNamespace(zxid=0)
         # So that many clients do not all begin at the first node.
         random.shuffle(self.endpoints)
         # Addresses that have failed, the last one last, and the present one. One name may stand for all nodes.
@@ -242,8 +246,9 @@ class Registry:
                 headers["Roost-Local-Address"] = found.getsockname()[0]
                 headers["Roost-Remote-Address"] = found.getpeername()[0]
             text = body if body is None or isinstance(body, bytes) else json.dumps(body)
-            connection.request(method, url.path.rstrip("/") + path, text, headers)
-            response = connection.getresponse()
+            with _reset_if_abandoned(found, headers):
+                connection.request(method, url.path.rstrip("/") + path, text, headers)
+                response = connection.getresponse()
             self._note_session(found)
             if response.status not in (200, 201):
                 raise _refusal(endpoint, response)
@@ -282,10 +287,12 @@ class Registry:
             try:
                 began(connection.sock)
                 connection.sock.settimeout(timeout)
-                # A node rejects a body that is too large without reading it, and its response says so.
-                with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-                    connection.request(method, url.path.rstrip("/") + path, text, headers)
-                response = connection.getresponse()
+                with _reset_if_abandoned(connection.sock, headers):
+                    # A node rejects a body that is too large without reading it, and its response says so.
+                    with contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                        connection.request(method, url.path.rstrip("/") + path, text, headers)
+                    response = connection.getresponse()
+                self.seen.zxid = int(response.headers.get("Roost-Zxid", self.seen.zxid))
                 refusal = None if response.status in (200, 201) else _refusal(endpoint, response)
                 if refusal is not None and refusal.is_temporary:
                     raise refusal
@@ -316,6 +323,29 @@ class Registry:
         """Leaves the connection to the parent, after a fork."""
         while (kept := self._take_kept()) is not None:
             _detach(kept[1].sock)
+
+
+@contextlib.contextmanager
+def _reset_if_abandoned(connection: socket.socket, headers: Mapping[str, str]) -> Iterator[None]:
+    """Makes closing the connection of a keyed write reset it, unless the block completes.
+
+    After a normal close, the kernel would keep retransmitting the write, and deliver it when a partition heals."""
+
+    def set_reset(is_on: bool) -> None:
+        if "Idempotency-Key" in headers:
+            with contextlib.suppress(OSError):  # The connection has ended.
+                connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", is_on, 0))
+
+    set_reset(True)
+    yield
+    set_reset(False)
+
+
+def shut_down(connection: socket.socket) -> None:
+    """Interrupts the thread that uses a connection."""
+    with contextlib.suppress(OSError):  # It may have ended by itself.
+        # A TLS socket's own method turns off encryption first, so that thread could still send plain text.
+        socket.socket.shutdown(connection, socket.SHUT_RDWR)
 
 
 def _addresses(url: urllib.parse.SplitResult) -> list[str]:
@@ -410,6 +440,9 @@ def _refusal(endpoint: str, response: http.client.HTTPResponse) -> RoostError:
 
     error = ERROR_TYPES.get(code, RoostError)(code, message, response.status, is_temporary, retry_after_ms)
     error.multi_index = told.get("multi_index")
+    if isinstance(error, KeyForgotten):
+        error.zxid = int(response.headers.get("Roost-Zxid", 0))
+        error.remembered_ms = int(response.headers.get("Roost-Remembered-Ms", 0))
     return error
 
 
@@ -577,8 +610,7 @@ class Stream:
 
     def _hang_up(self) -> None:
         if self._socket is not None:
-            with contextlib.suppress(OSError):  # It may have ended by itself.
-                self._socket.shutdown(socket.SHUT_RDWR)
+            shut_down(self._socket)
 
     def _stop(self, patience_s: float) -> None:
         """Ends the request and its thread."""
@@ -609,11 +641,11 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_begin_in_child)
 
 
-async def in_thread(function: Callable[..., T], *args: Any) -> T:
+async def in_thread(function: Callable[..., T], *args: Any, future: Optional[asyncio.Future[T]] = None) -> T:
     """Calls a function without blocking the event loop. Unlike those of an executor, the thread does not delay the program's
-    end."""
+    end. The task waits on `future`, in which the function can see a cancellation."""
     loop = asyncio.get_running_loop()
-    done: asyncio.Future[T] = loop.create_future()
+    done: asyncio.Future[T] = future or loop.create_future()
 
     def settle(result: Optional[T], error: Optional[BaseException]) -> None:
         if done.done():

@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import secrets
+import math
 import threading
 import urllib.parse
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, TypedDict, TypeVar
 
-from ._calls import IDLE_CONNECTIONS_MAX, Caller
+from ._calls import IDLE_CONNECTIONS_MAX, Caller, now
+from ._cancellation import Cancellation
+from ._errors import RoostError
 from ._stream import in_thread
+from ._write import Write
 
 # How many calls of one event loop are in progress at a time. Further ones wait, because each needs a connection.
 ASYNC_CALLS_MAX = IDLE_CONNECTIONS_MAX
+# The default timeout of an operation, in seconds.
+TIMEOUT_S = 15
 
 T = TypeVar("T")
 
@@ -82,20 +87,40 @@ def _to_bytes(data: str | bytes) -> bytes:
 class Tree:
     """The operations on znodes. Reads are linearizable, and a write is applied once however often it is retried."""
 
-    def __init__(self, caller: Caller, timeout: float) -> None:
+    def __init__(self, caller: Caller, timeout: float, cancellations: Sequence[Cancellation] = ()) -> None:
         self._caller = caller
         self._timeout = timeout
-        # Each thread's event loop, and the semaphore for its calls.
+        self._cancellations = cancellations
+        self._responded_at = -math.inf
+        # A thread with an event loop keeps the semaphore for its calls here. A thread that runs one of those calls
+        # keeps when it was made, and what cancels it.
         self._local = threading.local()
 
-    def _send(self, method: str, url: str, body: object, headers: Mapping[str, str]) -> Any:
-        return self._caller.call(method, url, body, headers, timeout=self._timeout).body
+    def _send(self, method: str, url: str, body: object, headers: Mapping[str, str], write: Write | None = None) -> Any:
+        # The wait for a turn counts towards the timeout, but only since the cluster last responded. That wait needs no
+        # timer, because the calls ahead of this one have earlier deadlines.
+        since = max(getattr(self._local, "made_at", now()), self._responded_at)
+        cancellations = getattr(self._local, "cancellations", self._cancellations)
+
+        try:
+            reply = self._caller.call(
+                method, url, body, headers, timeout=self._timeout, since=since, write=write, cancellations=cancellations
+            )
+        except RoostError as error:
+            if error.status:
+                self._note_response(since)
+            raise
+        self._note_response(since)
+        return reply.body
+
+    def _note_response(self, since: float) -> None:
+        # A response that has waited for a paused process must not revive the calls that expired meanwhile.
+        if (responded_at := now()) < since + self._timeout:
+            self._responded_at = responded_at
 
     def _write(self, method: str, url: str, body: object, version: int | None = None) -> Any:
-        headers = {"Idempotency-Key": secrets.token_hex(16)}
-        if version is not None:
-            headers["If-Match"] = str(version)
-        return self._send(method, url, body, headers)
+        headers = {} if version is None else {"If-Match": str(version)}
+        return self._send(method, url, body, headers, Write())
 
     def _mode(self, ephemeral: bool) -> str:
         if ephemeral:
@@ -162,8 +187,21 @@ class Tree:
             self._local.loop = loop
             self._local.turns = asyncio.Semaphore(ASYNC_CALLS_MAX)
 
+        made_at = now()
+        result: asyncio.Future[T] = loop.create_future()
+        cancellation = Cancellation(result.cancelled)
+
+        def run() -> T:
+            self._local.made_at = made_at
+            self._local.cancellations = [*self._cancellations, cancellation]
+            return call()
+
         async with self._local.turns:
-            return await in_thread(call)
+            try:
+                return await in_thread(run, future=result)
+            except asyncio.CancelledError:
+                cancellation.notify()
+                raise
 
     async def create_async(
         self,

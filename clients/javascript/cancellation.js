@@ -1,0 +1,48 @@
+// Stops calls and their requests.
+
+/** @type {WeakMap<AbortSignal, Set<(reason: unknown) => void>>} */
+const listeners = new WeakMap();
+
+/** @this {AbortSignal} */
+function notify() {
+  for (const listener of listeners.get(this)) listener(this.reason);
+}
+
+/**
+ * Calls `listener` when one of `signals` is aborted. Returns a function that stops listening.
+ *
+ * The calls of a batch share one event listener, because Node.js warns about more than ten.
+ *
+ * @param {AbortSignal[]} signals
+ * @param {(reason: unknown) => void} listener
+ */
+export function onAbort(signals, listener) {
+  for (const signal of signals) {
+    signal.addEventListener("abort", notify);
+    listeners.set(signal, (listeners.get(signal) ?? new Set()).add(listener));
+  }
+
+  return () => {
+    for (const signal of signals) {
+      listeners.get(signal).delete(listener);
+      if (!listeners.get(signal).size) signal.removeEventListener("abort", notify);
+    }
+  };
+}
+
+/**
+ * Ends a request. If it is a keyed write without a response, its connection is reset. After a normal close, the kernel
+ * would keep retransmitting the write, and deliver it when a partition heals.
+ *
+ * @param {import("node:http").ClientRequest | undefined} request
+ * @param {Error} [error]
+ */
+export function abandonRequest(request, error) {
+  const socket = request?.socket;
+  if (socket?.writable && !socket.connecting && !request.res && request.hasHeader("Idempotency-Key")) {
+    // This is what `socket.resetAndDestroy` does, but that method rejects TLS sockets.
+    const tcp = socket.encrypted ? socket._handle?._parent : socket._handle;
+    if (tcp?.reset) tcp.close = tcp.reset;
+  }
+  request?.destroy(error);
+}
