@@ -64,7 +64,7 @@ Exit codes:
   4  no such znode, service, policy or registration (no_node)
   5  version mismatch (bad_version)
   75 `roost lock`: another client holds the lock
-  76 `roost lock`: the command was stopped because the lock may be lost
+  76 `roost lock`: the command was stopped, or its write was rejected, because the lock may be lost
   78 under systemd: `roost serve` cannot run with this configuration, or its node was removed
 `roost run` and `roost lock` exit with the status of their command, or 128 + the signal that killed it.";
 
@@ -196,8 +196,8 @@ pub struct GlobalArgs {
     /// 500ms, 10s or 1m30s. Defaults to 10s, or 5m for `join`.
     #[arg(long, global = true, value_name = "TIME", value_parser = parse::duration)]
     pub timeout: Option<Duration>,
-    /// Without a terminal, refuse a change that would harm live instances unless --force is given.
-    /// By default, the change is made with a warning.
+    /// Without a terminal, refuse a change that would harm live instances or delete a held lock,
+    /// unless --force is given. By default, the change is made with a warning.
     #[arg(long, global = true, env = "ROOST_REQUIRE_FORCE", value_parser = BoolishValueParser::new())]
     pub require_force: bool,
     /// The `--reason` of a command that does not handle that option itself.
@@ -255,6 +255,9 @@ pub enum Command {
     /// roost waits for the lock, and starts the command with the fencing token in
     /// ROOST_LOCK_TOKEN. When the command exits, its remaining children get 10 s to finish. roost
     /// then stops them, reports their names, and releases the lock. Running a command needs Linux.
+    ///
+    /// The cluster applies the writes of `roost` commands under the lock only while the lock is
+    /// held. They find it in ROOST_FENCE, which is a query string that also works with curl.
     ///
     /// If no heartbeat is confirmed for three quarters of the TTL, or if roost itself is killed,
     /// the command and all of its children get SIGTERM. Those that remain get SIGKILL before the

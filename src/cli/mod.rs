@@ -31,6 +31,7 @@ mod drain;
 mod dump;
 mod examples;
 mod explain;
+mod fence;
 mod fleet;
 mod founding;
 mod guess;
@@ -109,6 +110,7 @@ impl GlobalArgs {
 
         let client = Client::new(endpoints)?.with_timeout(self.timeout());
         let client = client.with_tls(files).with_reads(reads).with_reason(self.reason.as_deref());
+        let client = fence::EnclosingLocks::from_env()?.fence(client);
 
         // If authentication is optional, a wrong password is not rejected, so no error would
         // explain it.
@@ -307,6 +309,7 @@ pub async fn execute(args: Args) -> ExitCode {
         Err(err) => {
             let is_anonymous = is_read_only && matches!(global.credentials(), Ok(None));
             let err = if is_anonymous { owner::explain(err) } else { err };
+            let err = fence::explain(err);
             err.report(global.json);
             ExitCode::from(err.exit_code())
         }

@@ -17,6 +17,8 @@ use roost_client::client::model::{
 use roost_client::sdk::Instance;
 use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 
+/// The exit status if a command was stopped, or its write rejected, because a lock may be lost.
+pub(super) const EXIT_LOST: u8 = 76;
 /// The smallest clock offset that `status` reports.
 const CLOCK_OFFSET_WARNING_MS: u64 = 1_000;
 
@@ -65,6 +67,7 @@ impl CliError {
             CliError::Client(error) => match error.code() {
                 "no_node" => 4,
                 "bad_version" => 5,
+                "lock_lost" => EXIT_LOST,
                 "unreachable" | "client_timeout" | "no_leader" | "timeout" | "stopping" => 3,
                 _ => 1,
             },

@@ -135,7 +135,7 @@ async fn run_verb(verb: Verb, context: &mut Context) -> Result<(), CliError> {
     match result {
         Err(CliError::Pipe) => Err(CliError::Pipe),
         Err(err) => {
-            err.report(as_json);
+            super::fence::explain(err).report(as_json);
             Ok(())
         }
         Ok(()) => Ok(()),

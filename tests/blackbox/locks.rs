@@ -87,6 +87,23 @@ async fn an_attempt_never_joins_the_queue_and_a_deleted_waiter_joins_it_again() 
     assert!(lock.unwrap().is_held());
 }
 
+#[tokio::test]
+async fn a_path_with_an_empty_segment_names_no_other_lock_or_znode() {
+    let cluster = Cluster::start(1).await;
+    let registry = Registry::at(&cluster.endpoints()).unwrap();
+    let shell = Shell { endpoints: cluster.endpoints() };
+
+    for path in ["//migrate", "/app//migrate"] {
+        assert!(registry.lock(path).await.unwrap_err().is("bad_arguments"));
+        for source in [ValueSource::Holder(path.into()), ValueSource::Znode(path.into())] {
+            assert_eq!(registry.follow(source).next().await.unwrap_err().status(), Some(400));
+        }
+        shell.fails(1, &format!("lock {path}"), &["empty element"]).await;
+        #[cfg(target_os = "linux")]
+        shell.fails(1, &format!("lock {path} -- true"), &["empty element"]).await;
+    }
+}
+
 async fn wait_for_waiters(client: &Client, count: u64) {
     let has_count =
         async || (client.lock_queue("/l").await.unwrap().waiting == count).then_some(());

@@ -5,7 +5,7 @@
 use serde_json::json;
 
 use crate::etcd::{Etcd, encode};
-use crate::harness::{Cluster, Node, Shell, eventually};
+use crate::harness::{Cluster, Node, ROOST, Shell, eventually, roost};
 use crate::upgrade::{etcd_port, zk_port};
 use crate::zookeeper::{EPHEMERAL, SEQUENTIAL, ZooKeeper};
 
@@ -35,6 +35,7 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
 
         contend_in_etcd(&etcd, &name).await;
         steer_etcd_instances(&etcd, node, &name).await;
+        write_under_lock(node, &name).await;
         expiring.push(abandon_session(cluster, node, &name).await);
     }
 
@@ -51,6 +52,16 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
             (is_suspect || has_ended).then_some(())
         })
         .await;
+    }
+}
+
+/// Writes under `roost lock`, which must work whether or not the cluster supports fences.
+async fn write_under_lock(node: &Node, name: &str) {
+    let has_locks = node.client().lock_queue("/job").await.is_ok();
+    if has_locks && cfg!(target_os = "linux") {
+        let args = ["lock", "/job", "--ttl", "10m", "--", ROOST, "kv", "put", name, "done"];
+        let output = roost(&node.endpoint(), &args).await;
+        assert_eq!(output.code, 0, "{output:?}");
     }
 }
 

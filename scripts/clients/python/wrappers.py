@@ -249,6 +249,16 @@ class Locks(JobTest):
         job.process.terminate()
         self.assertEqual((job.wait(), job.members()), (143, []))
 
+    def test_children_get_no_time_to_finish_after_the_command_was_told_to_stop(self) -> None:
+        # The child finishes by itself in the time that it would get after an ordinary exit.
+        child = "(while kill -0 $$; do sleep 0.05; done; sleep 9; echo finished) 2>/dev/null"
+        for number, status in (signal.SIGTERM, 143), (signal.SIGTERM, 0), (signal.SIGINT, 130):
+            command = f"trap 'exit {status}' TERM INT; {child} & echo ready; wait"
+            job = self.start("lock", [*wrapper("lock"), "bash", "-c", command])
+            job.process.send_signal(number)
+            self.assertEqual((job.wait(), job.members()), (status, []))
+            self.assertNotIn("finished", job.output())
+
     def test_a_shortened_ttl_is_reported(self) -> None:
         job = self.spawn([*wrapper("lock", "--ttl", "1h"), "true"])
         self.assertEqual(job.wait(), 0)

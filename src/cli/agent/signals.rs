@@ -5,7 +5,7 @@
 //! itself, and must not be forwarded: to many programs, a second one means "quit immediately".
 //! `docs/LOCKS.md` has the table of all cases.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::io::{IsTerminal, stdin};
 use std::task::Poll;
@@ -14,7 +14,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 use nix::unistd::{Pid, getpgid, getpgrp};
 use tokio::signal::unix::SignalKind;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::witness::{Witness, read_signals};
 use crate::cli::output::{CliError, local};
@@ -44,11 +44,13 @@ const TERMINAL_SIGNALS: [Signal; 3] = [Signal::SIGHUP, Signal::SIGINT, Signal::S
 pub(super) const TERMINATION_SIGNALS: [Signal; 2] = [Signal::SIGINT, Signal::SIGTERM];
 
 /// The exit status that shells report for a process that SIGINT has killed.
-const EXIT_INTERRUPTED: u8 = 130;
+pub(super) const EXIT_INTERRUPTED: u8 = 130;
 
 /// How long a signal is held before the witness is asked. systemd and `timeout` signal their own
 /// child first, and the other processes right afterwards.
 const SPREAD_DELAY: Duration = Duration::from_millis(50);
+/// The most signals that are held at once. Further ones wait unordered, and equal ones are merged.
+const HELD_MAX: usize = 64;
 /// For how long after a signal to the group the same signal counts as a copy of it. The witness is
 /// also checked this often, so that an old signal cannot make a new one look like a copy.
 const COPY_WINDOW: Duration = Duration::from_millis(500);
@@ -73,18 +75,23 @@ pub(super) struct Signals {
     next_check: Instant,
     /// When each signal was last found to have reached the group.
     witnessed: BTreeMap<Signal, Instant>,
-    /// A signal that may still be on its way to the other processes, and when to check that.
-    held: Option<(Signal, Instant)>,
+    /// The signals that may still be on their way to the other processes, in the order of their
+    /// arrival, and when to check that.
+    held: VecDeque<(Signal, Instant)>,
 }
 
 impl Signals {
     /// Starts to listen. Under `nohup`, SIGHUP stays ignored, so that the command inherits that.
     pub(super) fn listen() -> Result<Signals, CliError> {
+        Signals::listen_for(FORWARDED)
+    }
+
+    fn listen_for(signals: &[Signal]) -> Result<Signals, CliError> {
         let ignored = read_signals("self", "SigIgn:");
         let may_ignore_hangup = ignored.is_none_or(|ignored| ignored.contains(&Signal::SIGHUP));
 
         let mut listeners = BTreeMap::new();
-        for &signal in FORWARDED {
+        for &signal in signals {
             if signal == Signal::SIGHUP && may_ignore_hangup {
                 continue;
             }
@@ -106,7 +113,7 @@ impl Signals {
             witness: None,
             next_check: Instant::now(),
             witnessed: BTreeMap::new(),
-            held: None,
+            held: VecDeque::new(),
         })
     }
 
@@ -128,7 +135,6 @@ impl Signals {
     /// Stops recording, and returns whether the group has received SIGINT, as it does on Ctrl-C.
     pub(super) fn unwatch_group(&mut self) -> bool {
         self.check_witness();
-        self.held = None;
         match self.witness.take() {
             Some(_) => self.witnessed.contains_key(&Signal::SIGINT),
             None => self.has_terminal,
@@ -137,6 +143,13 @@ impl Signals {
 
     /// Waits for the next signal. This method is cancel safe.
     pub(super) async fn next(&mut self) -> Signal {
+        match self.held.pop_front() {
+            Some((signal, _)) => signal,
+            None => self.receive().await,
+        }
+    }
+
+    async fn receive(&mut self) -> Signal {
         let listeners = &mut self.listeners;
         let received = poll_fn(|context| {
             let received = listeners.iter_mut().find_map(|(kind, listener)| {
@@ -153,17 +166,21 @@ impl Signals {
     /// Waits for the next signal, and finds out whether the process `command` has received it too.
     /// This method is cancel safe.
     pub(super) async fn next_for(&mut self, command: Pid) -> ReceivedSignal {
+        // Keep receiving while a signal is held, because the listeners do not record any order.
         let signal = loop {
-            if let Some((signal, until)) = self.held {
-                sleep_until(until).await;
-                break signal;
-            }
-            match timeout_at(self.next_check, self.next()).await {
-                Ok(signal) => self.held = Some((signal, Instant::now() + SPREAD_DELAY)),
-                Err(_) => self.check_witness(),
+            let wake_at = self.held.front().map_or(self.next_check, |(_, until)| *until);
+            let has_capacity = self.held.len() < HELD_MAX;
+            tokio::select! {
+                biased;
+                signal = self.receive(), if has_capacity => {
+                    self.held.push_back((signal, Instant::now() + SPREAD_DELAY));
+                }
+                () = sleep_until(wake_at) => match self.held.pop_front() {
+                    Some((signal, _)) => break signal,
+                    None => self.check_witness(),
+                },
             }
         };
-        self.held = None;
 
         self.check_witness();
         let has_reached_group = match self.witness {
@@ -200,4 +217,35 @@ pub(super) fn pass_on_interrupt(code: u8, was_interrupted: bool) -> u8 {
         let _ = signal_hook::low_level::emulate_default_handler(Signal::SIGINT as i32);
     }
     code
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+    use nix::sys::signal::raise;
+    use nix::unistd::getpid;
+
+    use roost_net::testing::PollDeadline;
+
+    use super::{Signal, Signals};
+
+    #[tokio::test(start_paused = true)]
+    async fn signals_keep_their_order_while_an_earlier_one_is_held() {
+        let sent = [Signal::SIGWINCH, Signal::SIGUSR2, Signal::SIGUSR1, Signal::SIGUSR2];
+        let mut signals = Signals::listen_for(&sent).unwrap();
+
+        let deadline = PollDeadline::start();
+        for (index, signal) in sent.into_iter().enumerate() {
+            raise(signal).unwrap();
+            while signals.held.len() == index {
+                deadline.check();
+                tokio::task::yield_now().await;
+                assert!(signals.next_for(getpid()).now_or_never().is_none());
+            }
+        }
+
+        for signal in sent {
+            assert_eq!(signals.next_for(getpid()).await.signal, signal);
+        }
+    }
 }

@@ -68,9 +68,7 @@ impl Round {
         self.has_rejection |= matches!(error, Error::Refused(_));
         self.has_slow_lookup |= error.message().ends_with(SLOW_LOOKUP);
 
-        let is_timeout = matches!(error, Error::Timeout(_));
-        let is_unknown =
-            repeat == RetryPolicy::KeyedWrite && (is_timeout || error.is("outcome_unknown"));
+        let is_unknown = repeat == RetryPolicy::KeyedWrite && error.is_outcome_unknown();
 
         // An error from a node is more informative than a timeout, and a timeout is more
         // informative than a refused connection.
@@ -108,19 +106,28 @@ impl Round {
     }
 }
 
-/// What the headers of an error response say about it.
+/// What the headers of a response say about it.
 #[derive(Clone, Copy)]
 pub(super) struct ResponseHead {
     pub(super) status: StatusCode,
     /// Whether the response has `Roost-Node`. Every release sends it with the API's 404 and 5xx
     /// responses.
     names_node: bool,
+    pub(super) zxid: Option<u64>,
+    /// For `key_forgotten`, how far back the cluster's stored results reach.
+    pub(super) remembered_ms: Option<u64>,
 }
 
 impl ResponseHead {
     pub(super) fn new<B>(response: &Response<B>) -> ResponseHead {
-        let names_node = response.headers().contains_key("roost-node");
-        ResponseHead { status: response.status(), names_node }
+        let headers = response.headers();
+        let number = |name: &str| headers.get(name)?.to_str().ok()?.parse::<u64>().ok();
+        ResponseHead {
+            status: response.status(),
+            names_node: headers.contains_key("roost-node"),
+            zxid: number("roost-zxid"),
+            remembered_ms: number("roost-remembered-ms"),
+        }
     }
 }
 
@@ -128,7 +135,7 @@ impl ResponseHead {
 pub(super) fn classify_error_response(
     endpoint: &str,
     repeat: RetryPolicy,
-    ResponseHead { status, names_node }: ResponseHead,
+    ResponseHead { status, names_node, .. }: ResponseHead,
     body: &[u8],
 ) -> FailedAttempt {
     let error = parse_error_response(endpoint, status, body);

@@ -79,13 +79,33 @@ impl Call {
     }
 
     /// Adds the query parameter `name` if `value` is set.
-    pub(super) fn param(mut self, name: &str, value: Option<impl ToString>) -> Call {
-        if let Some(value) = value {
-            let has_query = !self.query.is_empty() || self.path.contains('?');
-            let separator = if has_query { '&' } else { '?' };
-            self.query += &format!("{separator}{name}={}", encode_path(&value.to_string()));
+    pub(super) fn param(self, name: &str, value: Option<impl ToString>) -> Call {
+        match value {
+            Some(value) => self.encoded_param(name, &encode_path(&value.to_string())),
+            None => self,
         }
+    }
+
+    /// Adds a query parameter whose `value` is already percent-encoded.
+    pub(super) fn encoded_param(mut self, name: &str, value: &str) -> Call {
+        let has_query = !self.query.is_empty() || self.path.contains('?');
+        let separator = if has_query { '&' } else { '?' };
+        self.query += &format!("{separator}{name}={value}");
         self
+    }
+
+    /// Returns whether the call could undo a newer one if it were applied late or twice. Session
+    /// IDs are never reused, so a session's calls cannot, and a late close is even useful.
+    pub(super) fn can_undo_newer(&self) -> bool {
+        self.method != Method::GET && !self.path.starts_with("/v1/sessions")
+    }
+
+    /// Returns whether the client's fences apply to the call. A former holder must still be able to
+    /// release what it has, and membership changes are not transactions.
+    pub(super) fn takes_fences(&self) -> bool {
+        let exempt = ["/v1/sessions", "/v1/locks/", "/v1/cluster/"];
+        self.retry_policy != RetryPolicy::Read
+            && !exempt.iter().any(|prefix| self.path.starts_with(prefix))
     }
 }
 

@@ -79,6 +79,20 @@ impl Error {
         }
     }
 
+    /// Returns whether a write that has failed with this error may have been applied.
+    pub(super) fn is_outcome_unknown(&self) -> bool {
+        matches!(self, Error::Timeout(_)) || self.is("outcome_unknown")
+    }
+
+    /// Returns whether repeating the call may help.
+    pub(crate) fn is_transient(&self) -> bool {
+        match self {
+            Error::Refused(refusal) => refusal.status >= 500 || refusal.status == 429,
+            Error::Invalid(_) => false,
+            _ => true,
+        }
+    }
+
     /// Returns whether the cluster rejected the request with `code`.
     pub fn is(&self, code: &str) -> bool {
         matches!(self, Error::Refused(refusal) if refusal.code == code)

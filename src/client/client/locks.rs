@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use hyper::Method;
 
-use super::call::{Call, RetryPolicy, encode_path};
+use super::call::{Call, RetryPolicy};
 use super::error::Error;
-use super::model::{Done, LockAcquired, LockHolder, LockQueue};
+use super::model::{Done, LocatedQueue, LockAcquired, LockHolder, LockQueue};
 use super::request::Client;
 use super::stream::{Stream, decode_state};
+use super::znodes::znode_url;
 
 /// The options of [`Client::acquire_lock`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ fn lock_url(path: &str) -> Result<String, Error> {
     if !path.starts_with('/') || path == "/" {
         return Err(Error::Invalid(format!("{path:?} is not a path such as /locks/backup")));
     }
-    Ok(format!("/v1/locks{}", encode_path(path)))
+    znode_url("locks", path)
 }
 
 impl Client {
@@ -52,6 +53,11 @@ impl Client {
 
     /// Returns the holder of the lock at `path`, and the clients that wait for it.
     pub async fn lock_queue(&self, path: &str) -> Result<LockQueue, Error> {
+        self.send(&self.read(lock_url(path)?)).await
+    }
+
+    /// Like [`Client::lock_queue`], with the addresses of the clients.
+    pub async fn located_lock_queue(&self, path: &str) -> Result<LocatedQueue, Error> {
         self.send(&self.read(lock_url(path)?)).await
     }
 

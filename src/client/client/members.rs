@@ -28,6 +28,9 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long retries wait for the first check. They never wait for later ones, because members that
 /// were unreachable usually stay so.
 const FIRST_CHECK_PATIENCE: Duration = Duration::from_millis(250);
+/// The requests that identify a cluster, in order of preference. With `known`, the node does not
+/// wait for members that are down. Older nodes reject it.
+pub(super) const IDENTITY_PATHS: [&str; 2] = ["/v1/cluster?known=true", "/v1/cluster"];
 
 /// The endpoints that the cluster has named, and the application has not.
 #[derive(Debug)]
@@ -47,8 +50,8 @@ struct CheckTimes {
 
 /// The part of `GET /v1/cluster` that identifies a cluster.
 #[derive(Deserialize)]
-struct ReportedCluster {
-    cluster_id: Option<String>,
+pub(super) struct ReportedCluster {
+    pub(super) cluster_id: Option<String>,
 }
 
 impl LearnedMembers {
@@ -144,8 +147,7 @@ impl Client {
 
     /// Asks the endpoint at `index` which cluster it belongs to.
     async fn identify(&self, index: usize) -> Option<ReportedCluster> {
-        // With `known`, the node does not wait for members that are down. Older nodes reject it.
-        for path in ["/v1/cluster?known=true", "/v1/cluster"] {
+        for path in IDENTITY_PATHS {
             let request = self.build_request(index, &Call::read(path));
             let response = self.http.send(request, Body::default()).await.ok()?;
             if response.status() != StatusCode::BAD_REQUEST {

@@ -10,6 +10,8 @@
 //! - If a request was sent but no response arrived, the cluster may have executed it. The client
 //!   retries both reads and writes: every write has an `Idempotency-Key`, for which the cluster
 //!   remembers the first result. Cluster administration calls have no key and are not retried.
+//!   Nor is a write whose result the cluster may have evicted (`idempotency`).
+//! - Nothing is sent after a call has timed out or was dropped, not even by TCP (`socket`).
 //! - An endpoint can be a load balancer, or a name with several addresses. A 404 or 5xx response
 //!   without `Roost-Node` therefore counts as a broken connection. If the only endpoint is silent,
 //!   the client repeats the request on a new connection, and uses the first response.
@@ -29,10 +31,13 @@
 mod attempt;
 mod backup;
 mod call;
+pub(crate) mod clock;
 mod cluster;
 mod credentials;
 mod endpoint;
 mod error;
+mod fence;
+mod idempotency;
 mod keys;
 #[cfg(feature = "kubernetes")]
 mod kubernetes;
@@ -50,6 +55,7 @@ mod servers;
 mod services;
 mod sessions;
 mod sites;
+mod socket;
 mod sse;
 mod stream;
 mod transport;
@@ -65,6 +71,7 @@ pub use call::encode_element;
 pub use call::encode_path;
 pub use credentials::Credentials;
 pub use error::{Error, Refusal};
+pub(crate) use fence::LockStatus;
 pub(crate) use keys::KeyValue;
 pub use keys::{DeleteKey, KeyFilter, Purge, PutKey};
 #[cfg(feature = "kubernetes")]

@@ -1,7 +1,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hyper::Request;
@@ -9,6 +9,7 @@ use hyper::body::Bytes;
 use hyper::http::request::Builder;
 use rand::Rng;
 use serde::de::DeserializeOwned;
+use tokio::sync::OnceCell;
 use url::Url;
 
 use roost_net::probe::{authorization_from_url, strip_credentials};
@@ -17,9 +18,10 @@ use roost_net::tls::TlsFiles;
 use super::call::{Call, encode_element};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
+use super::fence::{LockStatus, WriteFence};
 use super::members::LearnedMembers;
 use super::retry::Patience;
-use super::transport::{Transport, read};
+use super::transport::{MayArriveLate, Transport, read};
 use super::znodes::ReadOptions;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -45,6 +47,9 @@ pub struct Client {
     namespace: Arc<str>,
     /// The reason that the audit log records for writes.
     reason: Option<Arc<str>>,
+    pub(super) fences: Arc<[WriteFence]>,
+    /// The lock of this process that fences the writes, if any.
+    pub(super) lock_status: Option<Arc<dyn LockStatus>>,
     reads: ReadOptions,
     pub(super) patience: Patience,
     /// Whether a call may exceed `timeout` in order to wait for a busy node.
@@ -70,6 +75,10 @@ struct Endpoints {
     authorizations: Vec<Option<String>>,
     /// The index of the endpoint to try first, normally the last one that responded.
     current: AtomicUsize,
+    /// The zxid of the latest response. The highest one could be from before a restore.
+    seen_zxid: AtomicU64,
+    /// The cluster's ID, once a fence has needed it.
+    cluster_id: OnceCell<Option<String>>,
 }
 
 impl Endpoints {
@@ -102,6 +111,8 @@ impl Endpoints {
             addresses,
             authorizations: logins,
             current: AtomicUsize::new(0),
+            seen_zxid: AtomicU64::new(0),
+            cluster_id: OnceCell::new(),
         }))
     }
 }
@@ -125,6 +136,8 @@ impl Client {
             owner: Arc::default(),
             namespace: Arc::from(""),
             reason: None,
+            fences: Arc::default(),
+            lock_status: None,
             reads: ReadOptions::default(),
             patience: Patience::UntilTimeout,
             waits_if_busy: false,
@@ -315,6 +328,14 @@ impl Client {
         self.endpoints.current.load(Ordering::Relaxed)
     }
 
+    pub(super) fn seen_zxid(&self) -> &AtomicU64 {
+        &self.endpoints.seen_zxid
+    }
+
+    pub(super) fn cluster_id(&self) -> &OnceCell<Option<String>> {
+        &self.endpoints.cluster_id
+    }
+
     /// Returns where the next request goes.
     pub(super) fn target(&self) -> AttemptTarget {
         AttemptTarget {
@@ -357,7 +378,10 @@ impl Client {
 
         let headers =
             call.headers.iter().cloned().chain(token).chain(login).chain(owner).chain(reason);
-        let request = Request::builder().method(&call.method).uri(url);
+        let mut request = Request::builder().method(&call.method).uri(url);
+        if !call.can_undo_newer() {
+            request = request.extension(MayArriveLate);
+        }
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }
 
@@ -385,6 +409,10 @@ impl Client {
     }
 
     pub(super) async fn send_for_bytes(&self, call: &Call) -> Result<Bytes, Error> {
+        if !self.fences.is_empty() && call.takes_fences() {
+            // Boxed, because every call's future would otherwise have to be this large.
+            return Box::pin(self.send_fenced(call)).await;
+        }
         self.execute(call, read).await
     }
 }

@@ -1,6 +1,6 @@
 //! Executes a call: decides where each attempt goes, and how long it may take.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::Poll;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use roost_core::limits::ARRIVAL_MS_MAX;
@@ -16,6 +17,7 @@ use roost_net::probe::full_body;
 use super::attempt::{FailedAttempt, ResponseHead, Round, classify_error_response};
 use super::call::{Call, RetryPolicy};
 use super::error::Error;
+use super::idempotency::AttemptLog;
 use super::request::{Client, retry_delay};
 use super::resolver::LOOKUP_PATIENCE;
 use super::transport::read;
@@ -40,6 +42,19 @@ pub(super) enum Patience {
     UntilTimeout,
 }
 
+/// A call that is being executed.
+struct RunningCall<'a> {
+    call: &'a Call,
+    started_at: Instant,
+    log: Mutex<AttemptLog>,
+}
+
+impl RunningCall<'_> {
+    fn is_forgotten(&self) -> bool {
+        self.log.lock().is_forgotten
+    }
+}
+
 impl Client {
     /// Executes `call`, retrying and failing over until the timeout. A successful response is
     /// passed to `read`, whose result is returned.
@@ -55,8 +70,11 @@ impl Client {
             return Err(Error::Invalid(reason));
         }
 
-        let started_at = Instant::now();
-        let deadline = started_at + self.timeout();
+        let needs_zxid = call.retry_policy == RetryPolicy::KeyedWrite && call.can_undo_newer();
+        let log = AttemptLog::new(needs_zxid.then_some(self.seen_zxid().load(Relaxed)));
+        let running = RunningCall { call, started_at: Instant::now(), log: Mutex::new(log) };
+
+        let deadline = running.started_at + self.timeout();
         let mut round = 0;
         let mut attempts = Round::default();
         loop {
@@ -67,9 +85,8 @@ impl Client {
                 tried += 1;
                 let target = self.target();
                 let give_up_at = self.attempt_deadline(call, deadline, timeouts);
-                let attempt = self
-                    .attempt_with_copies(call, started_at, give_up_at, &mut attempts, &read)
-                    .await;
+                let attempt =
+                    self.attempt_with_copies(&running, give_up_at, &mut attempts, &read).await;
                 let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
@@ -86,7 +103,9 @@ impl Client {
                 self.check_members(deadline).await;
                 self.fail_over(target, self.should_reconnect(&error));
                 attempts.record_failure(call.retry_policy, error);
-                if Instant::now() >= deadline && (timeouts == 0 || !self.should_wait(timeouts)) {
+                let is_late =
+                    Instant::now() >= deadline && (timeouts == 0 || !self.should_wait(timeouts));
+                if is_late || running.is_forgotten() {
                     return Err(attempts.into_error());
                 }
             }
@@ -112,7 +131,12 @@ impl Client {
             if is_over {
                 return Err(attempts.into_error());
             }
+
+            // The process may be paused in the meantime.
             sleep(wait).await;
+            if Instant::now() >= deadline {
+                return Err(attempts.into_error());
+            }
         }
     }
 
@@ -145,7 +169,7 @@ impl Client {
         }
     }
 
-    /// Sends `call` to the current endpoint. If that is the only one and stays silent, sends a copy
+    /// Sends a call to the current endpoint. If that is the only one and stays silent, sends a copy
     /// on a new connection whenever half of the remaining time has passed.
     ///
     /// The endpoint may be many nodes, of which one hangs. It may also be a single slow node, so
@@ -153,12 +177,13 @@ impl Client {
     /// failure. The other failures are recorded in `round`.
     async fn attempt_with_copies<T, F: Future<Output = Result<T, Error>>>(
         &self,
-        call: &Call,
-        call_started_at: Instant,
+        running: &RunningCall<'_>,
         give_up_at: Instant,
         round: &mut Round,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
+        let call = running.call;
+
         // A copy would wait for the same slow lookup. If it ran out of time there, a write that was
         // never sent would seem to have an unknown outcome.
         let sends_copies = self.usable_endpoints().count() == 1
@@ -176,8 +201,7 @@ impl Client {
             is_arriving.store(true, Relaxed);
             read_success(response)
         };
-        let send =
-            |index| Box::pin(self.attempt(index, call, call_started_at, give_up_at, &read_success));
+        let send = |index| Box::pin(self.attempt(index, running, give_up_at, &read_success));
 
         let mut target = self.target();
         let mut in_flight = vec![send(target.index)];
@@ -201,7 +225,7 @@ impl Client {
                 () = copy_is_due, if copies_left > 0 => {
                     copies_left -= 1;
                     copy_at = next_copy_time();
-                    if !is_arriving.load(Relaxed) {
+                    if !is_arriving.load(Relaxed) && !running.is_forgotten() {
                         self.fail_over(target, true);
                         target = self.target();
                         in_flight.push(send(target.index));
@@ -211,31 +235,50 @@ impl Client {
         }
     }
 
-    /// Sends `call` once to the endpoint at `index`.
+    /// Sends a call to the endpoint at `index`. It is only repeated there after `key_forgotten`.
     async fn attempt<T, F: Future<Output = Result<T, Error>>>(
         &self,
         index: usize,
-        call: &Call,
-        call_started_at: Instant,
+        running: &RunningCall<'_>,
         give_up_at: Instant,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
+        let RunningCall { call, started_at, log } = running;
         let endpoint = self.address_at(index);
         let exchange = async {
-            let response = self
-                .http
-                .send(self.build_request(index, call), full_body(call.body.clone()))
-                .await?;
-            let head = ResponseHead::new(&response);
-            if head.status.is_success() {
-                return Ok(Ok(read_success(response).await?));
+            // A timeout polls its future once more after it has elapsed, which would send the call.
+            while Instant::now() < give_up_at {
+                let mut request = self.build_request(index, call);
+                if let Some(zxid) = log.lock().sent_after {
+                    request = request.header("Roost-Sent-After", zxid);
+                }
+
+                let number = log.lock().start();
+                let sent = self.http.send(request, full_body(call.body.clone())).await;
+                let response =
+                    sent.inspect_err(|error| log.lock().record_failure(number, error))?;
+
+                let head = ResponseHead::new(&response);
+                if let Some(zxid) = head.zxid {
+                    self.seen_zxid().store(zxid, Relaxed);
+                }
+                if head.status.is_success() {
+                    return Ok(Ok(read_success(response).await?));
+                }
+
+                let body = read(response).await?;
+                let failure = classify_error_response(endpoint, call.retry_policy, head, &body);
+                log.lock().record_failure(number, &failure.error);
+                if !failure.error.is("key_forgotten") {
+                    return Ok(Err(failure));
+                }
+
+                // This failure is not final, because an attempt that is still open may succeed.
+                if let Err(error) = log.lock().record_forgotten(head) {
+                    return Ok(Err(FailedAttempt { error, is_retryable: true }));
+                }
             }
-            Ok(Err(classify_error_response(
-                endpoint,
-                call.retry_policy,
-                head,
-                &read(response).await?,
-            )))
+            pending().await
         };
 
         let error = match timeout_at(give_up_at, exchange).await {
@@ -251,7 +294,7 @@ impl Client {
             Err(_) => {
                 // Report the time since the call began, because the last attempt may have had very
                 // little time left.
-                let ms = (give_up_at - call_started_at).as_millis();
+                let ms = (give_up_at - *started_at).as_millis();
                 Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
             }
         };

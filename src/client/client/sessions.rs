@@ -4,7 +4,10 @@ use serde_json::json;
 
 use super::call::{Call, encode_path};
 use super::error::Error;
-use super::model::{ClosedSession, OpenedSession, RenewedSession, SessionDetail, Sessions};
+use super::model::{
+    ClosedSession, LocatedSession, LocatedSessions, OpenedSession, RenewedSession, SessionDetail,
+    Sessions,
+};
 use super::request::Client;
 
 /// The response to a session renewal, with the extra fields that the SDK uses.
@@ -64,10 +67,17 @@ impl Client {
 
     /// Returns all sessions, following pagination.
     pub async fn sessions(&self) -> Result<Sessions, Error> {
-        let mut all: Sessions = self.send(&self.read("/v1/sessions")).await?;
+        let LocatedSessions { sessions, next, zxid } = self.located_sessions().await?;
+        let sessions = sessions.into_iter().map(|session| session.summary).collect();
+        Ok(Sessions { sessions, next, zxid })
+    }
+
+    /// Like [`Client::sessions`], with the addresses of the clients.
+    pub async fn located_sessions(&self) -> Result<LocatedSessions, Error> {
+        let mut all: LocatedSessions = self.send(&self.read("/v1/sessions")).await?;
         while let Some(after) = all.next.take() {
             let call = self.read("/v1/sessions").param("after", Some(after));
-            let page: Sessions = self.send(&call).await?;
+            let page: LocatedSessions = self.send(&call).await?;
             all.sessions.extend(page.sessions);
             (all.next, all.zxid) = (page.next, page.zxid);
         }
@@ -77,6 +87,11 @@ impl Client {
     /// Returns the session with the id `session` (`0x…`), including the paths of its ephemeral
     /// znodes. Fails with `session_expired` if it does not exist.
     pub async fn session(&self, session: &str) -> Result<SessionDetail, Error> {
+        Ok(self.located_session(session).await?.detail)
+    }
+
+    /// Like [`Client::session`], with the address of the client.
+    pub async fn located_session(&self, session: &str) -> Result<LocatedSession, Error> {
         self.send(&self.read(session_path(session))).await
     }
 }

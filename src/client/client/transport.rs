@@ -12,7 +12,7 @@ use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector};
+use hyper_util::client::legacy::connect::{Connect, HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
@@ -25,6 +25,7 @@ use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
 use super::error::Error;
 use super::resolver::{LOOKUP_PATIENCE, RotatingResolver};
+use super::socket::{RetractableWrite, Sockets};
 
 /// The timeout for the connect. Nodes are nearby, so a longer wait means that the machine is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -66,7 +67,10 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Str
     Ok(frame.map(|frame| frame.into_data().unwrap_or_default()))
 }
 
-pub(super) type Sockets = HttpConnector<Timeout<RotatingResolver>>;
+/// The extension of a request that need not be retracted when its caller gives up.
+#[derive(Clone, Copy)]
+pub(super) struct MayArriveLate;
+
 /// One connector type serves both plaintext and TLS, because hyper is monomorphized for each type.
 pub(super) type Connector = HttpsConnector<Sockets>;
 type Connections = Pool<Connector, Body>;
@@ -212,18 +216,26 @@ impl Transport {
     /// client's async functions would compile hyper's code again.
     fn exchange(
         &self,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send + '_>> {
         Box::pin(async move {
-            let response = match request.uri().scheme_str() {
+            let mut connection = None;
+            if request.method() != Method::GET
+                && request.extensions().get::<MayArriveLate>().is_none()
+            {
+                connection = Some(capture_connection(&mut request));
+            }
+
+            let sending = match request.uri().scheme_str() {
                 Some("https") => {
                     let pool = self.secure.pool().map_err(|err| Error::Invalid(err.to_string()))?;
-                    pool.request(request).await
+                    pool.request(request)
                 }
-                _ => {
-                    let sending = self.plain.lock().request(request);
-                    sending.await
-                }
+                _ => self.plain.lock().request(request),
+            };
+            let response = match connection {
+                Some(connection) => RetractableWrite::new(sending, connection).response().await,
+                None => sending.await,
             };
             response.map_err(|err| {
                 // The CA may have been rotated.
@@ -272,7 +284,7 @@ fn tcp_connector(resolver: RotatingResolver) -> Sockets {
     // Apply the same limit to unacknowledged data, which keepalives do not cover.
     #[cfg(target_os = "linux")]
     sockets.set_tcp_user_timeout(Some(KEEPALIVE * KEEPALIVES_MAX));
-    sockets
+    Sockets(sockets)
 }
 
 fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {

@@ -35,9 +35,9 @@ impl ReadOptions {
     }
 }
 
-/// Returns the URL path of a znode's data, children or ACL. `resource` is `znodes`, `children` or
-/// `acl`.
-fn znode_url(resource: &str, path: &str) -> Result<String, Error> {
+/// Returns the URL path of a znode's data, children, ACL or lock. `resource` is `znodes`,
+/// `children`, `acl` or `locks`.
+pub(super) fn znode_url(resource: &str, path: &str) -> Result<String, Error> {
     // A node tolerates this in a URL. In a path such as `/$APP/config`, it means that a variable is
     // empty, so reject it as a node rejects any other empty element.
     if path.starts_with("//") {

@@ -6,7 +6,8 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::clock::{SUSPENSION_CHECK_INTERVAL, Stopwatch};
+use crate::client::LockStatus;
+use crate::client::clock::{SUSPENSION_CHECK_INTERVAL, Stopwatch};
 
 /// Returns how much longer a process relies on a confirmed request that it has `sent`. The cluster
 /// guarantees the whole TTL. The last tenth allows for clocks that run at different rates, and
@@ -68,6 +69,16 @@ impl SessionLease {
             let wait = self.remaining().min(SUSPENSION_CHECK_INTERVAL);
             let _ = timeout(wait, deadline.changed()).await;
         }
+    }
+}
+
+impl LockStatus for SessionLease {
+    fn is_held(&self) -> bool {
+        !self.remaining().is_zero()
+    }
+
+    fn mark_lost(&self) {
+        self.revoke();
     }
 }
 

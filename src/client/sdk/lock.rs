@@ -9,13 +9,13 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backoff::Backoff;
-use super::clock::Stopwatch;
 use super::lease::trusted_for;
 use super::registry::Registry;
 use super::session::Session;
 use super::session_guard::SessionGuard;
+use crate::client::clock::Stopwatch;
 use crate::client::model::LockAcquired;
-use crate::client::{AcquireLock, Client, Error};
+use crate::client::{AcquireLock, Client, Error, encode_path};
 
 /// The time that a call has after the end of its wait, to learn the outcome and leave the queue.
 const WAIT_MARGIN: Duration = Duration::from_secs(2);
@@ -83,23 +83,16 @@ impl WaitLimits {
     }
 }
 
-/// Returns whether repeating a call may help.
-fn is_transient(error: &Error) -> bool {
-    match error {
-        Error::Refused(refusal) => refusal.status >= 500 || refusal.status == 429,
-        Error::Invalid(_) => false,
-        _ => true,
-    }
-}
-
 /// A lock that this process has acquired. Dropping it releases the lock in the background.
 ///
-/// A process can be paused at any moment, also just after it has checked its lock. Send the
-/// [`token`](Lock::token) with every request to the resource that the lock protects.
+/// A process can be paused at any moment, also just after it has checked its lock. Write to the
+/// cluster through the lock's [`client`](Lock::client), and send the [`token`](Lock::token) with
+/// every request to any other resource that the lock protects.
 #[derive(Debug)]
 pub struct Lock {
     token: u64,
     session: Session,
+    client: Client,
 }
 
 impl Lock {
@@ -134,7 +127,13 @@ impl Lock {
             Ok((acquired, sent)) => {
                 let session = session.expect("a lock is acquired in a session");
                 let session = Session::keep_alive(session, sent, Some(acquired.zxid));
-                Ok(Lock { token: acquired.token, session })
+
+                // The writes do not belong to the session. Its end would give them another error,
+                // and hide the results of their earlier attempts.
+                let fence = format!("{}:{}", acquired.token, encode_path(path));
+                let client = client.patient().with_fence(&fence, None);
+                let client = client.with_lock_status(session.lease.clone());
+                Ok(Lock { token: acquired.token, session, client })
             }
             Err(error) => {
                 // If the call's time runs out first, the session is closed in the background.
@@ -144,6 +143,15 @@ impl Lock {
                 Err(error)
             }
         }
+    }
+
+    /// Returns a client like [`Registry::tree`], whose writes the cluster applies only while this
+    /// lock is held. Otherwise, they fail with `lock_lost`, and the lock is [`lost`](Lock::lost).
+    ///
+    /// Reads, and the calls for sessions, locks and the cluster's members, do not depend on the
+    /// lock. A cluster with nodes before version 0.11.0 rejects the writes.
+    pub fn client(&self) -> &Client {
+        &self.client
     }
 
     /// Returns the fencing token. Every later holder of the lock has a higher one.
@@ -171,7 +179,8 @@ impl Lock {
         (self.session.lease.ttl, self.session.lease.deadline())
     }
 
-    /// Releases the lock. If this fails, the lock is released when its TTL has passed.
+    /// Releases the lock. If this fails, it keeps trying in the background, without delaying the
+    /// program's exit.
     pub async fn release(self) -> Result<(), Error> {
         self.session.close().await
     }
@@ -193,7 +202,7 @@ async fn wait_for_lock(
             Ok(session) => slot.insert(session),
             // Only the first session has to succeed. Later outages make the wait longer.
             Err(error)
-                if slot.is_some() && is_transient(&error) && !limits.wait_left().is_zero() =>
+                if slot.is_some() && error.is_transient() && !limits.wait_left().is_zero() =>
             {
                 sleep(backoff.failed(rand::random()).min(limits.wait_left())).await;
                 continue;
@@ -269,7 +278,7 @@ async fn wait_in_session(
             Err(error) if is_queued => return Err(without_advice(error, path)),
 
             // With `no_node`, somebody has deleted the queue. The next request joins a new one.
-            Err(error) if is_transient(&error) || error.is("no_node") => {
+            Err(error) if error.is_transient() || error.is("no_node") => {
                 if limits.call_left() < WAIT_MARGIN / 4 {
                     return Err(error);
                 }

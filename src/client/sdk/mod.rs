@@ -22,7 +22,6 @@ mod backoff;
 mod balancer;
 mod cache;
 mod children;
-mod clock;
 mod feed;
 mod follow;
 mod incarnations;

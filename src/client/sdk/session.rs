@@ -9,10 +9,10 @@ use tokio::time::sleep;
 use roost_net::threads::spawn;
 
 use super::backoff::Backoff;
-use super::clock::Stopwatch;
 use super::lease::SessionLease;
 use super::registry::Registry;
 use super::session_guard::{RENEWALS_PER_TTL, SessionGuard};
+use crate::client::clock::Stopwatch;
 use crate::client::model::{Create, Created, Mode};
 use crate::client::{Client, Error};
 
@@ -101,10 +101,11 @@ impl Session {
         self.lease.run_out().await;
     }
 
-    /// Closes the session, and returns once its ephemeral znodes are deleted. If this fails, the
-    /// session expires when its TTL has passed.
+    /// Closes the session, and returns once its ephemeral znodes are deleted. If this fails, it
+    /// keeps trying in the background, without delaying the program's exit.
     pub async fn close(mut self) -> Result<(), Error> {
         self.renewals.abort();
+        self.lease.revoke();
         self.guard.close().await
     }
 }
@@ -112,6 +113,7 @@ impl Session {
 impl Drop for Session {
     fn drop(&mut self) {
         self.renewals.abort();
+        self.lease.revoke();
     }
 }
 

@@ -8,9 +8,11 @@ use std::thread;
 use std::time::Duration;
 
 use tokio::runtime::{Builder, Handle};
+use tokio::time::sleep;
 
 use roost_net::threads::spawn;
 
+use super::backoff::Backoff;
 use crate::client::{Client, Error};
 
 /// How many times a session is renewed per TTL. One interval is also the timeout for a renewal, so
@@ -18,6 +20,8 @@ use crate::client::{Client, Error};
 pub(super) const RENEWALS_PER_TTL: u32 = 4;
 /// How long closing a session may delay the shutdown of a runtime.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest pause between two attempts to close a session.
+const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Whether a shutdown has waited in vain since the last session was opened. A program with many
 /// sessions must not wait for an unreachable cluster once for each.
@@ -66,7 +70,7 @@ impl SessionGuard {
         if !self.needs_closing {
             return Ok(());
         }
-        let closed = self.client.close_session(&self.token).await;
+        let closed = close_eventually(&self.client, &self.token, self.ttl).await;
         self.needs_closing = false;
 
         match closed {
@@ -84,8 +88,28 @@ impl Drop for SessionGuard {
 
         let close = PendingClose { client: self.client.clone(), token: Some(self.token.clone()) };
         if Handle::try_current().is_ok() {
-            spawn(close.run());
+            spawn(close.run(self.ttl));
         }
+    }
+}
+
+/// Closes a session. If that fails, keeps trying in a task that the runtime's end simply cancels.
+///
+/// Sessions do not expire during an outage, and get a whole TTL afterwards, so the task has no
+/// deadline. Such tasks cannot pile up, because no session can be opened during the outage.
+async fn close_eventually(client: &Client, token: &str, ttl: Duration) -> Result<(), Error> {
+    let closed = client.close_session(token).await;
+    if closed.as_ref().is_err_and(Error::is_transient) {
+        let timeout = client.timeout().min(ttl / RENEWALS_PER_TTL);
+        spawn(keep_closing(client.without_backoff().with_timeout(timeout), token.to_owned()));
+    }
+    closed.map(drop)
+}
+
+async fn keep_closing(client: Client, token: String) {
+    let mut backoff = Backoff::up_to(RETRY_DELAY_MAX);
+    while client.close_session(&token).await.is_err_and(|error| error.is_transient()) {
+        sleep(backoff.failed(rand::random())).await;
     }
 }
 
@@ -98,10 +122,9 @@ struct PendingClose {
 }
 
 impl PendingClose {
-    async fn run(mut self) {
-        // If no node responds, the session expires.
+    async fn run(mut self, ttl: Duration) {
         if let Some(token) = &self.token {
-            drop(self.client.close_session(token).await);
+            drop(close_eventually(&self.client, token, ttl).await);
         }
         self.token.take();
     }

@@ -19,12 +19,13 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe;
 use tokio::time::{Instant, sleep};
 
-use super::EXIT_LOST;
 use super::platform::UPTIME_CLOCK;
 use super::processes::ProcessTree;
 use crate::cli::agent::run::{EXIT_NOT_STARTED, exit_code, log_to_stderr};
-use crate::cli::agent::signals::{Signals, TERMINATION_SIGNALS, pass_on_interrupt};
-use crate::cli::output::{CliError, local};
+use crate::cli::agent::signals::{
+    EXIT_INTERRUPTED, Signals, TERMINATION_SIGNALS, pass_on_interrupt,
+};
+use crate::cli::output::{CliError, EXIT_LOST, local};
 
 /// The name of the hidden subcommand, and of the process.
 pub(super) const NAME: &str = "lock-guard";
@@ -126,19 +127,22 @@ async fn supervise(
     was_interrupted: &mut bool,
 ) -> u8 {
     let command = processes.child;
+    let mut was_told_to_stop = false;
     let status = loop {
         tokio::select! {
             biased;
             status = processes.wait() => break status,
             received = signals.next_for(command) => if !received.is_shared {
+                was_told_to_stop |= received.signal == Signal::SIGTERM;
                 processes.signal_child(received.signal);
             },
         }
     };
     *was_interrupted = signals.unwatch_group();
 
-    // The children of a command that was killed have no work to complete.
-    if status.code().is_none() {
+    // The children of a command that was cut short have no work to complete, and may not know it:
+    // a forwarded signal has only reached the command, and background jobs ignore SIGINT.
+    if was_told_to_stop || status.code().is_none() || exit_code(status) == EXIT_INTERRUPTED {
         return exit_code(status);
     }
 

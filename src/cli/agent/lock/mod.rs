@@ -23,21 +23,20 @@ use nix::unistd::getpgrp;
 use serde_json::json;
 use tokio::time::Instant;
 
-use roost_client::client::model::{LockCandidate, LockQueue};
+use roost_client::client::model::{LocatedCandidate, LocatedQueue};
 use roost_client::sdk::{Lock, LockOptions};
 use roost_net::process::host_name;
 
 use super::run::{exit_code, log_to_stderr};
 use super::signals::{Signals, pass_on_interrupt};
 use crate::cli::args::GlobalArgs;
+use crate::cli::fence::EnclosingLocks;
 use crate::cli::output::{CliError, Output, format_time, local, table_with_heading};
 use crate::cli::parse;
 use processes::ProcessTree;
 
 /// The exit status if another client holds the lock. `sysexits.h` calls it `EX_TEMPFAIL`.
 const EXIT_HELD: u8 = 75;
-/// The exit status if the command was stopped because the lock may be lost.
-const EXIT_LOST: u8 = 76;
 /// The variable in which the command gets the fencing token.
 const TOKEN_VARIABLE: &str = "ROOST_LOCK_TOKEN";
 /// This path still works if the binary has been replaced while this process was waiting.
@@ -93,7 +92,7 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
             return Err(CliError::Usage("the command after -- is missing".to_owned()));
         }
 
-        let queue = client.lock_queue(&args.path).await?;
+        let queue = client.located_lock_queue(&args.path).await?;
         Output { json: global.json }.result(&queue, || format_queue(&args.path, &queue))?;
         return Ok(0);
     }
@@ -105,6 +104,7 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
         ));
     }
 
+    let mut locks = EnclosingLocks::from_env()?;
     let value = args.value.unwrap_or_else(host_name).into_bytes();
     let options = LockOptions { value, ttl: args.ttl, wait: args.wait };
     let mut signals = Signals::listen()?;
@@ -133,7 +133,8 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
     };
 
     warn_if_ttl_differs(args.ttl, lock.lease().0, global.json);
-    let outcome = run_guarded(&lock, &args.command, &mut signals, global.json).await;
+    locks.add(&lock, &args.path).await;
+    let outcome = run_guarded(&lock, &locks, &args.command, &mut signals, global.json).await;
 
     // A lock that is lost needs no release, and the cluster is probably unreachable.
     if lock.is_held()
@@ -151,6 +152,7 @@ pub(in crate::cli) async fn execute(args: LockArgs, global: &GlobalArgs) -> Resu
 /// Runs `command` under a guard, and returns the guard's status once all processes have exited.
 async fn run_guarded(
     lock: &Lock,
+    locks: &EnclosingLocks,
     command: &[String],
     signals: &mut Signals,
     as_json: bool,
@@ -170,6 +172,7 @@ async fn run_guarded(
     guard.args(as_json.then_some("--json")).arg(guard::NAME);
     guard.args([reader.as_raw_fd().to_string(), grace.as_millis().to_string()]);
     guard.arg(getpgrp().to_string()).arg("--").args(command);
+    locks.export(&mut guard);
 
     let mut processes = ProcessTree::spawn(&mut guard).map_err(local)?;
     drop(reader);
@@ -210,10 +213,10 @@ fn warn_if_ttl_differs(requested: Duration, granted: Duration, as_json: bool) {
     log_to_stderr(as_json, &json!({ "event": "ttl_changed", "message": text }), &text);
 }
 
-fn format_queue(path: &str, queue: &LockQueue) -> String {
+fn format_queue(path: &str, queue: &LocatedQueue) -> String {
     let Some(holder) = &queue.holder else { return format!("{path} is free\n") };
 
-    let row = |state: &str, candidate: &LockCandidate| {
+    let row = |state: &str, LocatedCandidate { candidate, address }: &LocatedCandidate| {
         let value = candidate.value.as_ref().and_then(|value| value.0.as_deref());
         vec![
             state.to_owned(),
@@ -221,11 +224,13 @@ fn format_queue(path: &str, queue: &LockQueue) -> String {
             format_time(candidate.requested_ms),
             candidate.session.clone().unwrap_or_default(),
             String::from_utf8_lossy(value.unwrap_or_default()).into_owned(),
+            address.clone().unwrap_or_default(),
         ]
     };
     let waiters = queue.waiters.iter().map(|waiter| row("waiting", waiter));
     let rows = std::iter::once(row("holding", holder)).chain(waiters);
-    let table = table_with_heading(["STATE", "TOKEN", "REQUESTED", "SESSION", "VALUE"], rows);
+    let table =
+        table_with_heading(["STATE", "TOKEN", "REQUESTED", "SESSION", "VALUE", "ADDRESS"], rows);
 
     match queue.waiting.saturating_sub(queue.waiters.len() as u64) {
         0 => table,

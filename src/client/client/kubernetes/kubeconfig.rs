@@ -14,7 +14,8 @@ use roost_net::text;
 use roost_net::tls::{CA_ADVICE, TlsFiles};
 
 use crate::client::Error;
-use crate::client::transport::{Connector, Sockets, Transport};
+use crate::client::socket::Sockets;
+use crate::client::transport::{Connector, Transport};
 
 /// What to do if the API server's CA is not trusted.
 pub(super) const KUBECONFIG_CA_ADVICE: &str = "put the API server's CA into the kubeconfig file, as \

@@ -13,17 +13,17 @@ use crate::client::model::{Drain, WatchEvent};
 use crate::client::{Client, Error};
 
 /// The client's timeout, which only passes when a test skips it.
-const HOUR: Duration = Duration::from_secs(3_600);
-const DONE: &str = r#"{"zxid":7}"#;
+pub(super) const HOUR: Duration = Duration::from_secs(3_600);
+pub(super) const DONE: &str = r#"{"zxid":7}"#;
 
-async fn listen() -> (TcpListener, Client) {
+pub(super) async fn listen() -> (TcpListener, Client) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let client = client(&[&listener.local_addr().unwrap().to_string()]).with_timeout(HOUR);
     (listener, client)
 }
 
 /// Accepts a new connection, and returns it with its first request.
-async fn accept(listener: &TcpListener) -> (TcpStream, String) {
+pub(super) async fn accept(listener: &TcpListener) -> (TcpStream, String) {
     let accepted = timeout(Duration::from_secs(60), listener.accept()).await;
     let (mut socket, _) = accepted.expect("the client opens a new connection").unwrap();
 
@@ -33,14 +33,14 @@ async fn accept(listener: &TcpListener) -> (TcpStream, String) {
 }
 
 /// Sends a response without `Roost-Node`.
-async fn respond(socket: &mut TcpStream, status: u16, body: &str) {
+pub(super) async fn respond(socket: &mut TcpStream, status: u16, body: &str) {
     let response = format!("HTTP/1.1 {status} X\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     socket.write_all(response.as_bytes()).await.unwrap();
 }
 
 /// Sends each response on a connection of its own, and keeps all of them open until the end.
 /// Returns the requests.
-async fn play(listener: &TcpListener, script: &[(u16, &str)]) -> Vec<String> {
+pub(super) async fn play(listener: &TcpListener, script: &[(u16, &str)]) -> Vec<String> {
     let mut exchanges = Vec::new();
     for (status, body) in script {
         let (mut socket, request) = accept(listener).await;

@@ -1,6 +1,7 @@
 //! Tests the client against an in-process server that sends scripted responses.
 
 mod balancer;
+mod late_writes;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

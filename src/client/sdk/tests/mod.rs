@@ -2,6 +2,8 @@
 
 mod cases;
 mod registrar;
+mod release;
+
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;

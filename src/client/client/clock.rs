@@ -9,21 +9,21 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// How often a wait reads the clock, because timers do not notice a suspension either.
-pub(super) const SUSPENSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const SUSPENSION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Measures the time since its start.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Stopwatch {
+pub(crate) struct Stopwatch {
     started_at: Instant,
     uptime_at_start: Option<Duration>,
 }
 
 impl Stopwatch {
-    pub(super) fn start() -> Stopwatch {
+    pub(crate) fn start() -> Stopwatch {
         Stopwatch { started_at: Instant::now(), uptime_at_start: uptime() }
     }
 
-    pub(super) fn elapsed(&self) -> Duration {
+    pub(crate) fn elapsed(&self) -> Duration {
         let awake = self.started_at.elapsed();
         match (self.uptime_at_start, uptime()) {
             (Some(start), Some(now)) => awake.max(now.saturating_sub(start)),
@@ -32,7 +32,7 @@ impl Stopwatch {
     }
 
     /// Waits until `duration` has passed since the start.
-    pub(super) async fn wait_for(&self, duration: Duration) {
+    pub(crate) async fn wait_for(&self, duration: Duration) {
         while self.elapsed() < duration {
             sleep(duration.saturating_sub(self.elapsed()).min(SUSPENSION_CHECK_INTERVAL)).await;
         }
@@ -40,7 +40,7 @@ impl Stopwatch {
 
     /// Returns this stopwatch as it would be after the machine has slept for `duration`.
     #[cfg(test)]
-    pub(super) fn after_suspension(self, duration: Duration) -> Stopwatch {
+    pub(crate) fn after_suspension(self, duration: Duration) -> Stopwatch {
         Stopwatch { uptime_at_start: self.uptime_at_start.map(|start| start - duration), ..self }
     }
 }
