@@ -65,7 +65,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
             "src/net/platform.rs",
             "src/cluster/file_access.rs",
             "src/net/clock.rs",
-            "src/client/sdk/clock.rs",
+            "src/client/client/clock.rs",
             "src/net/probe/",
             "src/net/process.rs",
             "src/server/check.rs",
@@ -79,7 +79,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
 const CRATES: [&str; 5] = ["core", "net", "client", "cluster", "protocols"];
 
 /// Crate roots, which belong to no layer. `compat` only forwards to other layers.
-const ROOTS: [&str; 3] = ["main", "lib", "compat"];
+const ROOTS: [&str; 4] = ["main", "lib", "build", "compat"];
 
 /// Generic type names that any module may use. Every other name may be defined in at most two
 /// modules, so that it does not mislead a reader who knows it from elsewhere.
@@ -347,6 +347,18 @@ fn every_mutant_patch_applies() {
         let output = git.output().expect("git is installed");
         let why = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success(), "{path}: adapt it to the changed code: {why}");
+    }
+}
+
+#[test]
+fn editing_the_manual_or_the_console_compiles_nothing() {
+    for path in rust_files() {
+        let text = read(&path);
+        for rest in text.split("include_str!").skip(1).chain(text.split("include_bytes!").skip(1)) {
+            let file = rest.split(')').next().unwrap_or(rest);
+            let is_asset = [".md", "docs/", "web/"].iter().any(|part| file.contains(part));
+            assert!(!is_asset, "{path} embeds {file}): use `asset!`, or read it at run time");
+        }
     }
 }
 

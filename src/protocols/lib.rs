@@ -8,6 +8,7 @@ macro_rules! with_interfaces {
     };
 }
 
+mod assets;
 mod compat;
 pub mod config;
 pub mod consul;

@@ -10,6 +10,7 @@
 
 mod agent;
 mod alive;
+mod assets;
 mod automatic;
 mod backup;
 mod bench;
@@ -36,6 +37,7 @@ mod dump;
 mod ended;
 mod etcd;
 mod failover;
+mod fences;
 mod fields;
 mod first_response;
 mod harness;
@@ -47,6 +49,7 @@ mod layouts;
 mod ledger;
 mod links;
 mod load;
+mod lock_holders;
 mod locks;
 mod logging;
 mod manual;
@@ -98,6 +101,8 @@ mod undo_locks;
 #[cfg(target_os = "linux")]
 mod undo_random;
 mod upgrade;
+#[path = "../released/versions.rs"]
+mod versions;
 mod watch;
 mod zookeeper;
 mod zookeeper_server;

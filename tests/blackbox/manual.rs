@@ -9,7 +9,7 @@ use std::time::Duration;
 use roost::sdk::{Registration, Registry, ShutdownOptions};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::harness::Cluster;
+use crate::harness::{Cluster, manual_page};
 
 type Outcome = Result<(), Box<dyn Error>>;
 
@@ -181,12 +181,7 @@ fn normalize(text: &str) -> String {
 
 #[test]
 fn the_code_of_the_manual_compiles() {
-    let manual = concat!(
-        include_str!("../../docs/SDK.md"),
-        include_str!("../../docs/INTEGRATION.md"),
-        include_str!("../../docs/LOCKS.md"),
-        include_str!("../../docs/TEXTBOOK.md")
-    );
+    let manual = ["SDK", "INTEGRATION", "LOCKS", "TEXTBOOK"].map(manual_page).concat();
     let compiled = normalize(include_str!("manual.rs")) + &normalize(include_str!("sdk_tree.rs"));
     let compiled = compiled + &normalize(include_str!("../../examples/grpc/src/lib.rs"));
 

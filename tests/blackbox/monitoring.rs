@@ -6,20 +6,19 @@ use roost::config::INTERFACES;
 
 use crate::harness::{
     Cluster, EXPIRING_SESSION_MS, Node, Ports, Process, Shell, UNTIL_PARENT_EXITS, create_log,
-    eventually, roost_with,
+    eventually, manual_page, roost_with,
 };
 use crate::tls::{certificates, sections};
 
 const ALERTS: &str = include_str!("../../config/monitoring/prometheus-rules.yml");
 const DASHBOARD: &str = include_str!("../../config/monitoring/grafana-dashboard.json");
 
-const MANUAL: &str = include_str!("../../docs/MONITORING.md");
-
 /// Creates the Prometheus user with the commands from the manual, authenticated as `admin`. Returns
 /// its token.
 async fn create_prometheus_user(endpoints: &str, admin: &str) -> String {
     let mut token = String::new();
-    let commands = MANUAL.lines().filter_map(|line| line.strip_prefix("    roost access "));
+    let manual = manual_page("MONITORING");
+    let commands = manual.lines().filter_map(|line| line.strip_prefix("    roost access "));
     for command in commands {
         let words = shlex::split(&format!("access {command}")).unwrap();
         let words: Vec<&str> = words.iter().map(String::as_str).collect();

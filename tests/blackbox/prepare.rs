@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 
-use crate::harness::{Ports, Process, ROOST, Shell, eventually};
+use crate::harness::{Ports, Process, ROOST, Shell, eventually, manual_page};
 
 /// Runs `roost` with the environment that `roost prepare` has written, after the shell commands in
 /// `changes`.
@@ -175,7 +175,8 @@ async fn a_cluster_that_is_installed_and_used_by_the_manual_has_no_warning() {
     .await;
 
     // Run the manual's commands for the first applications.
-    let (_, section) = include_str!("../../docs/INSTALL.md").split_once("## Connect ").unwrap();
+    let manual = manual_page("INSTALL");
+    let (_, section) = manual.split_once("## Connect ").unwrap();
     let (section, _) = section.split_once("\n## ").unwrap();
     let blocks = section.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
     let [grant, provide, look_up, _doctor] = blocks.collect::<Vec<_>>()[..] else {

@@ -12,9 +12,7 @@ use roost::client::Client;
 use roost::client::model::Create;
 use tokio::time::sleep;
 
-use crate::harness::{Cluster, Node, Ports, Shell, WAIT_TIMEOUT, roost, roost_with};
-
-const MANUAL: &str = include_str!("../../docs/SECURITY.md");
+use crate::harness::{Cluster, Node, Ports, Shell, WAIT_TIMEOUT, manual_page, roost, roost_with};
 
 /// The placeholder secret from the example configurations.
 const PLACEHOLDER_SECRET: &str = "replace me by a random text";
@@ -102,7 +100,8 @@ async fn placeholder_secret_blocks_init_but_only_warns_in_an_existing_cluster() 
 /// Parses the rotation steps from the manual. Each step is the value of `cluster.secret`, and of
 /// `cluster.other_secret` if it is set.
 fn rotation_steps<'a>(old: &'a str, new: &'a str) -> Vec<(&'a str, Option<&'a str>)> {
-    let (_, section) = MANUAL.split_once("### Rotate the cluster's secret").unwrap();
+    let manual = manual_page("SECURITY");
+    let (_, section) = manual.split_once("### Rotate the cluster's secret").unwrap();
     assert!(
         section.contains("Before step 3, copy `metrics-credential` and `backup-credential` again")
     );

@@ -19,9 +19,11 @@ mod terms;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{LazyLock, OnceLock};
 
+use crate::assets::{Asset, asset};
 use html::{LinkTarget, Section, escape_html};
 use search::{Document, Index};
 
@@ -72,7 +74,7 @@ struct Page {
 
     /// The path of the source file in the repository.
     file: &'static str,
-    text: &'static str,
+    text: Cow<'static, str>,
 }
 
 /// Embeds a page. The file defaults to `docs/NAME.md`.
@@ -81,13 +83,13 @@ macro_rules! page {
         page!($part $name = "docs/" $name ".md")
     };
     ($part:literal $name:literal = $($file:literal)+) => {
-        Page { part: $part, name: $name, file: concat!($($file),+), text: include_str!(concat!("../../../", $($file),+)) }
+        Page::new($part, $name, &asset!($($file)+))
     };
 }
 
 macro_rules! pages {
     ($($part:literal: $($name:literal $(= $file:literal)?)+;)+) => {
-        &[$($(page!($part $name $(= $file)?)),+),+]
+        vec![$($(page!($part $name $(= $file)?)),+),+]
     };
 }
 
@@ -115,17 +117,17 @@ macro_rules! all_pages {
 }
 
 /// All pages, in order. The first one is the site's home page.
-const PAGES: &[Page] = with_interfaces!(all_pages);
+static PAGES: LazyLock<Vec<Page>> = LazyLock::new(|| with_interfaces!(all_pages));
 
 macro_rules! files {
     ($($file:literal)+) => {
-        &[$(($file, include_bytes!(concat!("../../../", $file)))),+]
+        &[$(asset!($file)),+]
     };
 }
 
 /// The files that pages embed or link to. The site serves them by file name, without their
 /// directories.
-const FILES: &[(&str, &[u8])] = files! {
+static FILES: &[Asset] = files! {
     "docs/console.png" "docs/design.svg" "docs/concepts.svg" "docs/storm.svg"
     "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
@@ -208,7 +210,7 @@ impl Manual {
     /// Returns a page's Markdown with its generated part filled in.
     fn expand(&self, page: &Page) -> String {
         let Some((before, rest)) = page.text.split_once("<!-- generated: ") else {
-            return page.text.to_owned();
+            return page.text.to_string();
         };
         let (name, _) = rest.split_once(" -->").unwrap_or((rest, ""));
 
@@ -231,7 +233,7 @@ impl Manual {
     fn render_pages(&self) -> (Vec<String>, Vec<(&'static Page, Section)>) {
         let mut bodies = Vec::new();
         let mut sections = Vec::new();
-        for page in PAGES {
+        for page in PAGES.iter() {
             let (body, page_sections) =
                 html::render(&self.expand(page), |link| resolve_link(page.file, link));
             bodies.push(body);
@@ -242,8 +244,8 @@ impl Manual {
 
     fn build(&self) -> BTreeMap<String, Vec<u8>> {
         let mut site = BTreeMap::new();
-        for (file, bytes) in FILES {
-            site.insert(file_name(file).to_owned(), bytes.to_vec());
+        for file in FILES {
+            site.insert(file_name(file.path).to_owned(), file.bytes().into_owned());
         }
 
         let (bodies, sections) = self.render_pages();
@@ -273,7 +275,7 @@ impl Manual {
     fn render_document(&self, page: &Page, body: &str, version: &str) -> String {
         let mut parts = String::new();
         let mut current_part = "";
-        for entry in PAGES {
+        for entry in PAGES.iter() {
             if entry.part != current_part {
                 current_part = entry.part;
                 parts += &format!("<h2>{current_part}</h2>");
@@ -304,8 +306,12 @@ impl Manual {
 }
 
 impl Page {
+    fn new(part: &'static str, name: &'static str, source: &Asset) -> Page {
+        Page { part, name, file: source.path, text: source.text() }
+    }
+
     /// Returns the first heading.
-    fn title(&self) -> &'static str {
+    fn title(&self) -> &str {
         let heading = self.text.lines().find_map(|line| line.strip_prefix("# "));
         heading.unwrap_or(self.name)
     }
@@ -369,7 +375,7 @@ fn resolve_link(from: &str, to: &str) -> Option<LinkTarget> {
     }
     let path = segments.join("/");
 
-    if FILES.iter().any(|(file, _)| *file == path) {
+    if FILES.iter().any(|file| file.path == path) {
         return Some(LinkTarget { address: file_name(&path).to_owned(), title: None });
     }
     let page = PAGES.iter().find(|page| page.file == path)?;

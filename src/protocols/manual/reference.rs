@@ -8,15 +8,16 @@ use serde_json::Value;
 
 use roost_core::limits::{LISTED, Limit};
 
-use super::{ErrorCode, html};
+use super::{ErrorCode, PAGES, html};
+use crate::assets::{Asset, asset};
 
 /// The example configuration, which lists every key with its default and description.
 /// `tests/tidy.rs` checks it against the code.
-const CONFIGURATION: &str = include_str!("../../../config/node.toml");
+const CONFIGURATION: Asset = asset!("config/node.toml");
 
 macro_rules! interface_limits {
     ($($folder:ident $page:literal)+) => {
-        [$((include_str!(concat!("../../../docs/", $page, ".md")), crate::$folder::limits::LIMITS)),+]
+        [$(($page, crate::$folder::limits::LIMITS)),+]
     };
 }
 
@@ -66,7 +67,7 @@ pub(super) fn configuration() -> String {
         *sections += &table.take().map(|table| table.0).unwrap_or_default();
     };
 
-    for line in CONFIGURATION.lines() {
+    for line in CONFIGURATION.text().lines() {
         if let Some(section) = line.strip_prefix('[') {
             finish_table(&mut table, &mut sections);
             sections += &format!("\n## [{section}\n\n");
@@ -96,9 +97,9 @@ pub(super) fn configuration() -> String {
 
 /// Renders the limits that users can reach or configure.
 pub(super) fn limits() -> String {
-    let per_protocol = INTERFACES.iter().map(|(page, limits)| {
-        let heading = page.lines().next().unwrap_or_default();
-        (heading.trim_start_matches("# "), *limits)
+    let per_protocol = INTERFACES.iter().map(|(name, limits)| {
+        let page = PAGES.iter().find(|page| page.name == *name);
+        (page.expect("every interface has a page").title(), *limits)
     });
 
     let mut text = String::new();
@@ -204,9 +205,14 @@ pub(super) fn requests(document: &str, group: &str) -> String {
     text
 }
 
-/// The headers that nearly every operation accepts, identified by the start of their descriptions.
-/// They are left out of the tables, because `docs/HTTP.md` explains them.
-const COMMON_HEADERS: [&str; 2] = ["A session token.", "Makes the request safe to retry"];
+/// The parameters that nearly every operation accepts, identified by the start of their
+/// descriptions. They are left out of the tables, because `docs/HTTP.md` explains them.
+const COMMON_PARAMETERS: [&str; 4] = [
+    "A session token.",
+    "Makes the request safe to retry",
+    "A zxid that the client had seen",
+    "`TOKEN:PATH` of a lock.",
+];
 
 /// Renders one operation: its description, and the fields of its request and responses.
 fn render_operation(document: &Value, operation: &Value) -> String {
@@ -217,7 +223,7 @@ fn render_operation(document: &Value, operation: &Value) -> String {
 
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let description = text_of(&parameter["description"]);
-        if COMMON_HEADERS.iter().any(|common| description.starts_with(common)) {
+        if COMMON_PARAMETERS.iter().any(|common| description.starts_with(common)) {
             continue;
         }
         let name = parameter["name"].as_str().unwrap_or_default();

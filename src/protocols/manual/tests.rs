@@ -30,7 +30,7 @@ fn every_file_in_the_docs_directory_is_listed() {
     for entry in std::fs::read_dir(folder).unwrap() {
         let file = format!("docs/{}", entry.unwrap().file_name().to_str().unwrap());
         let is_listed = PAGES.iter().any(|page| page.file == file)
-            || FILES.iter().any(|(known, _)| *known == file);
+            || FILES.iter().any(|known| known.path == file);
         assert!(is_listed, "{file} is not in src/protocols/manual/mod.rs");
     }
 }
@@ -195,8 +195,8 @@ const USEFUL_PERCENT_MIN: usize = 70;
 fn most_questions_get_a_useful_first_result() {
     // The files have a copy of the generated text, for which `manual` has only stand-ins.
     let mut sections = Vec::new();
-    for page in PAGES {
-        let (_, page_sections) = html::render(page.text, |_| None);
+    for page in PAGES.iter() {
+        let (_, page_sections) = html::render(&page.text, |_| None);
         sections.extend(page_sections.into_iter().map(|section| (page, section)));
     }
     let names: Vec<_> = sections

@@ -1,6 +1,7 @@
 //! Which clients see which instances. The expected results are the table in the manual.
 
 use std::net::Ipv4Addr;
+use std::sync::LazyLock;
 
 use memchr::memmem;
 use roost::jute::{ReadOp, Request, Response};
@@ -13,11 +14,11 @@ use tokio::time::timeout;
 use super::table::{LONG_TIMEOUT_MS, Table, in_both_modes, map_rows, send, send_for_json};
 use super::ways::Way;
 use crate::etcd::{decode, encode};
-use crate::harness::WAIT_TIMEOUT;
+use crate::harness::{WAIT_TIMEOUT, manual_page};
 
 use Reader::*;
 
-const MANUAL: &str = include_str!("../../../docs/SERVICES.md");
+static MANUAL: LazyLock<String> = LazyLock::new(|| manual_page("SERVICES"));
 
 /// A way to read a service. `NAME` stands for its name.
 #[derive(Clone, Copy, Debug)]

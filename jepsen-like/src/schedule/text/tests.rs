@@ -47,7 +47,8 @@ fn every_fault_round_trips() {
 
 #[test]
 fn the_readme_describes_every_fault() {
-    let readme = include_str!("../../../README.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/README.md");
+    let readme = std::fs::read_to_string(path).unwrap();
     for name in ALL.lines().skip(1).filter_map(|line| line.split(' ').nth(4)) {
         let is_listed = [' ', '`'].iter().any(|end| readme.contains(&format!("| `{name}{end}")));
         assert!(is_listed, "{name}");

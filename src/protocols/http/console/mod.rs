@@ -7,20 +7,20 @@
 mod bundle;
 
 use std::borrow::Cow;
-use std::path::Path;
 use std::sync::LazyLock;
 
 use axum::http::{HeaderMap, HeaderValue, Method, header};
 use axum::response::Response;
 
 use super::answer;
+use crate::assets::{Asset, asset};
 use bundle::bundle;
 
 /// Embeds the given files, keyed by their paths under `web/`.
 macro_rules! files {
-    ($($path:literal)+) => { &[$(($path, include_bytes!(concat!("web/", $path)))),+] };
+    ($($path:literal)+) => { &[$(($path, asset!("src/protocols/http/console/web/" $path))),+] };
 }
-const FILES: &[(&str, &[u8])] = files![
+static FILES: &[(&str, Asset)] = files![
     "actions.js" "api.js" "app.js" "audit.js" "changes.js" "clients.js" "headline.js" "icon.svg" "incidents.js"
     "index.html" "keys.js" "lib/LICENSE" "lib/directive-helpers.js" "lib/directive.js" "lib/directives/repeat.js"
     "lib/lit-html.js" "load.js" "nodes.js" "overview.js" "parts.js" "policies.js" "rights.js" "sites.js"
@@ -47,8 +47,8 @@ const ENTRY_MODULE: &str = "app.js";
 /// version.
 static VERSION: LazyLock<String> = LazyLock::new(|| {
     let mut checksum = crc32fast::Hasher::new();
-    for (_, bytes) in FILES {
-        checksum.update(bytes);
+    for (_, file) in FILES {
+        checksum.update(file.embedded);
     }
     format!("{}-{:08x}", env!("CARGO_PKG_VERSION"), checksum.finalize())
 });
@@ -102,16 +102,8 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
     accepted.filter_map(|value| value.to_str().ok()).any(|value| value.contains("text/html"))
 }
 
-/// Returns the content of an embedded file. Debug builds prefer the file on disk.
 fn read_file(name: &str) -> Option<Cow<'static, [u8]>> {
-    let (name, embedded) = FILES.iter().find(|(known, _)| *known == name)?;
-    let folder = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/http/console/web"));
-    if cfg!(debug_assertions)
-        && let Ok(edited) = std::fs::read(folder.join(name))
-    {
-        return Some(Cow::Owned(edited));
-    }
-    Some(Cow::Borrowed(embedded))
+    FILES.iter().find(|(known, _)| *known == name).map(|(_, file)| file.bytes())
 }
 
 fn read_module(name: &str) -> String {
@@ -121,6 +113,7 @@ fn read_module(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
+    use std::path::Path;
 
     use super::*;
 
