@@ -17,6 +17,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import re
 import subprocess
 from collections import defaultdict
 from collections.abc import Iterator
@@ -288,7 +289,10 @@ def use_value(printer: Printer, path: str, item: Item, outer: list[Json]) -> str
     declared, passed = [], []
     for index, (_, type) in enumerate(item.details["sig"]["inputs"]):
         text = replace(printer, is_argument=True).type(type)
-        if "impl " in text:
+        if closure := re.match(r"\(impl Fn\w*(\(.*\) -> _)[ )]", text):
+            # A signature cannot contain `_`, but the type of a function pointer can.
+            passed.append(f"any::<fn{closure[1]}>()")
+        elif "impl " in text:
             declared.append(f"arg{index}: {text}")
             passed.append(f"arg{index}")
         else:

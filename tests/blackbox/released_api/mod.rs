@@ -35,3 +35,5 @@ mod v0_7_0;
 mod v0_8_0;
 #[rustfmt::skip]
 mod v0_9_0;
+#[rustfmt::skip]
+mod v0_10_0;
