@@ -8,7 +8,8 @@
 #     scripts/chart-test.sh run COMMAND...  a command such as `bash`, with helm and kubectl set up
 #
 # Released charts and binaries come from the Git history. In a copy of the sources, ROOST_CHECKOUT must name a clone.
-# ROOST_0_7, ROOST_0_8 and ROOST_0_9 can name existing binaries. Set the first two to nothing if no scenario needs them.
+# ROOST_0_7, ROOST_0_8, ROOST_0_9 and ROOST_LATEST can name existing binaries of releases. Set the first three to nothing if
+# no scenario needs them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -24,13 +25,14 @@ ROOST=$(realpath -e "${ROOST:-${CARGO_TARGET_DIR:-target}/debug/roost}")
 KUBERNETES_TOOLS=$(scripts/install-kubernetes.sh)
 if [ "${1:-}" = long ]; then ROOST_RELEASED=${ROOST_RELEASED:-$(scripts/released.sh 6962eff)}; fi
 ROOST_CHECKOUT=${ROOST_CHECKOUT:-$PWD}
-ROOST_0_9=${ROOST_0_9:-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1331344)}
+ROOST_LATEST=${ROOST_LATEST:-$(cd "$ROOST_CHECKOUT" && scripts/released.sh)}
 # The scenarios that CI runs need only the latest release.
 if [ $# -gt 0 ] && [ "$1" != run ]; then
     ROOST_0_7=${ROOST_0_7-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1a5b38c)}
     ROOST_0_8=${ROOST_0_8-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 3a080c1)}
+    ROOST_0_9=${ROOST_0_9-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1331344)}
 fi
-export ROOST ROOST_RELEASED ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_CHECKOUT KUBERNETES_TOOLS
+export ROOST ROOST_RELEASED ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_LATEST ROOST_CHECKOUT KUBERNETES_TOOLS
 
 # The test has its own network, and all its processes, mounts and files disappear when it exits.
 exec unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B -u tests/kubernetes/main.py "$@"

@@ -2,12 +2,12 @@
 # Prints the path of the program `roost` of a released commit, for the tests of upgrades. The first call builds it; later
 # ones find it in the user's cache directory.
 #
-#     scripts/released.sh [COMMIT]        c0e616a unless another is named
+#     scripts/released.sh [COMMIT]        the latest release unless another is named
 #
 # It reuses the dependencies that the tests were compiled with, as far as the release has the same ones.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-commit="${1:-c0e616a}"
+commit="${1:-$(awk 'END { print $2 }' tests/released/versions.txt)}"
 home="${XDG_CACHE_HOME:-$HOME/.cache}/roost/released/$commit"
 program="$home/roost"
 if [ ! -x "$program" ]; then
@@ -46,7 +46,7 @@ if [ ! -x "$program" ]; then
     # the example enables the features of the tests, as in dev.sh.
     sed -i '/^\[profile\.dev/,/^$/d' "$source/Cargo.toml"
     sed -n '/^\[profile\.dev/,/^$/p' Cargo.toml >>"$source/Cargo.toml"
-    (cd "$source" && env -u RUSTC_BOOTSTRAP -u RUSTC_WORKSPACE_WRAPPER CARGO_INCREMENTAL=0 \
+    (cd "$source" && env -u RUSTC_BOOTSTRAP CARGO_INCREMENTAL=0 \
         cargo build --quiet --workspace --bin roost-released --example grpc --target-dir "$target") >&2
     # Whole or not at all.
     mv "$target/debug/roost-released" "$home/unfinished"

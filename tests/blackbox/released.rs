@@ -13,23 +13,11 @@ use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
 use crate::harness::{Node, Ports, Process, ROOST, Shell, eventually, roost};
+use crate::versions::Release;
 
 const SECRET: &str = "a secret of the compatibility check";
 /// Configures the superuser `super` with the password `test`.
 const SUPER: &str = "[access]\nsuper_digest = \"super:D/InIHSb7yEEbrWz8b9l71RjZJU=\"\n";
-/// The commit of each release, with the summary line that its own `roost dump` prints for its data
-/// directory.
-const RELEASES: [(&str, &str); 9] = [
-    ("c0e616a", "tree: zxid=89 digest=16087f8230277de2 znodes=94\n"),
-    ("d0b1f91", "tree: zxid=95 digest=a6a6ebf5204d0b7d znodes=102\n"),
-    ("4e27f13", "tree: zxid=102 digest=b4ae85a5fbcef6f2 znodes=113\n"),
-    ("fbeb49c", "tree: zxid=106 digest=b6ad9fb4b2813d77 znodes=126\n"),
-    ("eed0aaf", "tree: zxid=120 digest=033e9a26cd042d3f znodes=148\n"),
-    ("6962eff", "tree: zxid=136 digest=b1ebe029fd31854c znodes=178\n"),
-    ("1a5b38c", "tree: zxid=153 digest=dfdb3b59d61a6db9 znodes=200\n"),
-    ("3a080c1", "tree: zxid=209 digest=c83e99b5ff92d91f znodes=218\n"),
-    ("1331344", "tree: zxid=172 digest=8525bf829da86000 znodes=222\n"),
-];
 /// The znodes that a restored cluster rewrites: the record of the last backup, its parent, and the
 /// member list.
 const NOT_RESTORED: [&str; 3] = ["/roost", "/roost/backup", "/zookeeper/config"];
@@ -125,15 +113,18 @@ async fn assert_znodes_match(release: &str, node: &Node, except: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
+    let releases = Release::all();
     // The sample consists of the first release and the latest.
-    for (release, state) in RELEASES.into_iter().step_by(sample_or_full(RELEASES.len() - 1, 1)) {
+    let step = sample_or_full(releases.len() - 1, 1);
+    for Release { commit: release, state, .. } in releases.into_iter().step_by(step) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let mut node = Node::new(1, dir.path(), &ports);
         node.secret = SECRET.to_owned();
         unpack(release, &node);
         let dumped = roost("", &["dump", &node.data_dir().display().to_string()]).await;
-        assert!(dumped.out.contains(state), "{release} has a different state here: {}", dumped.err);
+        let line = format!("tree: {state}\n");
+        assert!(dumped.out.contains(&line), "{release} has a different state here: {}", dumped.err);
 
         start(&mut node, Path::new(ROOST), SUPER);
         node.wait_until_ready().await;
@@ -160,9 +151,8 @@ async fn the_data_directory_of_each_release_opens_intact_with_a_live_session() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_a_released_version_is_restored_intact() {
-    let releases =
-        ["d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1", "1331344"];
-    let backups = releases.into_iter().flat_map(|release| [(release, false), (release, true)]);
+    let releases = Release::since("0.2.0");
+    let backups = releases.iter().flat_map(|it| [(it.commit, false), (it.commit, true)]);
     // The sample consists of the first backup and the latest, which is encrypted.
     for (release, encrypted) in backups.step_by(sample_or_full(2 * releases.len() - 1, 1)) {
         let dir = tempfile::tempdir().unwrap();
@@ -187,8 +177,9 @@ async fn a_backup_of_a_released_version_is_restored_intact() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_protocol_serves_a_released_data_directory_as_before() {
-    let releases = ["4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1", "1331344"];
-    for release in releases.into_iter().step_by(sample_or_full(releases.len() - 1, 1)) {
+    let releases = Release::since("0.3.0");
+    let step = sample_or_full(releases.len() - 1, 1);
+    for Release { commit: release, .. } in releases.into_iter().step_by(step) {
         let dir = tempfile::tempdir().unwrap();
         let ports = Ports::reserve();
         let (_node, [eureka, consul, nacos, etcd]) =
@@ -289,7 +280,7 @@ async fn a_purge_and_a_history_policy_of_a_release_keep_past_values_unavailable(
     let run = async |line: &str| shell.run(&format!("--auth super:test {line}")).await;
 
     // The log still has the purged value, which must not come back. The record of the purge itself
-    // is part of the digest in `RELEASES`.
+    // is part of the digest in `versions.txt`.
     let history = shell.json("--auth super:test kv history app/password").await;
     assert_eq!(history["edits"], json!([]));
     assert_eq!(run("kv undo app/password").await.code, 1);
@@ -469,6 +460,23 @@ async fn a_deletion_in_the_history_store_of_a_release_can_be_undone() {
             assert_eq!(shell.ok("--auth super:test get /deleted").await, "brought back by undo\n");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_grant_and_a_policy_of_a_release_still_cover_the_service_that_they_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let release = Release::since("0.10.0")[0];
+    let (node, _) = start_with_protocols(release.commit, dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+
+    for (service, is_allowed) in [("billing", true), ("other", false)] {
+        let test = format!("access test user:ann register /dubbo/{service}/providers/a");
+        assert_eq!(shell.json(&format!("--auth super:test {test}")).await["allowed"], is_allowed);
+    }
+
+    let register = r#"create -p /services/billing/providers/a '{"host":"127.0.0.1","port":1}'"#;
+    shell.fails(1, register, &["the policy billing denies"]).await;
 }
 
 /// Starts `node` with a wall clock that begins at `time` in UTC.

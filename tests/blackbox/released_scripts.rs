@@ -11,6 +11,7 @@ use crate::harness::{Cluster, ROOST, Shell, eventually, roost_with};
 use crate::released::program;
 use crate::terminal::run_on_terminal;
 use crate::upgrade::{start_cluster_with, wait_for_feature_level};
+use crate::versions::Release;
 
 /// Version 0.5.0, which refused some of the commands that all other versions accept.
 const REFUSING_RELEASE: &str = "eed0aaf";
@@ -108,35 +109,29 @@ fn is_compatible(released: &Value, current: &Value) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn a_script_gets_the_same_results_as_from_the_latest_release() {
-    assert_same_results(&[("1331344", Some(8))]).await;
+    assert_same_results(&[Release::latest()]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn a_script_gets_the_same_results_as_from_each_older_release() {
-    assert_same_results(&[
-        ("c0e616a", None),
-        ("4e27f13", Some(2)),
-        ("fbeb49c", Some(3)),
-        (REFUSING_RELEASE, Some(4)),
-        ("6962eff", Some(5)),
-        ("1a5b38c", Some(6)),
-        ("3a080c1", Some(7)),
-    ])
-    .await;
+    let mut releases = Release::all();
+    releases.pop();
+    releases.retain(|release| release.version != "0.2.0");
+    assert_same_results(&releases).await;
 }
 
-/// Runs the script against the current version and against `releases`. Each of those is a commit,
-/// and the feature level to wait for if it has more than one.
-async fn assert_same_results(releases: &[(&str, Option<u32>)]) {
+/// Runs the script against the current version and against `releases`.
+async fn assert_same_results(releases: &[Release]) {
     let current = run_script(Path::new(ROOST), Some(roost::types::FEATURE_LEVEL_MAX)).await;
     for ((expected, step), (status, _)) in SCRIPT.iter().zip(&current) {
         assert_eq!(status, expected, "{step}");
     }
 
-    for &(release, feature_level) in releases {
+    for &Release { commit: release, level, .. } in releases {
         let binary = program(release);
-        let released = run_script(&binary, feature_level).await;
+        // The first release reports no feature level.
+        let released = run_script(&binary, (level > 0).then_some(level)).await;
 
         for (((_, step), then), now) in SCRIPT.iter().zip(&released).zip(&current) {
             if release == REFUSING_RELEASE && then.0 != 0 && now.0 == 0 {

@@ -5,6 +5,7 @@ use std::fs;
 use crate::harness::{Cluster, Shell, eventually};
 use crate::released;
 use crate::sites::{register, wait_for_instances};
+use crate::versions::Release;
 
 const EXPORT_ALL: &str = r#"policy set export all '{"pattern":"/**"}' --reason test"#;
 
@@ -97,6 +98,12 @@ async fn a_link_survives_bad_invitations_and_a_new_certificate_authority() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn a_site_links_with_the_latest_release_in_both_directions() {
+    link_in_both_directions(Release::latest().commit).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn a_site_links_with_the_older_release_0_9_in_both_directions() {
     link_in_both_directions("1331344").await;
 }
 

@@ -21,6 +21,7 @@ use crate::mixed_versions::{
     undo_reports_the_lost_counter, use_registry,
 };
 use crate::released::{program, start};
+use crate::versions::Release;
 use crate::zookeeper::ZooKeeper;
 
 /// The number of writes that each client must complete before and after each change.
@@ -270,6 +271,13 @@ async fn an_upgrade_from_the_older_release_0_1_causes_no_errors_and_raises_the_f
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_the_blocks() {
+    let release = Release::latest();
+    upgrade_with_a_mode_and_a_block(release.commit, release.level).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
+async fn an_upgrade_from_the_older_release_0_9_keeps_the_mode_and_the_blocks() {
     upgrade_with_a_mode_and_a_block("1331344", 8).await;
 }
 
@@ -530,7 +538,7 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
     let err = cluster.client_from(0).add_learner(&member(cluster, &old)).await.unwrap_err();
     let message = err.to_string();
     assert!(
-        message.contains("node 4") && message.contains("run roost 0.10.0 or later"),
+        message.contains("node 4") && message.contains("run roost 0.11.0 or later"),
         "{message}"
     );
     let status = old.client().impatient().cluster().await.unwrap();
@@ -540,7 +548,7 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
 async fn this_version_and_the_latest_release_exchange_votes_transfers_and_snapshots() {
-    let released = program("1331344");
+    let released = program(Release::latest().commit);
     lead_another_version(Path::new(ROOST), &released).await;
     lead_another_version(&released, Path::new(ROOST)).await;
 }

@@ -13,7 +13,7 @@ from kubelet import Kubelet
 from network import Network, create_bridge, use_cluster_dns
 from release import Release
 from scenarios import LONG, QUICK, Scenario
-from support import TOOLS, WORK, run
+from support import LATEST_VERSION, TOOLS, WORK, run
 
 LOG_LINES = 25
 
@@ -33,14 +33,16 @@ def prepare_files() -> None:
         "0.7.0": "ROOST_0_7",
         "0.8.0": "ROOST_0_8",
         "0.9.0": "ROOST_0_9",
+        LATEST_VERSION: "ROOST_LATEST",
     }
     for image, variable in variables.items():
         (WORK / "images" / image).mkdir(parents=True)
         if binary := os.environ.get(variable):
             shutil.copyfile(binary, WORK / "images" / image / "roost").chmod(0o755)
 
-    # A tag that does not reveal its version.
-    (WORK / "images/stable").symlink_to("0.9.0")
+    # Tags that do not reveal their versions.
+    (WORK / "images/stable").symlink_to(LATEST_VERSION)
+    (WORK / "images/oldstable").symlink_to("0.9.0")
 
     (WORK / "bin").mkdir()
     (WORK / "bin/kubectl").symlink_to(Path(__file__).resolve().with_name("kubectl.py"))

@@ -13,7 +13,18 @@ from consumers import APP_PORT, Consumer, ZooKeeperSession, calling, fetch, look
 from kubeconfigs import the_mirror_accepts_the_kubeconfig_files_of_common_tools
 from kubelet import Pod
 from release import CHART, WAIT, Release
-from support import CHECKOUT, TIMEOUT_S, WORK, Json, failure_of, issue_certificate, run, wait_until
+from support import (
+    CHECKOUT,
+    LATEST_VERSION,
+    RELEASED_COMMITS,
+    TIMEOUT_S,
+    WORK,
+    Json,
+    failure_of,
+    issue_certificate,
+    run,
+    wait_until,
+)
 
 Scenario = Callable[[Release], None]
 
@@ -23,8 +34,6 @@ MIRROR_MANUAL = "docs/KUBERNETES_MIRROR.md"
 UPGRADE_NOTES = "docs/OPERATIONS_REFERENCE.md"
 # Shorter waits than the defaults, for the scenarios that change the size of the cluster.
 FAST = ("config.membership.demote_after_ms=10000", "config.membership.promote_after_ms=500")
-# The commit of each released version that has a chart.
-RELEASED_COMMITS = {"0.7.0": "1a5b38c", "0.8.0": "3a080c1", "0.9.0": "1331344"}
 # The settings that a new release got from the chart of version 0.9.0, and those that it gets today.
 DEFAULTS_OF_0_9 = {"discovery.serve_stale = true", "zk.publish_addresses = false"}
 DEFAULTS = DEFAULTS_OF_0_9 | {"zk.session_timeout_ms_min = 4000"}
@@ -189,6 +198,10 @@ def deleting_the_pods_repairs_a_broken_manifest(release: Release) -> None:
 
 
 def the_released_chart_upgrades_in_place(release: Release) -> None:
+    upgrade_released_chart(release, LATEST_VERSION, DEFAULTS)
+
+
+def the_chart_of_the_older_release_0_9_upgrades_in_place(release: Release) -> None:
     upgrade_released_chart(release, "0.9.0", DEFAULTS_OF_0_9)
 
 
@@ -238,6 +251,11 @@ def an_image_gets_only_the_defaults_that_it_knows(release: Release) -> None:
             assert defaults_in(render(f"image.tag={tag}")) == expected, tag
 
     install(release, "image.tag=stable")
+    assert release.roost("--version").startswith(f"roost {LATEST_VERSION}")
+
+
+def the_older_release_0_9_starts_under_a_tag_without_a_version(release: Release) -> None:
+    install(release, "image.tag=oldstable")
     assert release.roost("--version").startswith("roost 0.9.0")
 
 
@@ -857,5 +875,7 @@ LONG: list[Scenario] = [
     a_client_cannot_fill_the_volumes,
     the_chart_of_the_older_release_0_7_upgrades_in_place,
     the_chart_of_the_older_release_0_8_upgrades_in_place,
+    the_chart_of_the_older_release_0_9_upgrades_in_place,
+    the_older_release_0_9_starts_under_a_tag_without_a_version,
     the_released_manifest_upgrades_in_place,
 ]

@@ -21,6 +21,11 @@ GATEWAY_V6 = "fd00:88::1"
 CHECKOUT = os.environ["ROOST_CHECKOUT"]
 TIMEOUT_S = 180
 
+_RELEASES = (Path(__file__).resolve().parents[1] / "released/versions.txt").read_text().splitlines()
+# The commit of each released version, oldest first.
+RELEASED_COMMITS = dict(line.split()[:2] for line in _RELEASES if not line.startswith("#"))
+LATEST_VERSION = list(RELEASED_COMMITS)[-1]
+
 
 def gateway_for(address: str) -> str:
     return GATEWAY_V6 if ":" in address else GATEWAY

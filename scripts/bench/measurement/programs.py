@@ -19,8 +19,9 @@ CURRENT = "current"
 PREVIOUS = "previous"
 OLDER = "older"
 VERSIONS = (CURRENT, PREVIOUS, OLDER)
-# The version and the commit of the last two releases. Update them after each release.
-RELEASES = {PREVIOUS: ("0.9.0", "1331344"), OLDER: ("0.8.0", "3a080c1")}
+# The version and the commit of the last two releases.
+_OLDER_ROW, _PREVIOUS_ROW = map(str.split, (ROOT / "tests/released/versions.txt").read_text().splitlines()[-2:])
+RELEASES = {PREVIOUS: (_PREVIOUS_ROW[0], _PREVIOUS_ROW[1]), OLDER: (_OLDER_ROW[0], _OLDER_ROW[1])}
 
 ETCD_SERIES = "3.7"
 ETCD_ADVICE = (

@@ -106,6 +106,11 @@ impl Generator {
         self.append(Txn::new(SessionId::NONE, vec![superuser()], op));
     }
 
+    /// Submits `op` as a user who has logged in.
+    pub(super) fn submit_as(&mut self, user: &str, op: Op) -> Option<Reply> {
+        self.append(Txn::new(SessionId::NONE, vec![AclId::new("sasl", user)], op))
+    }
+
     pub(super) fn put(&mut self, sample: &Sample) {
         self.administer(Op::Multi(self.tree.put_ops(&sample.path, sample.data.clone())));
     }

@@ -5,6 +5,8 @@ mod generator;
 mod replay;
 mod samples;
 mod scenarios;
+#[path = "../../released/versions.rs"]
+mod versions;
 
 use std::io::Read;
 use std::{env, fs};
@@ -14,15 +16,11 @@ use roost::codec;
 use roost::tree::Tree;
 use roost::types::{FEATURE_LEVEL_MAX, FeatureLevel};
 
-/// The commit of the release that introduced each feature level, starting with level 0.
-const RELEASES: [&str; 9] = [
-    "c0e616a", "d0b1f91", "4e27f13", "fbeb49c", "eed0aaf", "6962eff", "1a5b38c", "3a080c1",
-    "1331344",
-];
+use versions::Release;
 
 #[test]
 fn every_released_level_has_the_digests_of_its_release() {
-    for (level, commit) in (0..).zip(RELEASES) {
+    for Release { commit, level, .. } in Release::all() {
         let stem = format!("{}/tests/released/{commit}", env!("CARGO_MANIFEST_DIR"));
         let expected = fs::read_to_string(format!("{stem}.digests.txt")).unwrap();
         let compressed = fs::read(format!("{stem}.log.gz")).unwrap();

@@ -1,14 +1,14 @@
 //! The outline of a log, and the cases that random transactions would rarely reach.
 
 use roost::limits::{
-    DATA_BYTES_MAX, KEYS_PER_TXN_MAX, PARENT_PATH_BYTES_MAX, RAISED_ZXID_MAX,
+    DATA_BYTES_MAX, KEYS_PER_TXN_MAX, MULTI_OPS_MAX, PARENT_PATH_BYTES_MAX, RAISED_ZXID_MAX,
     SUSPECT_SERVICES_BYTES_MAX,
 };
 use roost::system::Tombstone;
 use roost::types::{
-    ClusterMode, ConsulOperation, ConsulVerb, Data, Feature, FeatureLevel, ImportChange,
-    KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth, Requirement,
-    SessionId, Silence, Zxid, escape_name, parse_acl,
+    ClusterMode, ConsulOperation, ConsulVerb, CreateMode, Data, Feature, FeatureLevel,
+    ImportChange, KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth,
+    Requirement, SessionId, Silence, Zxid, escape_name, parse_acl,
 };
 
 use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
@@ -27,7 +27,12 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
         log.put(&Sample::new((at, "{}"), 1));
     }
 
-    for next in 1..=level {
+    // Only a cluster that is initialized at that feature's level gets the strict Curator view. The
+    // logs of earlier releases cover the levels that this skips.
+    let view_level = Feature::StrictCuratorView.level();
+    let skipped = if level < view_level { 0..0 } else { Feature::Modes.level()..view_level };
+
+    for next in (1..=level).filter(|next| !skipped.contains(next)) {
         (0..STEPS_PER_UPGRADE).for_each(|_| log.step());
         upgrade_with_keys_to_hide(&mut log, next);
     }
@@ -68,6 +73,16 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
             providers_without_address,
             large_znodes,
             migrated_tokens,
+        ]);
+    }
+    if log.tree.has(Feature::ServiceNames) {
+        scenarios.extend([
+            long_multi,
+            kazoo_locks,
+            strict_curator_view,
+            policies_by_name,
+            blocks_by_name,
+            keys_by_name,
         ]);
     }
     for scenario in scenarios {
@@ -136,14 +151,20 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         log.drain(&path("/service/old/provider/10.0.1.5:80"));
     }
 
+    if level == Feature::ServiceNames.level() {
+        // The tree ignores this policy until the new level loads it.
+        register_in_new_session(log, &Sample::new(("/services/old/providers/i#", NATIVE), 1));
+        override_weight(log, "service:old", 3);
+    }
+
     let to = Requirement::for_level(level).unwrap();
-    if level == Feature::Modes.level() {
+    if level >= Feature::Modes.level() && !log.tree.has(Feature::Modes) {
         // This raises the level in the same way, and is the only op that enables the textbook
         // layout.
         log.administer(Op::Initialize { level: to.clone(), mode: ClusterMode::Protective });
     }
     log.administer(Op::RaiseLevel { to, term: 1 });
-    if level == Feature::TextbookDetails.level() {
+    if level == Feature::TextbookDetails.level() || level == Feature::ServiceNames.level() {
         log.act_as_leader();
     }
 }
@@ -599,5 +620,109 @@ fn migrated_tokens(log: &mut Generator) {
         let raise = Op::RaiseVersion { path: sample.path.clone(), to };
         log.submit(SessionId::NONE, Op::Multi(vec![set_data(&sample), raise.clone()]));
         log.submit(SessionId::NONE, raise);
+    }
+}
+
+fn long_multi(log: &mut Generator) {
+    let check = Op::Check { path: path("/"), version: None };
+    assert!(log.submit(SessionId::NONE, Op::Multi(vec![check; MULTI_OPS_MAX + 1])).is_some());
+}
+
+/// Takes a lock in a container. Only kazoo's locks make the container persistent.
+fn kazoo_locks(log: &mut Generator) {
+    for (name, stays) in [("1f__lock__", true), ("1f__rlock__", true), ("_c_1f-lock-", false)] {
+        let lock = Sample::new((&format!("/job/{name}"), ""), 1);
+        let session = log.open_for(&lock);
+        log.submit(session, log.tree.create_op(&path("/job"), None, CreateMode::Container));
+        log.submit(session, log.tree.create_op(&lock.path, None, CreateMode::EphemeralSequential));
+
+        log.close(session);
+        log.act_as_leader();
+        assert_eq!(log.tree.get("/job").is_some(), stays, "{name}");
+        log.delete("/job");
+    }
+}
+
+/// Registers in strict mode, in a directory that roost creates and in one that a client has
+/// created.
+fn strict_curator_view(log: &mut Generator) {
+    log.administer(Op::SetMode { mode: ClusterMode::Strict });
+    log.put(&Sample::new(("/services/manual/providers", ""), 1));
+
+    for at in ["/services/generated/providers/i#", "/services/manual/providers/i#"] {
+        let sample = Sample::new((at, NATIVE), 1);
+        let session = register_in_new_session(log, &sample);
+        log.drain(&sample.path);
+        log.close(session);
+    }
+}
+
+/// Overrides and protects each kind of znode with policies that name services.
+fn policies_by_name(log: &mut Generator) {
+    // Strict mode has no default policies that would protect the same instances.
+    log.administer(Op::SetMode { mode: ClusterMode::Strict });
+    let register = |template: &_| register_in_new_session(log, &Sample::new(*template, 1));
+    let sessions: Vec<SessionId> = ZNODES.iter().map(register).collect();
+
+    for (weight, pattern) in (0..).zip(["service:web", "service/dev:*", "service/*:*"]) {
+        override_weight(log, pattern, weight);
+    }
+    remove_overrides(log);
+
+    log.put(&Sample::policy(("removal/web", r#""pattern":"service:web","min_keep":#"#), 2));
+    for session in sessions {
+        log.expire(session, Silence::Silent);
+    }
+}
+
+/// Blocks one address in a service by its name, and another in a folder and the service's other
+/// layouts. Each kind of znode then tries to register at both.
+fn blocks_by_name(log: &mut Generator) {
+    let extension = r#"{"other_layouts":{"service":"service:web","except":["/services/web/*"]}}"#;
+    for (digit, scope, data) in [(1, "service:web", "{}"), (2, "/dubbo/web/**", extension)] {
+        let host = format!("10.0.0.{digit}");
+        let tombstone = Tombstone::Address { host, port: None, scope: scope.parse().unwrap() };
+        let tombstone =
+            Sample { path: tombstone.path().unwrap(), data: Data::new(data.as_bytes()) };
+        log.put(&tombstone);
+
+        for template in ZNODES {
+            let sample = Sample::new(*template, digit);
+            let session = register_in_new_session(log, &sample);
+            if sample.path.as_str().starts_with("/service/web/provider/10.") {
+                assert!(log.tree.get(sample.path.as_str()).is_none(), "{template:?}");
+            }
+            log.close(session);
+        }
+        log.delete(tombstone.path.as_str());
+    }
+}
+
+/// Writes etcd keys with a grant that names a service, and so covers only its registrations.
+fn keys_by_name(log: &mut Generator) {
+    const ENDPOINT: &str = r#"{"Op":0,"Addr":"10.0.0.1:80"}"#;
+
+    let grant = r#"{"may":"write","pattern":"service:web","to":["group:web"]}"#;
+    let records = [
+        ("/etcd/web/=password", "secret"),
+        ("/roost/access/users/ann", r#"{"groups":["web"]}"#),
+        ("/roost/access/grants/web", grant),
+        ("/roost/access/logins", r#"{"required":true}"#),
+    ];
+    for record in records {
+        log.put(&Sample::new(record, 1));
+    }
+
+    for (key, value, is_allowed) in
+        [("web/password", ENDPOINT, false), ("web/a", ENDPOINT, true), ("web/a", "setting", false)]
+    {
+        let [key, value] = [key, value].map(|text| Data::new(text.as_bytes()));
+        let lease = Some(SessionId::NONE);
+        let put = KeyRequest::Put { key, value: Some(value), lease, wants_former: false };
+        assert_eq!(log.submit_as("ann", Op::Keys(KeyTxn::from_request(put))).is_some(), is_allowed);
+    }
+
+    for (at, _) in records {
+        log.delete(at);
     }
 }

@@ -127,7 +127,7 @@ async fn poll_members(node: &Node, term: u64) {
 async fn commit(node: &Node, op: Op) {
     let mut request = Txn::new(SessionId::NONE, Vec::new(), op);
     let (waiter, applied) = oneshot::channel();
-    if node.enqueue(&mut request, Waiter::Once(waiter)).is_ok() {
+    if node.enqueue(&mut request, Waiter::Once(waiter), node.leadership().term).is_ok() {
         // The sender is dropped only if the outcome is unknown, for example because the node is
         // stopping.
         let _ = applied.await;
@@ -486,7 +486,7 @@ mod tests {
             panic!()
         };
         assert!(
-            reason.contains("node 2 at 2:1") && reason.contains("run roost 0.10.0"),
+            reason.contains("node 2 at 2:1") && reason.contains("run roost 0.11.0"),
             "{reason}"
         );
 

@@ -159,7 +159,7 @@ async fn responses_match_their_schemas() {
 
 /// Every operation of the latest release, with its parameters and the fields of its request and
 /// responses.
-const RELEASED: &str = include_str!("../../../../tests/released/1331344.api.txt");
+const RELEASED: &str = include_str!("../../../../tests/released/api.txt");
 
 #[tokio::test]
 async fn everything_that_was_released_is_still_described() {
