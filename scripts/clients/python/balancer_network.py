@@ -44,7 +44,7 @@ def enter_own_network():
 class Process(subprocess.Popen):
     """A process whose output is collected in a file."""
 
-    def __init__(self, *command, endpoint=""):
+    def __init__(self, *command, endpoint="", stdout=None):
         # The inherited variables describe the cluster of the other suites, and proxies that cannot be reached from here.
         inherited = {name: value for name, value in os.environ.items() if not re.search("^ROOST_|(?i:_proxy)$", name)}
         self.log = tempfile.TemporaryFile("ab+")  # noqa: SIM115 (it is still read after the process has exited)
@@ -53,7 +53,7 @@ class Process(subprocess.Popen):
             ["setpriv", "--pdeathsig", "TERM", *map(str, command)],
             env={**inherited, "ROOST_ENDPOINTS": endpoint},
             stdin=subprocess.PIPE,
-            stdout=self.log,
+            stdout=stdout or self.log,
             stderr=self.log,
             start_new_session=True,
         )
