@@ -20,5 +20,4 @@ fi
 # Some dependencies compile C code, which would need Apple's SDK. A check does not use the result.
 export CC_aarch64_apple_darwin=true AR_aarch64_apple_darwin=true
 export PATH=$toolchain/bin:$PATH CARGO_TARGET_DIR=$work/macos
-unset RUSTC_WORKSPACE_WRAPPER
 cargo check --locked --keep-going --workspace --all-targets --target "$platform" "$@"

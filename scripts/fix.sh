@@ -3,7 +3,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-cargo clippy --fix --allow-dirty --allow-staged --all-targets
+# check.sh runs Clippy with the same targets and directory, so the dependencies are checked only once.
+cargo clippy --fix --allow-dirty --allow-staged --workspace --all-targets --target-dir "${CARGO_TARGET_DIR:-target}/static"
 cargo fmt
 
 # The chart needs a copy, because some tools drop symbolic links when they package it.
