@@ -13,7 +13,7 @@ use openraft::entry::EntryPayload;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 
 use roost_core::batch::{self, BatchError};
-use roost_core::tree::Tree;
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime, Zxid};
 
 use super::snapshot::{SnapshotData, Snapshots};
@@ -87,11 +87,18 @@ pub fn apply_txn(tree: &mut Tree, entry_term: u64, time: TxnTime, txn: &mut Txn)
         txn.op = Op::CloseSession { session, unless_moved_from: Some(unless_moved_from) };
     }
 
-    tree.apply(time, txn)
+    let outcome = tree.apply(time, txn);
+
+    // The histories would take the guards for identities of a client.
+    txn.authority.retain(|entry| Guard::from_entry(entry).is_none());
+    outcome
 }
 
 /// Returns whether `op` takes effect in an entry of term `entry_term`. A decision that a leader
 /// made is only valid in that leader's term.
+///
+/// This covers the ops that name their term. A node keeps all of its other decisions out of the
+/// entries of later terms in the first place (`node::apply::validity`).
 pub fn is_in_force(op: &Op, entry_term: u64) -> bool {
     match *op {
         Op::ExpireSession { term, .. }

@@ -88,6 +88,11 @@ limits! { ZNODES
     pub const IDEMPOTENCY_RESULTS_MAX: usize = 65_536;
     /// Maximum memory for the results of idempotency keys, in bytes. The oldest are evicted first.
     pub const IDEMPOTENCY_BYTES_MAX: usize = 64 << 20;
+    /// Maximum size of a response that is stored for an idempotency key, in bytes. If it is larger,
+    /// a retry changes nothing and gets 409.
+    pub const STORED_RESPONSE_BYTES_MAX: usize = 1 << 20;
+    /// Maximum number of `fence` parameters in one request. A request with more is rejected.
+    pub const FENCES_MAX: usize = 8;
     /// Maximum number of children in one page of a listing. The rest are on the next page.
     pub const PAGE_CHILDREN_MAX: usize = 10_000;
     /// Maximum amount of data in one page of a listing or one poll response, in bytes. The rest is

@@ -12,7 +12,7 @@ use std::ops::Bound;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::mode::Settings;
-use super::{Lifetime, Session, Tree, Znode};
+use super::{Lifetime, ResultHorizon, Session, Tree, Znode};
 use crate::types::{Acl, Digest, KeyState, Origin, SessionId, TxnTime, ZnodePath, Zxid};
 
 /// The hash of a record, or a sum of such hashes.
@@ -176,6 +176,14 @@ impl Tree {
         // The first release had no feature level, so level 0 must not affect the digest.
         let hash =
             if self.level == 0 { hash } else { hash_fields([5, hash, u64::from(self.level)]) };
+
+        // Nor must a horizon that has never moved.
+        let horizon = self.results.horizon;
+        let hash = if horizon == ResultHorizon::default() {
+            hash
+        } else {
+            hash_fields([0x48, hash, horizon.zxid.0, horizon.cluster_ms])
+        };
 
         // The same goes for the settings of a cluster that an earlier release created.
         if self.settings == Settings::default() {

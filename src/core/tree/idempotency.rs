@@ -2,8 +2,9 @@ use std::num::Wrapping;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use imbl::OrdMap;
-use xxhash_rust::xxh3::xxh3_64;
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Tree;
 use super::digest::RecordHash;
@@ -15,21 +16,104 @@ use crate::types::{Failure, Feature, Reply, SessionId, Zxid};
 /// this character.
 pub const FINGERPRINT_SEPARATOR: char = '\u{2}';
 
+/// Starts the part of a key that carries a response. Clients cannot send this character either.
+const RESPONSE_SEPARATOR: char = '\u{3}';
+
+/// Returns a suffix for an idempotency key. If the transaction succeeds, `response` becomes the
+/// [`stored_response`] of `request`. Needs [`Feature::Guards`].
+///
+/// The suffix is stored, hashed and evicted with its key, but ignored when keys are compared.
+pub fn response_suffix(request: u64, response: &str) -> String {
+    format!("{RESPONSE_SEPARATOR}{request} {response}")
+}
+
+/// Splits an idempotency key before its [`response_suffix`], which may be empty.
+pub fn split_response_suffix(key: &str) -> (&str, &str) {
+    key.split_at(key.find(RESPONSE_SEPARATOR).unwrap_or(key.len()))
+}
+
+/// Returns the first response that was stored for `request`, and the zxid of its transaction.
+pub fn stored_response(tree: &Tree, request: u64) -> Option<(Zxid, &str)> {
+    let all = (request, Zxid(0))..=(request, Zxid(u64::MAX));
+    let (_, zxid) = tree.results.responses.range(all).next()?;
+    let (_, response) = tree.results.by_zxid.get(zxid)?.response()?;
+    Some((*zxid, response))
+}
+
+#[cfg(any(test, feature = "testing"))]
+thread_local! {
+    static RESULTS_MAX: std::cell::Cell<usize> =
+        const { std::cell::Cell::new(IDEMPOTENCY_RESULTS_MAX) };
+}
+
+/// Makes every tree on this thread keep only `count` results, so that a test can overflow them.
+#[cfg(any(test, feature = "testing"))]
+pub fn limit_stored_results(count: usize) {
+    RESULTS_MAX.set(count);
+}
+
+fn results_max() -> usize {
+    #[cfg(any(test, feature = "testing"))]
+    return RESULTS_MAX.get();
+    #[cfg(not(any(test, feature = "testing")))]
+    IDEMPOTENCY_RESULTS_MAX
+}
+
+/// How far the tree has forgotten the results of idempotency keys. It has all later ones.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResultHorizon {
+    /// The zxid of the newest evicted result.
+    pub zxid: Zxid,
+    /// A cluster time by which every evicted result had been stored.
+    pub cluster_ms: u64,
+}
+
+impl ResultHorizon {
+    /// Returns the horizon of `tree`, which advances only with [`Feature::Guards`].
+    pub fn from_tree(tree: &Tree) -> ResultHorizon {
+        tree.results.horizon
+    }
+}
+
 /// The stored result for an idempotency key.
 #[derive(Clone)]
 pub(super) struct StoredResult {
     pub(super) session: SessionId,
     pub(super) key: Arc<str>,
     pub(super) result: Arc<Result<Reply, Failure>>,
+    /// When the result was stored, or 0 if that was before [`Feature::Guards`].
+    pub(super) cluster_ms: u64,
     hash: RecordHash,
     bytes: u64,
 }
 
 impl StoredResult {
+    /// Returns the key under which the result is looked up.
+    fn lookup_key(&self) -> (SessionId, Arc<str>) {
+        match split_response_suffix(&self.key) {
+            (_, "") => (self.session, Arc::clone(&self.key)),
+            (key, _) => (self.session, Arc::from(key)),
+        }
+    }
+
+    /// Returns the request's ID and its response, if the transaction has stored one.
+    fn response(&self) -> Option<(u64, &str)> {
+        let (_, suffix) = self.key.split_once(RESPONSE_SEPARATOR)?;
+        let (request, response) = suffix.split_once(' ')?;
+        let request = request.parse().ok()?;
+        (*self.result).as_ref().is_ok_and(Reply::met_conditions).then_some((request, response))
+    }
+
     /// Recomputes the record's hash, ignoring the cached one.
     pub(super) fn recomputed_hash(&self, zxid: Zxid) -> RecordHash {
-        Wrapping(xxh3_64(&codec::encode(&(zxid, self.session, &*self.key, &*self.result))))
+        let encoded = codec::encode(&(zxid, self.session, &*self.key, &*self.result));
+        hash_result(&encoded, self.cluster_ms)
     }
+}
+
+/// The default seed is 0, so a result without a time keeps the hash that earlier versions compute.
+fn hash_result(encoded: &[u8], cluster_ms: u64) -> RecordHash {
+    Wrapping(xxh3_64_with_seed(encoded, cluster_ms))
 }
 
 /// The most recent results for idempotency keys. They outlive their session, because the client may
@@ -39,9 +123,12 @@ pub(super) struct Results {
     /// The results, oldest first.
     by_zxid: OrdMap<Zxid, StoredResult>,
     by_key: OrdMap<(SessionId, Arc<str>), Zxid>,
+    /// The results that have a response, by the ID of their request.
+    responses: OrdSet<(u64, Zxid)>,
 
     /// The total encoded size of the results.
     pub(super) bytes: u64,
+    pub(super) horizon: ResultHorizon,
 }
 
 impl Results {
@@ -51,6 +138,7 @@ impl Results {
         session: SessionId,
         key: &str,
     ) -> Option<(Zxid, &Result<Reply, Failure>)> {
+        let (key, _) = split_response_suffix(key);
         let zxid = *self.by_key.get(&(session, Arc::from(key)))?;
         self.by_zxid.get(&zxid).map(|stored| (zxid, &*stored.result))
     }
@@ -71,9 +159,12 @@ impl Results {
 
     /// Stores the result of a transaction and evicts the oldest results if a limit is exceeded.
     /// Returns the amount to add to the rolling hash.
+    ///
+    /// `cluster_ms` is `None` before [`Feature::Guards`]. The horizon then stays where it is.
     pub(super) fn insert(
         &mut self,
         zxid: Zxid,
+        cluster_ms: Option<u64>,
         session: SessionId,
         key: &str,
         result: &Result<Reply, Failure>,
@@ -88,22 +179,32 @@ impl Results {
             session,
             key: Arc::from(key),
             result: Arc::new(result.clone()),
-            hash: Wrapping(xxh3_64(&encoded)),
+            cluster_ms: cluster_ms.unwrap_or(0),
+            hash: hash_result(&encoded, cluster_ms.unwrap_or(0)),
             bytes: encoded.len() as u64,
         };
         let mut hash_delta = stored.hash;
         self.bytes += stored.bytes;
-        self.by_key.insert((stored.session, Arc::clone(&stored.key)), zxid);
+        self.by_key.insert(stored.lookup_key(), zxid);
+        if let Some((request, _)) = stored.response() {
+            self.responses.insert((request, zxid));
+        }
         self.by_zxid.insert(zxid, stored);
 
-        while self.by_zxid.len() > IDEMPOTENCY_RESULTS_MAX
-            || self.bytes > IDEMPOTENCY_BYTES_MAX as u64
-        {
+        while self.by_zxid.len() > results_max() || self.bytes > IDEMPOTENCY_BYTES_MAX as u64 {
             let Some(&(oldest, _)) = self.by_zxid.get_min() else { break };
             if let Some(evicted) = self.by_zxid.remove(&oldest) {
                 hash_delta -= evicted.hash;
                 self.bytes -= evicted.bytes;
-                self.by_key.remove(&(evicted.session, evicted.key));
+                self.by_key.remove(&evicted.lookup_key());
+                if let Some((request, _)) = evicted.response() {
+                    self.responses.remove(&(request, oldest));
+                }
+
+                if cluster_ms.is_some() {
+                    let cluster_ms = self.horizon.cluster_ms.max(evicted.cluster_ms);
+                    self.horizon = ResultHorizon { zxid: oldest, cluster_ms };
+                }
             }
         }
 
@@ -130,6 +231,14 @@ impl Results {
 }
 
 impl Tree {
+    /// Dates the results that were stored before [`Feature::Guards`], once it becomes active.
+    pub(super) fn start_result_horizon(&mut self) {
+        let newest = self.results.by_zxid.get_max();
+        if self.has(Feature::Guards) && newest.is_some_and(|(_, stored)| stored.cluster_ms == 0) {
+            self.results.horizon.cluster_ms = self.time.cluster_ms;
+        }
+    }
+
     /// Returns the zxid and result of an earlier transaction for the same client request.
     ///
     /// Nodes learn at different times that [`Feature::KeysWithPrints`] is active. A request and its
@@ -139,6 +248,7 @@ impl Tree {
         session: SessionId,
         key: &str,
     ) -> Option<(Zxid, &Result<Reply, Failure>)> {
+        let (key, _) = split_response_suffix(key);
         let exact = self.results.get(session, key);
         if exact.is_some() || !self.has(Feature::KeysWithPrints) {
             return exact;
@@ -153,7 +263,7 @@ impl Tree {
 
 /// Returns whether `key` is absent or within the length limit for idempotency keys.
 pub(super) fn is_valid(key: Option<&str>) -> bool {
-    key.is_none_or(|key| key.len() <= IDEMPOTENCY_KEY_BYTES_MAX)
+    key.is_none_or(|key| split_response_suffix(key).0.len() <= IDEMPOTENCY_KEY_BYTES_MAX)
 }
 
 #[cfg(test)]
@@ -195,7 +305,7 @@ mod tests {
     }
 
     fn insert(results: &mut Results, n: u64, reply: Reply) -> RecordHash {
-        results.insert(Zxid(n), SessionId(1), &n.to_string(), &Ok(reply))
+        results.insert(Zxid(n), Some(n), SessionId(1), &n.to_string(), &Ok(reply))
     }
 
     /// Returns the stored keys, and asserts that the two indexes agree.
@@ -241,5 +351,6 @@ mod tests {
         insert(&mut results, 5, large_reply(1));
         assert!(keys(&results, 5).is_empty());
         assert_eq!((results.bytes, results.len()), (0, 0));
+        assert_eq!(results.horizon.zxid, Zxid(5));
     }
 }

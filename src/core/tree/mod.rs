@@ -31,6 +31,7 @@
 //! | `read` | looks up znodes and sessions |
 //! | `digest` | the hash with which nodes compare their states |
 //! | `idempotency` | the stored results for retried requests |
+//! | `guards` | the conditions that keep a late transaction from undoing newer ones |
 //! | `migration` | raises the zxid and versions past those of another registry |
 //! | `policies`, `mode` | the parsed policies, and the defaults where none applies |
 //! | `znodes/` | the znode itself, sequence counters, TTLs, quotas and sizes |
@@ -45,8 +46,8 @@
 //! # How a transaction is applied
 //!
 //! [`Tree::apply`] ignores a transaction that is out of sequence. Otherwise it advances the clocks
-//! and the zxid, and either returns the stored result of a retried request, or checks the session
-//! and executes the op.
+//! and the zxid, and either returns the stored result of a retried request, or checks the guards
+//! and the session, and executes the op.
 //!
 //! Five passes then apply the consequences at the same zxid, so that no client sees a change
 //! without them. Each pass runs once. It finds its work in the events so far, and adds events of
@@ -98,6 +99,7 @@ mod create;
 mod digest;
 mod discovery;
 mod etcd;
+mod guards;
 mod idempotency;
 mod legacy;
 mod migration;
@@ -137,7 +139,12 @@ pub use discovery::folders::{EmptyFolder, FolderOwner};
 pub use discovery::patterns::MissedList;
 pub use discovery::services::{ListState, Lists, Services};
 pub use etcd::watch_resume::ServiceRemovals;
-pub use idempotency::FINGERPRINT_SEPARATOR;
+pub use guards::Guard;
+#[cfg(any(test, feature = "testing"))]
+pub use idempotency::limit_stored_results;
+pub use idempotency::{
+    FINGERPRINT_SEPARATOR, ResultHorizon, response_suffix, split_response_suffix, stored_response,
+};
 pub use mode::ModeImpact;
 pub use permissions::past::{PastValue, Replay};
 pub use permissions::visibility::Visibility;
@@ -379,14 +386,14 @@ impl Tree {
             debug_assert!(first_zxid < zxid, "a stored result must be from an earlier transaction");
             return Applied { zxid: first_zxid, result: result.clone(), events: Vec::new() };
         }
-        if let Err(code) = self.check_request(txn) {
-            return Applied { zxid, result: Err(Failure::from(code)), events: Vec::new() };
+        if let Err(failure) = self.check_request(txn) {
+            return Applied { zxid, result: Err(failure), events: Vec::new() };
         }
 
         // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
         // the watch ring would retain the unused space.
         self.events = Vec::with_capacity(1);
-        let result = self.execute(txn);
+        let result = self.check_not_recreated(txn).and_then(|()| self.execute(txn));
 
         // `RaiseZxid` changes the zxid of its own transaction.
         let zxid = self.zxid;
@@ -403,7 +410,8 @@ impl Tree {
         debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
 
         if let Some(key) = key {
-            self.rolling_hash += self.results.insert(zxid, txn.session, key, &result);
+            let cluster_ms = self.has(Feature::Guards).then_some(self.time.cluster_ms);
+            self.rolling_hash += self.results.insert(zxid, cluster_ms, txn.session, key, &result);
         }
         Applied { zxid, result, events: mem::take(&mut self.events) }
     }
@@ -412,11 +420,13 @@ impl Tree {
     ///
     /// A failure here is not stored under the idempotency key, because the op was not attempted and
     /// the same request may succeed over the right connection.
-    fn check_request(&self, txn: &Txn) -> Result<(), Code> {
+    fn check_request(&self, txn: &Txn) -> Result<(), Failure> {
         let is_valid_key = idempotency::is_valid(txn.idempotency_key.as_deref());
         if txn.origin.node > self.node_id_max() || !is_valid_key {
-            return Err(Code::BadArguments);
+            return Err(Code::BadArguments.into());
         }
-        self.check_session(txn.session, txn.owner)
+
+        self.check_not_late(txn)?;
+        Ok(self.check_session(txn.session, txn.owner)?)
     }
 }

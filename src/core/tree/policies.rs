@@ -78,6 +78,7 @@ impl Tree {
         self.begin_deleted_keys();
         self.start_watch_history();
         self.begin_hiding_keys();
+        self.start_result_horizon();
     }
 
     /// Tells the policies whether a site is linked, if `path` is the record of a link.

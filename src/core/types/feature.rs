@@ -228,6 +228,12 @@ table! {
         ServiceNames = 9,
         /// A container becomes persistent when a kazoo client uses it as a lock.
         KazooLockFolders = 9,
+        /// A transaction can have [guards](crate::tree::Guard), and the tree records how far it has
+        /// forgotten the results of idempotency keys.
+        Guards = 10,
+        /// The leader tells the voters the [limits](crate::session) of overdue sessions instead of
+        /// their deadlines, and its successor adds no time to them.
+        SessionLimits = 10,
     }
 
     /// Returns the feature level that activates the feature.

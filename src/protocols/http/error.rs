@@ -213,6 +213,12 @@ pub fn codes() -> Vec<ErrorCode> {
             "the URL does not support this method: the `Allow` header lists the supported methods",
         ),
         (
+            409,
+            "key_forgotten",
+            "this attempt was not applied, but the cluster no longer knows whether an earlier one was",
+        ),
+        (409, "lock_lost", "the write was not applied, because its `fence` does not hold the lock"),
+        (
             503,
             "not_ready",
             "the node is not ready (only from `/readyz`): the message gives the reason",
@@ -248,7 +254,7 @@ fn status_and_body(err: ServiceError) -> (StatusCode, ErrorBody) {
 
 impl IntoResponse for ServiceError {
     fn into_response(self) -> Response {
-        let zxid = self.details().zxid;
+        let ErrorDetails { zxid, remembered_ms, .. } = *self.details();
         let (status, body) = status_and_body(self);
         let mut response = answer::json(status, &body);
 
@@ -267,6 +273,9 @@ impl IntoResponse for ServiceError {
         }
         if let Some(zxid) = zxid {
             response.headers_mut().insert(ZXID, answer::zxid_value(zxid));
+        }
+        if let Some(ms) = remembered_ms {
+            response.headers_mut().insert("roost-remembered-ms", HeaderValue::from(ms));
         }
 
         response

@@ -14,6 +14,7 @@ use utoipa::openapi::{
 use utoipa::{PartialSchema, ToSchema};
 
 use super::error::ErrorBody;
+use super::request::guards::{FENCE, accepts_fences};
 
 const PASSWORD: &str = "password";
 const TOKEN: &str = "token";
@@ -164,6 +165,16 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
             "Makes the request safe to retry: a retry with the same key gets the original \
                  response. 1 to 128 bytes",
         );
+        add_header(
+            "Roost-Sent-After",
+            "A zxid that the client had seen before its first attempt. A copy then fails with \
+             `key_forgotten` if the original's response may have been evicted",
+        );
+    }
+    if is_write && accepts_fences(template) {
+        let description = "`TOKEN:PATH` of a lock. The write is applied only while that token \
+                           holds the lock, and otherwise fails with `lock_lost`";
+        parameters.push(string_parameter(ParameterIn::Query, FENCE, description));
     }
 
     // Document the response headers and the error response.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use roost_core::access::Right;
 use roost_core::policy::InvalidSiteName;
-use roost_core::tree::Tree;
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{
     AclId, Code, Error, Failure, PathError, Zxid, display_path, truncate_message,
 };
@@ -34,6 +34,8 @@ pub(crate) struct ErrorDetails {
     pub(crate) retry_after_ms: Option<u64>,
     /// The zxid of the state that caused the rejection, if any.
     pub(crate) zxid: Option<Zxid>,
+    /// For `key_forgotten`, how far back the stored results reach, in ms.
+    pub(crate) remembered_ms: Option<u64>,
 }
 
 /// The two ways in which a request can fail.
@@ -50,6 +52,11 @@ impl ServiceError {
         ServiceError(Box::new(ErrorDetails {
             name: match &cause {
                 ErrorCause::Rejected(code) => code.name(),
+                ErrorCause::Failed(Error::Refused(reason))
+                    if reason == Guard::LOCK_LOST_MESSAGE =>
+                {
+                    "lock_lost"
+                }
                 ErrorCause::Failed(error) => error.name(),
             },
             cause,
@@ -58,6 +65,7 @@ impl ServiceError {
             multi_index: None,
             retry_after_ms: None,
             zxid: None,
+            remembered_ms: None,
         }))
     }
 
@@ -143,6 +151,17 @@ impl ServiceError {
     pub(crate) fn not_ready(reason: String) -> ServiceError {
         let mut err = ServiceError::new(ErrorCause::Failed(Error::NotInitialized), reason);
         err.0.name = "not_ready";
+        err
+    }
+
+    /// Creates the error for a request whose original may have been applied and forgotten.
+    pub(crate) fn key_forgotten(remembered_ms: u64) -> ServiceError {
+        let reason = "this attempt was not applied, because the cluster no longer knows whether an \
+                      earlier one was: if none can have been, retry with this response's \
+                      Roost-Zxid as Roost-Sent-After";
+        let mut err = ServiceError::from(Error::Refused(reason.to_owned()));
+        err.0.name = "key_forgotten";
+        err.0.remembered_ms = Some(remembered_ms);
         err
     }
 

@@ -27,6 +27,7 @@ use roost_core::limits::{
 };
 use roost_core::policy::{self, Denial};
 use roost_core::system::{DRAINS, Drain, is_automatic_record};
+use roost_core::tree::Guard;
 use roost_core::types::{AclId, ClusterId, Data, Event, EventKind, NodeId, Op, Zxid};
 
 use super::Journal;
@@ -488,6 +489,7 @@ pub(crate) fn identity_names(authority: &[AclId]) -> Vec<String> {
         request_reason(std::slice::from_ref(*id)).is_none()
             && **id != on_behalf()
             && !is_member_record(id)
+            && Guard::from_entry(id).is_none()
     };
     authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()
 }

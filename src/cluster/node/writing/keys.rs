@@ -8,10 +8,10 @@
 use sha2::{Digest, Sha256};
 
 use roost_core::limits::IDEMPOTENCY_KEY_BYTES_MAX;
-use roost_core::tree::FINGERPRINT_SEPARATOR;
-use roost_core::types::{Error, Feature, Txn};
+use roost_core::tree::{FINGERPRINT_SEPARATOR, Tree, split_response_suffix};
+use roost_core::types::{Error, Feature, SessionId, Txn, Zxid};
 
-use crate::node::Node;
+use crate::node::{Node, TxnResult};
 
 /// The length of a fingerprint. It may be followed by an attempt number.
 const FINGERPRINT_BYTES: usize = 16;
@@ -20,11 +20,9 @@ impl Node {
     /// Rewrites the request's idempotency key into the form under which the cluster stores the
     /// result. Fails if the key was already used for a different request.
     pub(crate) fn normalize_idempotency_key(&self, request: &mut Txn) -> Result<(), Error> {
-        let parts = request
-            .idempotency_key
-            .as_deref()
-            .and_then(|key| key.split_once(FINGERPRINT_SEPARATOR));
-        let Some((key, rest)) = parts else { return Ok(()) };
+        let Some(key) = request.idempotency_key.as_deref() else { return Ok(()) };
+        let (key, response) = split_response_suffix(key);
+        let Some((key, rest)) = key.split_once(FINGERPRINT_SEPARATOR) else { return Ok(()) };
         let (fingerprint, attempt) = rest.split_at_checked(FINGERPRINT_BYTES).unwrap_or((rest, ""));
         let key = format!("{key}{attempt}");
 
@@ -33,17 +31,11 @@ impl Node {
         let tree = self.local();
         let session = request.session;
         if !tree.has(Feature::KeysWithPrints) || tree.stored_result(session, &key).is_some() {
-            request.idempotency_key = Some(key);
+            request.idempotency_key = Some(key + response);
             return Ok(());
         }
 
-        let is_too_long = key.len() + FINGERPRINT_SEPARATOR.len_utf8() + fingerprint.len()
-            > IDEMPOTENCY_KEY_BYTES_MAX;
-        let prefix = if is_too_long {
-            format!("{:x}{FINGERPRINT_SEPARATOR}", Sha256::digest(&key))
-        } else {
-            format!("{key}{FINGERPRINT_SEPARATOR}")
-        };
+        let prefix = stored_prefix(&key, fingerprint);
         let stored_key = format!("{prefix}{fingerprint}");
 
         if tree.stored_result(session, &stored_key).is_none()
@@ -53,8 +45,36 @@ impl Node {
                 "this Idempotency-Key was used for another request: use a new key for each request";
             return Err(Error::Invalid { why: reason.to_owned(), multi_index: None });
         }
-        request.idempotency_key = Some(stored_key);
+        request.idempotency_key = Some(stored_key + response);
         Ok(())
+    }
+
+    /// Returns the result that this node has for the idempotency key of `request`.
+    pub fn stored_result(&self, mut request: Txn) -> Option<TxnResult> {
+        self.normalize_idempotency_key(&mut request).ok()?;
+        let tree = self.local();
+        let (zxid, result) = tree.stored_result(request.session, &request.idempotency_key?)?;
+        Some(TxnResult { zxid, result: result.clone() })
+    }
+
+    /// Returns the zxid of the first transaction of the request with the idempotency key `key`, if
+    /// `tree` has its result.
+    pub fn zxid_of_request(&self, tree: &Tree, session: SessionId, key: &str) -> Option<Zxid> {
+        let stored_key = match key.split_once(FINGERPRINT_SEPARATOR) {
+            Some((key, fingerprint)) => stored_prefix(key, fingerprint) + fingerprint,
+            None => key.to_owned(),
+        };
+        tree.stored_result(session, &stored_key).map(|(zxid, _)| zxid)
+    }
+}
+
+/// Returns the part of a stored key that precedes `fingerprint`.
+fn stored_prefix(key: &str, fingerprint: &str) -> String {
+    let bytes = key.len() + FINGERPRINT_SEPARATOR.len_utf8() + fingerprint.len();
+    if bytes > IDEMPOTENCY_KEY_BYTES_MAX {
+        format!("{:x}{FINGERPRINT_SEPARATOR}", Sha256::digest(key))
+    } else {
+        format!("{key}{FINGERPRINT_SEPARATOR}")
     }
 }
 

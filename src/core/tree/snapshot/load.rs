@@ -100,6 +100,8 @@ pub struct Loader {
     /// The section that the last record belongs to. Sections must appear in the order of
     /// [`Record`].
     stage: u8,
+    /// The value of the last `ResultTime` record.
+    result_time_ms: Option<u64>,
     /// The stack of znodes from the root to the last one read. More children may follow for each of
     /// them.
     open: Vec<OpenZnode>,
@@ -132,6 +134,7 @@ impl Default for Loader {
             buffer: Vec::new(),
             format: None,
             stage: 0,
+            result_time_ms: None,
             open: Vec::new(),
             closed: Vec::new(),
             end: None,
@@ -232,7 +235,7 @@ impl Loader {
             Record::Clock { .. } => 1,
             Record::Settings(_) | Record::StrictCuratorView | Record::Origin { .. } => 2,
             Record::Session { .. } | Record::Source(_) => 3,
-            Record::StoredResult { .. } => 4,
+            Record::ResultHorizon(_) | Record::ResultTime(_) | Record::StoredResult { .. } => 4,
             Record::DeletedKey { .. } | Record::WatchHistory { .. } => 5,
             Record::Znode { .. } | Record::KeyState(_) => 6,
             Record::End { .. } => 7,
@@ -294,6 +297,14 @@ impl Loader {
                 let last = last.ok_or("an address record does not follow a session")?;
                 self.tree.update_session(last, |session| session.source = Some(source));
             }
+            Record::ResultHorizon(_) | Record::ResultTime(_) if !self.tree.has(Feature::Guards) => {
+                return Err(format!("results have no times at feature level {}", self.tree.level));
+            }
+            Record::ResultHorizon(horizon) => {
+                ensure!(horizon.zxid <= self.tree.zxid, "the results' horizon is out of range");
+                self.tree.results.horizon = horizon;
+            }
+            Record::ResultTime(cluster_ms) => self.result_time_ms = Some(cluster_ms),
             Record::StoredResult { zxid, session, key, result } => {
                 self.load_stored_result(zxid, session, &key, &result)?
             }
@@ -364,7 +375,8 @@ impl Loader {
             "the stored result of zxid {zxid} exceeds a limit"
         );
 
-        self.tree.rolling_hash += self.tree.results.insert(zxid, session, key, result);
+        self.tree.rolling_hash +=
+            self.tree.results.insert(zxid, self.result_time_ms, session, key, result);
         Ok(())
     }
 

@@ -6,7 +6,7 @@
 //! 1. The feature level (only in format 2, which is used for levels above 0).
 //! 2. The clock, followed by the cluster's settings unless they are the defaults.
 //! 3. Origins, sessions, stored results, deleted keys and the watch history, each in ascending
-//!    order.
+//!    order. The results are preceded by their horizon, if it has moved.
 //! 4. The znodes, depth-first from the root, with siblings ordered by name.
 //! 5. The end record, with the digest.
 //!
@@ -23,7 +23,7 @@ use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::tree::etcd::watch_history::HistoryKind;
 use crate::tree::mode::Settings;
 use crate::tree::znodes::znode::Recorded;
-use crate::tree::{Session, Tree, Znode};
+use crate::tree::{ResultHorizon, Session, Tree, Znode};
 use crate::types::{
     Data, Digest, Failure, KeyState, NodeId, Origin, Owner, Password, Reply, Requirement,
     SessionId, TxnTime, ZnodePath, Zxid,
@@ -94,14 +94,20 @@ pub(in crate::tree) enum Record {
     Settings(Settings),
     // Follows the settings. Requires `Feature::StrictCuratorView`.
     StrictCuratorView,
+    // Precedes the stored results. Requires `Feature::Guards`.
+    ResultHorizon(ResultHorizon),
+    // The cluster time at which the following results were stored. Requires `Feature::Guards`.
+    ResultTime(u64),
 }
 
 /// Serializes a tree in chunks, so that the caller can yield in between.
 pub struct SnapshotWriter {
     tree: Tree,
-    /// The last record written, which serves as the cursor. `Source` and `KeyState` records are
-    /// never stored here.
+    /// The last record written, which serves as the cursor. `Source`, `KeyState` and `ResultTime`
+    /// records are never stored here.
     last: Option<Record>,
+    /// The value of the last `ResultTime` record.
+    result_time_ms: u64,
     /// Encoded bytes that did not fit into the previous chunk.
     pending: Vec<u8>,
     /// The number of znodes written so far.
@@ -111,7 +117,13 @@ pub struct SnapshotWriter {
 impl SnapshotWriter {
     /// Creates a writer for `tree`, which is usually a clone of the current state.
     pub fn new(tree: Tree) -> SnapshotWriter {
-        SnapshotWriter { tree, last: None, pending: Vec::new(), znodes_written: 0 }
+        SnapshotWriter {
+            tree,
+            last: None,
+            result_time_ms: 0,
+            pending: Vec::new(),
+            znodes_written: 0,
+        }
     }
 
     /// Returns the next chunk of at most [`SNAPSHOT_CHUNK_BYTES_MAX`] bytes, or `None` at the end.
@@ -167,6 +179,7 @@ impl SnapshotWriter {
             }
             (Some(Record::Origin { node, .. }), _) => self.after_origin(*node),
             (Some(Record::Session { id, .. }), _) => self.after_session(*id),
+            (Some(Record::ResultHorizon(_)), _) => self.after_result(Zxid(0)),
             (Some(Record::StoredResult { zxid, .. }), _) => self.after_result(*zxid),
             (Some(Record::DeletedKey { zxid, key }), _) => {
                 self.after_deleted(Bound::Excluded((*zxid, key.clone())))
@@ -178,10 +191,20 @@ impl SnapshotWriter {
                 self.znode_or_end(self.tree.next_in_preorder(&ZnodePath::root(), path))
             }
 
-            // `Source` and `KeyState` are written together with the preceding record, and never
-            // become `last`.
-            (Some(Record::End { .. } | Record::Source(_) | Record::KeyState(_)), _) => return None,
+            (Some(Record::End { .. }), _) => return None,
+            // These are written together with another record, and never become `last`.
+            (Some(Record::Source(_) | Record::KeyState(_) | Record::ResultTime(_)), _) => {
+                return None;
+            }
         };
+
+        if let Record::StoredResult { zxid, .. } = record
+            && let Some((_, stored)) = self.tree.results.iter_after(Zxid(zxid.0 - 1)).next()
+            && stored.cluster_ms != self.result_time_ms
+        {
+            self.result_time_ms = stored.cluster_ms;
+            write_frame(&mut framed, &Record::ResultTime(stored.cluster_ms));
+        }
 
         self.znodes_written += u64::from(matches!(record, Record::Znode { .. }));
         write_frame(&mut framed, &record);
@@ -214,6 +237,9 @@ impl SnapshotWriter {
         match next {
             Some((id, &Session { timeout_ms, password, owner, .. })) => {
                 Record::Session { id, timeout_ms, password, owner }
+            }
+            None if self.tree.results.horizon != ResultHorizon::default() => {
+                Record::ResultHorizon(self.tree.results.horizon)
             }
             None => self.after_result(Zxid(0)),
         }

@@ -21,7 +21,7 @@ use roost_core::types::{Data, SessionId, ZnodePath};
 use roost_net::text;
 
 use super::fields::FieldError;
-use super::{fields, syntax};
+use super::{fields, guards, syntax};
 use crate::http::HttpServer;
 use crate::http::error::ServiceError;
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
@@ -349,7 +349,11 @@ impl FromRequestParts<HttpServer> for Caller {
 
         let reason = parts.headers.get(REASON).filter(|_| !parts.method.is_safe());
         let reason = reason.map(|reason| percent_decode(reason.as_bytes()).decode_utf8_lossy());
-        Caller { session, idempotency_key, ..Caller::new(authority) }.with_reason(reason.as_deref())
+        let caller = Caller { session, idempotency_key, ..Caller::new(authority) };
+        let mut caller = caller.with_reason(reason.as_deref())?;
+
+        guards::attach(server.node(), parts, &mut caller).await?;
+        Ok(caller)
     }
 }
 

@@ -19,7 +19,7 @@ use roost_net::process::ConnectionClass;
 use super::extract::{SESSION, parse_query, with_fingerprint};
 use super::fields::from_query;
 use super::read::NoParams;
-use super::{login_expiry, origin};
+use super::{guards, login_expiry, origin};
 use crate::http::answer::{NODE, ZXID, zxid_value};
 use crate::http::error::{self, PermissionDenied};
 use crate::http::metrics::RouteMeter;
@@ -228,7 +228,7 @@ fn can_challenge(front: &RouteState, request: &Request) -> bool {
 
 /// Handles an admitted request. If an anonymous client lacks a permission, and authenticating could
 /// help, the denial is turned into a challenge.
-async fn handle(front: &RouteState, request: Request, next: Next) -> Response {
+async fn handle(front: &RouteState, mut request: Request, next: Next) -> Response {
     let tree = front.server.node().local();
     let identified = request.extensions().get::<Identified>();
     let authority = identified.and_then(|identified| identified.authority().ok());
@@ -237,6 +237,10 @@ async fn handle(front: &RouteState, request: Request, next: Next) -> Response {
         && authority.is_some_and(|authority_ids| !tree.access().is_authenticated(authority_ids));
     // Do not pin this version of the tree: a stream may last for days.
     drop(tree);
+
+    if let Err(err) = guards::take_fences(&mut request) {
+        return err.into_response();
+    }
 
     let query_check = if front.without_query.contains(request.method()) {
         parse_query(request.uri(), from_query::<NoParams>).map(|_| ())

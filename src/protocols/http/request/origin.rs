@@ -99,7 +99,7 @@ fn is_trusted(
 
 const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
     "etag, retry-after, roost-age-ms, roost-cluster, roost-etag, roost-keep-alive-ms, roost-node, \
-     roost-stale, roost-zxid, www-authenticate",
+     roost-remembered-ms, roost-stale, roost-zxid, www-authenticate",
 );
 const ALLOWED_METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, POST, PUT, DELETE");
 /// How long a browser may cache a preflight response, in seconds.
