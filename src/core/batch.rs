@@ -11,7 +11,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::codec::{self, DecodeError};
 use crate::limits::TXN_BYTES_MAX;
-use crate::types::{Txn, TxnTime};
+use crate::types::{Origin, Txn, TxnTime};
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 1 + 8 + 8 + 4;
@@ -59,6 +59,19 @@ pub fn decode_txn(bytes: &[u8]) -> Result<Txn, DecodeError> {
 /// Panics if `encoded` is too short to be a transaction.
 pub fn set_seq(encoded: &mut [u8], seq: u64) {
     encoded[SEQ_OFFSET..SEQ_OFFSET + 8].copy_from_slice(&seq.to_le_bytes());
+}
+
+/// Returns the origin of an encoded transaction, without decoding the rest.
+///
+/// # Panics
+///
+/// Panics if `encoded` is too short to be a transaction.
+pub fn origin(mut encoded: &[u8]) -> Origin {
+    Origin {
+        node: encoded.get_u64_le(),
+        incarnation: encoded.get_u64_le(),
+        seq: encoded.get_u64_le(),
+    }
 }
 
 /// Joins encoded transactions into a batch.

@@ -37,7 +37,7 @@ pub(crate) const STEP_US: u64 = 1_000;
 /// The interval at which the leader checks for expired sessions.
 pub(crate) const TICK_MS: u64 = 50;
 /// The wall time at which the simulation starts.
-const WALL_MS: u64 = 1_700_000_000_000;
+pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
 
 /// The offset added to a node's id to get the network address of its clone.
 const COPY_ADDRESS_OFFSET: NodeId = 100;
@@ -60,6 +60,7 @@ pub(crate) struct Setup {
     pub(crate) automatic: Option<VoterPolicy>,
     pub(crate) raft: raft::Options,
     pub(crate) snapshot_log_bytes: u64,
+    pub(crate) watch_bounds: Bounds,
     /// The range of a commit's duration, in µs. Occasionally, a commit takes ten times as long.
     pub(crate) commit_us: (u64, u64),
     /// The maximum duration of other blocking work, such as a snapshot, in µs. Occasionally, it
@@ -82,6 +83,7 @@ impl Default for Setup {
                 restore_leader: false,
             },
             snapshot_log_bytes: 24 << 10,
+            watch_bounds: Bounds::default(),
             commit_us: (500, 3_000),
             work_us: 2_000,
         }
@@ -609,7 +611,7 @@ async fn start(params: StartParams) -> Result<Node, String> {
         super_digest: None,
         founder: None,
         snapshot_log_bytes: params.setup.snapshot_log_bytes,
-        watch_bounds: Bounds::default(),
+        watch_bounds: params.setup.watch_bounds,
         prober: Some(Arc::new(params.ports)),
         servers: None,
         audit: None,

@@ -54,6 +54,7 @@ use tokio_util::task::TaskTracker;
 use access::AccessState;
 use apply::applier::{Applier, Progress};
 use apply::outbox::{self, Waiter};
+use apply::validity::Validity;
 use barrier::Barrier;
 use capacity::CapacityState;
 use capacity::space::SpaceClaim;
@@ -71,7 +72,7 @@ use watching::subscription::SubscriptionBudget;
 
 use roost_core::identity::ClientId;
 use roost_core::limits::PARENT_PATH_BYTES_MAX;
-use roost_core::tree::Tree;
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{ClusterId, Error, Failure, Feature, NodeId, Op, Origin, Reply, Txn, Zxid};
 
 use crate::blocking;
@@ -254,6 +255,7 @@ struct Inner {
     /// The last time that this node, as a follower, read the leader's cluster clock.
     leader_reading: Mutex<Option<time::Anchor>>,
     proposals: Mutex<writing::propose::PendingProposals>,
+    lanes: writing::batcher::Lanes,
     wal: WalHandle,
     snapshots: Arc<Snapshots>,
     random: Mutex<StdRng>,
@@ -310,7 +312,8 @@ impl Node {
     /// Submits a write, and waits until it has been committed and applied on this node.
     ///
     /// If it fails with `Busy` or `NoLeader`, the write was not executed. If it fails with
-    /// `OutcomeUnknown`, the write may still take effect.
+    /// `OutcomeUnknown`, the write may still take effect. The node gives the write up soon after
+    /// this future has failed or was dropped.
     pub async fn submit(&self, mut request: Txn) -> Result<TxnResult, Error> {
         self.cluster().wait_until_initialized().await?;
         self.admit_writes()?;
@@ -340,10 +343,16 @@ impl Node {
         self.enqueue_racing_writes();
 
         let (waiter, response) = tokio::sync::oneshot::channel();
-        self.enqueue_if_space(&mut request, Waiter::Once(waiter))?;
-        match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-            Ok(Ok(result)) => Ok(result),
-            Ok(Err(_)) | Err(_) => Err(Error::OutcomeUnknown),
+        let validity = Validity::WhileAwaited(self.monotonic_time());
+        self.enqueue_if_space(&mut request, Waiter::Once(waiter), validity)?;
+        let Ok(Ok(response)) = tokio::time::timeout(REQUEST_TIMEOUT, response).await else {
+            return Err(Error::OutcomeUnknown);
+        };
+
+        match response.result {
+            Err(Guard::LOCK_LOST) => Err(Error::Refused(Guard::LOCK_LOST_MESSAGE.to_owned())),
+            Err(Guard::KEY_FORGOTTEN) => Err(Error::OutcomeUnknown),
+            _ => Ok(response),
         }
     }
 
@@ -362,22 +371,32 @@ impl Node {
         Ok(())
     }
 
-    /// Adds `request` to the outbox. On failure nothing is queued, so the caller may retry.
-    fn enqueue(&self, request: &mut Txn, waiter: Waiter) -> Result<(), Error> {
-        self.enqueue_with_claim(request, waiter, SpaceClaim::default()).map(drop)
+    /// Adds a write that this node has decided on as the leader of `term` to the outbox. On failure
+    /// nothing is queued, so the caller may retry.
+    fn enqueue(&self, request: &mut Txn, waiter: Waiter, term: u64) -> Result<(), Error> {
+        self.enqueue_with_claim(request, waiter, Validity::InTerm(term), SpaceClaim::default())
+            .map(drop)
     }
 
     /// Like `enqueue`, for a request that is subject to the limit on the state. Returns its
     /// sequence number, unless it waits for its turn.
-    fn enqueue_if_space(&self, request: &mut Txn, waiter: Waiter) -> Result<Option<u64>, Error> {
+    fn enqueue_if_space(
+        &self,
+        request: &mut Txn,
+        waiter: Waiter,
+        validity: Validity,
+    ) -> Result<Option<u64>, Error> {
+        let validity =
+            self.inner.applier.with_root(|root| Validity::take_from(request, root, validity));
         let claim = self.claim_space(request)?;
-        self.enqueue_with_claim(request, waiter, claim)
+        self.enqueue_with_claim(request, waiter, validity, claim)
     }
 
     fn enqueue_with_claim(
         &self,
         request: &mut Txn,
         waiter: Waiter,
+        validity: Validity,
         claim: SpaceClaim,
     ) -> Result<Option<u64>, Error> {
         let path_bytes = request.op.path_bytes();
@@ -401,7 +420,8 @@ impl Node {
         let window_cost = cost + scan_cost(&self.local(), &request.op);
         let charge = flow.map(|flow| Charge { flow, cost: window_cost, bytes });
 
-        let seq = self.inner.applier.outbox.lock().push(encoded, waiter, claim, charge)?;
+        let seq =
+            self.inner.applier.outbox.lock().push(encoded, waiter, validity, claim, charge)?;
         self.inner.applier.outbox_grew.notify_one();
 
         let usage = ClientUsage {

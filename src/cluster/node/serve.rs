@@ -268,11 +268,11 @@ impl Handler for PeerDispatcher {
 
         async move {
             let outcome = match (member, kind) {
-                (Ok(_), CallKind::Submit) => {
+                (Ok(node), CallKind::Submit) => {
                     // Keep the sender alive. Dropping it would signal to the other node that the
                     // lane is broken.
                     let _open = sender;
-                    forward::receive(batcher, receiver).await;
+                    forward::receive(&node, from, batcher, receiver).await;
                     Ok(())
                 }
                 (Ok(node), CallKind::Snapshot) => {

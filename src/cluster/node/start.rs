@@ -271,6 +271,7 @@ impl Node {
                 anchor: Mutex::default(),
                 leader_reading: Mutex::default(),
                 proposals: Mutex::default(),
+                lanes: Default::default(),
                 wal,
                 snapshots,
                 random: Mutex::new(StdRng::seed_from_u64(options.seed)),

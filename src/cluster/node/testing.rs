@@ -162,8 +162,7 @@ impl Node {
 
     pub(super) fn enqueue_racing_writes(&self) {
         for mut request in std::mem::take(&mut *self.inner.rivals.lock()) {
-            let (ignored, _) = tokio::sync::oneshot::channel();
-            self.enqueue(&mut request, Waiter::Once(ignored)).unwrap();
+            self.enqueue(&mut request, Waiter::Nobody, self.leadership().term).unwrap();
         }
     }
 }

@@ -96,7 +96,7 @@ async fn finish_unlinking(leader: &Importing, tree: &Tree) -> Result<(), Error> 
         // The version protects a link that has been made again in the meantime.
         let Ok(path) = sites::link_path(&site) else { continue };
         let version = tree.get(path.as_str()).map(|record| record.stat().version);
-        leader.submit(Op::Delete { path, version }).await?;
+        leader.submit_planned(tree.zxid(), Op::Delete { path, version }).await?;
         tracing::info!(site, "the site is unlinked");
     }
 

@@ -40,7 +40,7 @@ use roost_core::api::LinkState;
 use roost_core::identity::superuser;
 use roost_core::limits::SITE_SILENCE_MS_MAX;
 use roost_core::sites::{self, SiteLink};
-use roost_core::tree::Tree;
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{Error, ImportChange, Op, SessionId, Txn, Zxid};
 use roost_net::threads::boxed;
 
@@ -142,9 +142,10 @@ impl Importing {
             self.node.instances().set_site_contacts(contacts);
 
             // If this write fails, the next round repeats it.
+            let planned_at = tree.zxid();
             drop(tree);
             if !ops.is_empty() {
-                drop(self.submit(Op::Multi(ops)).await);
+                drop(self.submit_planned(planned_at, Op::Multi(ops)).await);
             }
             sleep(LINK_INTERVAL).await;
         }
@@ -241,7 +242,15 @@ impl Importing {
     /// Submits `op` as the registry itself. A rejection by the tree is not an error, because it
     /// means that a record has changed, which the next round sees.
     async fn submit(&self, op: Op) -> Result<(), Error> {
-        self.node.submit(Txn::new(SessionId::NONE, vec![superuser()], op)).await.map(drop)
+        let zxid = self.node.local().zxid();
+        self.submit_planned(zxid, op).await
+    }
+
+    /// Like `submit`, for an op whose versions were read at the earlier zxid `planned_at`.
+    async fn submit_planned(&self, planned_at: Zxid, op: Op) -> Result<(), Error> {
+        let mut authority = vec![superuser(), Guard::Term(self.term).entry()];
+        Guard::PlannedAt(planned_at).attach(&self.node.local(), &mut authority);
+        self.node.submit(Txn::new(SessionId::NONE, authority, op)).await.map(drop)
     }
 }
 

@@ -6,6 +6,7 @@
 //! | `applier` | publishes the new state, and drives all other effects of an entry |
 //! | `deadlines` | when each session times out |
 //! | `outbox` | holds each transaction until this node has applied it |
+//! | `validity` | decides when a transaction is too late to be sent |
 //! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
 //! | `channels`, `withheld` | connections of protocols that respond in request order |
 //! | `replay` | skips needless roots while a starting node replays its log |
@@ -22,4 +23,5 @@ pub(super) mod receipts;
 mod replay;
 pub(super) mod spread;
 pub(super) mod subscribers;
+pub(super) mod validity;
 mod withheld;

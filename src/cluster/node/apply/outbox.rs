@@ -5,7 +5,8 @@
 //!
 //! - The sequence numbers in the queue are contiguous.
 //! - `cursor`, the next sequence number to send, lies between the front and the end of the queue.
-//! - Slots are removed only from the front, once their transaction has been applied.
+//! - Slots are removed only from the front, once their transaction has been applied. A
+//!   transaction that has lost its [`Validity`] becomes a no-op with the same sequence number.
 //!
 //! The writes of a client that exceeds its share wait outside the queue, and have no sequence
 //! number yet (see [`flows`](crate::node::fairness::flows)). They count towards the limits of the
@@ -25,8 +26,10 @@ use roost_net::process::memory_budget;
 
 use crate::node::TxnResult;
 use crate::node::apply::channels::ChannelTable;
+use crate::node::apply::validity::Validity;
 use crate::node::capacity::space::SpaceClaim;
 use crate::node::fairness::flows::{Charge, Flow, FlowTable};
+use crate::node::time::MonotonicTime;
 
 /// A pending write takes this multiple of its size, for its copies in the request, the op, the
 /// queue and the log entry.
@@ -41,16 +44,33 @@ pub(crate) const QUEUE_FULL: Error =
 struct Slot {
     encoded: Bytes,
     waiter: Waiter,
+    validity: Validity,
     /// How much the transaction can add to the state, in bytes.
     growth: u64,
     /// `None` for roost's own writes, which never wait.
     charge: Option<Charge>,
 }
 
+impl Slot {
+    /// Replaces the transaction with a no-op. An earlier copy may be in the log already, so the
+    /// outcome is unknown.
+    fn withdraw(&mut self) {
+        let origin = batch::origin(&self.encoded);
+        tracing::debug!(seq = origin.seq, "withdrawing a write that is too late");
+
+        // With the idempotency key, a retry would get the result of the no-op.
+        let no_op = Txn { origin, ..Txn::new(SessionId::NONE, Vec::new(), Op::NOOP) };
+        self.encoded = batch::encode_txn(&no_op).into();
+        self.waiter = Waiter::Nobody;
+        self.validity = Validity::Always;
+    }
+}
+
 /// A transaction that has no sequence number yet.
 struct UnnumberedWrite {
     encoded: Vec<u8>,
     waiter: Waiter,
+    validity: Validity,
     growth: u64,
 }
 
@@ -60,6 +80,8 @@ pub(crate) enum Waiter {
     Once(oneshot::Sender<TxnResult>),
     /// A connection that receives all of its results in order.
     Channel(WatcherId),
+    /// The result is not needed.
+    Nobody,
 }
 
 impl Waiter {
@@ -73,7 +95,7 @@ impl Waiter {
             // The client may have disconnected. The write has taken effect regardless.
             (Waiter::Once(waiter), Some(result)) => drop(waiter.send(result)),
             // Dropping the sender signals the unknown outcome.
-            (Waiter::Once(_), None) => {}
+            (Waiter::Once(_), None) | (Waiter::Nobody, _) => {}
             (Waiter::Channel(channel), result) => channels.push_response(channel, result),
         }
     }
@@ -126,6 +148,7 @@ impl Outbox {
         &mut self,
         encoded: Vec<u8>,
         waiter: Waiter,
+        validity: Validity,
         claim: SpaceClaim,
         charge: Option<Charge>,
     ) -> Result<Option<u64>, Error> {
@@ -143,7 +166,7 @@ impl Outbox {
 
         self.bytes += encoded.len();
         self.growth += claim.growth;
-        let write = UnnumberedWrite { encoded, waiter, growth: claim.growth };
+        let write = UnnumberedWrite { encoded, waiter, validity, growth: claim.growth };
 
         match charge {
             Some(charge) if !charge.flow.is_channel && self.flows.must_wait(&charge.flow) => {
@@ -162,12 +185,12 @@ impl Outbox {
 
     /// Gives `write` the next sequence number, and returns that.
     fn append(&mut self, write: UnnumberedWrite, charge: Option<Charge>) -> u64 {
-        let UnnumberedWrite { mut encoded, waiter, growth } = write;
+        let UnnumberedWrite { mut encoded, waiter, validity, growth } = write;
         let seq = self.seqs().end;
         batch::set_seq(&mut encoded, seq);
         tracing::debug!(seq, bytes = encoded.len(), "queued a write for the leader");
 
-        self.slots.push_back(Slot { encoded: encoded.into(), waiter, growth, charge });
+        self.slots.push_back(Slot { encoded: encoded.into(), waiter, validity, growth, charge });
         seq
     }
 
@@ -204,24 +227,48 @@ impl Outbox {
         self.cursor
     }
 
+    /// Returns since when the oldest caller has been waiting, if there is any.
+    pub(crate) fn awaited_since(&self) -> Option<MonotonicTime> {
+        self.slots.iter().find_map(|slot| match slot.validity {
+            Validity::WhileAwaited(since) if !slot.waiter.is_cancelled() => Some(since),
+            _ => None,
+        })
+    }
+
     pub(crate) fn has_unsent(&self) -> bool {
         self.cursor < self.seqs().end
     }
 
     /// Returns the next unsent transactions and advances the cursor past them. Takes at most
     /// `txns_max` and `bytes_max`, except that the first transaction is taken whatever its size.
-    pub(crate) fn take_unsent(&mut self, txns_max: usize, bytes_max: usize) -> Vec<Bytes> {
+    ///
+    /// They are meant for the leader of `term`. Those that are no longer valid become no-ops.
+    pub(crate) fn take_unsent(
+        &mut self,
+        now: MonotonicTime,
+        term: u64,
+        txns_max: usize,
+        bytes_max: usize,
+    ) -> Vec<Bytes> {
         debug_assert!(self.cursor >= self.front_seq, "the cursor is never before the front");
         let from = (self.cursor - self.front_seq) as usize;
         debug_assert!(from <= self.slots.len(), "the cursor is never past the end");
 
         let mut bytes = 0;
-        let unsent = self.slots.range(from..).take(txns_max).take_while(|slot| {
-            let fits = bytes == 0 || bytes + slot.encoded.len() <= bytes_max;
+        let mut taken = Vec::new();
+        for slot in self.slots.range_mut(from..).take(txns_max) {
+            if !slot.validity.holds(now, term, !slot.waiter.is_cancelled()) {
+                self.bytes -= slot.encoded.len();
+                slot.withdraw();
+                self.bytes += slot.encoded.len();
+            }
+
             bytes += slot.encoded.len();
-            fits
-        });
-        let taken: Vec<Bytes> = unsent.map(|slot| slot.encoded.clone()).collect();
+            if bytes > bytes_max && !taken.is_empty() {
+                break;
+            }
+            taken.push(slot.encoded.clone());
+        }
 
         self.cursor += taken.len() as u64;
         taken
@@ -348,10 +395,20 @@ mod tests {
 
     use super::*;
 
+    const NOW: MonotonicTime = MonotonicTime::ZERO;
+
     /// Queues a transaction and returns the receiver for its result.
     fn push(outbox: &mut Outbox) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
-        outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default(), None).map(|_| receiver)
+        outbox
+            .push(
+                encoded(),
+                Waiter::Once(waiter),
+                Validity::WhileAwaited(NOW),
+                SpaceClaim::default(),
+                None,
+            )
+            .map(|_| receiver)
     }
 
     fn txn(op: Op) -> Txn {
@@ -396,14 +453,36 @@ mod tests {
         let mut outbox = Outbox::new();
         let _receivers: Vec<_> = (0..5).map(|_| push(&mut outbox).unwrap()).collect();
 
-        assert_eq!(seqs(&outbox.take_unsent(2, usize::MAX)), [1, 2]);
+        assert_eq!(seqs(&outbox.take_unsent(NOW, 1, 2, usize::MAX)), [1, 2]);
         assert_eq!(
-            seqs(&outbox.take_unsent(9, 1)),
+            seqs(&outbox.take_unsent(NOW, 1, 9, 1)),
             [3],
             "one entry is sent even if it exceeds the limit"
         );
-        assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [4, 5]);
-        assert!(outbox.take_unsent(9, usize::MAX).is_empty());
+        assert_eq!(seqs(&outbox.take_unsent(NOW, 1, 9, usize::MAX)), [4, 5]);
+        assert!(outbox.take_unsent(NOW, 1, 9, usize::MAX).is_empty());
+    }
+
+    #[test]
+    fn a_withdrawn_write_keeps_only_its_origin_and_its_outcome_is_unknown() {
+        let mut outbox = Outbox::new();
+        let origin = Origin { node: 2, incarnation: 3, seq: 1 };
+        let keyed = Txn { origin, idempotency_key: Some("k".into()), ..txn(check()) };
+        let (waiter, mut receiver) = oneshot::channel();
+        let encoded = encode(&keyed).unwrap();
+        outbox
+            .push(encoded, Waiter::Once(waiter), Validity::InTerm(1), SpaceClaim::default(), None)
+            .unwrap();
+
+        for (term, expected) in [(1, keyed), (2, Txn { origin, ..txn(Op::NOOP) })] {
+            outbox.rewind();
+            let taken = outbox.take_unsent(NOW + 60_000, term, 9, usize::MAX);
+            assert_eq!(batch::decode_txn(&taken[0]), Ok(expected));
+        }
+
+        apply(&mut outbox, 1);
+        assert_eq!(receiver.try_recv(), Err(oneshot::error::TryRecvError::Closed));
+        assert_eq!((outbox.len(), outbox.bytes), (0, 0));
     }
 
     #[test]
@@ -422,12 +501,12 @@ mod tests {
     fn rewind_resends_unapplied_transactions() {
         let mut outbox = Outbox::new();
         let mut receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
-        outbox.take_unsent(9, usize::MAX);
+        outbox.take_unsent(NOW, 1, 9, usize::MAX);
 
         outbox.on_applied(1, result_at(10), &mut ChannelTable::new(Bounds::default()));
         outbox.rewind();
 
-        assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [2, 3, 4]);
+        assert_eq!(seqs(&outbox.take_unsent(NOW, 1, 9, usize::MAX)), [2, 3, 4]);
         assert_eq!(receivers[0].try_recv().unwrap().zxid, Zxid(10));
         assert!(receivers[1].try_recv().is_err());
     }
@@ -436,14 +515,14 @@ mod tests {
     fn each_gap_is_acted_on_once() {
         let mut outbox = Outbox::new();
         let _receivers: Vec<_> = (0..4).map(|_| push(&mut outbox).unwrap()).collect();
-        outbox.take_unsent(9, usize::MAX);
+        outbox.take_unsent(NOW, 1, 9, usize::MAX);
         assert!(outbox.on_gap(3));
 
-        outbox.take_unsent(9, usize::MAX);
+        outbox.take_unsent(NOW, 1, 9, usize::MAX);
         assert!(!outbox.on_gap(4), "4 was sent before the rewind that 3 caused");
 
         let _later = push(&mut outbox).unwrap();
-        outbox.take_unsent(9, usize::MAX);
+        outbox.take_unsent(NOW, 1, 9, usize::MAX);
         assert!(outbox.on_gap(5));
     }
 
@@ -453,11 +532,17 @@ mod tests {
         let (waiter, mut keyed) = oneshot::channel();
         let with_key = Txn { idempotency_key: Some("k".into()), ..txn(check()) };
         outbox
-            .push(encode(&with_key).unwrap(), Waiter::Once(waiter), SpaceClaim::default(), None)
+            .push(
+                encode(&with_key).unwrap(),
+                Waiter::Once(waiter),
+                Validity::WhileAwaited(NOW),
+                SpaceClaim::default(),
+                None,
+            )
             .unwrap();
         let mut unkeyed = push(&mut outbox).unwrap();
         let mut later = push(&mut outbox).unwrap();
-        outbox.take_unsent(9, usize::MAX);
+        outbox.take_unsent(NOW, 1, 9, usize::MAX);
 
         let stored_result =
             |session: SessionId, key: &str| (session.is_none() && key == "k").then(|| result_at(7));
@@ -466,7 +551,7 @@ mod tests {
         assert_eq!(keyed.try_recv().unwrap().zxid, Zxid(7));
         assert!(matches!(unkeyed.try_recv(), Err(oneshot::error::TryRecvError::Closed)));
         assert!(matches!(later.try_recv(), Err(oneshot::error::TryRecvError::Empty)));
-        assert_eq!(seqs(&outbox.take_unsent(9, usize::MAX)), [3]);
+        assert_eq!(seqs(&outbox.take_unsent(NOW, 1, 9, usize::MAX)), [3]);
     }
 
     fn flow(name: &str) -> Flow {
@@ -476,8 +561,13 @@ mod tests {
     fn push_as(outbox: &mut Outbox, name: &str) -> Result<oneshot::Receiver<TxnResult>, Error> {
         let (waiter, receiver) = oneshot::channel();
         let charge = Charge { flow: flow(name), cost: 1, bytes: encoded().len() };
-        let pushed =
-            outbox.push(encoded(), Waiter::Once(waiter), SpaceClaim::default(), Some(charge));
+        let pushed = outbox.push(
+            encoded(),
+            Waiter::Once(waiter),
+            Validity::WhileAwaited(NOW),
+            SpaceClaim::default(),
+            Some(charge),
+        );
         pushed.map(|_| receiver)
     }
 

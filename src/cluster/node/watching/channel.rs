@@ -22,8 +22,10 @@ use crate::node::access::permit::may_subscribe;
 use crate::node::apply::channels::{self, Inbox};
 use crate::node::apply::outbox::{QUEUE_FULL, Waiter};
 use crate::node::apply::subscribers::Subscribers;
+use crate::node::apply::validity::{ChannelEnd, Validity};
 use crate::node::fairness::flows::Flow;
 use crate::node::fairness::usage::{ClientUsage, describe_write};
+use crate::node::time::MonotonicTime;
 
 /// The channel of one client connection. Dropping it removes its watches, but leaves the session
 /// alive.
@@ -37,6 +39,9 @@ pub struct Channel {
     flow: Option<Flow>,
     /// The sequence number of the latest write, or 0.
     last_seq: u64,
+    last_write_at: MonotonicTime,
+    /// Tells the outbox when nobody waits for the writes any more.
+    end: ChannelEnd,
     waker: Arc<Notify>,
     /// Known once a session is bound, because the cluster's id can no longer change then. Looking
     /// it up takes a lock that all connections share.
@@ -100,6 +105,8 @@ impl Node {
             session,
             flow: flow_of(&authority),
             last_seq: 0,
+            last_write_at: MonotonicTime::ZERO,
+            end: ChannelEnd::default(),
             authority,
             waker,
             curator_by_default: None,
@@ -245,11 +252,13 @@ impl Channel {
         // Lend the identities to the transaction rather than cloning them. They are put back below.
         let mut request = Txn::new(self.session, std::mem::take(&mut self.authority), *op);
         request.owner = (!self.session.is_none()).then_some(self.owner);
-        let outcome = self.node.enqueue_if_space(&mut request, Waiter::Channel(self.id));
+        let validity = Validity::WhileOpen(self.end.clone());
+        let outcome = self.node.enqueue_if_space(&mut request, Waiter::Channel(self.id), validity);
         self.authority = request.authority;
 
         let seq = outcome.map_err(|err| (err, Box::new(request.op)))?;
         self.last_seq = seq.expect("a channel's writes never wait in the outbox");
+        self.last_write_at = self.node.monotonic_time();
         Ok(())
     }
 
@@ -346,6 +355,8 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
+        self.end.get_or_init(|| self.last_write_at);
+
         let applier = &self.node.inner.applier;
         applier.subscribers.lock().channels.close(self.id);
 

@@ -11,21 +11,55 @@
 //! preserved within a lane. If an entry is rejected, its lanes are broken, and nothing more is
 //! taken from them. Each origin then opens a new lane and resends whatever has not been applied.
 //! The tree ignores anything that a broken lane still has in flight, because it is out of sequence.
+//!
+//! Only an origin knows whether its writes are still wanted. A lane is therefore also broken if one
+//! of its chunks has waited here for too long, or dates from an earlier term.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use roost_core::batch;
-use roost_core::limits::{BATCH_BYTES_MAX, BATCH_TXNS_MAX, BATCHES_IN_FLIGHT_MAX};
+use roost_core::limits::{
+    BATCH_BYTES_MAX, BATCH_TXNS_MAX, BATCHES_IN_FLIGHT_MAX, LANE_WAIT_MS_MAX,
+};
+use roost_core::types::NodeId;
 
+use crate::node::time::MonotonicTime;
 use crate::node::{Inner, Node};
 
-/// Consecutive transactions from one lane. The `lane` token is cancelled if any of its transactions
-/// may have been lost.
-pub(crate) struct Chunk {
+/// The latest lane of each origin.
+#[derive(Default)]
+pub(crate) struct Lanes(Mutex<BTreeMap<NodeId, CancellationToken>>);
+
+impl Lanes {
+    /// Opens a lane for `origin`, and breaks its previous one. That may still hold writes that the
+    /// new lane withdraws, and a mixture of the two could leave a hole in a session's writes.
+    pub(crate) fn open(&self, origin: NodeId) -> CancellationToken {
+        let lane = CancellationToken::new();
+        if let Some(previous) = self.0.lock().insert(origin, lane.clone()) {
+            previous.cancel();
+        }
+        lane
+    }
+}
+
+/// Where and when a chunk was received.
+#[derive(Clone)]
+pub(crate) struct ChunkSource {
+    /// Cancelled if any of the lane's transactions may have been lost.
     pub(crate) lane: CancellationToken,
+    pub(crate) term: u64,
+    pub(crate) received_at: MonotonicTime,
+}
+
+/// Consecutive transactions from one lane.
+pub(crate) struct Chunk {
+    pub(crate) source: ChunkSource,
     pub(crate) txns: Vec<Bytes>,
 }
 
@@ -63,7 +97,7 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
             continue;
         }
 
-        let (txns, lanes) = pending.take_batch();
+        let (txns, sources) = pending.take_batch();
         if txns.is_empty() {
             continue;
         }
@@ -74,6 +108,16 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
 
         let bytes = txns.iter().map(Bytes::len).sum();
         node.inner.capacity.disk.wait_to_append(bytes).await;
+
+        let now = node.monotonic_time();
+        let term = node.leadership().term;
+        let is_outdated = |source: &ChunkSource| {
+            source.term != term || now.ms_since(source.received_at) >= LANE_WAIT_MS_MAX
+        };
+        if sources.iter().any(is_outdated) {
+            break_lanes(&sources);
+            continue;
+        }
 
         let encoded = batch::encode(node.batch_time(), &txns);
         applier.counters.proposals.lock().record_size(encoded.len() as u64);
@@ -90,12 +134,17 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
                 let took_us = applier.clock.now_micros().saturating_sub(started_us);
                 applier.counters.proposals.lock().record_duration(took_us);
             } else {
-                // The entry may have been lost. Break its lanes, so that their origins resend.
-                for lane in &lanes {
-                    lane.cancel();
-                }
+                // The entry may have been lost.
+                break_lanes(&sources);
             }
         });
+    }
+}
+
+/// Makes the origins of some chunks resend whatever they have not applied yet.
+fn break_lanes(sources: &[ChunkSource]) {
+    for source in sources {
+        source.lane.cancel();
     }
 }
 
@@ -117,7 +166,7 @@ impl Pending {
     }
 
     fn add(&mut self, chunk: Chunk) {
-        if chunk.lane.is_cancelled() {
+        if chunk.source.lane.is_cancelled() {
             return;
         }
         self.txns += chunk.txns.len();
@@ -125,15 +174,15 @@ impl Pending {
         self.chunks.push_back(chunk);
     }
 
-    /// Takes the transactions for one entry from the front, and returns them with their lanes. The
-    /// first one is taken whatever its size. Transactions of broken lanes are discarded.
-    fn take_batch(&mut self) -> (Vec<Bytes>, Vec<CancellationToken>) {
+    /// Takes the transactions for one entry from the front, and returns them with their sources.
+    /// The first one is taken whatever its size. Transactions of broken lanes are discarded.
+    fn take_batch(&mut self) -> (Vec<Bytes>, Vec<ChunkSource>) {
         let mut batch = Vec::new();
         let mut bytes = 0;
-        let mut lanes = Vec::new();
+        let mut sources = Vec::new();
 
         while let Some(chunk) = self.chunks.front_mut() {
-            let is_broken = chunk.lane.is_cancelled();
+            let is_broken = chunk.source.lane.is_cancelled();
             let fits =
                 |bytes: usize, txn: &Bytes| bytes == 0 || bytes + txn.len() <= BATCH_BYTES_MAX;
 
@@ -152,7 +201,7 @@ impl Pending {
             }
 
             if taken > 0 && !is_broken {
-                lanes.push(chunk.lane.clone());
+                sources.push(chunk.source.clone());
             }
 
             // The entry is full. Leave the rest of this chunk for the next one.
@@ -167,7 +216,7 @@ impl Pending {
             !self.chunks.is_empty() || (self.txns == 0 && self.bytes == 0),
             "the counters cover exactly the pending transactions"
         );
-        (batch, lanes)
+        (batch, sources)
     }
 }
 
@@ -177,7 +226,7 @@ mod tests {
 
     fn chunk(lane: &CancellationToken, sizes: &[usize]) -> Chunk {
         Chunk {
-            lane: lane.clone(),
+            source: ChunkSource { lane: lane.clone(), term: 1, received_at: MonotonicTime::ZERO },
             txns: sizes.iter().map(|size| Bytes::from(vec![0; *size])).collect(),
         }
     }
@@ -206,12 +255,14 @@ mod tests {
 
     #[test]
     fn nothing_is_taken_from_a_broken_lane() {
-        let broken = CancellationToken::new();
-        let intact = CancellationToken::new();
+        let origins = Lanes::default();
+        let broken = origins.open(1);
+        let intact = origins.open(2);
         let mut pending = Pending::default();
         pending.add(chunk(&broken, &[1, 1]));
         pending.add(chunk(&intact, &[7]));
-        broken.cancel();
+        // A new lane breaks the previous one of the same origin.
+        origins.open(1);
         pending.add(chunk(&broken, &[1]));
 
         let (txns, lanes) = pending.take_batch();

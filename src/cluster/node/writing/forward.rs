@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 
 use roost_core::batch;
-use roost_core::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX};
+use roost_core::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX, PEER_SILENCE_MS_MAX};
+use roost_core::types::NodeId;
 
-use super::batcher::Chunk;
+use super::batcher::{Chunk, ChunkSource};
 use crate::node::apply::applier::Applier;
-use crate::node::{Inner, Node};
+use crate::node::time::MonotonicTime;
+use crate::node::{Inner, Node, NodeCluster};
 use crate::peer::{CallKind, StreamReceiver, StreamSender};
 use crate::raft::Leadership;
 
@@ -36,12 +37,12 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
     node.cluster().wait_until_participating().await;
 
     loop {
-        let Leadership { leader, .. } = *leadership.borrow_and_update();
+        let Leadership { leader, term } = *leadership.borrow_and_update();
         let sending = async {
             match leader {
                 None => std::future::pending().await,
                 Some(leader) if leader == applier.node => {
-                    send_to_local_batcher(applier, &batcher).await
+                    send_to_local_batcher(&node, term, &batcher).await
                 }
                 Some(leader) => {
                     let round_trips = &node.inner.health.round_trips;
@@ -50,7 +51,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
                     match opening.await {
                         Ok((sender, receiver)) => {
                             round_trips.record_connected();
-                            send_to_remote_leader(applier, sender, receiver).await
+                            send_to_remote_leader(applier, term, sender, receiver).await
                         }
                         Err(why) => {
                             tracing::debug!(leader, %why, "cannot forward writes to the leader: retrying")
@@ -70,31 +71,43 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
 }
 
 /// Passes transactions to the local batcher until the lane breaks or there is a gap.
-async fn send_to_local_batcher(applier: &Applier, batcher: &mpsc::Sender<Chunk>) {
-    let lane = CancellationToken::new();
-    let send = |txns| batcher.send(Chunk { lane: lane.clone(), txns });
-    send_until(applier, lane.cancelled(), send).await;
+async fn send_to_local_batcher(node: &Node, term: u64, batcher: &mpsc::Sender<Chunk>) {
+    let lane = node.inner.lanes.open(node.id());
+    let send = |txns| {
+        let source = ChunkSource { lane: lane.clone(), term, received_at: node.monotonic_time() };
+        batcher.send(Chunk { source, txns })
+    };
+    send_until(&node.inner.applier, term, lane.cancelled(), send).await;
 }
 
 /// Sends transactions over a stream until it closes or there is a gap. The leader never responds.
 /// It only closes the stream.
 async fn send_to_remote_leader(
     applier: &Applier,
+    term: u64,
     sender: StreamSender,
     mut receiver: StreamReceiver,
 ) {
     let send = |txns: Vec<Bytes>| sender.send(encode_chunk(&txns));
-    send_until(applier, receiver.next(), send).await;
+    send_until(applier, term, receiver.next(), send).await;
 }
 
 /// Rewinds the outbox and passes its chunks to `send`, until that fails, `closed` resolves, or the
 /// outbox is rewound again.
 async fn send_until<E, S: Future<Output = Result<(), E>>>(
     applier: &Applier,
+    term: u64,
     closed: impl Future,
     send: impl Fn(Vec<Bytes>) -> S,
 ) {
-    let sending = async { while send(next_chunk(applier).await).await.is_ok() {} };
+    // If this process has just resumed from a pause, it has yet to notice which clients have left.
+    let now = MonotonicTime::now(&applier.clock);
+    let awaited_since = applier.outbox.lock().awaited_since();
+    if awaited_since.is_some_and(|since| now.ms_since(since) >= PEER_SILENCE_MS_MAX) {
+        tokio::time::sleep(NodeCluster::FAILOVER_CONFIRMATION).await;
+    }
+
+    let sending = async { while send(next_chunk(applier, term).await).await.is_ok() {} };
     applier.outbox.lock().rewind();
     tokio::select! {
         biased;
@@ -105,11 +118,15 @@ async fn send_until<E, S: Future<Output = Result<(), E>>>(
 }
 
 /// Waits for unsent transactions, and returns the next chunk of them.
-async fn next_chunk(applier: &Applier) -> Vec<Bytes> {
+async fn next_chunk(applier: &Applier, term: u64) -> Vec<Bytes> {
     loop {
         let (first_seq, chunk) = {
+            let now = MonotonicTime::now(&applier.clock);
             let mut outbox = applier.outbox.lock();
-            (outbox.next_unsent_seq(), outbox.take_unsent(CHUNK_TXNS_MAX, CHUNK_BYTES_MAX))
+            (
+                outbox.next_unsent_seq(),
+                outbox.take_unsent(now, term, CHUNK_TXNS_MAX, CHUNK_BYTES_MAX),
+            )
         };
         if !chunk.is_empty() {
             applier.write_window.lock().on_sent(first_seq, applier.clock.now_micros());
@@ -129,12 +146,20 @@ async fn next_chunk(applier: &Applier) -> Vec<Bytes> {
 /// Transactions that this node cannot decode never enter the log, where they would halt every node
 /// of this version. They stay in the sender's outbox until a node that understands them becomes the
 /// leader.
-pub(crate) async fn receive(batcher: mpsc::Sender<Chunk>, mut receiver: StreamReceiver) {
-    let lane = CancellationToken::new();
+pub(crate) async fn receive(
+    node: &Node,
+    origin: NodeId,
+    batcher: mpsc::Sender<Chunk>,
+    mut receiver: StreamReceiver,
+) {
+    let lane = node.inner.lanes.open(origin);
     let feeding = async {
         while let Some(Ok(payload)) = receiver.next().await {
             let Some((txns, is_complete)) = decode_known(payload) else { return };
-            if batcher.send(Chunk { lane: lane.clone(), txns }).await.is_err() {
+            let term = node.leadership().term;
+            let source =
+                ChunkSource { lane: lane.clone(), term, received_at: node.monotonic_time() };
+            if batcher.send(Chunk { source, txns }).await.is_err() {
                 return;
             }
 

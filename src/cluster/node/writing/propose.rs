@@ -4,12 +4,16 @@
 //! commits are slow, they find the same difference on every run. Proposing it each time would add
 //! load exactly when the cluster can least afford it, so a task has to get a [`Proposer`] first,
 //! which is refused while an earlier proposal about the same [`Concern`] is pending.
+//!
+//! A proposal enters the log only in the term in which it was made, because the next leader decides
+//! for itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use roost_core::identity::superuser;
-use roost_core::types::{AclId, Op, SessionId, Txn, ZnodePath};
+use roost_core::tree::{Guard, Tree};
+use roost_core::types::{AclId, Op, SessionId, Txn, ZnodePath, Zxid};
 
 use crate::node::Node;
 use crate::node::apply::outbox::Waiter;
@@ -60,8 +64,8 @@ pub(crate) enum Concern {
 
 /// The concerns of the proposals that are still in the outbox, which also bounds their number.
 ///
-/// A proposal is never lost on its way: the outbox keeps it, even across a leader change, until
-/// this node has applied it.
+/// A proposal is never lost on its way: the outbox keeps it until this node has applied it, or the
+/// no-op that replaces it after a leader change.
 #[derive(Default)]
 pub(crate) struct PendingProposals {
     /// For each concern, a sequence number that is higher than those of all its proposals.
@@ -105,11 +109,14 @@ pub(crate) fn is_pending(node: &Node, concern: &Concern) -> bool {
 pub(crate) struct Proposer<'a> {
     node: &'a Node,
     concerns: Vec<Concern>,
+    term: u64,
+    /// The zxid of the oldest state that the proposals may be based on.
+    planned_at: Zxid,
 }
 
 impl<'a> Proposer<'a> {
-    /// Returns `None` if a proposal about `concern` is pending. Otherwise, a tree that is read
-    /// after this call includes the effects of all earlier ones.
+    /// Returns `None` if a proposal about `concern` is pending, or if this node is not the leader.
+    /// Otherwise, a tree that is read after this call includes the effects of all earlier ones.
     pub(crate) fn new(node: &'a Node, concern: Concern) -> Option<Proposer<'a>> {
         Proposer::for_all(node, vec![concern])
     }
@@ -119,7 +126,16 @@ impl<'a> Proposer<'a> {
         if concerns.iter().any(|concern| is_pending(node, concern)) {
             return None;
         }
-        Some(Proposer { node, concerns })
+
+        let Leadership { term, leader } = node.leadership();
+        let planned_at = node.inner.applier.with_root(Tree::zxid);
+        (leader == Some(node.id())).then_some(Proposer { node, concerns, term, planned_at })
+    }
+
+    /// Declares that the proposals are based on `tree`, which was read before this proposer was
+    /// created.
+    pub(crate) fn based_on(self, tree: &Tree) -> Proposer<'a> {
+        Proposer { planned_at: tree.zxid(), ..self }
     }
 
     pub(crate) fn propose(&self, op: Op) {
@@ -133,8 +149,8 @@ impl<'a> Proposer<'a> {
 
     fn propose_as(&self, authority: Vec<AclId>, op: Op) {
         let mut request = Txn::new(SessionId::NONE, authority, op);
-        let (ignored, _) = tokio::sync::oneshot::channel();
-        if let Err(err) = self.node.enqueue(&mut request, Waiter::Once(ignored)) {
+        Guard::PlannedAt(self.planned_at).attach(&self.node.local(), &mut request.authority);
+        if let Err(err) = self.node.enqueue(&mut request, Waiter::Nobody, self.term) {
             tracing::debug!(%err, "postponing an internal write to a later tick");
             return;
         }

@@ -26,7 +26,7 @@ use roost_core::api::Cause;
 use roost_core::identity::superuser;
 use roost_core::limits::{INCIDENTS_NOTED_MAX, REPORT_ATTEMPTS_MAX};
 use roost_core::system::IncidentRecord;
-use roost_core::tree::Tree;
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{Data, Error, Op, Zxid};
 
 use super::unknown::may_be_ongoing;
@@ -185,6 +185,7 @@ impl Reporter {
         task: &IncidentTask,
         send: &WebhookSender,
     ) -> Result<(), ServiceError> {
+        let term = task.node.leadership().term;
         let tree = task.node.local();
         let known_since_ms = task.node.monitoring().departures_since_ms();
         if self.idle_at == Some((tree.zxid(), known_since_ms)) {
@@ -211,7 +212,8 @@ impl Reporter {
             let Some(stored) = records.remove(&id) else {
                 if free_slots > 0 {
                     free_slots -= 1;
-                    write_record(task, &id, Some(IncidentRecord { told: None, ..current })).await?;
+                    write_record(task, term, &id, Some(IncidentRecord { told: None, ..current }))
+                        .await?;
                 }
                 continue;
             };
@@ -224,8 +226,13 @@ impl Reporter {
                 let message = webhook_message(task, &id, &current, None);
                 notifications.push(Notification { id, message, record: Some(current) });
             } else if current.to_ms > stored.to_ms {
-                write_record(task, &id, Some(IncidentRecord { to_ms: current.to_ms, ..stored }))
-                    .await?;
+                write_record(
+                    task,
+                    term,
+                    &id,
+                    Some(IncidentRecord { to_ms: current.to_ms, ..stored }),
+                )
+                .await?;
             }
         }
 
@@ -243,7 +250,7 @@ impl Reporter {
             }
 
             if record.told.is_none() {
-                write_record(task, &id, None).await?;
+                write_record(task, term, &id, None).await?;
             } else if self.is_attempt_due(now_ms, &id) {
                 let message = webhook_message(task, &id, &record, Some(resolved_at_ms));
                 notifications.push(Notification { id, message, record: None });
@@ -264,7 +271,7 @@ impl Reporter {
         let now_ms = task.node.wall_ms();
         for (result, Notification { id, record, .. }) in results.into_iter().zip(notifications) {
             if self.record_attempt(now_ms, &id, result) {
-                write_record(task, &id, record).await?;
+                write_record(task, term, &id, record).await?;
             }
         }
         Ok(())
@@ -304,9 +311,10 @@ impl Reporter {
     }
 }
 
-/// Stores the record of incident `id`, or deletes it if `record` is `None`.
+/// Stores the record of incident `id`, or deletes it if `record` is `None`, only in `term`.
 async fn write_record(
     task: &IncidentTask,
+    term: u64,
     id: &str,
     record: Option<IncidentRecord>,
 ) -> Result<(), ServiceError> {
@@ -317,7 +325,7 @@ async fn write_record(
             Some(record) => tree.put_ops(&path, Data::new(&record.to_data())),
         })
     };
-    let system = Caller::new(vec![superuser()]);
+    let system = Caller::new(vec![superuser(), Guard::Term(term).entry()]);
     write::change(&task.node, &system, plan).await.map(drop)
 }
 

@@ -172,7 +172,7 @@ pub(super) fn record_result(
         && let Some(proposer) = Proposer::new(node, concern)
     {
         tracing::info!(instance = %path, check = id, works = result.is_ok(), "health check status changed");
-        proposer.propose_as_super(op);
+        proposer.based_on(tree).propose_as_super(op);
     }
 
     if service.has_ttl() {

@@ -229,6 +229,22 @@ async fn an_abandoned_service_is_removed_once() {
     assert!(node.local().get("/services/web").is_none());
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_proposal_does_not_change_a_znode_that_was_recreated() {
+    let leader = SlowLeader::start().await;
+    let node = &leader.node;
+    let delete = Op::Delete { path: path("/a"), version: Some(0) };
+    leader.create(SessionId::NONE, "/a", b"", CreateMode::Persistent).await;
+
+    let proposer = Proposer::new(node, Concern::Folders).unwrap();
+    node.submit_ok(SessionId::NONE, delete.clone()).await;
+    leader.create(SessionId::NONE, "/a", b"", CreateMode::Persistent).await;
+    proposer.propose(delete);
+
+    node.wait_for_pending_writes().await;
+    assert!(node.local().get("/a").is_some());
+}
+
 #[test]
 fn a_concern_is_pending_until_its_last_proposal_is_applied() {
     let mut proposals = PendingProposals::default();
