@@ -505,6 +505,17 @@ pub enum Reply {
     ConsulKeys(ConsulOutcome),
 }
 
+impl Reply {
+    /// Returns `false` for an etcd or Consul transaction whose conditions were not met.
+    pub fn met_conditions(&self) -> bool {
+        match self {
+            Reply::Keys(reply) => reply.succeeded,
+            Reply::ConsulKeys(outcome) => outcome.is_ok(),
+            _ => true,
+        }
+    }
+}
+
 /// The reason why a transaction was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {

@@ -272,6 +272,7 @@ impl MethodRouter {
             let call = call.clone();
             let handler = async move |request: Request| {
                 let site = Peer::client_network(request.extensions().get());
+                let timeout = grpc::call_timeout(request.headers());
                 let execute = async {
                     let client = EtcdClient::new(server.clone(), &request, policy).await?;
                     if is_json {
@@ -285,7 +286,15 @@ impl MethodRouter {
                     let mut messages = Messages::from_request(request);
                     call(client, messages.single().await?).await
                 };
-                let result = execute.await;
+
+                // A client that is cut off from this node cannot cancel its call.
+                let result = match timeout {
+                    Some(timeout) => tokio::time::timeout(timeout, execute).await,
+                    None => Ok(execute.await),
+                };
+                let result = result.unwrap_or_else(|_| {
+                    Err(Status::new(Code::DeadlineExceeded, "context deadline exceeded"))
+                });
                 server.record_result(&result);
                 let (length, encode) = match result {
                     Ok(deferred) => deferred,

@@ -12,7 +12,7 @@ use futures::{FutureExt, StreamExt};
 use roost_cluster::node::Consistency;
 use roost_core::types::{
     CompareTarget, Data, KeyCondition, KeyOrder, KeyPage, KeyQuery, KeyRange, KeyReply, KeyRequest,
-    KeyTxn, KeyValue, Op, Relation, SessionId, Txn, Zxid,
+    KeyTxn, KeyValue, Op, Relation, SessionId, Zxid,
 };
 use roost_core::watch::Watched;
 
@@ -27,6 +27,7 @@ use super::messages::{
 };
 use super::revision;
 use crate::http_server::grpc::{Code, Status};
+use crate::services::{Caller, write};
 
 /// The TTL of the lease that is granted to a candidate without one, in seconds.
 const DEFAULT_TTL_S: i64 = 60;
@@ -268,9 +269,12 @@ impl Drop for Candidate {
 
         let authority = self.client.authority.clone();
         let task = async move {
-            let deletion = Txn::new(SessionId::NONE, authority, Op::Keys(txn));
-            if let Err(error) = node.submit(deletion).await {
-                tracing::debug!(%error, "cannot delete a candidate's key: it remains until its lease expires");
+            let deletion = write::submit(&node, Caller::new(authority), Op::Keys(txn));
+            if let Err(error) = write::clean_up(deletion).await {
+                tracing::debug!(
+                    ?error,
+                    "cannot delete a candidate's key: it remains until its lease expires"
+                );
             }
         };
         tokio::spawn(task.boxed());

@@ -175,7 +175,7 @@ pub(super) async fn renew(
         && let Some(session) = tree.own_session(path.as_str())
     {
         // Writing in the instance's session keeps the op away from a successor at the same path.
-        let owner = Caller { session, ..caller.on_behalf() };
+        let owner = Caller { session, ..caller.on_behalf().planned_at(&tree) };
 
         // The lease is renewed even if this fails, and the next heartbeat tries again.
         drop(Box::pin(write::submit(node, owner, op)).await);

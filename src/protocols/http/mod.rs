@@ -30,7 +30,7 @@
 //! - A client that may not read a znode learns only its name, from the parent's list of children.
 //!   Reads, snapshots and change events all check the ACL.
 //! - An idempotency key always yields the same response, even if the request takes several
-//!   transactions.
+//!   transactions, or none. `retries` explains what a handler has to do for that.
 //! - Large responses are encoded in chunks, as the client reads them.
 //!
 //! This module keeps no state other than counters and caches, and knows nothing about consensus,
@@ -49,6 +49,7 @@ mod metrics;
 mod openapi;
 mod policies;
 mod request;
+mod retries;
 mod routes;
 mod services;
 mod sites;

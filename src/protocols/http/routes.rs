@@ -18,21 +18,28 @@ use super::services::{
 };
 use super::sites::{self, evacuations, export, links};
 use super::znodes::{keys, locks, multi, search, sessions};
-use super::{HttpServer, cluster, incidents, openapi, policies, watch, znodes};
+use super::{HttpServer, cluster, incidents, openapi, policies, retries, watch, znodes};
 use crate::http_server::erased;
 
 /// Like `utoipa_axum::routes!`, but erases the type of each handler.
 ///
 /// That macro finds a handler's documentation by the handler's name. The erased handler therefore
 /// gets the same name, and the glob import makes the documentation visible next to it.
+///
+/// Each route gets a function of its own. Inlined into [`declare`], they would add up to more than
+/// a megabyte of code, which takes the optimizer minutes.
 macro_rules! routes {
     ($($module:ident::$handler:ident),+ $(,)?) => {{
-        $(
-            #[allow(unused_imports, reason = "several handlers can share a module")]
-            use $module::*;
-            let $handler = erased!($module::$handler);
-        )+
-        utoipa_axum::routes!($($handler),+)
+        #[inline(never)]
+        fn route() -> UtoipaMethodRouter<HttpServer> {
+            $(
+                #[allow(unused_imports, reason = "several handlers can share a module")]
+                use $module::*;
+                let $handler = erased!($module::$handler);
+            )+
+            utoipa_axum::routes!($($handler),+)
+        }
+        route()
     }};
 }
 
@@ -256,7 +263,15 @@ impl Routes<'_> {
             without_query,
         };
 
-        let (schemas, paths, methods) = methods;
+        let stores_responses = retries::stores_responses(&template(&methods));
+        let (schemas, paths, mut methods) = methods;
+        let has_writes = paths
+            .paths
+            .values()
+            .any(|item| item.post.is_some() || item.put.is_some() || item.delete.is_some());
+        if has_writes && stores_responses {
+            methods = methods.layer(from_fn_with_state(server.clone(), retries::respond_once));
+        }
         (schemas, paths, methods.layer(from_fn_with_state(state, front)))
     }
 }

@@ -108,6 +108,22 @@ pub(super) fn has_grpc_content_type(headers: &HeaderMap) -> bool {
     content_type.is_some_and(|content_type| content_type.starts_with(GRPC_CONTENT_TYPE.as_bytes()))
 }
 
+/// Returns how long the client will wait for its call, if it has said so.
+pub(crate) fn call_timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let unit = match unit {
+        "H" => Duration::from_secs(3_600),
+        "M" => Duration::from_secs(60),
+        "S" => Duration::from_secs(1),
+        "m" => Duration::from_millis(1),
+        "u" => Duration::from_micros(1),
+        "n" => Duration::from_nanos(1),
+        _ => return None,
+    };
+    unit.checked_mul(count.parse().ok()?)
+}
+
 /// Reads the messages that a client sends in a call.
 pub(crate) struct Messages {
     body: BodyDataStream,

@@ -236,7 +236,9 @@ impl NacosClient {
             // The client may only have moved to another node.
             let owned = node.instances().owned(paths.clone()).await;
             paths.retain(|path| !owned.contains(path));
-            if let Err(error) = services::remove(&node, &caller, &paths).await {
+
+            let removal = services::remove(&node, &caller, &paths);
+            if let Err(error) = services::write::clean_up(removal).await {
                 tracing::debug!(?error, "cannot remove the drained instances of a Nacos client");
             }
         });

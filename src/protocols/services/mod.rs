@@ -41,6 +41,7 @@ pub(crate) mod incidents;
 pub(crate) mod keys;
 pub(crate) mod locks;
 pub(crate) mod registration;
+pub(crate) mod stored_response;
 pub(crate) mod write;
 
 pub(crate) use admin::{check_may_close, set_status, set_values};

@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use roost_cluster::node::Node;
 use roost_core::access::Right;
 use roost_core::tree::{Tree, Znode, permits};
-use roost_core::types::{Code, Failure, Op, Perms, Reply, ZnodePath, Zxid};
+use roost_core::types::{Code, Error, Failure, Op, Perms, Reply, Txn, ZnodePath, Zxid};
 
 use crate::services::{Caller, ServiceError};
 
@@ -15,6 +16,8 @@ use crate::services::{Caller, ServiceError};
 pub(super) const ATTEMPTS_MAX: usize = 6;
 /// How long a client should wait before retrying after the last attempt has failed, in ms.
 pub(super) const RETRY_AFTER_MS: u64 = 50;
+/// How long a node waits for the writes that clean up after a client has left.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Submits a single op and returns its reply and zxid. Fails if the tree rejects it.
 pub(crate) async fn submit(
@@ -145,10 +148,20 @@ pub(crate) async fn submit_planned(
     plan: impl Fn(&Tree) -> Result<Op, ServiceError>,
     settle: impl Fn(&Failure, &Tree) -> Option<ServiceError>,
 ) -> Result<(Reply, Zxid), ServiceError> {
+    let result = submit_attempts(node, caller, plan, settle).await;
+    result.or_else(|err| earlier_success(node, caller).ok_or(err))
+}
+
+async fn submit_attempts(
+    node: &Node,
+    caller: &Caller,
+    plan: impl Fn(&Tree) -> Result<Op, ServiceError>,
+    settle: impl Fn(&Failure, &Tree) -> Option<ServiceError>,
+) -> Result<(Reply, Zxid), ServiceError> {
     for attempt in 0..ATTEMPTS_MAX {
-        let op = plan(&node.local())?;
-        let opens_session = op.opens_session();
-        let submitted = node.submit(caller.request(attempt, op)).await;
+        let request = plan_attempt(node, caller, attempt, &plan)?;
+        let opens_session = request.op.opens_session();
+        let submitted = node.submit(request).await;
         let outcome = submitted.map_err(|error| ServiceError::from(error).without_index())?;
 
         match outcome.result {
@@ -168,6 +181,42 @@ pub(crate) async fn submit_planned(
 
     let message = "other clients are modifying the same znodes concurrently: retry";
     Err(ServiceError::busy(message, RETRY_AFTER_MS))
+}
+
+/// Returns the transaction for the op that `plan` builds from this node's current state.
+pub(super) fn plan_attempt(
+    node: &Node,
+    caller: &Caller,
+    attempt: usize,
+    plan: impl Fn(&Tree) -> Result<Op, ServiceError>,
+) -> Result<Txn, ServiceError> {
+    let tree = node.local();
+    Ok(caller.planned_at(&tree).request(attempt, plan(&tree)?))
+}
+
+/// Returns the result of an earlier copy of the request, if that has succeeded. This copy may have
+/// failed only because it found the other's effect.
+pub(super) fn earlier_success(node: &Node, caller: &Caller) -> Option<(Reply, Zxid)> {
+    (0..ATTEMPTS_MAX)
+        .map_while(|attempt| node.stored_result(caller.request(attempt, Op::NOOP)))
+        .find_map(|stored| Some((stored.result.ok().filter(Reply::met_conditions)?, stored.zxid)))
+}
+
+/// Starts a request that consists of [steps](Caller::for_step). This stores a result under the
+/// request's own idempotency key, which tells a copy that the steps are still remembered.
+pub(crate) async fn begin_steps(node: &Node, caller: &Caller) -> Result<(), ServiceError> {
+    if caller.idempotency_key.is_some() {
+        node.submit(caller.request(0, Op::NOOP)).await?;
+    }
+    Ok(())
+}
+
+/// Runs the `writes` that clean up after a client has left, and abandons them if they are slow. The
+/// client may have returned through another node by then, and they would undo its work.
+pub(crate) async fn clean_up<T>(
+    writes: impl Future<Output = Result<T, ServiceError>>,
+) -> Result<T, ServiceError> {
+    tokio::time::timeout(CLEANUP_TIMEOUT, writes).await.map_err(|_| Error::OutcomeUnknown)?
 }
 
 /// Atomically submits the ops that `plan` builds from this node's current state, and returns the

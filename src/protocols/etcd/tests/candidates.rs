@@ -8,7 +8,7 @@ use roost_cluster::node::Node;
 
 use super::super::messages::{LeaderRequest, LeaderResponse};
 use super::{CLIENT, base64, post_ok, router_for};
-use crate::http_server::testing::Call;
+use crate::http_server::testing::{Call, TestResponse, send};
 
 /// Campaigns with `lease` and wins. Returns the leader key.
 async fn campaign(router: &Router, lease: i64, value: &str) -> Value {
@@ -84,4 +84,15 @@ async fn an_observer_receives_every_value() {
     }
 
     assert_eq!(received, ["a", "b", "c", "d", "e", "f"]);
+}
+
+#[tokio::test]
+async fn a_call_ends_at_its_deadline_even_if_the_client_cannot_cancel_it() {
+    let router = with_leases(&[5, 6]).await;
+    campaign(&router, 5, "a").await;
+
+    let rival = json!({"name": base64("job"), "lease": 6}).to_string();
+    let deadline = [("grpc-timeout", "50m")];
+    let response = send(&router, CLIENT, "POST /v3/election/campaign", &deadline, rival).await;
+    assert_eq!(TestResponse::read(response).await.json()["message"], "context deadline exceeded");
 }

@@ -175,6 +175,7 @@ pub(crate) async fn purge(
 
     // Purge even without a match, because another node may remember more than this one.
     let op = Op::PurgeHistory { root, prefixes };
+    let caller = caller.with_response(&Purged { matched, zxid: 0 });
     let (_, zxid) = write::submit(server.node(), caller, op).await?;
     answer::ok(zxid, &Purged { matched, zxid: zxid.0 })
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::{DeletedZnode, Node};
@@ -16,8 +16,11 @@ use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
 use crate::http::dto::{CreateOptions, acl_from_rules, decode_data_up_to};
 use crate::http::policies::service_override::is_additional_part;
 use crate::http::request::read;
-use crate::http::{BodyRequest, Caller, HttpResult, QueryRequest, ServiceError, answer, long_read};
+use crate::http::{
+    BodyRequest, Caller, HttpResult, QueryRequest, ServiceError, answer, long_read, retries,
+};
 use crate::services::admin::{self, Impact, Overwrites, RestoreRequest};
+use crate::services::locks;
 
 /// A request to restore znodes. Specify exactly one of `deletion` and `znodes`.
 #[derive(Debug, Deserialize, ToSchema)]
@@ -79,10 +82,10 @@ pub(crate) async fn undo(
         request.restrict_to(&tree, &root, |path| is_additional_part(&root, path))?;
     }
 
-    let request = RestoreRequest { resets_values: overwrite, dry_run, ..request };
-    let mut undone = admin::restore(node, &caller, request).await?;
-    undone.refused.extend(omissions);
-    answer::ok(Zxid(undone.zxid), &undone)
+    let request = RestoreRequest { resets_values: overwrite, omissions, dry_run, ..request };
+    let undone = admin::restore(node, &caller, request).await?;
+    let respond = if dry_run { answer::ok } else { retries::stored };
+    respond(Zxid(undone.zxid), &undone)
 }
 
 /// Builds the request that restores what the transaction `zxid` deleted, and reverts the values
@@ -256,18 +259,36 @@ pub(crate) struct EmptiedParams {
     /// Preview the removal of the member with this node ID, which affects the instances whose
     /// providers are connected to it.
     node: Option<u64>,
+    /// Preview which locks the end of the session with this ID would release.
+    session: Option<String>,
+}
+
+/// The maximum number of locks that a preview names.
+const PREVIEWED_LOCKS_MAX: usize = 100;
+
+/// What a deletion would take from services, and from the holders of locks.
+#[derive(Serialize, ToSchema)]
+struct DeletionPreview {
+    #[serde(flatten)]
+    emptied: Emptied,
+    /// The paths of up to 100 locks that their holders would lose.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    locks: Vec<String>,
 }
 
 /// Previews which live instances consumers would lose if a subtree were deleted or a member
-/// removed.
+/// removed, and which locks their holders would lose.
 #[utoipa::path(get, path = "/v1/emptied", tag = "znodes", params(EmptiedParams),
-    responses((status = 200, description = "The services", body = Emptied)))]
+    responses((status = 200, description = "The services and locks", body = DeletionPreview)))]
 pub(crate) async fn get_emptied(
     QueryRequest { server, caller, params }: QueryRequest<EmptiedParams>,
 ) -> HttpResult {
     let path = params.path.as_deref().map(ZnodePath::parse).transpose()?;
-    if path.is_some() == params.node.is_some() {
-        return Err(ServiceError::bad_arguments("specify exactly one of path or node"));
+    let session = params.session.as_deref().map(SessionId::from_str).transpose();
+    let session = session.map_err(ServiceError::bad_arguments)?;
+    let selectors = [path.is_some(), params.node.is_some(), session.is_some()];
+    if selectors.iter().filter(|is_set| **is_set).count() != 1 {
+        return Err(ServiceError::bad_arguments("specify exactly one of path, node or session"));
     }
 
     let view = server.latest().await?;
@@ -276,11 +297,18 @@ pub(crate) async fn get_emptied(
         let Impact { harmed, emptied, .. } = match &path {
             Some(path) => admin::deletion_impact(tree, &caller.authority, path),
             None => {
-                let leaving = admin::registrations_via_node(tree, params.node.unwrap_or_default());
-                admin::visible_impact(tree, &caller.authority, &leaving)
+                let leaving = params.node.map(|node| admin::registrations_via_node(tree, node));
+                admin::visible_impact(tree, &caller.authority, &leaving.unwrap_or_default())
             }
         };
-        answer::ok(tree.zxid(), &Emptied { services: emptied, harmed, zxid: tree.zxid().0 })
+        let emptied = Emptied { services: emptied, harmed, zxid: tree.zxid().0 };
+
+        let deleted = path.iter().flat_map(|path| tree.subtree(path.as_str()));
+        let owned = session.into_iter().flat_map(|session| tree.ephemerals(session));
+        let deleted = deleted.map(|(path, _)| path).chain(owned);
+        let locks = locks::released_by(tree, deleted, &caller.authority);
+        let locks = locks.iter().take(PREVIEWED_LOCKS_MAX).map(ZnodePath::to_string).collect();
+        answer::ok(tree.zxid(), &DeletionPreview { emptied, locks })
     };
     long_read(server.node().clone(), site, view, None, build).await
 }

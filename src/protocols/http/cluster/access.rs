@@ -299,6 +299,7 @@ pub(crate) async fn set_user(
     };
 
     let path = format!("{}/{name}", access::USERS);
+    let caller = caller.with_response(&UserSet { password: None, zxid: 0 });
     let zxid = put_record(&server, caller, &path, CreateMode::Persistent, |tree| {
         // Fields that the request omits keep their current values.
         let before = tree.access().user(&name);

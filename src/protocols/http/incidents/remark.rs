@@ -159,7 +159,7 @@ pub(crate) async fn remark(
         return Err(ServiceError::bad_arguments("reason is empty: add a note for other operators"));
     }
 
-    let caller = caller.with_reason(Some(&reason))?;
+    let caller = caller.with_reason(Some(&reason))?.with_response(&Done { zxid: 0 });
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Steer)?;
 

@@ -20,7 +20,7 @@ use roost_core::types::{Code, CreateMode, Data, Error, Feature, Op, SessionId, Z
 use crate::http::request::read;
 use crate::http::{
     BodyRequest, Caller, HttpResult, QueryRequest, ReadParams, ReadRequest, ServiceError, answer,
-    in_range,
+    in_range, retries,
 };
 use crate::services::admin::{SessionFilter, close_other_sessions};
 use crate::services::write;
@@ -90,7 +90,7 @@ pub(crate) async fn block_client(
     let plan = |tree: &Tree| {
         Ok(tree.replace_ops(&path, Data::new(data.as_bytes()), CreateMode::Ttl(ttl_s * 1_000)))
     };
-    let own_rights = caller.for_next_request();
+    let own_rights = caller.clone();
     caller.authority.push(on_behalf());
     let mut zxid = write::change(node, &caller, plan).await?;
 
@@ -103,7 +103,7 @@ pub(crate) async fn block_client(
     }
 
     response.zxid = zxid.0;
-    answer::ok(zxid, &response)
+    retries::stored(zxid, &response)
 }
 
 fn parse_target(text: &str) -> Result<BlockTarget, ServiceError> {

@@ -571,8 +571,10 @@ pub(crate) async fn set_policy(
         Ok(write::combine_ops(ops))
     };
     let settle = error::settle(create_only, &path);
+    let response = PolicySet { warnings: effect.warnings, zxid: 0 };
+    let caller = caller.with_response(&response);
     let (_, zxid) = write::submit_planned(server.node(), &caller, plan, settle).await?;
-    answer::ok(zxid, &PolicySet { warnings: effect.warnings, zxid: zxid.0 })
+    answer::ok(zxid, &PolicySet { zxid: zxid.0, ..response })
 }
 
 /// Fails with `no_node` if a policy does not exist and the caller manages only some paths.
@@ -617,7 +619,7 @@ pub(crate) async fn remove_policy(
         return Err(Error::Refused(message).into());
     }
     let path = ZnodePath::parse(&policy::policy_path(kind, &name))?;
-    let caller = caller.with_reason(params.reason.as_deref())?;
+    let caller = caller.with_reason(params.reason.as_deref())?.with_response(&Done { zxid: 0 });
 
     check_missing_policy(&server, &caller, kind, &name).await?;
 

@@ -9,7 +9,7 @@ use roost_core::types::{AclId, ClusterMode, Error, Feature, Op, ZnodePath};
 
 use crate::http::request::extract::parse_query;
 use crate::http::request::{fields, read};
-use crate::http::{BodyRequest, HttpResult, HttpServer, ReadParams, answer};
+use crate::http::{BodyRequest, HttpResult, HttpServer, ReadParams, answer, retries};
 use crate::services::write;
 
 /// The number of paths that an effect lists.
@@ -51,10 +51,14 @@ pub(crate) async fn set_mode(
     });
     let effects = examining.await.map_err(|_| Error::Stopping)?;
 
+    let response = ModeSet { mode, previous, effects, dry_run, zxid: 0 };
     if !dry_run && mode != previous {
+        let caller = caller.with_response(&response);
         (_, zxid) = write::submit(node, caller, Op::SetMode { mode }).await?;
     }
-    answer::ok(zxid, &ModeSet { mode, previous, effects, dry_run, zxid: zxid.0 })
+
+    let respond = if dry_run { answer::ok } else { retries::stored };
+    respond(zxid, &ModeSet { zxid: zxid.0, ..response })
 }
 
 /// The wording for one field of a [`ModeImpact`].

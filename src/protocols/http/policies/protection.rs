@@ -13,9 +13,10 @@ use roost_core::types::{Code, SessionId, ZnodePath};
 
 use crate::http::request::read;
 use crate::http::{
-    BodyRequest, HttpResult, PageParams, ReadParams, ReadRequest, ServiceError, answer,
+    BodyRequest, HttpResult, PageParams, ReadParams, ReadRequest, ServiceError, retries,
 };
 use crate::services::admin::{SessionFilter, close_other_sessions};
+use crate::services::write;
 
 #[derive(Debug, Serialize, ToSchema)]
 pub(crate) struct Protection {
@@ -224,6 +225,7 @@ pub(crate) async fn confirm_removal(
         return Err(ServiceError::with_message(Code::NoNode, message).with_zxid(tree.zxid()));
     }
 
+    write::begin_steps(server.node(), &caller).await?;
     let (ended, zxid) =
         close_other_sessions(server.node(), &caller, &selected, SessionFilter::Unresponsive)
             .await?;
@@ -233,5 +235,5 @@ pub(crate) async fn confirm_removal(
         "an operator expired suspect sessions"
     );
     let ended = ended.iter().map(SessionId::to_string).collect();
-    answer::ok(zxid, &ConfirmedRemoval { ended, more, zxid: zxid.0 })
+    retries::stored(zxid, &ConfirmedRemoval { ended, more, zxid: zxid.0 })
 }

@@ -14,7 +14,7 @@ use super::{ServiceUrl, split_namespace};
 use crate::http::request::{extract, read};
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, Json, PathParam, QueryRequest, ServiceError,
-    answer,
+    answer, retries,
 };
 use crate::services::admin::{self, ConsumerStatus};
 use crate::services::discovery::view::may_read_list;
@@ -75,9 +75,8 @@ async fn start_drain(
         return report_response(server, &view.tree, (&path, &path), view.tree.zxid(), status);
     }
 
-    let (draining, status) = admin::drain(server.node(), caller, path, body).await?;
-    let path = &draining.path;
-    report_response(server, &server.node().local(), (path, path), draining.zxid, status)
+    let (zxid, status) = admin::drain(server.node(), caller, path.clone(), body).await?;
+    report_response(server, &server.node().local(), (&path, &path), zxid, status)
 }
 
 /// Drains an instance.
@@ -192,7 +191,8 @@ pub(crate) async fn drain_many(
 ) -> HttpResult {
     let (namespace, body) = split_namespace(body)?;
     let drained = admin::drain_many(server.node(), caller, &namespace, body).await?;
-    answer::ok(Zxid(drained.zxid), &drained)
+    let respond = if drained.dry_run { answer::ok } else { retries::stored };
+    respond(Zxid(drained.zxid), &drained)
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -12,7 +12,7 @@ use roost_core::limits::FOLDERS_PER_TXN_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{Error, Feature, Op, Outcome, Reply, ZnodePath};
 
-use crate::http::{BodyRequest, Caller, HttpResult, ServiceError, answer};
+use crate::http::{BodyRequest, Caller, HttpResult, ServiceError, answer, retries};
 use crate::services::write;
 
 /// A namespace only becomes empty when its services are removed, so it takes a second pass.
@@ -30,6 +30,10 @@ pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prun
     let caller = caller.with_reason(body.reason.as_deref())?;
     node.cluster().require(Feature::RemovableFolders).await?;
 
+    if !body.dry_run {
+        write::begin_steps(node, &caller).await?;
+    }
+
     let mut tree = server.latest().await?.tree;
     let mut removed = Vec::new();
     for _ in 0..PASSES {
@@ -45,7 +49,8 @@ pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prun
                 tokio::task::yield_now().await;
                 preview(Arc::make_mut(&mut tree), &caller, op)
             } else {
-                Some(write::submit(node, caller.for_next_request(), op).await?.0)
+                let step: String = roots.iter().map(ZnodePath::as_str).collect();
+                Some(write::submit(node, caller.for_step(step), op).await?.0)
             };
 
             if let Some(Reply::Deregistered { paths }) = reply {
@@ -59,7 +64,8 @@ pub(crate) async fn prune(BodyRequest { server, caller, body }: BodyRequest<Prun
     }
 
     let zxid = node.local().zxid();
-    answer::ok(zxid, &Pruned { removed, dry_run: body.dry_run, zxid: zxid.0 })
+    let respond = if body.dry_run { answer::ok } else { retries::stored };
+    respond(zxid, &Pruned { removed, dry_run: body.dry_run, zxid: zxid.0 })
 }
 
 /// Returns the empty services and namespaces in `tree` that have no subscribers.

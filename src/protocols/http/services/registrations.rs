@@ -16,7 +16,7 @@ use super::run_id::RunId;
 use super::{ServiceUrl, check_fields, split_namespace};
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, IfMatch, IfNoneMatch, PathParam, QueryRequest,
-    ServiceError, answer,
+    ServiceError, answer, retries,
 };
 use crate::services::registration::{
     EntryOutcome, NewRegistration, RegistrationResult, register_all,
@@ -230,7 +230,10 @@ pub(crate) struct DeregisterInNamespace {
 pub(crate) async fn deregister(
     BodyRequest { server, caller, body }: BodyRequest<Map<String, Value>>,
 ) -> HttpResult {
-    let (namespace, body) = split_namespace(body)?;
+    let (namespace, body) = split_namespace::<Deregistration>(body)?;
+    let is_own = body.providers.is_some();
     let deregistered = admin::deregister_many(server.node(), caller, &namespace, body).await?;
-    answer::ok(Zxid(deregistered.zxid), &deregistered)
+
+    let respond = if is_own || deregistered.dry_run { answer::ok } else { retries::stored };
+    respond(Zxid(deregistered.zxid), &deregistered)
 }

@@ -28,12 +28,13 @@ use super::trial::{self, LinkTrial};
 use super::{own_cluster_id, unknown};
 use crate::http::{
     BodyRequest, HttpResult, HttpServer, PathParam, QueryRequest, RemoveParams, ServiceError,
-    answer,
+    answer, retries,
 };
 use crate::services::change;
 
 /// Invites another site to link with this one. The token is valid once, for an hour.
 #[utoipa::path(post, path = "/v1/sites/invitations", tag = "sites", request_body = InviteSite,
+    params(("Idempotency-Key" = Option<String>, Header, description = "Ignored: every request replaces the previous invitation")),
     responses((status = 200, description = "The invitation", body = SiteInvited)))]
 pub(crate) async fn invite_site(
     BodyRequest { server, caller, body }: BodyRequest<InviteSite>,
@@ -61,8 +62,8 @@ pub(crate) async fn invite_site(
         Ok(merge([sites::own_name_ops(tree, own_name), invite]))
     };
 
-    // `on_behalf` drops the idempotency key, which is intended: every token must have been stored.
-    let zxid = change(node, &caller.on_behalf(), plan).await?;
+    // Ignore the idempotency key, because the secret of every token must have been stored.
+    let zxid = change(node, &caller.for_next_request().on_behalf(), plan).await?;
     let token = invitation.to_token();
     answer::ok(zxid, &SiteInvited { token, expires_at_ms: invitation.expires_at_ms, zxid: zxid.0 })
 }
@@ -93,7 +94,7 @@ pub(crate) async fn link_site(
         accepted.is_some_and(|accepted| accepted.secret == secret)
     };
     if is_used(&tree) {
-        return answer::ok(tree.zxid(), &SiteChanged { site, zxid: tree.zxid().0 });
+        return retries::stored(tree.zxid(), &SiteChanged { site, zxid: tree.zxid().0 });
     }
     if expires_at_ms < node.wall_ms() {
         let message =
@@ -131,6 +132,7 @@ pub(crate) async fn link_site(
             link_ops(&server, tree, &guest, &host, &secrets)
         }
     };
+    let caller = caller.with_response(&SiteChanged { site: site.clone(), zxid: 0 });
     let zxid = change(node, &caller.on_behalf(), plan).await?;
     answer::ok(zxid, &SiteChanged { site, zxid: zxid.0 })
 }

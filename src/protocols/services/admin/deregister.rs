@@ -273,12 +273,13 @@ async fn deregister_selected(
             &tombstones,
             node.wall_ms(),
         )?;
-        let mut request = caller.request(round, op);
-        if round > 0 && removal.block.is_none() {
-            // Removing the next batch is safe to repeat, and has no response of its own to
-            // remember.
-            request.idempotency_key = None;
-        }
+        let request = match candidates.first() {
+            // A copy may find fewer batches left, so their rounds do not identify them.
+            Some((first, czxid)) if round > 0 && removal.block.is_none() => {
+                caller.for_step(format!("{first} {czxid}")).request(round, op)
+            }
+            _ => caller.request(round, op),
+        };
 
         // Our own error suggests the missing grants. Blocking requires a different permission, so
         // in that case keep the node's error, which names it.

@@ -56,7 +56,7 @@ pub(crate) async fn drain(
     caller: &Caller,
     path: ZnodePath,
     body: Drain,
-) -> Result<(ActiveDrain, ConsumerStatus), ServiceError> {
+) -> Result<(Zxid, ConsumerStatus), ServiceError> {
     let deadline_ms = body.deadline_ms;
     let until_deadline = deadline_ms.clamp(1, POLL_WAIT_MS_MAX);
     let wait_ms = check_range("wait_ms", body.wait_ms.unwrap_or(until_deadline), POLL_WAIT_MS_MAX)?;
@@ -72,11 +72,18 @@ pub(crate) async fn drain(
     let frameworks = FrameworkConsumers::new(&node.local(), &path);
     let unreachable = frameworks.find_unreachable(node).await;
 
-    let draining = start_drain(node, caller, path, deadline_ms, body.reason).await?;
+    let zxid = start_drain(node, caller, path.clone(), deadline_ms, body.reason).await?;
+    let Some(current) = node.instances().draining(&path) else {
+        // A copy of the request can arrive after the drain is over, with nobody left to wait for.
+        let caveats = ended_caveat(&node.local(), &path).into_iter().collect();
+        return Ok((zxid, ConsumerStatus { caveats, ..ConsumerStatus::default() }));
+    };
+
+    let draining = ActiveDrain { zxid, ..current };
     let mut status = wait_for_status(node, &draining, &frameworks, 0, wait_ms).await;
     status.unreachable = unreachable;
     status.unreachable.consumers.extend(unreachable_sites(node, &draining).await);
-    Ok((draining, status))
+    Ok((zxid, status))
 }
 
 /// Returns what a drain of the instance at `path` would wait for, and whom it could not reach.
@@ -132,14 +139,14 @@ async fn wait_for_status(
     ConsumerStatus { progress, delay, caveats, ..ConsumerStatus::default() }
 }
 
-/// Starts a drain like [`drain`], without waiting for subscribers to be notified.
+/// Starts a drain like [`drain`], without waiting for subscribers, and returns its zxid.
 pub(super) async fn start_drain(
     node: &Node,
     caller: &Caller,
     path: ZnodePath,
     deadline_ms: u64,
     reason: Option<String>,
-) -> Result<ActiveDrain, ServiceError> {
+) -> Result<Zxid, ServiceError> {
     let deadline_ms = check_range("deadline_ms", deadline_ms, DRAIN_MS_MAX)?;
     let reason = reason.unwrap_or_else(|| "leaving".to_owned());
     if reason.len() > REASON_BYTES_MAX {
@@ -157,7 +164,11 @@ pub(super) async fn start_drain(
         reason,
     };
 
-    let result = node.instances().drain(&leaving).await?;
+    let key = |attempt| caller.key_for(attempt);
+    let result = match node.instances().drain_with_keys(&leaving, key).await? {
+        Ok(draining) => Ok(draining.zxid),
+        Err(code) => write::earlier_success(node, caller).map(|(_, zxid)| zxid).ok_or(code),
+    };
     result.map_err(|code| match code {
         Code::NoAuth => deny_drain(node, caller, &leaving.path),
         code => match node.local().get(leaving.path.as_str()).and_then(|znode| znode.site()) {
@@ -313,14 +324,18 @@ pub(crate) async fn drain_many(
         return Ok(response);
     }
 
+    write::begin_steps(node, &caller).await?;
     for batch in paths.chunks(CONCURRENT_DRAINS) {
-        let drains = batch
-            .iter()
-            .map(|path| start_drain(node, &caller, path.clone(), deadline_ms, reason.clone()));
+        let steps: Vec<Caller> = batch.iter().map(|path| caller.for_step(path)).collect();
+        let mut drains = Vec::new();
+        for (path, step) in batch.iter().zip(&steps) {
+            drains.push(start_drain(node, step, path.clone(), deadline_ms, reason.clone()));
+        }
+
         for (path, drained) in batch.iter().zip(join_all(drains).await) {
             match drained {
-                Ok(draining) => {
-                    response.zxid = response.zxid.max(draining.zxid.0);
+                Ok(zxid) => {
+                    response.zxid = response.zxid.max(zxid.0);
 
                     // Only the latest state has the drain, whose number is part of a placeholder.
                     let is_hidden =
@@ -406,37 +421,43 @@ pub(crate) fn no_traffic_warning(service: &str) -> String {
 /// drain it.
 pub(crate) async fn end_drain(
     node: &Node,
-    mut caller: Caller,
+    caller: Caller,
     path: &ZnodePath,
 ) -> Result<Zxid, ServiceError> {
-    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    let not_draining = || format!("{path} is not draining");
+    node.read(Consistency::Linearizable, Zxid(0)).await?;
+
+    // The permission to drain does not cover writing system records, so the registry deletes them
+    // on the caller's behalf. The leader then reverts the drain's effects.
+    let mut registry = caller.clone();
+    registry.authority.push(on_behalf());
+    write::change(node, &registry, |tree| end_drain_ops(node, tree, &caller, path)).await
+}
+
+/// Returns the ops that delete the records of the drain at `path`.
+fn end_drain_ops(
+    node: &Node,
+    tree: &Tree,
+    caller: &Caller,
+    path: &ZnodePath,
+) -> Result<Vec<Op>, ServiceError> {
+    let not_draining =
+        || ServiceError::with_message(Code::NoNode, format!("{path} is not draining"));
 
     // A placeholder that stands for no drain has no access control list to check.
-    let hidden = find_hidden_drain(&tree, &caller, path);
-    if hidden.is_none() && is_placeholder(&tree, path) {
-        return Err(ServiceError::with_message(Code::NoNode, not_draining()));
+    let hidden = find_hidden_drain(tree, caller, path);
+    if hidden.is_none() && is_placeholder(tree, path) {
+        return Err(not_draining());
     }
     let path = hidden.as_ref().unwrap_or(path);
-    check_may_drain(node, &tree, &caller, path)?;
+    check_may_drain(node, tree, caller, path)?;
 
-    let (record, _) = find_drain(&tree, path)
-        .ok_or_else(|| ServiceError::with_message(Code::NoNode, not_draining()))?;
+    let (record, _) = find_drain(tree, path).ok_or_else(not_draining)?;
+    let mut records = BTreeSet::from([record]);
 
     // These drains have no registration left through which the caller could cancel them.
-    for (leftover, target) in leftover_interface_drains(&tree, path) {
-        check_may_drain(node, &tree, &caller, &target)?;
-        let mut caller = caller.for_next_request();
-        caller.authority.push(on_behalf());
-        match write::submit(node, caller, Op::Delete { path: leftover, version: None }).await {
-            Err(err) if !err.has_code(Code::NoNode) => return Err(err),
-            _ => {}
-        }
+    for (leftover, target) in leftover_interface_drains(tree, path) {
+        check_may_drain(node, tree, caller, &target)?;
+        records.insert(leftover);
     }
-
-    // The permission to drain does not cover writing system records, so the registry deletes the
-    // record on the caller's behalf. The leader then reverts the drain's effects.
-    caller.authority.push(on_behalf());
-    let result = write::submit(node, caller, Op::Delete { path: record, version: None }).await;
-    result.map(|(_, zxid)| zxid).map_err(|err| err.with_message_for(Code::NoNode, not_draining))
+    Ok(records.into_iter().map(|path| Op::Delete { path, version: None }).collect())
 }

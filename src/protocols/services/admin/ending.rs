@@ -7,7 +7,7 @@ use futures::future::join_all;
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Op, SessionId, Silence, Txn, Zxid};
+use roost_core::types::{Code, Op, SessionId, Silence, Zxid};
 
 use crate::services::{Caller, ServiceError, write};
 
@@ -55,8 +55,7 @@ pub(crate) async fn close_other_sessions(
                 Op::Expire { session, unless_moved_from, why: Silence::Confirmed, term }
             }
         };
-        // Each session is closed in its own transaction, which is safe to repeat.
-        node.submit(Txn { idempotency_key: None, ..caller.request(0, op) })
+        node.submit(caller.for_step(session).request(0, op))
     }))
     .await;
 

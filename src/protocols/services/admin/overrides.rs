@@ -366,14 +366,20 @@ fn narrow_ops(tree: &Tree, scope: &Scope, paths: &[ZnodePath]) -> Result<Vec<Op>
 
 /// Recreates the override `name` with a different lifetime, if it exists.
 async fn set_lifetime(node: &Node, caller: &Caller, name: &str, mode: CreateMode) {
-    let tree = node.local();
     let Ok(path) = override_path(name) else { return };
-    let Some(data) = tree.get(path.as_str()).and_then(|znode| znode.data().cloned()) else {
+    if node.local().get(path.as_str()).is_none() {
         return;
-    };
+    }
 
-    let op = Op::Multi(tree.replace_ops(&path, data, mode));
-    log_failure(name, write::submit(node, caller.on_behalf(), op).await.map(drop));
+    let plan = |tree: &Tree| {
+        let Some(znode) = tree.get(path.as_str()) else { return Ok(vec![Op::NOOP]) };
+        let data = Data::new(znode.bytes().unwrap_or_default());
+
+        // Do not write these values over newer ones.
+        let check = Op::Check { path: path.clone(), version: Some(znode.stat().version) };
+        Ok([vec![check], tree.replace_ops(&path, data, mode)].concat())
+    };
+    log_failure(name, write::change(node, &caller.on_behalf(), plan).await.map(drop));
 }
 
 /// Deletes the override `name` if it exists. Failures are only logged.

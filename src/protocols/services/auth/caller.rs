@@ -1,6 +1,10 @@
 //! The client that sends a request: its identities, its session, and how its writes become
 //! transactions.
 
+use std::sync::Arc;
+
+use serde::Serialize;
+use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
 use roost_cluster::fair_limit::ClientNetwork;
@@ -8,12 +12,14 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::identity::{Credentials, Peer, client_address, reason_entry, superuser};
 use roost_core::limits::{IDEMPOTENCY_KEY_BYTES_MAX, REASON_BYTES_MAX};
+use roost_core::tree::{Guard, Tree};
 use roost_core::types::{AclId, Code, Op, Password, SessionId, Txn, Zxid};
 use roost_core::watch::turn_of;
 
 use super::{Login, blocked_error, check_authenticated, identify};
 use crate::services::ServiceError;
 use crate::services::discovery::{Selection, view};
+use crate::services::stored_response::StoredResponse;
 
 /// A session token, which consists of the session's ID and password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +59,8 @@ pub(crate) struct Caller {
     /// The session whose token the request carries, or [`SessionId::NONE`] if it has none.
     pub(crate) session: SessionId,
     pub(crate) idempotency_key: Option<String>,
+    /// The suffix of the key that stores the response, if the transaction succeeds.
+    pub(crate) response: Option<Arc<str>>,
     pub(crate) login: Login,
 }
 
@@ -101,6 +109,7 @@ impl Caller {
             authority,
             session: SessionId::NONE,
             idempotency_key: None,
+            response: None,
             login: Login::default(),
         }
     }
@@ -138,10 +147,52 @@ impl Caller {
         Caller { session: self.session, ..Caller::new(self.authority.clone()) }
     }
 
+    /// Returns the same client for one of several transactions of its request. Each `step` has its
+    /// own idempotency key, so a copy of an interrupted request makes only the missing ones.
+    pub(crate) fn for_step(&self, step: impl std::fmt::Display) -> Caller {
+        let key = self
+            .request_id()
+            .map(|id| format!("{ATTEMPT_SEPARATOR}{:x}", Sha256::digest(format!("{id} {step}"))));
+        Caller { idempotency_key: key, ..self.for_next_request() }
+    }
+
+    /// Returns the number that all copies of the request share, if it has an idempotency key.
+    pub(crate) fn request_id(&self) -> Option<u64> {
+        let key = self.idempotency_key.as_ref()?;
+        let hash = Sha256::digest(format!("{} {key}", self.session));
+        hash.first_chunk().copied().map(u64::from_be_bytes)
+    }
+
+    /// Makes the request's only transaction store `body` as the response to all copies, if it
+    /// succeeds. A `zxid` of 0 in `body` stands for that of the transaction.
+    pub(crate) fn with_response(self, body: &impl Serialize) -> Caller {
+        let body = serde_json::to_string(body).expect("responses can always be encoded");
+        let response = StoredResponse { status: 200, zxid: None, body };
+        if response.is_too_large() { self } else { self.with_stored_response(&response) }
+    }
+
+    /// Like [`Self::with_response`], for any response. It has no effect on a request that stores
+    /// none, such as one without a key.
+    pub(crate) fn with_stored_response(mut self, response: &StoredResponse) -> Caller {
+        self.response = self.authority.iter().find_map(|entry| match Guard::from_entry(entry)? {
+            Guard::Unanswered(id) => Some(response.to_suffix(id).into()),
+            _ => None,
+        });
+        self
+    }
+
+    /// Returns the same client for an op whose versions were read from `tree`. The op then fails
+    /// with `bad_version` if one of those znodes is recreated first.
+    pub(crate) fn planned_at(&self, tree: &Tree) -> Caller {
+        let mut caller = self.clone();
+        Guard::PlannedAt(tree.zxid()).attach(tree, &mut caller.authority);
+        caller
+    }
+
     /// Returns a caller with superuser rights, for a change that the registry makes on this
     /// caller's behalf after checking its permissions.
     pub(crate) fn on_behalf(&self) -> Caller {
-        let mut registry = self.for_next_request();
+        let mut registry = self.clone();
         registry.authority.push(superuser());
         registry
     }
@@ -177,14 +228,20 @@ impl Caller {
     /// the first attempt's rejection. If the client repeats its request, it goes through the same
     /// keys and gets the same response.
     pub(crate) fn request(&self, attempt: usize, op: Op) -> Txn {
-        let key = self.idempotency_key.as_ref();
         Txn {
-            idempotency_key: key.map(|key| match attempt {
-                0 => key.clone(),
-                _ => format!("{key}{ATTEMPT_SEPARATOR}{attempt}"),
-            }),
+            idempotency_key: self.key_for(attempt),
             ..Txn::new(self.session, self.authority.clone(), op)
         }
+    }
+
+    /// Returns the idempotency key of the zero-based `attempt`.
+    pub(crate) fn key_for(&self, attempt: usize) -> Option<String> {
+        let key = self.idempotency_key.as_ref()?;
+        let response = self.response.as_deref().unwrap_or_default();
+        Some(match attempt {
+            0 => [key.as_str(), response].concat(),
+            _ => format!("{key}{ATTEMPT_SEPARATOR}{attempt}{response}"),
+        })
     }
 }
 

@@ -17,7 +17,7 @@ use roost_core::types::{
 
 use super::read::{NACOS_FORMAT, nacos_attributes};
 use super::{StoredKey, keys_with_prefix};
-use crate::services::write::{ATTEMPTS_MAX, RETRY_AFTER_MS};
+use crate::services::write::{ATTEMPTS_MAX, RETRY_AFTER_MS, earlier_success, plan_attempt};
 use crate::services::{Caller, ServiceError};
 
 /// The formats that Nacos knows.
@@ -246,7 +246,8 @@ pub(crate) async fn delete_prefix(
         })
     };
 
-    let (_, zxid) = submit(node, caller, plan, check).await?;
+    let caller = caller.clone().with_response(&KeysDeleted { zxid: 0, ..found });
+    let (_, zxid) = submit(node, &caller, plan, check).await?;
     Ok(KeysDeleted { zxid: zxid.0, ..found })
 }
 
@@ -340,18 +341,18 @@ async fn submit(
     check: impl Fn(&Tree) -> Result<(), ServiceError>,
 ) -> Result<(Reply, Zxid), ServiceError> {
     for attempt in 0..ATTEMPTS_MAX {
-        let op = plan(&node.local())?;
-        let submitted = node.submit(caller.request(attempt, op)).await;
+        let submitted = node.submit(plan_attempt(node, caller, attempt, &plan)?).await;
         let outcome = submitted.map_err(|error| ServiceError::from(error).without_index())?;
 
         match outcome.result.map_err(|failure| failure.code) {
-            Ok(Reply::Keys(reply)) if !reply.succeeded => {}
-            Ok(Reply::ConsulKeys(Err(_))) => {}
+            Ok(reply) if !reply.met_conditions() => {}
             Err(Code::NoNode | Code::NodeExists | Code::BadVersion) => {}
             Ok(reply) => return Ok((reply, outcome.zxid)),
             Err(code) => return Err(ServiceError::from_code(code).with_zxid(outcome.zxid)),
         }
-        check(&node.local())?;
+        if let Err(err) = check(&node.local()) {
+            return earlier_success(node, caller).ok_or(err);
+        }
     }
 
     let message = "other clients are modifying the same keys concurrently: retry";

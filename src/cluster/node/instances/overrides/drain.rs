@@ -25,7 +25,7 @@ use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol};
 use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, read_run_id};
-use roost_core::tree::{Tree, Znode};
+use roost_core::tree::{Guard, Tree, Znode};
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,
     Zxid,
@@ -101,9 +101,18 @@ impl NodeInstances<'_> {
     /// - `Unimplemented` if consumers would have no way to see the drain before the instance is
     ///   removed.
     pub async fn drain(self, leaving: &DrainRequest) -> Result<Result<ActiveDrain, Code>, Error> {
+        self.drain_with_keys(leaving, |_| None).await
+    }
+
+    /// Like [`Self::drain`], with the idempotency key that `key` returns for each attempt.
+    pub async fn drain_with_keys(
+        self,
+        leaving: &DrainRequest,
+        key: impl Fn(usize) -> Option<String>,
+    ) -> Result<Result<ActiveDrain, Code>, Error> {
         let _turn = self.node.sessions().drain_turn().await;
 
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let tree = self.node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
             let (draining, op) = match plan(&tree, leaving, self.node.wall_ms()) {
                 Ok(planned) => planned,
@@ -115,7 +124,9 @@ impl NodeInstances<'_> {
             // A client that may drain the instance need not have write permission on the znodes
             // that consumers read.
             authority.push(on_behalf());
-            let request = Txn::new(leaving.session, authority, op);
+            Guard::PlannedAt(tree.zxid()).attach(&tree, &mut authority);
+            let request =
+                Txn { idempotency_key: key(attempt), ..Txn::new(leaving.session, authority, op) };
             let response = self.node.submit(request).await?;
             match response.result {
                 Ok(_) => return Ok(Ok(ActiveDrain { zxid: response.zxid, ..draining })),

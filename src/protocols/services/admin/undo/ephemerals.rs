@@ -224,13 +224,17 @@ impl Restorer<'_> {
         session: SessionId,
         znodes: &[DeletedZnode],
     ) -> Result<(), ServiceError> {
+        let paths: String = znodes.iter().map(|znode| znode.path.as_str()).collect();
+        let step = self.caller.for_step(paths);
+
         let mut rejection = Code::NodeExists;
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 0..ATTEMPTS_MAX {
             let Some(request) = self.plan_request(session, znodes) else {
                 rejection = Code::SessionExpired;
                 break;
             };
 
+            let request = Txn { idempotency_key: step.key_for(attempt), ..request };
             let response = self.node.submit(request).await?;
             match response.result {
                 Ok(_) => {

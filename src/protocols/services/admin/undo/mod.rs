@@ -26,7 +26,7 @@ use roost_core::policy;
 use roost_core::registry::sequence_number;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
-    Code, CreateMode, Feature, Op, Perms, SessionId, ZnodePath, Zxid, is_consul_path,
+    Code, CreateMode, Feature, Op, Perms, Reply, SessionId, ZnodePath, Zxid, is_consul_path,
 };
 
 use crate::services::{Caller, ServiceError, write};
@@ -58,6 +58,8 @@ pub(crate) struct RestoreRequest {
     pub(crate) overwrites: Overwrites,
     /// Whether the znodes from a backup also replace the data of existing ones.
     pub(crate) resets_values: bool,
+    /// What is known in advance to be missing from `znodes`.
+    pub(crate) omissions: Vec<NotRestored>,
     pub(crate) dry_run: bool,
 }
 
@@ -186,7 +188,7 @@ pub(crate) async fn restore(
 
     let mut restorer = Restorer {
         node,
-        caller: caller.for_next_request(),
+        caller: caller.clone(),
         deletion: request.deletion.as_ref(),
         later_deletions: &history[..later],
         counters: Counters::new(request.counters.clone(), &request.znodes, &history),
@@ -206,9 +208,14 @@ pub(crate) async fn restore(
         restorer.restore_ephemerals(ephemerals).await?;
     }
 
-    restorer.response.restored.sort();
-    restorer.response.restored.dedup();
-    Ok(restorer.response)
+    Ok(finish_response(restorer.response, &request))
+}
+
+fn finish_response(mut response: Undone, request: &RestoreRequest) -> Undone {
+    response.restored.sort();
+    response.restored.dedup();
+    response.refused.extend(request.omissions.iter().cloned());
+    response
 }
 
 /// Splits a plan into the writes that belong to no session, and the ephemeral znodes. The counters
@@ -253,7 +260,7 @@ impl Restorer<'_> {
         let mut plans = 0;
         loop {
             plans += 1;
-            let error = match self.plan_and_apply(request).await {
+            let error = match self.plan_and_apply(request, plans).await {
                 Ok(ephemerals) => return Ok(ephemerals),
                 Err(error) => error,
             };
@@ -274,17 +281,41 @@ impl Restorer<'_> {
         }
     }
 
+    /// Makes and applies the plan with the given `number`, which starts at 1.
     async fn plan_and_apply(
         &mut self,
         request: &RestoreRequest,
+        number: usize,
     ) -> Result<Vec<DeletedZnode>, ServiceError> {
+        let caller = self.caller.planned_at(&self.node.local());
         let (txns, ephemerals) = self.plan(request)?;
 
+        let is_atomic = txns.len() == 1 && ephemerals.is_empty();
+        let is_empty = txns.is_empty() && ephemerals.is_empty();
+        if !request.dry_run && !is_atomic && !is_empty {
+            write::begin_steps(self.node, &caller).await?;
+        }
+
         for RestoreTxn { ops, restored, counters } in txns {
+            let mut writer = if is_atomic && number == 1 {
+                caller.clone()
+            } else {
+                caller.for_step(format!("{number} {} {}", restored.concat(), counters.concat()))
+            };
+            if is_atomic {
+                let mut response = Undone { zxid: 0, ..self.response.clone() };
+                response.restored.extend_from_slice(&restored);
+                response.counters.extend_from_slice(&counters);
+                writer = writer.with_response(&finish_response(response, request));
+            }
+
             if !request.dry_run {
                 let op = write::combine_ops(ops);
-                let (_, zxid) =
-                    write::submit(self.node, self.caller.for_next_request(), op).await?;
+                let (reply, zxid) = write::submit(self.node, writer, op).await?;
+                if matches!(reply, Reply::Removed { .. }) {
+                    // An interrupted copy has used the key to begin its steps, so plan again.
+                    return Err(ServiceError::from_code(Code::BadVersion));
+                }
                 self.response.zxid = zxid.0;
             }
             self.response.restored.extend(restored);
