@@ -7,6 +7,7 @@ not without a balancer. `roost run`, `roost lock` and `roost render` stand for t
 import itertools
 import json
 import pathlib
+import subprocess
 import sys
 import tempfile
 import time
@@ -274,6 +275,24 @@ class BalancerTest(unittest.TestCase):
         write = Process("unshare", "--mount", "sh", "-c", script, hosts_file, endpoint=f"roost.test:{PORT}")
         self.addCleanup(write.stop)
         self.assert_applied_once([write])
+
+    def test_a_node_learns_that_the_client_of_a_write_has_left(self):
+        body = "x" * 5000
+
+        def count_waiting_writes():
+            command = ["ss", "--no-header", "--tcp", "--numeric", "state", "established", f"sport = {PORT}"]
+            return sum(int(line.split()[0]) > len(body) for line in subprocess.check_output(command).splitlines())
+
+        # A hung node leaves the request unread, which tells its connection from those of the health checks.
+        for node in NODES:
+            self.cluster.hang(node)
+        url = f"/v1/znodes/{self.service}"
+        writes = [self.spawn(host, "curl", "-X", "PUT", "-d", body, host.endpoint + url) for host in self.first_hosts]
+        wait_for(lambda: count_waiting_writes() == len(writes), "a write through each balancer")
+
+        for write in writes:
+            write.stop()
+        wait_for(lambda: count_waiting_writes() == 0, "the balancers close their connections to the nodes")
 
     def test_the_live_registration_of_an_unplugged_host_expires(self):
         hosts = [ClientHost(balancer.number + 3, balancer) for balancer in self.balancers]
