@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::{ArgGroup, Subcommand};
 use serde_json::{Value, json};
 
-use roost_client::client::Error;
 use roost_client::client::model::Deregistration;
+use roost_client::client::{Client, Error};
 use roost_core::types::map_of;
 
 use super::output::CliError;
@@ -72,11 +72,7 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
     let reminder = if request.dry_run {
         confirm::Reminder::Nothing
     } else {
-        let dry_run_request = Deregistration { dry_run: true, ..request.clone() };
-        let preview = async {
-            let result = client.deregister_all(&dry_run_request).await;
-            result.map(|result| json!(result))
-        };
+        let preview = preview_deregistration(&client, &request);
         confirm::confirm_impact(context, preview, "Remove them anyway?", args.force).await?
     };
 
@@ -117,6 +113,22 @@ pub(super) async fn deregister(context: &Context, args: DeregisterArgs) -> Resul
         let blocked = response.tombstones.iter().map(|path| format!("{blocked} {path}\n"));
         removed.chain(blocked).collect::<String>()
     })
+}
+
+/// Previews `request`, including the locks that it would release by closing a session.
+async fn preview_deregistration(client: &Client, request: &Deregistration) -> Result<Value, Error> {
+    let dry_run = Deregistration { dry_run: true, ..request.clone() };
+    let mut preview = json!(client.deregister_all(&dry_run).await?);
+
+    if let Some(session) = request.session.as_deref() {
+        match client.ask::<Value>("/v1/emptied", &[("session", Some(session))]).await {
+            Ok(mut emptied) => preview["locks"] = emptied["locks"].take(),
+            // Nodes running earlier versions do not have this preview.
+            Err(error) if matches!(error.status(), Some(400 | 404)) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(preview)
 }
 
 #[derive(Debug, Subcommand)]

@@ -259,6 +259,13 @@ class Locks(JobTest):
             self.assertEqual((job.wait(), job.members()), (status, []))
             self.assertNotIn("finished", job.output())
 
+    def test_a_filter_finishes_after_a_clean_shutdown(self) -> None:
+        child = "(while kill -0 $$; do sleep 0.05; done; sleep 0.5; echo finished) 2>/dev/null"
+        job = self.start("lock", [*wrapper("lock"), "bash", "-c", f"trap 'exit 0' TERM; {child} & echo ready; wait"])
+        job.process.terminate()
+        self.assertEqual((job.wait(), job.members()), (0, []))
+        self.assertIn("finished", job.output())
+
     def test_a_shortened_ttl_is_reported(self) -> None:
         job = self.spawn([*wrapper("lock", "--ttl", "1h"), "true"])
         self.assertEqual(job.wait(), 0)

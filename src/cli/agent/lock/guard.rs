@@ -142,11 +142,15 @@ async fn supervise(
 
     // The children of a command that was cut short have no work to complete, and may not know it:
     // a forwarded signal has only reached the command, and background jobs ignore SIGINT.
-    if was_told_to_stop || status.code().is_none() || exit_code(status) == EXIT_INTERRUPTED {
+    let has_aborted = was_told_to_stop && !status.success();
+    if has_aborted || status.code().is_none() || exit_code(status) == EXIT_INTERRUPTED {
         return exit_code(status);
     }
 
-    let mut linger = std::pin::pin!(sleep(LINGER_MAX));
+    // After a clean shutdown, a filter may still have output to write. The lock has to be released
+    // before the SIGKILL that follows a SIGTERM, which `docker stop` sends after 10 s.
+    let linger = if was_told_to_stop { LINGER_MAX / 2 } else { LINGER_MAX };
+    let mut linger = std::pin::pin!(sleep(linger));
     loop {
         let signal = tokio::select! {
             biased;
