@@ -137,7 +137,9 @@ async fn store_or_replay(node: &Node, caller: Caller, id: u64, response: Respons
 
     // A failed guard concerns only this attempt. Another one may carry different guards.
     let has_code = |code| own.body.starts_with(&format!(r#"{{"code":"{code}""#));
-    if has_code("key_forgotten") || has_code("lock_lost") {
+    // Likewise, another node may have the history that this one lacks.
+    let is_local = has_code("no_node") && own.body.contains("try another node");
+    if has_code("key_forgotten") || has_code("lock_lost") || is_local {
         return Ok(Response::from_parts(parts, body.into()));
     }
 

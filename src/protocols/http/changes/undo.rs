@@ -61,7 +61,11 @@ pub(crate) async fn undo(
 ) -> HttpResult {
     let node = server.node();
     node.access().permit_anywhere(&caller.authority, Right::Register)?;
-    if body.deletion.is_some() {
+    if let Some(zxid) = body.deletion {
+        // The client may just have made the deletion through another node.
+        if node.local().zxid().0 < zxid {
+            server.latest().await?;
+        }
         node.monitoring().wait_for_histories().await;
     }
 

@@ -98,3 +98,15 @@ async fn a_copy_is_rejected_once_its_original_may_be_forgotten() {
     assert_eq!(add_job("d", Some(header("roost-zxid"))).await.status, 201);
     assert_eq!(add_job("e", None).await.status, 201);
 }
+
+#[tokio::test]
+async fn a_missing_record_of_a_deletion_is_not_final_for_the_key() {
+    let api = TestApi::new().await;
+    let created = api.post("/v1/znodes/a", "").await.json();
+    let body = format!(r#"{{"deletion":{}}}"#, created["zxid"].as_u64().unwrap() + 1);
+    let undo = async || api.send("POST /v1/undo", &[("idempotency-key", "k")], body.clone()).await;
+
+    assert_eq!(undo().await.status, 404);
+    api.send("DELETE /v1/znodes/a", &[], "").await;
+    assert_eq!(undo().await.status, 200);
+}
