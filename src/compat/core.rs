@@ -278,7 +278,10 @@ pub mod session {
     //! [`roost_core::session`], with its old names.
 
     pub use roost_core::session::NodeStability as Steadiness;
-    pub use roost_core::session::*;
+    pub use roost_core::session::{
+        Decision, ExpiryGate, ExpiryQueue, HeartbeatSource, MISSES_DEFAULT, MISSES_MAX, MISSES_MIN,
+        NodeStability, OUTAGE_ALLOWANCE_MS, Observation, RemainingTime, next_renew_ms,
+    };
 }
 
 pub mod system {

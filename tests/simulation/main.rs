@@ -10,7 +10,9 @@
 //! strict mode changes nothing on its own. `automatic` covers nodes that join and are replaced.
 //! `partitions` enumerates the ways in which links between nodes can break, and nodes can hang.
 //! `safeguards` checks that the reactions to such faults do no harm. `expiry` checks the bounds of
-//! session timeouts.
+//! session timeouts, and `stutter` does so while the stalls never end.
+//!
+//! `late_writes` has faults of minutes, and checks that an old request never undoes a newer one.
 //!
 //! By default, a test runs only its first seeds or cases. `ROOST_FULL=1` runs all of them.
 //! `ROOST_SIM_SEEDS=10000 cargo test --test simulation no_seed` runs more seeds, and
@@ -27,6 +29,7 @@ mod copies;
 mod expiry;
 mod failover;
 mod faults;
+mod late_writes;
 mod mixed;
 mod net;
 mod partitions;
@@ -35,6 +38,7 @@ mod safeguards;
 mod scenarios;
 mod slow_network;
 mod strict;
+mod stutter;
 mod world;
 
 use std::collections::{BTreeMap, BTreeSet};

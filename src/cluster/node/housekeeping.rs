@@ -8,7 +8,7 @@
 //!
 //! Every node runs this loop, but [`ExpiryGate`] lets only a leader with a quorum act. Whenever the
 //! deadlines cannot be trusted (after a leader change, a process pause or a loss of quorum), they
-//! are extended so that no session expires early.
+//! are extended first. The duties run all the same, because every tick may be such a tick.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -30,6 +30,9 @@ use crate::watchdog::Stage;
 
 /// How often the leader checks suspect sessions, in milliseconds.
 const SUSPECTS_INTERVAL_MS: u64 = 500;
+/// How often a leader that is waiting for its quorum checks for it. In a cluster that keeps
+/// stalling, the quorum may be gone again before the next tick.
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs the housekeeping loop. `empty_ms` is how long an empty container znode survives.
 pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, empty_ms: u64) {
@@ -43,13 +46,14 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
     let mut next_suspects = MonotonicTime::ZERO;
     let mut over_quota = BTreeSet::new();
     let mut suspects = String::new();
+    let mut awaits_quorum = false;
 
     // Deadlines are multiples of the tick. Aligning the sleep to the tick checks the queue right
     // when they pass.
     let next_tick = || Duration::from_millis(node.monotonic_time().ms_until_next_multiple(tick_ms));
     loop {
         let _work = node.inner.watchdog.work(Stage::Expiring).begin();
-        tokio::time::sleep(next_tick()).await;
+        tokio::time::sleep(if awaits_quorum { QUORUM_POLL_INTERVAL } else { next_tick() }).await;
         let now = node.monotonic_time();
         let observation = Observation {
             now_ms: now.as_monotonic_ms(),
@@ -57,8 +61,14 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
             quorum_ack_age_ms: consensus.quorum_ack_age_ms(),
         };
 
-        match gate.tick(observation) {
-            Decision::Wait => {}
+        if let Some(age_ms) = observation.quorum_ack_age_ms {
+            node.inner.applier.expiry.lock().record_quorum(now, age_ms);
+        }
+
+        let decision = gate.tick(observation);
+        awaits_quorum = decision == Decision::Wait && node.leadership().leader == Some(node.id());
+        match decision {
+            Decision::Wait => continue,
             Decision::Restart => {
                 // The gate returns `Restart` only on a leader.
                 let Some(term) = observation.leading_term else { continue };
@@ -73,23 +83,23 @@ pub(super) async fn run(node: Node, tick: Duration, check_interval: Duration, em
                 );
                 node.inner.applier.expiry.lock().resume(now, paused_ms);
             }
-            Decision::Expire => {
-                founder::propose_bootstrap(&node);
-                expiry::expire_sessions(&node, now, observation.leading_term);
-                expiry::request_liveness_checks(&node, now);
+            Decision::Expire => {}
+        }
 
-                if now >= next_check {
-                    next_check = now + check_interval_ms;
-                    delete_due(&node, empty_ms);
-                    sync_zk_config(&node, consensus);
-                }
+        founder::propose_bootstrap(&node);
+        expiry::expire_sessions(&node, now, observation.leading_term);
+        expiry::request_liveness_checks(&node, now);
 
-                report_quotas(&node, &mut over_quota);
-                if now >= next_suspects {
-                    next_suspects = now + SUSPECTS_INTERVAL_MS;
-                    suspects = protection::check_suspects(&node, &suspects, now);
-                }
-            }
+        if now >= next_check {
+            next_check = now + check_interval_ms;
+            delete_due(&node, empty_ms);
+            sync_zk_config(&node, consensus);
+        }
+
+        report_quotas(&node, &mut over_quota);
+        if now >= next_suspects {
+            next_suspects = now + SUSPECTS_INTERVAL_MS;
+            suspects = protection::check_suspects(&node, &suspects, now);
         }
     }
 }

@@ -17,11 +17,11 @@ pub struct Observation {
 pub enum Decision {
     /// Do nothing, because this node is not the leader or has no quorum.
     Wait,
-    /// Restart the timeouts of all sessions and expire none, because heartbeats may have been
+    /// Restart the timeouts of all sessions before expiring any, because heartbeats may have been
     /// missed.
     Restart,
-    /// The process was paused for the given number of milliseconds. Discount that time, and wait
-    /// for the other nodes to repeat their reports.
+    /// The process was paused for the given number of milliseconds. Discount that time before
+    /// expiring any session.
     Resume(u64),
     /// Expire the sessions whose deadlines have passed.
     Expire,

@@ -13,20 +13,21 @@
 //! 2. A session expires at most one tick late, unless one of the rules below applies. Deadlines are
 //!    rounded *up* to a multiple of the tick, so that thousands of sessions share a bucket and
 //!    expire in one batch.
-//! 3. A new leader does not know which heartbeats its predecessor received, so every session gets
-//!    its full timeout again. The leader then takes back what its predecessor is known to have
-//!    counted ([`ExpiryQueue::inherit`]), so that a dead session expires however often it changes.
-//! 4. A leader that was paused (its ticks are too far apart) has missed the reports from that time.
-//!    The pause therefore does not count, and nothing expires until the other nodes have repeated
-//!    their reports ([`ExpiryQueue::resume`]).
+//! 3. A new leader does not know which heartbeats its predecessor received, and clients have to
+//!    find it, so every session gets its full timeout again. After a transfer, it takes over its
+//!    predecessor's deadlines instead ([`ExpiryQueue::inherit`]).
+//! 4. The pause of a node does not count against its clients ([`ExpiryQueue::discount_pause`]). The
+//!    pause of the leader does not count against anybody ([`ExpiryQueue::resume`]).
 //! 5. A leader that lost its quorum may have been cut off from the reporting nodes. Nothing expires
-//!    without a quorum, and the timeouts restart when it returns, except for sessions that were
-//!    already overdue. They continue where they were.
-//! 6. Most of the time during which a node could not hear its clients does not count, as far as it
-//!    follows a session's last heartbeat. Connections that are rejected or have to wait for a long
-//!    time excuse all sessions ([`ExpiryQueue::discount`]), and a pause of the process only those
-//!    of that node's clients ([`ExpiryQueue::discount_pause`]). The remainder does count, so this
-//!    rule never stretches a timeout more than tenfold.
+//!    without a quorum, and the timeouts restart when it returns.
+//! 6. While a node is overloaded and keeps connections waiting, any client may be among them. Only
+//!    a tenth of that time counts ([`ExpiryQueue::discount`]).
+//!
+//! Rules 3 to 5 would keep a dead session forever in a cluster that keeps stalling. Each heartbeat
+//! therefore also sets a *limit*, two timeouts away, beyond which they never move the deadline. The
+//! limit is measured in the cluster's *uptime*, which includes only the first second of an outage
+//! ([`ExpiryQueue::record_quorum`]), so a live client survives an outage of any length. It passes
+//! from one leader to the next ([`ExpiryQueue::inherit_limit`]).
 //!
 //! Rule 1 has one exception. Under a `disconnect` policy, a session whose client has closed its
 //! connection has only a *grace* period left, unless another heartbeat arrives
@@ -55,6 +56,8 @@ mod renewal;
 #[cfg(test)]
 mod tests;
 
-pub use expiry::{ExpiryQueue, HeartbeatSource, OUTAGE_ALLOWANCE_MS, RemainingTime};
+pub use expiry::{
+    COUNTED_OUTAGE_MS, ExpiryQueue, HeartbeatSource, OUTAGE_ALLOWANCE_MS, RemainingTime,
+};
 pub use gate::{Decision, ExpiryGate, NodeStability, Observation};
 pub use renewal::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};

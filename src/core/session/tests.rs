@@ -1,18 +1,18 @@
-//! Runs a leader through random histories, and checks the expiry queue against a model of each
-//! session.
+//! Runs a leader through random histories, and checks both bounds of each session's lifetime.
 
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::expiry::suspension_after_pause;
-use super::{Decision, ExpiryGate, ExpiryQueue, OUTAGE_ALLOWANCE_MS, Observation};
+use super::{COUNTED_OUTAGE_MS, Decision, ExpiryGate, ExpiryQueue, Observation};
 use crate::types::SessionId;
 
 const TICK_MS: u64 = 100;
 const GAP_MS: u64 = 250;
 const ACK_AGE_MS: u64 = 300;
 const RETRY_MS: u64 = 700;
+/// What stalls can add to the short timeouts of these tests.
+const RESERVE_MS: u64 = 3_000;
 
 /// An event in the life of a leader.
 #[derive(Clone, Debug)]
@@ -52,20 +52,16 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// The model of a session: when its timeout started, how long it must live, and when the queue last
-/// returned it.
+/// The model of a session.
+#[derive(Default)]
 struct SessionModel {
     timeout_ms: u64,
-    /// The total discounted time at the moment when `full_until_ms` was set. Time that is
-    /// discounted later extends the deadline.
-    skipped_ms: u64,
-    /// Whether it has sent a heartbeat since the deadlines were restarted.
-    is_heard: bool,
-    /// When it was opened, or sent its last heartbeat.
-    heard_ms: u64,
-
     /// The session must not expire before this time.
-    full_until_ms: u64,
+    promised_until_ms: u64,
+    /// The session must have expired at this uptime.
+    limit_ms: u64,
+    /// Whether the session has lived through a stall, which allows it to outlast the promise.
+    is_excused: bool,
 
     /// When the queue last returned the session, if it has done so since the deadlines were
     /// restarted.
@@ -91,14 +87,8 @@ struct World {
     /// The term of the last restart.
     good_in_term: u64,
 
-    /// The total duration of all pauses.
-    unheard_ms: u64,
-
-    /// The discounted part of `unheard_ms`, as a multiple of the tick.
-    skipped_ms: u64,
-
-    /// No session may expire before this time, because of the last pause.
-    waits_until_ms: u64,
+    /// The uptime at the last acknowledgement.
+    uptime_ms: u64,
     /// Whether something has invalidated the deadlines since expiry was last allowed or restarted.
     is_disturbed: bool,
 }
@@ -116,57 +106,41 @@ impl World {
             truth: BTreeMap::new(),
             good_ms: 0,
             good_in_term: 0,
-            unheard_ms: 0,
-            skipped_ms: 0,
-            waits_until_ms: 0,
+            uptime_ms: 0,
             is_disturbed: true,
         }
     }
 
+    fn uptime_ms(&self) -> u64 {
+        self.uptime_ms + COUNTED_OUTAGE_MS.min(self.now_ms - self.acked_ms.unwrap_or(0))
+    }
+
     fn heartbeat(&mut self, session: SessionId, timeout_ms: Option<u32>) {
         let now_ms = self.now_ms;
+        let uptime_ms = self.uptime_ms();
         let Some(truth) = self.truth.get_mut(&session) else { return };
 
-        (truth.is_heard, truth.skipped_ms) = (true, self.skipped_ms);
-        truth.heard_ms = now_ms;
         truth.timeout_ms = timeout_ms.map_or(truth.timeout_ms, u64::from);
-        truth.full_until_ms = truth.full_until_ms.max(now_ms + truth.timeout_ms);
+        truth.promised_until_ms = truth.promised_until_ms.max(now_ms + truth.timeout_ms);
+        truth.limit_ms = truth.limit_ms.max(uptime_ms + truth.timeout_ms + RESERVE_MS);
         (truth.returned_ms, truth.ending_in) = (None, None);
 
-        self.queue.touch(session, truth.timeout_ms as u32, now_ms);
+        self.queue.insert(session, truth.timeout_ms as u32, now_ms);
     }
 
     fn run(&mut self, step: &Step) {
         match *step {
             Step::Open(session, timeout_ms) => {
-                let session = SessionId(session);
-                if self.truth.contains_key(&session) {
-                    return self.heartbeat(session, Some(timeout_ms));
-                }
-
-                let full_until_ms = self.now_ms + u64::from(timeout_ms);
-                let truth = SessionModel {
-                    timeout_ms: timeout_ms.into(),
-                    skipped_ms: self.skipped_ms,
-                    is_heard: true,
-                    heard_ms: self.now_ms,
-                    full_until_ms,
-                    returned_ms: None,
-                    ending_in: None,
-                };
-
-                self.truth.insert(session, truth);
-                self.queue.insert(session, timeout_ms, self.now_ms);
+                self.truth.entry(SessionId(session)).or_default();
+                self.heartbeat(SessionId(session), Some(timeout_ms));
             }
             Step::Heartbeat(session) => self.heartbeat(SessionId(session), None),
             Step::Disconnect(session, grace_ms) => {
                 let session = SessionId(session);
                 let truth = self.truth.get_mut(&session).filter(|truth| truth.ending_in.is_none());
                 if let Some(truth) = truth {
-                    let later_ms = self.skipped_ms - truth.skipped_ms;
-                    let left_until_ms =
-                        (self.now_ms + u64::from(grace_ms)).saturating_sub(later_ms);
-                    truth.full_until_ms = truth.full_until_ms.min(left_until_ms);
+                    let grace_end_ms = self.now_ms + u64::from(grace_ms);
+                    truth.promised_until_ms = truth.promised_until_ms.min(grace_end_ms);
                     assert!(self.queue.start_grace_period(session, grace_ms, self.now_ms));
                 }
             }
@@ -196,7 +170,9 @@ impl World {
     fn tick(&mut self, elapsed_ms: u64) {
         self.now_ms += elapsed_ms;
         if self.has_quorum {
+            self.uptime_ms = self.uptime_ms();
             self.acked_ms = Some(self.now_ms);
+            self.queue.record_quorum(self.now_ms, 0);
         }
 
         let quorum_ack_age_ms = self.acked_ms.map(|acked_ms| self.now_ms - acked_ms);
@@ -208,91 +184,65 @@ impl World {
             Decision::Wait => {
                 assert!(!leads, "held at {} for no reason", self.now_ms);
                 self.is_disturbed = true;
+                return;
             }
             Decision::Restart => {
                 assert!(leads && self.is_disturbed, "restarted unnecessarily at {}", self.now_ms);
-                self.is_disturbed = false;
-
-                let is_new_term = std::mem::replace(&mut self.good_in_term, self.term) != self.term;
-                let counted_until_ms = std::mem::replace(&mut self.good_ms, self.now_ms);
-
-                self.queue.restart_all(self.now_ms, self.term);
-                for (session, truth) in &mut self.truth {
-                    // Deadlines are rounded up to the tick.
-                    let deadline_ms = truth.full_until_ms.next_multiple_of(TICK_MS);
-                    let deadline_ms = deadline_ms + self.skipped_ms - truth.skipped_ms;
-                    let left_ms = deadline_ms.saturating_sub(counted_until_ms);
-                    let left_ms = if truth.ending_in.is_some() { 0 } else { left_ms };
-
-                    let is_late = 8 * left_ms < 3 * truth.timeout_ms;
-                    let is_overdue = !std::mem::take(&mut truth.is_heard) || is_late;
-                    let rest_ms = if is_overdue && !is_new_term {
-                        truth.timeout_ms.min(left_ms + u64::from(OUTAGE_ALLOWANCE_MS))
-                    } else {
-                        truth.timeout_ms
-                    };
-                    let full_until_ms = self.now_ms + rest_ms;
-                    truth.full_until_ms = truth.full_until_ms.max(full_until_ms);
-                    truth.skipped_ms = self.skipped_ms;
-                    truth.returned_ms = None;
-                    truth.ending_in = truth.ending_in.filter(|term| *term == self.term);
-                    assert_eq!(self.queue.is_closing(*session), truth.ending_in.is_some());
-                }
+                self.restart();
             }
             Decision::Resume(paused_ms) => {
                 assert!(leads && self.is_disturbed && self.good_in_term == self.term);
                 assert_eq!(paused_ms, self.now_ms - self.good_ms);
-                self.is_disturbed = false;
-
-                let rest_ms = self.waits_until_ms.saturating_sub(self.good_ms);
-                let wait_ms = if rest_ms > 0 { rest_ms } else { suspension_after_pause(paused_ms) };
-                self.waits_until_ms = self.now_ms + wait_ms;
-                self.good_ms = self.now_ms;
-
-                self.unheard_ms += paused_ms;
-                let skipped_ms = (self.unheard_ms * 9 / 10).next_multiple_of(TICK_MS);
-                let granted_ms = skipped_ms - std::mem::replace(&mut self.skipped_ms, skipped_ms);
-
-                // A heartbeat can arrive while the leader waits for its quorum after the pause.
-                // That session only gains the time since then.
-                for truth in self.truth.values_mut() {
-                    let since_ms = self.now_ms - truth.heard_ms;
-                    if since_ms < paused_ms {
-                        let deserved_ms = (since_ms * 9 / 10).next_multiple_of(TICK_MS);
-                        truth.skipped_ms += granted_ms.saturating_sub(deserved_ms);
-                    }
-                }
                 self.queue.resume(self.now_ms, paused_ms);
             }
             Decision::Expire => {
                 assert!(leads && !self.is_disturbed, "unexpectedly expired at {}", self.now_ms);
-                self.good_ms = self.now_ms;
-                self.expire();
             }
+        }
+
+        for truth in self.truth.values_mut() {
+            truth.is_excused |= self.is_disturbed;
+        }
+        self.is_disturbed = false;
+        self.good_ms = self.now_ms;
+        self.expire();
+    }
+
+    fn restart(&mut self) {
+        let is_new_term = std::mem::replace(&mut self.good_in_term, self.term) != self.term;
+        let uptime_ms = self.uptime_ms();
+        self.queue.restart_all(self.now_ms, self.term);
+
+        for (session, truth) in &mut self.truth {
+            if is_new_term {
+                truth.promised_until_ms =
+                    truth.promised_until_ms.max(self.now_ms + truth.timeout_ms);
+                truth.limit_ms = truth.limit_ms.max(uptime_ms + truth.timeout_ms + RESERVE_MS);
+                truth.ending_in = None;
+            }
+            truth.returned_ms = None;
+            assert_eq!(self.queue.is_closing(*session), truth.ending_in.is_some());
         }
     }
 
-    /// Expires the due sessions, and checks that none is early and none is more than a tick late.
+    /// Expires the due sessions, and checks that none is early or late.
     fn expire(&mut self) {
         for session in self.queue.expired(self.now_ms, usize::MAX) {
             let truth = self.truth.get_mut(&session).expect("only known sessions expire");
-            let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
-            assert!(self.now_ms >= full_until_ms, "{session} expired early at {}", self.now_ms);
+            assert!(self.now_ms >= truth.promised_until_ms, "{session} expired early");
             truth.ending_in = Some(self.term);
             if let Some(named_ms) = truth.returned_ms.replace(self.now_ms) {
                 assert!(self.now_ms >= named_ms + RETRY_MS, "{session} was reported too often");
             }
         }
 
-        for (session, truth) in &self.truth {
-            let full_until_ms = truth.full_until_ms + self.skipped_ms - truth.skipped_ms;
-            let full_until_ms = full_until_ms.max(self.waits_until_ms);
-            let is_late = truth.returned_ms.is_none() && self.now_ms >= full_until_ms + TICK_MS;
-            assert!(!is_late, "{session} is more than a tick late at {}", self.now_ms);
+        for (session, truth) in self.truth.iter().filter(|(_, truth)| truth.ending_in.is_none()) {
+            let is_on_time = self.now_ms < truth.promised_until_ms + TICK_MS;
+            assert!(is_on_time || truth.is_excused, "{session} is late at {}", self.now_ms);
+            assert!(self.uptime_ms() < truth.limit_ms, "{session} has outlived its limit");
         }
 
-        let is_waiting = self.now_ms < self.waits_until_ms;
-        assert!(self.queue.next_deadline().is_none_or(|due_ms| is_waiting || due_ms > self.now_ms));
+        assert!(self.queue.next_deadline().is_none_or(|due_ms| due_ms > self.now_ms));
         assert_eq!(self.queue.count(), self.truth.len());
     }
 }
@@ -311,12 +261,12 @@ fn a_heartbeat_after_a_pause_does_not_earn_the_whole_pause() {
 
 proptest! {
     #[test]
-    fn no_history_expires_a_session_early_or_more_than_a_tick_late(
+    fn no_history_expires_a_session_early_or_late(
         steps in prop::collection::vec(step(), 1..200)
     ) {
         let mut world = World::new();
-for step in &steps {
-    world.run(step);
-}
+        for step in &steps {
+            world.run(step);
+        }
     }
 }

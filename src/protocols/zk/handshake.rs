@@ -59,6 +59,12 @@ pub(super) async fn perform_handshake(
     address: IpAddr,
     request: ConnectRequest,
 ) -> Result<HandshakeOutcome, &'static str> {
+    // The request shows that the client is alive, even if it gives up before its turn, or is sent
+    // away for lack of a leader.
+    if is_resuming_live_session(node, &request) {
+        node.sessions().touch(request.session);
+    }
+
     let timeout_ms = negotiate_timeout_ms(node, &request);
     tokio::select! {
         // Check this first. The client may already be using the session on another node, and a late
@@ -97,11 +103,6 @@ async fn attach(
     if node.access().is_session_blocked(request.session) {
         tokio::time::sleep(BLOCKED_DELAY).await;
         return Err("an operator has blocked the session's user");
-    }
-
-    // The request shows that the client is alive, even if it gives up before its turn.
-    if is_resuming_live_session(node, request) {
-        node.sessions().touch(request.session);
     }
 
     let turn = node.sessions().turn().await;
@@ -176,6 +177,7 @@ fn is_resuming_live_session(node: &Node, request: &ConnectRequest) -> bool {
         |session: &Session| has_password(request, session) && session.awaited_since().is_none();
     request.last_zxid_seen <= root.zxid().0 as i64
         && root.session(request.session).is_some_and(is_resumable)
+        && !node.access().is_session_blocked(request.session)
 }
 
 /// Ends the session of a client that has seen changes made after the backup from which this cluster

@@ -179,6 +179,20 @@ impl SessionDeadlines {
         self.0.inherit(session, remaining_ms, zxid);
     }
 
+    pub(crate) fn inherit_limit(
+        &mut self,
+        session: SessionId,
+        remaining_ms: u32,
+        zxid: Zxid,
+        now: MonotonicTime,
+    ) {
+        self.0.inherit_limit(session, remaining_ms, zxid, now.as_monotonic_ms());
+    }
+
+    pub(crate) fn record_quorum(&mut self, now: MonotonicTime, age_ms: u64) {
+        self.0.record_quorum(now.as_monotonic_ms(), age_ms);
+    }
+
     pub(crate) fn remove(&mut self, session: SessionId) -> bool {
         self.0.remove(session)
     }

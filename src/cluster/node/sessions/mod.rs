@@ -126,6 +126,10 @@ impl NodeSessions<'_> {
 
     async fn renew_with(self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {
         if self.node.cluster().is_isolated() {
+            // The client is alive, and may miss the next moment in which there is a leader.
+            if self.node.local().session(session).is_some() {
+                self.touch(session);
+            }
             return Err(Error::NoLeader);
         }
 

@@ -6,8 +6,10 @@
 //!
 //! - After a leadership transfer, the previous leader hands over all of its deadlines. It can no
 //!   longer confirm a heartbeat by then, so they are final.
-//! - For the case of a crash, the leader keeps *publishing* the list of overdue sessions to the
-//!   voters, which hold it in memory. A healthy session is not on that list, and costs nothing.
+//! - For the case of a crash, the leader keeps *publishing* the [limits](roost_core::session) of
+//!   the overdue sessions to the voters, which hold them in memory. A healthy session is not on
+//!   that list, and costs nothing. A voter deducts the time for which it has had the list, so that
+//!   elections count too.
 //!
 //! # Why no session expires early
 //!
@@ -18,7 +20,9 @@
 //!
 //! A list is discarded if that argument may not hold: when the membership has changed, or when
 //! there has been a leader in between that did not collect it and so may not know about
-//! withdrawals.
+//! withdrawals. With [`Feature::SessionLimits`], every leader knows about them. The risk is then
+//! only that a voter has restarted since a withdrawal, and accepted a list from a deposed leader.
+//! That cannot happen to a process that has been a leader itself, so it keeps its list.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,17 +31,25 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use roost_core::limits::{HANDED_OVER_SESSIONS_MAX, OVERDUE_SESSIONS_MAX};
-use roost_core::session::{OUTAGE_ALLOWANCE_MS, RemainingTime};
-use roost_core::types::{NodeId, SessionId, Zxid};
+use roost_core::session::{COUNTED_OUTAGE_MS, OUTAGE_ALLOWANCE_MS};
+use roost_core::types::{Feature, NodeId, SessionId, Zxid};
 
+use crate::node::time::MonotonicTime;
 use crate::node::writing::propose::leading_term;
 use crate::node::{Node, NodeSessions};
 use crate::peer::CallKind;
 use crate::raft::Leadership;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// How soon a call is repeated that has not reached enough voters. One that has just returned may
+/// have to elect the next leader.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+/// The most that a voter deducts for one leader change, in milliseconds. The leader may have worked
+/// until its next list was due.
+const DEDUCTED_MS_MAX: u64 = PUBLISH_INTERVAL.as_millis() as u64 + COUNTED_OUTAGE_MS;
 /// How often a new leader checks whether it is ready for the next step.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for the other voters once a quorum has responded.
@@ -101,12 +113,33 @@ struct StoredList {
     maintained_in: u64,
     /// The latest message so far. A list that was sent before it may contain withdrawn sessions.
     latest: MessageId,
+    /// The time to which the list's remaining times refer.
+    updated_at: MonotonicTime,
+    /// Whether this process has been a leader with [`Feature::SessionLimits`].
+    has_led: bool,
 }
 
 impl StoredList {
+    /// Deducts the time that it took to elect the leader of `term`, unless that has been done.
+    fn deduct_election(&mut self, term: u64, now: MonotonicTime) {
+        if term <= self.maintained_in {
+            return;
+        }
+
+        let elapsed_ms = now.ms_since(self.updated_at).min(DEDUCTED_MS_MAX) as u32;
+        for remaining_ms in self.list.remaining_ms.values_mut() {
+            *remaining_ms = remaining_ms.saturating_sub(elapsed_ms);
+        }
+        self.updated_at = now;
+    }
+
     /// Carries out `call`, and returns the list if the call asks for it. Returns `None` if the call
     /// has been overtaken and must not count as acknowledged.
-    fn handle(&mut self, OverdueCall { id, action }: OverdueCall) -> Option<SessionList> {
+    fn handle(
+        &mut self,
+        OverdueCall { id, action }: OverdueCall,
+        now: MonotonicTime,
+    ) -> Option<SessionList> {
         let is_overtaken = id < self.latest;
         self.latest = self.latest.max(id);
 
@@ -114,6 +147,7 @@ impl StoredList {
             Action::Publish(_) if is_overtaken => return None,
             Action::Publish(list) => {
                 self.list = list;
+                self.updated_at = now;
                 self.published_in = id.0;
                 self.maintained_in = id.0;
             }
@@ -123,7 +157,7 @@ impl StoredList {
                 }
             }
             Action::Collect { previous_term } => {
-                if self.maintained_in < previous_term {
+                if self.maintained_in < previous_term && !self.has_led {
                     self.list = SessionList::default();
                 }
                 self.maintained_in = self.maintained_in.max(id.0);
@@ -158,7 +192,13 @@ pub(crate) fn serve(node: &Node, call: OverdueCall) -> Option<OverdueResponse> {
         Action::Collect { previous_term } => hand_over(node, previous_term),
         _ => None,
     };
-    let published = node.inner.sessions.overdue.stored.lock().handle(call)?;
+
+    let mut stored = node.inner.sessions.overdue.stored.lock();
+    let now = node.monotonic_time();
+    if matches!(call.action, Action::Collect { .. }) && node.local().has(Feature::SessionLimits) {
+        stored.deduct_election(call.id.0, now);
+    }
+    let published = stored.handle(call, now)?;
     Some(OverdueResponse { published, handed_over })
 }
 
@@ -272,8 +312,10 @@ pub(super) async fn run(node: Node) {
 
             inherit(&node, term).await;
             loop {
-                publish(&node, term).await;
-                tokio::time::sleep(PUBLISH_INTERVAL).await;
+                let started = Instant::now();
+                let is_complete = publish(&node, term).await;
+                let interval = if is_complete { PUBLISH_INTERVAL } else { RETRY_INTERVAL };
+                tokio::time::sleep_until(started + interval).await;
             }
         };
 
@@ -296,56 +338,68 @@ async fn inherit(node: &Node, term: u64) {
     let call = node.inner.sessions.overdue.published.lock().next_call(term, collect);
     let quorum = node.consensus().voters().len() / 2 + 1;
     let (membership, _) = node.consensus().own_membership();
-    let responses = call_quorum(node, &call, STRAGGLER_TIMEOUT).await.unwrap_or_default();
+
+    // Giving up would replace the voters' lists with one in which every session starts over.
+    let responses = loop {
+        match call_quorum(node, &call, STRAGGLER_TIMEOUT).await {
+            Some(responses) => break responses,
+            None => tokio::time::sleep(RETRY_INTERVAL).await,
+        }
+    };
+    while applier.expiry.lock().last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     if node.consensus().own_membership().0 != membership {
         return;
     }
 
-    while applier.expiry.lock().last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
+    // Earlier versions publish deadlines, which leave a client no time to find this leader.
+    let has_limits = node.local().has(Feature::SessionLimits);
+    let allowance_ms = if has_limits { 0 } else { OUTAGE_ALLOWANCE_MS };
+    let limits = merge(&responses, quorum, membership);
 
-    let (zxid, sessions) = merge(&responses, quorum, membership);
+    let now = node.monotonic_time();
     let mut expiry = applier.expiry.lock();
-    for (session, remaining_ms) in sessions {
-        expiry.inherit(session, remaining_ms, zxid);
+    if let Some(list) = responses.iter().find_map(|response| response.handed_over.as_ref()) {
+        for (session, remaining_ms) in &list.remaining_ms {
+            expiry.inherit(*session, HANDED_OVER_MS_MIN.max(*remaining_ms), list.zxid);
+        }
+    }
+    for (session, (remaining_ms, zxid)) in limits {
+        expiry.inherit_limit(session, remaining_ms.saturating_add(allowance_ms), zxid, now);
     }
 }
 
-/// Returns the time that each session has left according to `responses`, and the oldest state that
-/// this is based on.
+/// Returns the time that each session has left according to a quorum of the published lists, and
+/// the oldest state that this is based on.
 fn merge(
     responses: &[OverdueResponse],
     quorum: usize,
     membership: Option<u64>,
-) -> (Zxid, Vec<RemainingTime>) {
+) -> BTreeMap<SessionId, (u32, Zxid)> {
     let published = responses.iter().map(|response| &response.published);
-    let published = published.filter(|list| list.membership == membership);
-    let handed_over = responses.iter().find_map(|response| response.handed_over.as_ref());
-    let lists = published.clone().chain(handed_over).filter(|list| !list.remaining_ms.is_empty());
-    let zxid = lists.map(|list| list.zxid).min().unwrap_or_default();
-
-    let mut entries: BTreeMap<SessionId, Vec<u32>> = BTreeMap::new();
-    for (session, remaining_ms) in published.flat_map(|list| &list.remaining_ms) {
-        entries.entry(*session).or_default().push(*remaining_ms);
+    let mut entries: BTreeMap<SessionId, Vec<(u32, Zxid)>> = BTreeMap::new();
+    for list in published.filter(|list| list.membership == membership) {
+        for (session, remaining_ms) in &list.remaining_ms {
+            entries.entry(*session).or_default().push((*remaining_ms, list.zxid));
+        }
     }
 
     // Any one entry may predate a heartbeat, but not all those of a quorum.
-    let agreed = entries.into_iter().filter_map(|(session, mut times_ms)| {
-        times_ms.sort_unstable();
-        Some((session, times_ms.get(quorum - 1)?.saturating_add(OUTAGE_ALLOWANCE_MS)))
+    let agreed = entries.into_iter().filter_map(|(session, mut entries)| {
+        entries.sort_unstable();
+        let (remaining_ms, _) = *entries.get(quorum - 1)?;
+        let zxid = entries[..quorum].iter().map(|(_, zxid)| *zxid).min()?;
+        Some((session, (remaining_ms, zxid)))
     });
-    let mut merged: BTreeMap<SessionId, u32> = agreed.collect();
-
-    for (session, remaining_ms) in handed_over.into_iter().flat_map(|list| &list.remaining_ms) {
-        let known_ms = merged.entry(*session).or_insert(u32::MAX);
-        *known_ms = (*known_ms).min((*remaining_ms).max(HANDED_OVER_MS_MIN));
-    }
-    (zxid, merged.into_iter().collect())
+    agreed.collect()
 }
 
-/// Sends the list of overdue sessions to the voters, unless it is empty and they know that.
-async fn publish(node: &Node, term: u64) {
+/// Sends the list of overdue sessions to the voters, unless it is empty and they know that. Returns
+/// whether all of them have it.
+async fn publish(node: &Node, term: u64) -> bool {
+    node.inner.sessions.overdue.stored.lock().has_led |= node.local().has(Feature::SessionLimits);
+
     let published = &node.inner.sessions.overdue.published;
     let zxid = node.local().zxid();
     let (membership, _) = node.consensus().own_membership();
@@ -362,7 +416,7 @@ async fn publish(node: &Node, term: u64) {
         };
         if overdue.is_empty() && published.sessions.is_empty() && published.settled_in == Some(term)
         {
-            return;
+            return true;
         }
 
         let number = published.last_number + 1;
@@ -371,11 +425,13 @@ async fn publish(node: &Node, term: u64) {
         published.next_call(term, Action::Publish(list))
     };
 
-    if call_quorum(node, &call, PUBLISH_INTERVAL).await.is_some() {
-        let mut published = published.lock();
-        published.sessions.retain(|_, number| *number >= call.id.1);
-        published.settled_in = Some(term);
-    }
+    let voters = node.consensus().voters().len();
+    let Some(responses) = call_quorum(node, &call, PUBLISH_INTERVAL).await else { return false };
+
+    let mut published = published.lock();
+    published.sessions.retain(|_, number| *number >= call.id.1);
+    published.settled_in = Some(term);
+    responses.len() >= voters
 }
 
 #[cfg(test)]
@@ -391,7 +447,9 @@ mod tests {
 
     /// Returns how many sessions the response lists, or `None` if the call is refused.
     fn send(stored: &mut StoredList, id: MessageId, action: Action) -> Option<usize> {
-        stored.handle(OverdueCall { id, action }).map(|list| list.remaining_ms.len())
+        stored
+            .handle(OverdueCall { id, action }, MonotonicTime::ZERO)
+            .map(|list| list.remaining_ms.len())
     }
 
     #[test]
@@ -417,11 +475,24 @@ mod tests {
     }
 
     #[test]
+    fn a_former_leader_keeps_its_list_and_deducts_each_election_once() {
+        let mut stored = StoredList { has_led: true, ..StoredList::default() };
+        send(&mut stored, (1, 1), Action::Publish(list(9_000)));
+
+        for (term, now_ms, remaining_ms) in [(3, 900, 8_100), (3, 1_900, 8_100), (5, 60_000, 6_600)]
+        {
+            stored.deduct_election(term, MonotonicTime::ZERO + now_ms);
+            send(&mut stored, (term, 1), Action::Collect { previous_term: term - 1 });
+            assert_eq!(stored.list.remaining_ms[&SESSION], remaining_ms);
+        }
+    }
+
+    #[test]
     fn an_entry_counts_only_if_a_quorum_of_the_same_membership_has_it() {
         let remaining_ms = |lists: Vec<SessionList>, membership| {
             let respond = |published| OverdueResponse { published, handed_over: None };
             let responses: Vec<_> = lists.into_iter().map(respond).collect();
-            merge(&responses, 2, Some(membership)).1.first().map(|(_, ms)| ms - OUTAGE_ALLOWANCE_MS)
+            merge(&responses, 2, Some(membership)).get(&SESSION).map(|(ms, _)| *ms)
         };
 
         assert_eq!(remaining_ms(vec![list(100), list(900), list(500)], 1), Some(500));

@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-use roost_core::types::NodeId;
+use roost_core::types::{Feature, NodeId};
 
 use super::liveness::send_to_leader;
 use crate::node::Node;
@@ -42,10 +42,11 @@ pub(super) async fn report(node: &Node, leader: NodeId) {
     let paused_ms = stalls.paused_ms.swap(0, Relaxed);
     let mut overloaded_ms = stalls.overloaded_ms.swap(0, Relaxed);
 
-    // Older versions only know the report that excuses all sessions.
+    // Older versions only know the report that excuses all sessions, regardless of their limits.
     let handle_own_pause = |node: &Node, paused_ms| handle_pause(node, node.id(), paused_ms);
     if paused_ms > 0
         && !send_to_leader(node, Some(leader), CallKind::Paused, handle_own_pause, &paused_ms).await
+        && !node.local().has(Feature::SessionLimits)
     {
         overloaded_ms = overloaded_ms.max(paused_ms);
     }

@@ -1,5 +1,6 @@
 //! The queue of session deadlines.
 
+mod limit;
 mod restart;
 mod stalls;
 #[cfg(test)]
@@ -11,11 +12,11 @@ use std::ops::Bound;
 
 use crate::limits::DISCONNECTS_SEEN_MAX;
 use crate::types::{NodeId, SessionId, Zxid};
+use limit::{Uptime, reserve_ms};
 use restart::LastRun;
 
+pub use limit::COUNTED_OUTAGE_MS;
 pub use restart::{OUTAGE_ALLOWANCE_MS, RemainingTime};
-#[cfg(test)]
-pub(super) use stalls::suspension_after_pause;
 
 /// A heartbeat counts as late after `LATE_NUMERATOR / LATE_DENOMINATOR` of the session's timeout.
 const LATE_NUMERATOR: u64 = 5;
@@ -63,6 +64,8 @@ struct Deadline {
     /// When the session expires or, if it is closing, when `expired` returns it again. Excludes
     /// discounted time.
     due_ms: u64,
+    /// The uptime beyond which no stall moves the deadline.
+    limit_ms: u64,
     /// Whether `expired` has returned the session since its last heartbeat.
     is_closing: bool,
     /// Whether the session was closing when its deadline was restarted in the same term, and has
@@ -74,8 +77,7 @@ struct Deadline {
     is_extended: bool,
     /// Set if the client has closed its connection. Cleared by a heartbeat.
     disconnect: Option<Disconnect>,
-    /// The earliest allowed deadline, which is a full timeout after all deadlines were last
-    /// restarted.
+    /// The earliest allowed deadline, which the last restart of all deadlines has granted.
     floor_ms: u64,
     /// The total discounted time at the moment when `due_ms` was set.
     discounted_ms: u64,
@@ -152,8 +154,7 @@ pub struct ExpiryQueue {
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
     last_run: LastRun,
-    /// No session expires before this time.
-    suspended_until_ms: u64,
+    uptime: Uptime,
     /// Sessions that sent a heartbeat after their provider was marked as gone.
     returned: Vec<SessionId>,
     /// The last session that [`ExpiryQueue::scan_late`] examined.
@@ -262,6 +263,7 @@ impl ExpiryQueue {
         let deadline_ms = self.deadline(timeout_ms, now_ms);
         let left_out_ms = self.total_discount();
         let heard_ms = self.running_time(now_ms);
+        let limit_ms = self.limit(timeout_ms, now_ms);
 
         let mut is_back = false;
         let is_known = self.update(session, |entry| {
@@ -272,7 +274,14 @@ impl ExpiryQueue {
 
             let renewed = entry.rebased(left_out_ms).after_heartbeat(timeout_ms, deadline_ms);
             let excused_until_ms = now_ms;
-            *entry = Deadline { heard_ms, is_heard: true, source, excused_until_ms, ..renewed };
+            *entry = Deadline {
+                heard_ms,
+                is_heard: true,
+                source,
+                excused_until_ms,
+                limit_ms,
+                ..renewed
+            };
             debug_assert!(entry.due_ms >= deadline_ms, "a heartbeat must grant the full timeout");
             true
         });
@@ -372,9 +381,13 @@ impl ExpiryQueue {
     pub fn postpone(&mut self, session: SessionId, until_ms: u64) -> bool {
         let due_ms = self.round_up(self.counted_time(until_ms));
         let left_out_ms = self.total_discount();
+        let now = self.last_run.moment;
+        let held_until_ms = now.uptime_ms.saturating_add(due_ms.saturating_sub(now.counted_ms));
+
         self.update(session, |entry| {
             *entry = Deadline {
                 due_ms,
+                limit_ms: held_until_ms.saturating_add(reserve_ms(entry.timeout_ms)),
                 discounted_ms: left_out_ms,
                 is_closing: false,
                 is_ending: false,
@@ -386,10 +399,16 @@ impl ExpiryQueue {
     }
 
     /// Gives a session that [`ExpiryQueue::expired`] has just returned for the first time another
-    /// `ms`, if its client may have sent heartbeats. Returns whether it did.
+    /// `ms`, if its client may have sent heartbeats and it has not reached its limit. Returns
+    /// whether it did.
     pub fn extend_once(&mut self, session: SessionId, ms: u32, now_ms: u64) -> bool {
         let due_ms = self.deadline(ms, now_ms);
+        let now = self.moment(now_ms);
         self.update(session, |entry| {
+            if now.grant(entry, due_ms) <= now.counted_ms {
+                return false;
+            }
+
             // Before a restart, another leader may have received heartbeats.
             let was_only_opened = entry.is_heard && entry.source.term == 0;
             if entry.is_extended || entry.is_ending || entry.is_postponed || was_only_opened {
@@ -405,12 +424,14 @@ impl ExpiryQueue {
     /// all deadlines, which a previous leader may have promised. Returns false if the session is
     /// not held or is already closing.
     pub fn make_due(&mut self, session: SessionId, now_ms: u64) -> bool {
+        let uptime_ms = self.uptime_ms(now_ms);
         let now_ms = self.round_up(self.counted_time(now_ms));
         let left_out_ms = self.total_discount();
         self.update(session, |entry| {
             let is_held = entry.is_postponed && !entry.is_expiring();
             if is_held {
                 entry.due_ms = now_ms.max(entry.floor_ms.saturating_sub(left_out_ms));
+                entry.limit_ms = entry.limit_ms.min(uptime_ms + reserve_ms(entry.timeout_ms));
             }
             is_held
         })
@@ -425,10 +446,11 @@ impl ExpiryQueue {
         let deadline_ms = self.deadline(held.timeout_ms, now_ms);
         let left_out_ms = self.total_discount();
         let heard_ms = self.running_time(now_ms);
+        let limit_ms = self.limit(held.timeout_ms, now_ms);
         self.update(session, |entry| {
             // Ending a hold is not a heartbeat, so a provider that is marked as gone stays gone.
             let renewed = held.rebased(left_out_ms).after_heartbeat(held.timeout_ms, deadline_ms);
-            *entry = Deadline { heard_ms, is_ending: held.is_expiring(), ..renewed };
+            *entry = Deadline { heard_ms, limit_ms, is_ending: held.is_expiring(), ..renewed };
             true
         })
     }
@@ -524,9 +546,6 @@ impl ExpiryQueue {
     /// are not returned again for `retry_after_ms`.
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
         self.record_run(now_ms);
-        if now_ms < self.suspended_until_ms {
-            return Vec::new();
-        }
 
         let now_ms = self.counted_time(now_ms);
         let due = self.by_time.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);

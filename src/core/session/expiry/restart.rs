@@ -1,33 +1,33 @@
 //! Restarts the deadlines after a leader change or a loss of quorum, without keeping dead sessions
 //! alive. See rules 3 and 5 in the [module documentation](crate::session).
 
-use super::{Deadline, ExpiryQueue, LATE_DENOMINATOR, LATE_NUMERATOR, round_up};
+use super::limit::{Moment, assumed_limit_ms};
+use super::{Deadline, ExpiryQueue, round_up};
 use crate::types::{SessionId, Zxid};
 
-/// The time that an overdue session gains from a failure of the leader or the quorum, in
-/// milliseconds. A leader keeps counting for a moment after it has been cut off, and a client needs
-/// a moment to come back.
+/// The time that an overdue session gains from a leader change, in milliseconds, as long as the
+/// cluster lacks [`Feature::SessionLimits`](crate::types::Feature::SessionLimits).
 pub const OUTAGE_ALLOWANCE_MS: u32 = 1_000;
 
 /// A session, and how long it has left without another heartbeat, in milliseconds.
 pub type RemainingTime = (SessionId, u32);
 
 impl Deadline {
-    /// Returns whether the session's heartbeat is late with `remaining_ms` left, or it has sent
-    /// none since the deadlines were restarted.
-    fn is_overdue(&self, remaining_ms: u32) -> bool {
-        let silent_ms = u64::from(self.timeout_ms - remaining_ms);
-        !self.is_heard || silent_ms * LATE_DENOMINATOR > u64::from(self.timeout_ms) * LATE_NUMERATOR
+    /// Returns whether the leader of `term` may rely on what a predecessor knew about the session
+    /// in the state at `zxid`.
+    fn may_inherit(&self, term: Option<u64>, zxid: Zxid) -> bool {
+        let is_renewed = self.is_heard || Some(self.source.term) >= term || self.source.zxid > zxid;
+        !is_renewed && !self.is_postponed && !self.is_expiring()
     }
 }
 
 impl ExpiryQueue {
     /// Restarts the timeouts of all sessions for `term`. Takes O(sessions · log sessions).
     ///
-    /// If the term is unchanged, overdue sessions continue where they were, and closing sessions
-    /// remain closing, because their expiry may already have been proposed. In a new term they do
-    /// not, because earlier proposals have no effect. A held session stays held, and its deadline
-    /// does not move earlier.
+    /// If the term is unchanged, sessions keep their limits, and closing sessions remain closing,
+    /// because their expiry may already have been proposed. In a new term they do not, because
+    /// earlier proposals have no effect. A held session stays held, and its deadline does not move
+    /// earlier.
     pub fn restart_all(&mut self, now_ms: u64, term: u64) {
         let is_same_term = self.term.replace(term) == Some(term);
         let last_run = self.last_run;
@@ -38,16 +38,19 @@ impl ExpiryQueue {
         // Part of the pause may already have been discounted.
         self.paused_ms = self.counted_time(now_ms).saturating_sub(last_run.running_ms);
         self.record_run(now_ms);
-        let LastRun { counted_ms, running_ms, .. } = self.last_run;
+        let running_ms = self.last_run.running_ms;
+        let now = self.moment(now_ms);
         let left_out_ms = self.total_discount();
 
         for entry in self.sessions.values_mut() {
-            let remaining_ms = last_run.remaining_ms(entry).filter(|_| is_same_term);
-            let granted_ms = match remaining_ms.filter(|ms| entry.is_overdue(*ms)) {
-                Some(ms) => ms.saturating_add(OUTAGE_ALLOWANCE_MS).min(entry.timeout_ms),
-                None => entry.timeout_ms,
+            let full_ms = now.counted_ms.saturating_add(entry.timeout_ms.into());
+            let deadline_ms = if is_same_term {
+                now.grant(entry, full_ms)
+            } else {
+                // The predecessor may have promised a full timeout a moment ago.
+                entry.limit_ms = now.uptime_ms + assumed_limit_ms(entry.timeout_ms);
+                round_up(self.tick_ms, full_ms)
             };
-            let deadline_ms = round_up(self.tick_ms, counted_ms.saturating_add(granted_ms.into()));
 
             // A new leader does not know about earlier heartbeats, and a heartbeat may also have
             // been recorded during the pause.
@@ -59,7 +62,7 @@ impl ExpiryQueue {
                 is_extended: entry.is_extended && is_same_term,
                 disconnect: None,
                 probe_result: None,
-                floor_ms: deadline_ms.saturating_add(left_out_ms),
+                floor_ms: entry.floor_ms.max(deadline_ms.saturating_add(left_out_ms)),
                 ..entry.rebased(left_out_ms).renewed(entry.timeout_ms, deadline_ms)
             };
         }
@@ -75,20 +78,31 @@ impl ExpiryQueue {
     /// Returns what the `max` most urgent sessions had left when sessions were last able to expire.
     /// Takes O(sessions).
     pub fn remaining_times(&self, max: usize) -> Vec<RemainingTime> {
-        self.most_urgent(max, |_, _| true)
+        self.most_urgent(max, |entry| self.last_run.remaining_ms(entry))
     }
 
-    /// Like [`ExpiryQueue::remaining_times`], for the sessions whose heartbeat is late, and those
-    /// that have sent none since the deadlines were restarted.
+    /// Like [`ExpiryQueue::remaining_times`], but returns the time until each session's limit, and
+    /// only if a new leader would assume more. Such a session's heartbeat is late, or it has sent
+    /// none to this leader.
     pub fn overdue(&self, max: usize) -> Vec<RemainingTime> {
-        self.most_urgent(max, Deadline::is_overdue)
+        let now = self.last_run.moment;
+        self.most_urgent(max, |entry| {
+            // A heartbeat under an earlier, longer timeout may have earned more than the limit.
+            let due_ms = if entry.is_expiring() { 0 } else { entry.due_ms };
+            let left_ms = now.until_limit_ms(entry).max(due_ms.saturating_sub(now.counted_ms));
+
+            let is_overdue = !entry.is_postponed && left_ms <= assumed_limit_ms(entry.timeout_ms);
+            u32::try_from(left_ms).ok().filter(|_| is_overdue)
+        })
     }
 
-    fn most_urgent(&self, max: usize, filter: fn(&Deadline, u32) -> bool) -> Vec<RemainingTime> {
-        let select = |(session, entry): (&SessionId, &Deadline)| {
-            let remaining_ms = self.last_run.remaining_ms(entry)?;
-            filter(entry, remaining_ms).then_some((*session, remaining_ms))
-        };
+    fn most_urgent(
+        &self,
+        max: usize,
+        remaining_ms: impl Fn(&Deadline) -> Option<u32>,
+    ) -> Vec<RemainingTime> {
+        let select =
+            |(session, entry): (&SessionId, &Deadline)| Some((*session, remaining_ms(entry)?));
 
         let mut sessions: Vec<RemainingTime> = self.sessions.iter().filter_map(select).collect();
         if sessions.len() > max {
@@ -107,9 +121,7 @@ impl ExpiryQueue {
         let tick_ms = self.tick_ms;
 
         self.update(session, |entry| {
-            let is_renewed =
-                entry.is_heard || Some(entry.source.term) >= term || entry.source.zxid > zxid;
-            if is_renewed || entry.is_postponed || entry.is_expiring() {
+            if !entry.may_inherit(term, zxid) {
                 return false;
             }
 
@@ -119,10 +131,39 @@ impl ExpiryQueue {
         });
     }
 
+    /// Brings the limit of `session` forward to `remaining_ms` from now, which earlier leaders
+    /// worked out in the state at `zxid`. This takes back what the restart has granted beyond it.
+    ///
+    /// Does nothing if the session has been renewed since.
+    pub fn inherit_limit(
+        &mut self,
+        session: SessionId,
+        remaining_ms: u32,
+        zxid: Zxid,
+        now_ms: u64,
+    ) {
+        let term = self.term;
+        let limit_ms = self.uptime_ms(now_ms) + u64::from(remaining_ms);
+        let deadline_ms = self.deadline(remaining_ms, now_ms);
+
+        self.update(session, |entry| {
+            if !entry.may_inherit(term, zxid) {
+                return false;
+            }
+
+            entry.limit_ms = entry.limit_ms.min(limit_ms);
+            // Earlier versions never report more than the timeout, even if they have promised more.
+            if remaining_ms < entry.timeout_ms {
+                entry.due_ms = entry.due_ms.min(deadline_ms);
+            }
+            true
+        });
+    }
+
     /// Records that sessions are able to expire at `now_ms`.
     pub(super) fn record_run(&mut self, now_ms: u64) {
-        let counted_ms = self.counted_time(now_ms);
-        self.last_run = LastRun { now_ms, counted_ms, running_ms: self.running_time(now_ms) };
+        let moment = self.moment(now_ms);
+        self.last_run = LastRun { now_ms, moment, running_ms: self.running_time(now_ms) };
     }
 }
 
@@ -130,7 +171,7 @@ impl ExpiryQueue {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastRun {
     now_ms: u64,
-    counted_ms: u64,
+    pub(super) moment: Moment,
     running_ms: u64,
 }
 
@@ -147,7 +188,7 @@ impl LastRun {
         // A grace period does not outlast an outage, which may be what keeps its client away.
         let timeout_ms = u64::from(entry.timeout_ms);
         let by_heartbeat_ms = (entry.heard_ms + timeout_ms).saturating_sub(self.running_ms);
-        let by_deadline_ms = entry.due_ms.saturating_sub(self.counted_ms);
+        let by_deadline_ms = entry.due_ms.saturating_sub(self.moment.counted_ms);
         let remaining_ms = if entry.disconnect.is_some() {
             by_deadline_ms.max(by_heartbeat_ms)
         } else {

@@ -1,23 +1,20 @@
 //! Extends deadlines by the time in which a node could not hear its clients. See rules 4 and 6 in
 //! the [module documentation](crate::session).
 
-use super::{ExpiryQueue, REPORT_DELAY_MS_MAX, round_up};
+use super::{Deadline, ExpiryQueue, REPORT_DELAY_MS_MAX, round_up};
 use crate::types::NodeId;
 
 /// A shorter interval is discounted from all sessions alike. Sessions that sent a heartbeat during
 /// it gain too little to be worth a pass over the queue.
 const EXACT_DISCOUNT_MS_MIN: u64 = 250;
 
-/// Returns how long expiry is suspended after the leader was paused for `paused_ms`. Reports queue
-/// up during a short pause, and have to be repeated after a long one.
-pub(in crate::session) fn suspension_after_pause(paused_ms: u64) -> u64 {
-    REPORT_DELAY_MS_MAX.min(4 * paused_ms)
-}
+/// How many times slower timeouts run during an overload. They do not stop, so that sessions expire
+/// even if the nodes are permanently overloaded.
+pub(super) const OVERLOAD_SLOWDOWN: u64 = 10;
 
-/// Returns the part of a stall of `ms` that does not count. The remainder does, so that sessions
-/// expire even if the nodes are permanently overloaded.
+/// Returns the part of an overload of `ms` that does not count.
 fn excused_ms(tick_ms: u64, ms: u64) -> u64 {
-    round_up(tick_ms, ms * 9 / 10)
+    round_up(tick_ms, ms * (OVERLOAD_SLOWDOWN - 1) / OVERLOAD_SLOWDOWN)
 }
 
 impl ExpiryQueue {
@@ -28,11 +25,9 @@ impl ExpiryQueue {
     /// An interval that several nodes report is discounted only once.
     pub fn discount(&mut self, now_ms: u64, ms: u64) {
         let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
-        let stall_ms = now_ms.saturating_sub(from_ms);
         let before_ms = self.total_discount();
         let is_continued = self.continues_overload(now_ms, ms);
-        self.unheard_ms += stall_ms;
-        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
+        let stall_ms = self.discount_alike(now_ms, ms);
         self.overloaded_until_ms = now_ms;
         if stall_ms < EXACT_DISCOUNT_MS_MIN || is_continued {
             return;
@@ -52,25 +47,44 @@ impl ExpiryQueue {
         self.rebuild_index();
     }
 
-    /// Like [`ExpiryQueue::discount`], for a pause of the process of `node`. It only affects the
-    /// sessions whose heartbeats may be waiting there. Takes O(sessions · log sessions).
-    pub fn discount_pause(&mut self, node: NodeId, now_ms: u64, ms: u64) {
-        if self.continues_overload(now_ms, ms) {
-            return self.discount(now_ms, ms);
-        }
-        let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
+    /// Discounts the part of the `ms` before `now_ms` that has not been accounted for, regardless
+    /// of heartbeats, and returns its length.
+    fn discount_alike(&mut self, now_ms: u64, ms: u64) -> u64 {
+        let stall_ms = ms.min(now_ms.saturating_sub(self.unheard_until_ms));
+        self.unheard_ms += stall_ms;
+        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
+        stall_ms
+    }
 
+    /// Makes up for a pause of the process of `node` during the `ms` before `now_ms`. This only
+    /// affects the sessions whose heartbeats may be waiting there, and only up to their limits.
+    /// Takes O(sessions · log sessions).
+    pub fn discount_pause(&mut self, node: NodeId, now_ms: u64, ms: u64) {
         // Until a session's first heartbeat, a new leader does not know which node its client uses.
-        let sessions = self.sessions.values_mut();
-        for entry in sessions.filter(|entry| entry.source.node == node || !entry.is_heard) {
+        self.excuse_pause(now_ms, ms, |entry| entry.source.node == node || !entry.is_heard);
+    }
+
+    fn excuse_pause(&mut self, now_ms: u64, ms: u64, is_affected: impl Fn(&Deadline) -> bool) {
+        if self.continues_overload(now_ms, ms) {
+            self.discount_alike(now_ms, ms);
+            return;
+        }
+
+        let now = self.moment(now_ms);
+        let from_ms = now_ms.saturating_sub(ms).max(self.unheard_until_ms);
+        for entry in self.sessions.values_mut().filter(|entry| is_affected(entry)) {
             let stall_ms = now_ms.saturating_sub(from_ms.max(entry.excused_until_ms));
-            let extension_ms = excused_ms(self.tick_ms, stall_ms);
-            entry.due_ms = entry.due_ms.saturating_add(extension_ms);
-            entry.heard_ms += extension_ms;
-            entry.discounted_ms = entry.discounted_ms.saturating_sub(extension_ms);
+            let granted_ms = now.grant(entry, entry.due_ms.saturating_add(stall_ms));
+            entry.due_ms = entry.due_ms.max(granted_ms);
+            entry.heard_ms += stall_ms;
             entry.excused_until_ms = entry.excused_until_ms.max(now_ms);
         }
         self.rebuild_index();
+    }
+
+    /// Returns whether an overload was reported so shortly before `time_ms` that it may still last.
+    pub(super) fn is_overloaded(&self, time_ms: u64) -> bool {
+        self.continues_overload(time_ms, u64::MAX)
     }
 
     /// Returns whether a stall of `ms` overlaps with an overload that has only just been reported.
@@ -82,19 +96,23 @@ impl ExpiryQueue {
         self.overloaded_until_ms > 0 && since_report_ms < ms.min(REPORT_DELAY_MS_MAX)
     }
 
-    /// Resumes after the leader's own process was paused for `paused_ms`.
-    ///
-    /// Further pauses do not extend the wait for reports, so an unresponsive session expires even
-    /// if the leader is paused repeatedly.
+    /// Like [`ExpiryQueue::discount_pause`], for the leader's own process and for all sessions.
     pub fn resume(&mut self, now_ms: u64, paused_ms: u64) {
-        self.discount(now_ms, paused_ms);
+        self.excuse_pause(now_ms, paused_ms, |_| true);
+        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
         self.record_run(now_ms);
 
-        // If the pause interrupted an earlier wait, finish that one instead of starting over.
-        let remaining_ms = self.suspended_until_ms.saturating_sub(now_ms.saturating_sub(paused_ms));
-        let wait_ms =
-            if remaining_ms > 0 { remaining_ms } else { suspension_after_pause(paused_ms) };
-        self.suspended_until_ms = now_ms + wait_ms;
+        // Reports queue up during a short pause, and have to be repeated after a long one.
+        let now = self.moment(now_ms);
+        let reported_ms = now.counted_ms + REPORT_DELAY_MS_MAX.min(4 * paused_ms);
+        let due_sooner = self.by_time.iter().take_while(|(due_ms, _)| *due_ms < reported_ms);
+        let due_sooner: Vec<_> = due_sooner.map(|(_, session)| *session).collect();
+        for session in due_sooner {
+            self.update(session, |entry| {
+                entry.due_ms = entry.due_ms.max(now.grant(entry, reported_ms));
+                true
+            });
+        }
     }
 
     /// Returns the total discounted time, as a multiple of the tick. Only the sum is rounded,

@@ -12,6 +12,14 @@ impl ExpiryQueue {
     }
 }
 
+/// Runs a leader that has its quorum during `times`. Returns when the first session expires.
+fn lead(queue: &mut ExpiryQueue, times: std::ops::RangeInclusive<u64>) -> Option<u64> {
+    times.step_by(100).find(|now_ms| {
+        queue.record_quorum(*now_ms, 0);
+        !queue.expired(*now_ms, 1).is_empty()
+    })
+}
+
 /// Returns the first time in `times` at which a session expires.
 fn first_expiry(queue: &mut ExpiryQueue, times: std::ops::Range<u64>) -> Option<u64> {
     times.into_iter().find(|now_ms| !queue.expired(*now_ms, 1).is_empty())
@@ -210,10 +218,9 @@ fn an_unresponsive_session_expires_despite_repeated_restarts() {
     queue.restart_all(0, 1);
     queue.insert(S1, 8_000, 0);
 
-    // The leader has its quorum for 3 s, and then lacks it for a minute. The first outage finds the
-    // session on time. Each later one only adds the allowance.
-    for (period, remaining_ms) in (0..).zip([8_000, 6_000, 4_000, 2_000]) {
-        assert_eq!(queue.expired(period * 63_000 + 3_000, 9), [], "period {period}");
+    // The leader has its quorum for 3 s, and then lacks it for a minute. That is 4 s of uptime.
+    for (period, remaining_ms) in (0..).zip([8_000, 8_000, 4_000, 0]) {
+        assert_eq!(lead(&mut queue, period * 63_000..=period * 63_000 + 3_000), None);
         queue.restart_all((period + 1) * 63_000, 1);
         assert_eq!(queue.remaining_times(9), [(S1, remaining_ms)]);
     }
@@ -273,11 +280,11 @@ fn a_pause_only_excuses_the_clients_of_that_node_and_only_once() {
     }
 
     queue.discount_pause(2, 31_000, 30_000);
-    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(32_000, S1), (33_800, S2)]);
+    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(32_000, S1), (34_000, S2)]);
 
     // The leader was paused at the same time.
-    queue.discount(31_000, 30_000);
-    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(33_800, S1), (33_800, S2)]);
+    queue.resume(31_000, 30_000);
+    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(34_000, S1), (34_000, S2)]);
 }
 
 #[test]
@@ -301,11 +308,46 @@ fn only_late_sessions_and_those_unheard_since_the_restart_are_overdue() {
     queue.insert(S1, 60_000, 0);
     queue.restart_all(0, 1);
     queue.insert(S2, 8_000, 0);
+    lead(&mut queue, 0..=1_000);
     queue.insert(S3, 8_000, 1_000);
 
-    queue.expired(5_500, 9);
-    assert_eq!(queue.overdue(9), [(S1, 54_500), (S2, 2_500)]);
-    assert_eq!(queue.overdue(1), [(S2, 2_500)]);
+    lead(&mut queue, 1_000..=5_500);
+    assert_eq!(queue.overdue(9), [(S1, 77_000), (S2, 10_500)]);
+    assert_eq!(queue.overdue(1), [(S2, 10_500)]);
+}
+
+#[test]
+fn a_leader_whose_ticks_are_all_late_expires_a_session_at_its_limit() {
+    for (is_overloaded, expected_ms) in [(false, 8_100), (true, 79_200)] {
+        let mut queue = ExpiryQueue::new(100, 1_000);
+        queue.restart_all(0, 1);
+        queue.insert(S1, 4_000, 0);
+
+        let ended_ms = (900..900_000).step_by(900).find(|now_ms| {
+            if is_overloaded {
+                queue.discount(*now_ms, *now_ms);
+            }
+            queue.record_quorum(*now_ms, 0);
+            queue.resume(*now_ms, 900);
+            !queue.expired(*now_ms, 1).is_empty()
+        });
+        assert!(ended_ms.unwrap().abs_diff(expected_ms) <= 1_800, "{ended_ms:?}");
+    }
+}
+
+#[test]
+fn no_stall_moves_a_deadline_beyond_an_inherited_limit() {
+    let mut queue = ExpiryQueue::new(100, 1_000);
+    queue.insert(S1, 8_000, 0);
+    queue.restart_all(0, 2);
+    queue.inherit_limit(S1, 3_000, Zxid(0), 0);
+
+    assert_eq!(lead(&mut queue, 0..=2_000), None);
+    queue.discount_pause(1, 2_000, 1_000);
+    queue.resume(2_000, 1_000);
+    queue.restart_all(2_000, 2);
+    assert_eq!(lead(&mut queue, 2_000..=9_000), Some(3_000));
+    assert!(!queue.extend_once(S1, 500, 3_000));
 }
 
 #[test]
