@@ -22,8 +22,8 @@ use crate::types::{Data, NodeId, Owner, Password, SessionId, ZnodePath, Zxid};
 /// The minimum gap between the backup's counters and the restored ones, in case the clock is
 /// behind.
 const MIN_COUNTER_GAP: u64 = 1 << 40;
-/// The minimum timeout of a restored session. Clients that have been unable to reach a server for
-/// hours retry about once a minute.
+/// The minimum timeout of a restored session that is worth waiting for. Clients that have been
+/// unable to reach a server for hours retry about once a minute.
 const RESTORED_TIMEOUT_MIN_MS: u32 = 120_000;
 /// The node id in the placeholder owner of a restored session. No real node has this id.
 pub(in crate::tree) const AWAITING: NodeId = 0;
@@ -74,12 +74,13 @@ impl Tree {
 
         let ids: Vec<SessionId> = self.sessions.keys().copied().collect();
         for id in ids {
+            let timeout_ms = self.restored_timeout_ms(id);
             self.update_session(id, |session| {
                 // If the client never returned after an earlier restore, keep the zxid from that
                 // restore.
                 let since = session.awaited_since().unwrap_or(backup_zxid);
                 session.owner = Some(Owner { node: AWAITING, generation: since.0 });
-                session.timeout_ms = session.timeout_ms.max(RESTORED_TIMEOUT_MIN_MS);
+                session.timeout_ms = timeout_ms;
                 if session.password == NO_PASSWORD {
                     session.password = new_password();
                 }
@@ -87,6 +88,20 @@ impl Tree {
         }
 
         self
+    }
+
+    /// Returns how long the session `id` waits for its client after a restore.
+    fn restored_timeout_ms(&self, id: SessionId) -> u32 {
+        let session = &self.sessions[&id];
+
+        // Only a ZooKeeper client says which zxid it has seen, so no other can get its locks back.
+        // Those only have to last for as long as the old cluster has promised.
+        let is_resumable = session.owner.is_some() && session.password != NO_PASSWORD;
+        let was_restored = session.awaited_since().is_some();
+        if was_restored || !is_resumable && self.holds_coordination_data(id) {
+            return session.timeout_ms;
+        }
+        session.timeout_ms.max(RESTORED_TIMEOUT_MIN_MS)
     }
 
     /// Returns the ephemeral znodes of a session that must be deleted before its client learns that
@@ -188,6 +203,31 @@ mod tests {
         let saved_again = tree.zxid();
         let tree = tree.restored(2 * NOW_US, || [9; 16]);
         assert_eq!((since(&tree, first), since(&tree, second)), (Some(saved_again), Some(saved)));
+    }
+
+    #[test]
+    fn a_restored_lock_keeps_its_own_timeout_unless_its_session_can_be_resumed() {
+        let connection = Some(Owner { node: 1, generation: 1 });
+        for (owner, password, expected_ms) in [
+            (None, PASSWORD, 15_000),
+            (connection, NO_PASSWORD, 15_000),
+            (connection, PASSWORD, RESTORED_TIMEOUT_MIN_MS),
+        ] {
+            let mut tree = Tree::new().with_all_features();
+            let id = open_test_session(&mut tree);
+            apply_op(&mut tree, id, create("/lock", "", CreateMode::Ephemeral)).unwrap();
+            tree.update_session(id, |session| {
+                session.owner = owner;
+                session.password = password;
+                session.timeout_ms = 15_000;
+            });
+
+            // The restored cluster may itself be backed up and restored.
+            for _ in 0..2 {
+                tree = tree.restored(NOW_US, || [9; 16]);
+                assert_eq!(tree.session(id).unwrap().timeout_ms(), expected_ms);
+            }
+        }
     }
 
     #[test]
