@@ -1,4 +1,4 @@
-//! Confirmation of commands that harm live instances.
+//! Confirmation of commands that harm live instances or the holders of locks.
 //!
 //! A terminal gets a prompt. A script proceeds with a warning, because scripts written for earlier
 //! versions must keep working, unless it opts in to a refusal with `--require-force`.
@@ -139,7 +139,16 @@ pub(super) async fn confirm_impact(
         return Ok(Reminder::Nothing);
     }
 
-    match preview.await.map(warning_of) {
+    // Scripts clean up locks and queues routinely, so they only hear about them in a refusal.
+    let mut preview = preview.await;
+    if let Ok(Value::Object(fields)) = &mut preview
+        && !context.require_force
+        && !stdin().is_terminal()
+    {
+        fields.remove("locks");
+    }
+
+    match preview.map(warning_of) {
         Ok(Some(warning)) => confirm(context, &warning, question, force),
         Ok(None) => Ok(Reminder::Nothing),
         Err(error) => proceed_without_preview(context, error, force),
@@ -168,7 +177,21 @@ pub(super) async fn refuse_impact(
 fn warning_of(mut preview: Value) -> Option<String> {
     // Nodes running earlier versions do not report affected services.
     let harmed = serde_json::from_value::<Vec<HarmedService>>(preview["harmed"].take());
-    format_warning(&harmed.unwrap_or_default())
+    let locks = serde_json::from_value::<Vec<String>>(preview["locks"].take());
+
+    let warnings = [
+        format_warning(&harmed.unwrap_or_default()),
+        format_lock_warning(&locks.unwrap_or_default()),
+    ];
+    warnings.into_iter().flatten().reduce(|services, locks| format!("{services}; {locks}"))
+}
+
+fn format_lock_warning(locks: &[String]) -> Option<String> {
+    match locks {
+        [] => None,
+        [lock] => Some(format!("the lock {lock} would be taken from its holder")),
+        [lock, ..] => Some(format!("{lock} and other locks would be taken from their holders")),
+    }
 }
 
 /// The maximum number of services that a warning lists by name.

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use roost_client::client::model::Deregistration;
+use roost_client::client::model::{Deregistration, LocatedSession, LocatedSummary};
 use roost_client::client::{Client, jittered};
 use roost_net::threads::spawn;
 
@@ -174,24 +174,27 @@ pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Resu
             })
         }
         SessionCommand::Ls => {
-            let sessions = client.sessions().await?;
+            let sessions = client.located_sessions().await?;
             output.result(&sessions, || {
-                let rows = sessions.sessions.iter().map(|session| {
+                let rows = sessions.sessions.iter().map(|LocatedSummary { summary, address }| {
                     vec![
-                        session.session.clone(),
-                        session.timeout_ms.to_string(),
-                        session.ephemerals.to_string(),
+                        summary.session.clone(),
+                        summary.timeout_ms.to_string(),
+                        summary.ephemerals.to_string(),
+                        address.clone().unwrap_or_default(),
                     ]
                 });
-                table_with_heading(["SESSION", "TIMEOUT_MS", "EPHEMERALS"], rows)
+                table_with_heading(["SESSION", "TIMEOUT_MS", "EPHEMERALS", "ADDRESS"], rows)
             })
         }
         SessionCommand::Show { session } => {
-            let detail = client.session(session).await;
-            let detail = detail.map_err(|error| explain::session(error, session))?;
-            output.result(&detail, || {
+            let found = client.located_session(session).await;
+            let found = found.map_err(|error| explain::session(error, session))?;
+            output.result(&found, || {
+                let LocatedSession { detail, address } = &found;
                 let mut text =
                     format!("session = {}\ntimeout_ms = {}\n", detail.session, detail.timeout_ms);
+                text.extend(address.iter().map(|address| format!("address = {address}\n")));
                 text.extend(detail.ephemerals.iter().map(|path| format!("{path}\n")));
                 text
             })

@@ -124,8 +124,8 @@ pub struct RmArgs {
     /// Delete the whole subtree recursively. This is not atomic.
     #[arg(short, short_alias = 'R', long)]
     pub recursive: bool,
-    /// Skip the confirmation when a service would lose live instances. With the name of a key or a
-    /// prefix, also delete keys that a lease or a session holds.
+    /// Skip the confirmation when a service would lose live instances, or a client its lock. With
+    /// the name of a key or a prefix, also delete keys that a lease or a session holds.
     #[arg(long)]
     pub force: bool,
     /// Path of the znode.

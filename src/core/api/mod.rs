@@ -21,6 +21,7 @@ mod fleet;
 mod host;
 mod instances;
 mod keys;
+mod located;
 mod locks;
 mod mirrors;
 mod mode;
@@ -58,6 +59,9 @@ pub use instances::{Instance, Opaque, ServiceDelta, ServiceEvent, ServiceRefusal
 pub use keys::{
     ETCD_SERVICES_PREFIX, KeyDetail, KeyFolder, KeyInfo, KeyList, KeyLock, KeyName, KeySaved,
     KeyStore, KeysDeleted, NACOS_DEFAULT_NAMESPACE, NACOS_DETAILS, NACOS_ROOT,
+};
+pub use located::{
+    LocatedCandidate, LocatedQueue, LocatedSession, LocatedSessions, LocatedSummary,
 };
 pub use locks::{LockAcquired, LockCandidate, LockHolder, LockQueue};
 pub use mirrors::{KubernetesCluster, MirroredCluster, MirroredClusters};

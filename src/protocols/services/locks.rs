@@ -8,6 +8,7 @@
 //! The tree knows nothing about locks. A client is identified by its session, so it can repeat a
 //! request on any node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -15,7 +16,7 @@ use tokio::time::Instant;
 use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::{LockAcquired, LockCandidate, Payload};
-use roost_core::registry::has_sequence_number;
+use roost_core::registry::{EntryRole, has_sequence_number};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{
     Acl, AclId, Code, CreateMode, Data, Error, Op, Perms, SessionId, Stat, ZnodePath, Zxid,
@@ -76,6 +77,33 @@ pub(crate) fn candidates<'a>(
 ) -> impl Iterator<Item = Candidate<'a>> + use<'a> {
     let children = tree.get(lock.as_str()).into_iter().flat_map(|znode| znode.children());
     children.filter_map(|path| candidate_at(tree, path))
+}
+
+/// Returns the locks whose holders are among the `deleted` znodes, as far as the client may see
+/// them.
+pub(crate) fn released_by<'a>(
+    tree: &'a Tree,
+    deleted: impl Iterator<Item = &'a ZnodePath>,
+    authority: &[AclId],
+) -> Vec<ZnodePath> {
+    let mut holders = BTreeMap::new();
+    let mut released = Vec::new();
+    for path in deleted.filter(|path| candidate_at(tree, path).is_some()) {
+        let (Some(lock), Some(znode)) = (path.parent(), tree.get(path.as_str())) else { continue };
+        let holder = holders
+            .entry(lock.clone())
+            .or_insert_with(|| candidates(tree, &lock).min_by_key(Candidate::position));
+
+        // Some layouts register instances as sequential znodes too.
+        if holder.is_some_and(|holder| holder.path == path)
+            && !matches!(tree.role(&znode.entry(path)), EntryRole::Instance | EntryRole::Consumer)
+            && tree.is_discoverable(path, authority)
+            && tree.discloses(path, authority)
+        {
+            released.push(lock);
+        }
+    }
+    released
 }
 
 /// Returns the candidates of `session` for `lock`, oldest first. There can be several if a request

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use roost_core::limits::{SUSPECT_EPHEMERALS_PER_LOOK_MAX, SUSPECTS_PER_LOOK_MAX};
 use roost_core::system::Suspect;
 use roost_core::tree::{ExpiryDecision, Tree};
-use roost_core::types::{Error, Op, Owner, SessionId, Silence, ZnodePath};
+use roost_core::types::{CONSUL_SESSIONS, Error, Op, Owner, SessionId, Silence, ZnodePath};
 
 use super::expiry::classify_silence;
 use crate::node::time::MonotonicTime;
@@ -17,6 +17,8 @@ use crate::peer::CallKind;
 
 /// The maximum number of sessions to log per tick. `GET /v1/protection` lists all held sessions.
 const REPORTED_PER_TICK_MAX: usize = 100;
+/// The maximum number of znodes that the log names for one session.
+const LOGGED_ZNODES_MAX: usize = 5;
 
 /// The suspect sessions that are still silent, according to the leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -116,15 +118,21 @@ pub(crate) fn log_timeouts(
     silent: &[(SessionId, Option<Owner>, Silence, ExpiryDecision)],
 ) {
     for (session, _, silence, fate) in silent.iter().take(REPORTED_PER_TICK_MAX) {
+        let Some(record) = tree.session(*session) else { continue };
+        let address = record.source().map(tracing::field::display);
+        let ephemerals = record.num_ephemerals();
+        let held = logged_znodes(tree, *session);
+
         match fate {
             ExpiryDecision::Ends(Some(service)) => tracing::warn!(
-                %session, %service,
+                %session, %service, address, ephemerals, ?held,
                 "expiring an unresponsive session that a removal policy in observe mode \
                      would have held"
             ),
             ExpiryDecision::Held { services, policy, .. } if tree.suspect(*session).is_none() => {
                 tracing::warn!(
                     %session,
+                    address,
                     ?services,
                     policy,
                     reason = Suspect::reason(*silence == Silence::Answers),
@@ -133,7 +141,17 @@ pub(crate) fn log_timeouts(
                 )
             }
             ExpiryDecision::Held { .. } => {}
-            _ => tracing::info!(%session, reason = silence.reason(), "a session has timed out"),
+            _ => tracing::info!(
+                %session, reason = silence.reason(), address, ephemerals, ?held,
+                "a session has timed out"
+            ),
         }
     }
+}
+
+/// Returns the first few ephemeral znodes of `session`.
+fn logged_znodes(tree: &Tree, session: SessionId) -> Vec<&str> {
+    // The record of a Consul session is named after its id, which is enough to use the session.
+    let paths = tree.ephemerals(session).filter(|path| path.parent_str() != Some(CONSUL_SESSIONS));
+    paths.take(LOGGED_ZNODES_MAX).map(ZnodePath::as_str).collect()
 }

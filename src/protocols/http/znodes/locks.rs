@@ -5,13 +5,14 @@ use std::time::Duration;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
-use roost_core::api::{Done, LockAcquired, LockHolder, LockQueue};
+use roost_core::api::{Done, LocatedCandidate, LocatedQueue, LockAcquired, LockHolder};
 use roost_core::limits::PAGE_CHILDREN_MAX;
 use roost_core::policy::Reach;
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Code, Error, EventKind, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
+use super::sessions::visible_address;
 use crate::http::request::read;
 use crate::http::watch::states::{StateWriter, stream_states, write_state};
 use crate::http::watch::stream_headers::StreamHeaders;
@@ -92,7 +93,7 @@ pub(crate) struct GetLockParams {
     params(("path" = String, Path, description = "The path of the lock, which need not exist"),
         GetLockParams, ReadParams, StreamHeaders),
     responses((status = 200, description = "The lock's queue, or a stream of its holders", content(
-        (LockQueue = "application/json"), (String = "text/event-stream")))))]
+        (LocatedQueue = "application/json"), (String = "text/event-stream")))))]
 pub(crate) async fn get_lock(
     ZnodeParam(lock): ZnodeParam,
     ReadRequest { server, caller, params, consistency }: ReadRequest<GetLockParams>,
@@ -119,19 +120,25 @@ pub(crate) async fn get_lock(
     .await
 }
 
-fn describe_queue(tree: &Tree, lock: &ZnodePath, authority: &[AclId]) -> LockQueue {
+fn describe_queue(tree: &Tree, lock: &ZnodePath, authority: &[AclId]) -> LocatedQueue {
     let mut queue: Vec<_> = locks::candidates(tree, lock).collect();
     queue.sort_by_key(Candidate::position);
 
     let (waiters, _) = read::collect_page(queue.iter().skip(1), PAGE_CHILDREN_MAX, |waiter| {
-        (waiter.describe(tree, authority), waiter.stat.data_length as usize)
+        (locate(tree, waiter, authority), waiter.stat.data_length as usize)
     });
-    LockQueue {
-        holder: queue.first().map(|holder| holder.describe(tree, authority)),
+    LocatedQueue {
+        holder: queue.first().map(|holder| locate(tree, holder, authority)),
         waiters,
         waiting: queue.len().saturating_sub(1) as u64,
         zxid: tree.zxid().0,
     }
+}
+
+fn locate(tree: &Tree, queued: &Candidate<'_>, authority: &[AclId]) -> LocatedCandidate {
+    let candidate = queued.describe(tree, authority);
+    let address = visible_address(tree, queued.stat.ephemeral_owner, authority);
+    LocatedCandidate { address: address.filter(|_| candidate.session.is_some()), candidate }
 }
 
 /// Announces each holder of a lock.

@@ -6,10 +6,12 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_core::access::Right;
 use roost_core::api::{
-    ClosedSession, OpenedSession, RenewedSession, SessionDetail, SessionSummary, Sessions,
+    ClosedSession, LocatedSession, LocatedSessions, LocatedSummary, OpenedSession, RenewedSession,
+    SessionDetail, SessionSummary,
 };
 use roost_core::session::{MISSES_DEFAULT, MISSES_MAX, MISSES_MIN, next_renew_ms};
-use roost_core::types::{Code, Op, Reply, SessionId, ZnodePath};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Op, Reply, SessionId, ZnodePath};
 
 use crate::http::request::read;
 use crate::http::{
@@ -175,7 +177,7 @@ pub(crate) async fn close_session(
 
 /// Lists all sessions.
 #[utoipa::path(get, path = "/v1/sessions", tag = "sessions", params(PageParams, ReadParams),
-    responses((status = 200, description = "One page of sessions", body = Sessions)))]
+    responses((status = 200, description = "One page of sessions", body = LocatedSessions)))]
 pub(crate) async fn list_sessions(
     ReadRequest { server, caller, params, consistency: fresh }: ReadRequest<PageParams>,
 ) -> HttpResult {
@@ -195,15 +197,17 @@ pub(crate) async fn list_sessions(
                 timeout_ms: session.timeout_ms().into(),
                 ephemerals: session.num_ephemerals() as u64,
             };
-            (summary, 0)
+            let address = visible_address(&view.tree, id, &caller.authority);
+            (LocatedSummary { summary, address }, 0)
         });
-    let next = sessions.last().filter(|_| more).map(|last: &SessionSummary| last.session.clone());
-    read::respond(&view, &Sessions { sessions, next, zxid: zxid.0 })
+    let next =
+        sessions.last().filter(|_| more).map(|last: &LocatedSummary| last.summary.session.clone());
+    read::respond(&view, &LocatedSessions { sessions, next, zxid: zxid.0 })
 }
 
 /// Returns a session and its ephemeral znodes.
 #[utoipa::path(get, path = "/v1/sessions/{session}", tag = "sessions", params(ReadParams),
-    responses((status = 200, description = "The session", body = SessionDetail)))]
+    responses((status = 200, description = "The session", body = LocatedSession)))]
 pub(crate) async fn get_session(
     PathParam(id): PathParam<String>,
     ReadRequest { server, caller, consistency: fresh, .. }: ReadRequest,
@@ -234,11 +238,21 @@ pub(crate) async fn get_session(
         return Err(ServiceError::from_code(Code::SessionExpired).with_zxid(zxid));
     }
 
-    let body = SessionDetail {
+    let detail = SessionDetail {
         session: id.to_string(),
         timeout_ms: session.timeout_ms().into(),
         ephemerals,
         zxid: zxid.0,
     };
-    read::respond(&view, &body)
+    read::respond(&view, &LocatedSession { detail, address: visible_address(tree, id, authority) })
+}
+
+/// Returns the address of a session's client. Only a caller that may read the root gets to see it.
+pub(super) fn visible_address(
+    tree: &Tree,
+    session: SessionId,
+    authority: &[AclId],
+) -> Option<String> {
+    let address = tree.session(session)?.source()?;
+    tree.may(authority, "/", Right::Read).then(|| address.to_string())
 }

@@ -18,7 +18,8 @@ export const session = {
     <section class="panel">
       ${found?.error?.status === 410
         ? badge('off', words.ended)
-        : show(found, ({ timeout_ms, ephemerals }) => html`
+        : show(found, ({ timeout_ms, ephemerals, address }) => html`
+            ${address ? html`<p>${words.address(address)}</p>` : ''}
             <p>${words.timeout(timeout_ms)} ${ephemerals.length ? words.holds(ephemerals.length) : words.holdsNone}</p>
             <ul>${ephemerals.map((path) => html`<li>${pathLink(path)}</li>`)}</ul>`)}
     </section>`,

@@ -664,6 +664,7 @@ export const text = {
 
   session: {
     title: (id) => `Session ${id}`,
+    address: (address) => `Its client connected from ${address}.`,
     timeout: (ms) => `This session expires after ${duration(ms)} without a heartbeat.`,
     holds: (value) => `It owns ${count(value, 'ephemeral znode')}:`,
     holdsNone: 'It owns no ephemeral znodes that are visible to you.',
