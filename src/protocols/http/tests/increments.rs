@@ -83,7 +83,7 @@ pub(super) async fn checksum_of(api: &TestApi, service: &str) -> String {
 #[tokio::test]
 async fn a_read_with_since_returns_upserts_and_removals() {
     let api = TestApi::new().await;
-    let (_, token) = api.open_session().await;
+    let (_, token) = api.open_long_session().await;
     for id in ["a", "b", "c"] {
         register(&api, &token, "web", id, 1).await;
     }
@@ -138,7 +138,7 @@ async fn a_read_with_since_returns_upserts_and_removals() {
 #[tokio::test]
 async fn versions_show_which_services_have_changed() {
     let api = TestApi::new().await;
-    let (_, token) = api.open_session().await;
+    let (_, token) = api.open_long_session().await;
     register(&api, &token, "web", "a", 1).await;
 
     let response = api.send_streaming("GET /v1/version/watch", &[], "").await;
@@ -237,7 +237,7 @@ async fn many_streams_of_a_flapping_instance_cost_a_fiftieth_of_whole_lists() {
 #[tokio::test]
 async fn a_stream_can_watch_the_maximum_number_of_services() {
     let api = TestApi::new().await;
-    let (_, token) = api.open_session().await;
+    let (_, token) = api.open_long_session().await;
     let names: Vec<String> = (0..STREAM_SERVICES_MAX).map(|n| format!("s{n}")).collect();
     let request: Vec<_> = names.iter().map(|name| json!({ "name": name })).collect();
 
@@ -259,7 +259,7 @@ async fn a_stream_can_watch_the_maximum_number_of_services() {
 #[tokio::test]
 async fn a_lagging_stream_gets_one_reset_and_full_lists() {
     let api = TestApi::new().await;
-    let (_, token) = api.open_session().await;
+    let (_, token) = api.open_long_session().await;
     register(&api, &token, "web", "a", 1).await;
 
     let services = json!([{"name": "web"}, {"name": "later"}]);

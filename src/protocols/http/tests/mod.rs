@@ -126,7 +126,16 @@ impl TestApi {
 
     /// Opens a session, and returns its ID and token.
     async fn open_session(&self) -> (String, String) {
-        let response = self.post("/v1/sessions", r#"{"timeout_ms":5000}"#).await;
+        self.open_session_with(r#"{"timeout_ms":5000}"#).await
+    }
+
+    /// Like `open_session`, for a test that keeps the node busy for long, and sends no heartbeats.
+    async fn open_long_session(&self) -> (String, String) {
+        self.open_session_with(r#"{"timeout_ms":600000}"#).await
+    }
+
+    async fn open_session_with(&self, body: &'static str) -> (String, String) {
+        let response = self.post("/v1/sessions", body).await;
         assert_eq!(response.status, 201);
         let text = |name: &str| response.json()[name].as_str().unwrap().to_owned();
         (text("session"), text("token"))

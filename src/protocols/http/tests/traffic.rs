@@ -143,7 +143,7 @@ async fn an_instance_that_registers_while_the_tombstone_is_written_is_removed_to
 #[ignore = "slow: creates 20,000 registrations"]
 async fn a_session_with_very_many_registrations_is_removed_by_several_requests() {
     let api = TestApi::new().await;
-    let (id, token) = api.open_session().await;
+    let (id, token) = api.open_long_session().await;
     register(&api, &token, "web", "a", "10.0.0.5", json!({})).await;
 
     let create = |n: usize| Op::Create {
@@ -188,7 +188,7 @@ async fn a_busy_node_asks_for_less_frequent_heartbeats() {
 #[tokio::test]
 async fn a_session_with_thousands_of_ephemeral_znodes_can_be_closed() {
     let api = TestApi::new().await;
-    let (session, token) = api.open_session().await;
+    let (session, token) = api.open_long_session().await;
     assert_eq!(api.post("/v1/znodes/many", "").await.status, 201);
 
     let create =
