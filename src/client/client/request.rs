@@ -1,7 +1,7 @@
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use hyper::Request;
@@ -54,6 +54,9 @@ pub struct Client {
     pub(super) patience: Patience,
     /// Whether a call may exceed `timeout` in order to wait for a busy node.
     pub(super) waits_if_busy: bool,
+    /// Whether a runtime's shutdown has failed to close a session since the last one was opened.
+    /// A program with many sessions must not wait for an unreachable cluster once for each.
+    pub(crate) has_waited_in_vain: Arc<AtomicBool>,
 }
 
 /// Where a request has been sent.
@@ -141,6 +144,7 @@ impl Client {
             reads: ReadOptions::default(),
             patience: Patience::UntilTimeout,
             waits_if_busy: false,
+            has_waited_in_vain: Arc::default(),
         })
     }
 

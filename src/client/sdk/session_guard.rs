@@ -3,7 +3,7 @@
 //! A session that stayed open would keep its znodes for a whole TTL. In a lock's queue, it could
 //! even become the holder.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::Duration;
 
@@ -22,10 +22,6 @@ pub(super) const RENEWALS_PER_TTL: u32 = 4;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause between two attempts to close a session.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
-
-/// Whether a shutdown has waited in vain since the last session was opened. A program with many
-/// sessions must not wait for an unreachable cluster once for each.
-static HAS_WAITED_IN_VAIN: AtomicBool = AtomicBool::new(false);
 
 /// A session that is closed when it is dropped.
 #[derive(Debug)]
@@ -47,7 +43,7 @@ impl SessionGuard {
         let client = client.patient();
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let opened = client.with_timeout(timeout).open_session(ttl_ms).await?;
-        HAS_WAITED_IN_VAIN.store(false, Relaxed);
+        client.has_waited_in_vain.store(false, Relaxed);
 
         Ok(SessionGuard {
             client: client.with_session(&opened.token),
@@ -133,7 +129,7 @@ impl PendingClose {
 impl Drop for PendingClose {
     fn drop(&mut self) {
         let Some(token) = self.token.take() else { return };
-        if HAS_WAITED_IN_VAIN.load(Relaxed) {
+        if self.client.has_waited_in_vain.load(Relaxed) {
             return;
         }
 
@@ -149,7 +145,7 @@ fn close_blocking(client: &Client, token: &str) {
     let Ok(runtime) = Builder::new_current_thread().enable_all().build() else { return };
     let closed = runtime.block_on(client.close_session(token));
     if closed.is_err_and(|error| !error.is("session_expired")) {
-        HAS_WAITED_IN_VAIN.store(true, Relaxed);
+        client.has_waited_in_vain.store(true, Relaxed);
     }
 
     // A name lookup cannot be cancelled, so do not wait for one.

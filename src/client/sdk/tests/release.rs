@@ -3,10 +3,13 @@
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use tokio::net::TcpListener;
+use tokio::runtime::Builder;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use super::{TIMEOUT, registry};
+use crate::sdk::Registry;
 
 /// Grants a lock, and counts the attempts to release it, all of which fail.
 async fn handle(
@@ -27,15 +30,34 @@ async fn handle(
     (StatusCode::OK, body)
 }
 
+async fn start_cluster() -> (Registry, watch::Receiver<u32>) {
+    let (counter, closes) = watch::channel(0);
+    let router = axum::Router::new().fallback(handle).with_state(counter);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let registry = registry(&listener.local_addr().unwrap().to_string());
+    tokio::spawn(axum::serve(listener, router).into_future());
+    (registry, closes)
+}
+
+#[tokio::test]
+async fn the_outage_of_one_cluster_does_not_keep_an_exit_from_releasing_a_lock_of_another() {
+    let (first, _) = start_cluster().await;
+    let (second, mut closes) = start_cluster().await;
+
+    let program = move || {
+        let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+        let locks = [first, second].map(|registry| runtime.block_on(registry.lock("/l")).unwrap());
+        drop(runtime);
+        drop(locks);
+    };
+    spawn_blocking(program).await.unwrap();
+    timeout(TIMEOUT, closes.wait_for(|count| *count > 0)).await.unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_failed_release_is_repeated_in_the_background() {
     for is_dropped in [false, true] {
-        let (counter, mut closes) = watch::channel(0);
-        let router = axum::Router::new().fallback(handle).with_state(counter);
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let registry = registry(&listener.local_addr().unwrap().to_string());
-        tokio::spawn(axum::serve(listener, router).into_future());
-
+        let (registry, mut closes) = start_cluster().await;
         let lock = registry.lock("/l").await.unwrap();
         if is_dropped {
             drop(lock);
