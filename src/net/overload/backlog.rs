@@ -13,8 +13,9 @@ use tokio::net::TcpStream;
 
 use super::has_left;
 
-/// How much of a request is examined, in bytes.
-const PEEKED_BYTES: usize = 128;
+/// How much of a request is examined, in bytes. This covers a TLS ClientHello with a post-quantum
+/// key share.
+const PEEKED_BYTES: usize = 2_048;
 /// How many connections are checked for their first bytes each time that one is served. tokio lets
 /// a task read from 128 sockets before it has to yield.
 const CHECKED_MAX: usize = 64;
@@ -120,9 +121,9 @@ impl<P> Backlog<P> {
     fn sort_some(&mut self) {
         let Some(classify) = &self.classify else { return };
         let context = &mut Context::from_waker(Waker::noop());
+        let mut bytes = [0; PEEKED_BYTES];
 
         for accepted in self.unsorted.split_off(self.unsorted.len().saturating_sub(CHECKED_MAX)) {
-            let mut bytes = [0; PEEKED_BYTES];
             let mut peeked = ReadBuf::new(&mut bytes);
             match accepted.0.poll_peek(context, &mut peeked) {
                 Poll::Pending => self.unsorted.push_front(accepted),

@@ -25,10 +25,6 @@ use crate::services::{ServiceError, check_may_close};
 
 /// The minimum TTL in seconds. Shorter TTLs are raised to it.
 const TTL_S_MIN: i64 = 2;
-/// A keep-alive counts as routine, that is timer-driven, if it arrives at least this many
-/// microseconds after the previous one on its connection. A client that renews more often may be
-/// waiting for each response before it sends the next request.
-const ROUTINE_PAUSE_US: u64 = 500_000;
 
 pub(super) fn add(methods: MethodRouter) -> MethodRouter {
     let policy = AuthPolicy::Authenticated;
@@ -234,9 +230,7 @@ async fn keep_alive(
     // Read the revision first. Otherwise a successful renewal could carry a revision at which the
     // lease has already been revoked.
     let header = client.server.header(node.local().zxid());
-    let last_renewal_us = client.presence.last_renewal_us();
-    let is_routine =
-        last_renewal_us.is_some_and(|last_us| node.now_micros() >= last_us + ROUTINE_PAUSE_US);
+    let is_routine = client.presence.is_renewal_routine(node.now_micros());
     let renewed = renew(node, id, is_routine).await.map_err(|_| EtcdError::Stopped)?;
 
     if renewed.TTL > 0 {

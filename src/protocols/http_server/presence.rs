@@ -20,6 +20,8 @@ struct Usage {
     session: Option<SessionId>,
     /// The times of the first and the last request made with the session, in µs.
     requests_us: Option<(u64, u64)>,
+    /// The time between the last two of those requests, in µs.
+    pause_us: u64,
 
     /// Whether the connection has served several sessions or very many leases, as a proxy does.
     is_shared: bool,
@@ -43,6 +45,11 @@ struct LeaseUse {
 /// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
 const STREAMED_US: u64 = 1_000_000;
 
+/// A heartbeat counts as routine, that is timer-driven, if it arrives at least this many
+/// microseconds after the previous one on its connection. A client that renews more often may be
+/// waiting for each response before it sends the next request.
+const ROUTINE_PAUSE_US: u64 = 500_000;
+
 /// A client renews its session at least this many times per timeout.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
 
@@ -52,8 +59,14 @@ impl Presence {
         let mut usage = self.0.lock();
         usage.is_shared |=
             usage.session.replace(session).is_some_and(|previous| previous != session);
-        let first_us = usage.requests_us.map_or(now_us, |(first_us, _)| first_us);
+        let (first_us, last_us) = usage.requests_us.unwrap_or((now_us, now_us));
         usage.requests_us = Some((first_us, now_us));
+        usage.pause_us = now_us.saturating_sub(last_us);
+    }
+
+    /// Returns whether the request that was recorded last is a routine heartbeat, if it is one.
+    pub(crate) fn is_request_routine(&self) -> bool {
+        self.0.lock().pause_us >= ROUTINE_PAUSE_US
     }
 
     /// Records that `session` is tied to a request that stays open on this connection.
@@ -94,9 +107,9 @@ impl Presence {
         }
     }
 
-    /// Returns when a lease was last renewed on this connection, in µs.
-    pub(crate) fn last_renewal_us(&self) -> Option<u64> {
-        self.0.lock().last_renewal_us
+    /// Returns whether the renewal of a lease that arrives at `now_us` is routine.
+    pub(crate) fn is_renewal_routine(&self, now_us: u64) -> bool {
+        self.0.lock().last_renewal_us.is_some_and(|last_us| now_us >= last_us + ROUTINE_PAUSE_US)
     }
 
     /// Records the end of a keep-alive stream that was opened at `opened_us`.
@@ -188,6 +201,17 @@ mod tests {
         stream(&presence, &[3, 4], 4_000, 5_000);
 
         assert_eq!(presence.disconnected_leases(|_| Some(10_000)), [2, 3, 4].map(SessionId));
+    }
+
+    #[test]
+    fn only_a_heartbeat_after_a_pause_is_routine() {
+        let presence = Presence::default();
+        let are_routine = [9_000, 12_750, 12_751, 16_500].map(|ms| {
+            presence.record_request(SessionId(1), ms * 1_000);
+            presence.is_request_routine()
+        });
+
+        assert_eq!(are_routine, [false, true, false, true]);
     }
 
     #[test]

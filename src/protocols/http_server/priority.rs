@@ -19,6 +19,11 @@ pub(crate) const SESSION: HeaderName = HeaderName::from_static("roost-session");
 const PROBE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
 /// The routes with which an operator finds and stops a client, even from that client's address.
 const OPERATOR_PREFIXES: [&str; 2] = ["/v1/cluster", "/v1/access"];
+/// The first byte of a TLS connection.
+const TLS_HANDSHAKE: u8 = 0x16;
+/// The ALPN name, after its length, that a client offers if it connects in order to renew or close
+/// its session. TLS hides the request itself. The node never selects this protocol.
+const SESSION_PROTOCOL: &[u8] = b"\x0droost-session";
 
 /// Returns whether `request` is a read that waits if its client has used more than its share.
 pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {
@@ -31,6 +36,11 @@ pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {
 
 /// Returns the place in a backlog of a new connection whose first bytes are `start`.
 pub(super) fn classify(start: &[u8], is_heartbeat: fn(&Method, &str) -> bool) -> RequestPriority {
+    if start.first() == Some(&TLS_HANDSHAKE) {
+        let has_session = start.windows(SESSION_PROTOCOL.len()).any(|it| it == SESSION_PROTOCOL);
+        return if has_session { RequestPriority::Urgent } else { RequestPriority::Ordinary };
+    }
+
     let mut words = start.split(|byte| matches!(byte, b' ' | b'?'));
     let method = words.next().and_then(|word| Method::from_bytes(word).ok());
     let path = words.next().and_then(|word| std::str::from_utf8(word).ok());
@@ -102,6 +112,7 @@ mod tests {
             (b"DELETE /v1/sessions/0x1 HTTP/1.1", RequestPriority::Final),
             (b"POST /v1/sessions HTTP/1.1", RequestPriority::Ordinary),
             (b"\x16\x03\x01 \xff", RequestPriority::Ordinary),
+            (b"\x16\x03\x01 \x08http/1.1\x0droost-session\0", RequestPriority::Urgent),
             (b"", RequestPriority::Ordinary),
         ] {
             let found = classify(start, |_, path| path == "/beat");

@@ -31,6 +31,7 @@ use roost_core::identity::Peer;
 use roost_core::limits::{
     BODY_BYTES_MAX, CONNECTION_BYTES, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX,
     HTTP_UNSENT_BYTES_MAX, HTTP2_REQUEST_BYTES, HTTP2_REQUESTS_TOTAL_MAX, RESERVED_CONNECTIONS_MAX,
+    TLS_HANDSHAKES_MAX,
 };
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
@@ -111,6 +112,8 @@ struct PortState {
     /// and those that can outlive their connection.
     requests: FairLimit,
     unread: Arc<UnreadResponses>,
+    /// Each TLS handshake in progress holds a token.
+    handshakes: TaskTracker,
     node: Node,
     shutdown: CancellationToken,
 }
@@ -162,6 +165,7 @@ pub(crate) async fn serve(
             node.sessions().unread_responses(),
             node.sessions().read_memory(),
         ),
+        handshakes: TaskTracker::new(),
         node: node.clone(),
         shutdown: shutdown.clone(),
     });
@@ -266,6 +270,20 @@ pub(crate) async fn serve(
 pub(crate) struct BusyStatus(pub(crate) StatusCode);
 
 impl PortState {
+    /// Performs a client's TLS handshake.
+    ///
+    /// Handshakes space clients out, even if the acceptor has no backlog. If many are in progress,
+    /// the node is therefore in a storm, or else each new session would get its own log entry.
+    async fn secure(&self, socket: Socket, peer: SocketAddr) -> Option<Stream<Socket>> {
+        let _token = self.handshakes.token();
+        let stream = self.port.secure(socket, peer).await?;
+
+        if self.handshakes.len() > TLS_HANDSHAKES_MAX {
+            self.node.sessions().record_storm();
+        }
+        Some(stream)
+    }
+
     /// Builds the rejection of a request when there is no capacity for it or its response.
     fn busy_response(&self, is_grpc: bool) -> Response {
         let reason = "this node is out of memory for requests and unread responses: retry, or use \
@@ -311,7 +329,7 @@ async fn open_connection(
     let presence = Presence::default();
     let (socket, wire) = Socket::new(stream);
     let socket = match greeting {
-        Greeting::Secure => shutdown.run_until_cancelled(port.secure(socket, peer)).await??,
+        Greeting::Secure => shutdown.run_until_cancelled(shared.secure(socket, peer)).await??,
         Greeting::Plain | Greeting::Refused => Stream::Plain(socket),
     };
 
@@ -679,6 +697,7 @@ mod tests {
             messages: FairLimit::new(0),
             requests: FairLimit::new(0),
             unread: UnreadResponses::new(FairLimit::new(0)),
+            handshakes: TaskTracker::new(),
             node: Node::in_memory().await,
             shutdown: CancellationToken::new(),
         };

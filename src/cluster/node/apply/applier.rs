@@ -167,7 +167,7 @@ impl Applier {
                 drains: Drains::default(),
                 receipts: Default::default(),
                 pacer,
-                is_in_storm: false,
+                has_turnover: false,
                 events: Rate::default(),
                 clock_offset: ClockOffset::default(),
                 urgent: HashSet::new(),
@@ -567,7 +567,7 @@ impl ApplySink for Applier {
                 subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }
 
-            subscribers.is_in_storm = now < self.storm_until.load();
+            subscribers.has_turnover = !session_changes.is_empty() || now < self.storm_until.load();
             self.publish(subscribers, index, now_ms, tree, changes);
             for (op, reply) in &session_changes {
                 subscribers.channels.on_session_change(op, reply);

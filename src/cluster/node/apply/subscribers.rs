@@ -27,8 +27,9 @@ pub(crate) struct Subscribers {
     pub(crate) receipts: Receipts,
     /// Determines the interval between deliveries.
     pub(crate) pacer: Pacer,
-    /// Whether clients are connecting faster than the node can serve them.
-    pub(crate) is_in_storm: bool,
+    /// Whether clients are coming and going: the current log entry opens or closes a session, or
+    /// the node is in a storm.
+    pub(crate) has_turnover: bool,
 
     /// The recent rate of events.
     pub(crate) events: Rate,
@@ -96,10 +97,10 @@ impl Subscribers {
         self.drains.await_receipts(zxid, &self.receipts);
         let messages = self.hub.publish(change, &timing);
 
-        // In a storm, deliveries compete with the waiting clients for the CPU. They would slow the
-        // changes down to just below the pacer's rate, and each would be sent on its own. Streams
-        // are therefore paced as early as ZooKeeper's watches then.
-        let weight = if self.is_in_storm { PACING_MESSAGES_PER_NOTICE } else { 1 };
+        // In a mass deployment, deliveries compete with the starting and stopping providers for the
+        // CPU. They would slow the changes down to just below the pacer's rate, and each would be
+        // sent on its own. Streams are therefore paced as early as ZooKeeper's watches then.
+        let weight = if self.has_turnover { PACING_MESSAGES_PER_NOTICE } else { 1 };
         self.pacer.record(now_ms, notices * PACING_MESSAGES_PER_NOTICE + messages * weight);
 
         if changes_notify_policy {

@@ -75,8 +75,14 @@ impl NodeSessions<'_> {
     /// A client repeats a slow request at another node, and cancels the others once one succeeds.
     /// If all drains started at once, all of them would be slow, and each would run several times.
     pub(crate) async fn drain_turn(self) -> Turn {
+        // Drains arrive over established connections, so the ports have no backlog.
+        let gate = &self.node.inner.sessions.drain_gate;
         self.wait_for_storm_batch().await;
-        self.node.inner.sessions.drain_gate.turn().await
+        let turn = gate.turn().await;
+        if gate.load().waiting > 0 {
+            self.record_storm();
+        }
+        turn
     }
 
     /// In a storm, waits for other clients that open or close a session, or start a drain.
@@ -118,8 +124,14 @@ impl NodeSessions<'_> {
     pub fn record_backlog(self, behind_ms: u64) {
         self.node.inner.sessions.stalls.record_overload(behind_ms);
         if behind_ms >= STORM_MS {
-            self.node.inner.applier.storm_until.advance_to(self.node.monotonic_time() + STORM_MS);
+            self.record_storm();
         }
+    }
+
+    /// Reports that many clients are about to open or close a session, or to start a drain. For a
+    /// moment, the node then batches their work. Unlike a backlog, this extends no session.
+    pub fn record_storm(self) {
+        self.node.inner.applier.storm_until.advance_to(self.node.monotonic_time() + STORM_MS);
     }
 
     /// Returns whether clients are connecting faster than this node can serve them. Saving CPU time
@@ -201,6 +213,25 @@ mod tests {
         drop(turns);
         assert_eq!(drain.await.unwrap(), Err(Code::NoNode));
         assert_eq!(gate.load().running, 0);
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_queue_of_drains_is_a_storm() {
+        let node = Node::in_memory().await;
+        tokio::time::pause();
+
+        let sessions = node.sessions();
+        let mut turns = Vec::from_iter(std::iter::from_fn(|| sessions.drain_turn().now_or_never()));
+        let mut waiting = [(); 2].map(|()| Box::pin(sessions.drain_turn()));
+        assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
+        assert!(!sessions.is_in_storm());
+
+        turns.pop();
+        assert!(waiting[1].as_mut().now_or_never().is_some());
+        assert!(sessions.is_in_storm());
+
+        tokio::time::resume();
         node.stop().await;
     }
 

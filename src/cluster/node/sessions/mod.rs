@@ -121,7 +121,8 @@ impl NodeSessions<'_> {
     /// immediately. In a cluster with many sessions, it waits briefly and shares a report with
     /// others, because each report costs a round of consensus messages.
     pub async fn renew_routinely(self, session: SessionId) -> Result<bool, Error> {
-        self.renew_with(session, self.node.local().session_count() < MANY_SESSIONS).await
+        let is_small = self.node.local().session_count() < MANY_SESSIONS;
+        self.renew_with(session, is_small && !self.is_in_storm()).await
     }
 
     async fn renew_with(self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {

@@ -4,6 +4,9 @@
 //! the session expires anyway. If the connection breaks, the registration survives for the session
 //! timeout, and the client can resume it by repeating the request on any node.
 //!
+//! A client can also choose to send the heartbeats itself, so that its registration ends if it
+//! hangs. The response then ends with the registration, and the connection is free for them.
+//!
 //! A request proves that it owns a registration with either the session's token or its idempotency
 //! key. The latter works because the session's password is derived from the key.
 
@@ -11,7 +14,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::Extension;
-use axum::http::{HeaderMap, Uri};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -28,8 +31,7 @@ use roost_core::watch::{Filter, WatchKind};
 use super::default_host::{default_host, local_address};
 use super::run_id::RunId;
 use super::{ServiceUrl, check_fields};
-use crate::http::request::extract::parse_body;
-use crate::http::request::extract::parse_query;
+use crate::http::request::extract::{header, parse_body, parse_query};
 use crate::http::request::fields::{self, FieldError};
 use crate::http::watch::events::{EventSource, stream_events, write_event};
 use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceError};
@@ -38,6 +40,11 @@ use crate::services::auth::Token;
 use crate::services::registration::{
     IncarnationAt, NewRegistration, owner_of, register_in_session, unchanged_incarnation,
 };
+
+/// The header, and its value, with which a client takes over the heartbeats. The response repeats
+/// it, because older nodes ignore it.
+const HEARTBEATS: HeaderName = HeaderName::from_static("roost-heartbeats");
+const BY_CLIENT: &str = "client";
 
 /// The default session timeout, in ms.
 const TIMEOUT_MS_DEFAULT: u32 = 15_000;
@@ -64,6 +71,7 @@ const CONFLICT_TIMEOUTS: u32 = 2;
         ("Idempotency-Key" = Option<String>, Header, description = "A random string. Repeating the request with the same key resumes the registration, \
              on any node"),
         ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
+        ("Roost-Heartbeats" = Option<String>, Header, description = "With `client`, the response repeats this header and ends after `registered`. The client then renews the session itself, and can reuse the connection for that"),
         ("Roost-Local-Address" = Option<String>, Header, description = "The IP address of the client's end of its connection. It is the default for `host` if the request evidently came through a proxy"),
         ("Roost-Remote-Address" = Option<String>, Header, description = "The IP address that the client has connected to. A request that also arrives from this address came through a proxy"),
         ("Roost-Session" = Option<String>, Header, description = "The session that owns the registration. Default: a new session")),
@@ -86,16 +94,15 @@ pub(crate) async fn register_live(
     let entry = NewRegistration::for_provider(server.node(), registration).await?;
     let timeout_ms = server.node().sessions().negotiate_timeout_ms(timeout_ms);
 
-    // A `Children` watch reports the deletion of the registration, but not changes to its data.
-    let filter = Filter { path: entry.path.clone(), kind: WatchKind::Children };
+    let renews_itself = renews_itself(&headers)?;
     let since = server.node().local().zxid();
-    let subscription = server.node().subscribe(vec![filter], Some(since), caller.turn())?;
 
     // Ignore the key if the client has its own session, so that the same request can register
     // different fields.
     let key = caller.idempotency_key.take().filter(|_| caller.session.is_none());
     let mut live = LiveRegistration {
-        subscription: subscription.with_client(&caller.authority)?,
+        subscription: None,
+        renews_itself,
         server,
         caller,
         secret: key.map(|key| derive_password(&key)),
@@ -107,13 +114,38 @@ pub(crate) async fn register_live(
         next_heartbeat: Instant::now(),
         out: Vec::new(),
         is_finished: false,
-        wire: wire.map(|Extension(wire)| wire),
+        wire: wire.map(|Extension(wire)| wire).filter(|_| !renews_itself),
         presence: presence.map(|Extension(presence)| presence),
     };
 
+    // Subscribe before registering, so that a rejected subscription leaves nothing behind. A client
+    // that renews its own session only needs one if it has to wait.
+    if !renews_itself {
+        live.subscribe(since)?;
+    }
     live.start().await?;
+    if renews_itself && !live.is_finished {
+        live.subscribe(since)?;
+    }
+
     // The stream handles shutdown itself, to tell the client about it.
-    Ok(stream_events(std::mem::take(&mut live.out), live, CancellationToken::new()))
+    let mut response = stream_events(std::mem::take(&mut live.out), live, CancellationToken::new());
+    if renews_itself {
+        response.headers_mut().insert(HEARTBEATS, HeaderValue::from_static(BY_CLIENT));
+    }
+    Ok(response)
+}
+
+/// Returns whether the client has asked to send the heartbeats itself.
+fn renews_itself(headers: &HeaderMap) -> Result<bool, ServiceError> {
+    match header(headers, &HEARTBEATS)? {
+        None => Ok(false),
+        Some(value) if value.eq_ignore_ascii_case(BY_CLIENT) => Ok(true),
+        Some(value) => {
+            let message = format!("Roost-Heartbeats is {value:?}: expected {BY_CLIENT}");
+            Err(ServiceError::bad_arguments(message))
+        }
+    }
 }
 
 /// Parses the registration and the session timeout from the query and the body. The host defaults
@@ -163,7 +195,10 @@ fn derive_password(key: &str) -> Password {
 /// while the client reads.
 struct LiveRegistration {
     server: HttpServer,
-    subscription: Subscription,
+    /// `None` if the response was complete after the first attempt to register.
+    subscription: Option<Subscription>,
+    /// Whether the client sends the heartbeats, so that the response ends once it is registered.
+    renews_itself: bool,
     /// The client. Its session is the one that owns the registration.
     caller: Caller,
 
@@ -181,7 +216,7 @@ struct LiveRegistration {
     /// Events that have not been sent yet.
     out: Vec<u8>,
     is_finished: bool,
-    /// The underlying connection, if the request arrived over one.
+    /// The underlying connection, if the session depends on one.
     wire: Option<SocketHandle>,
     presence: Option<Presence>,
 }
@@ -196,6 +231,16 @@ enum Removal {
 }
 
 impl LiveRegistration {
+    /// Starts to watch for a deletion of the registration after `since`.
+    fn subscribe(&mut self, since: Zxid) -> Result<(), ServiceError> {
+        // A `Children` watch reports the deletion of the registration, but not changes to its data.
+        let filter = Filter { path: self.entry.path.clone(), kind: WatchKind::Children };
+        let subscription =
+            self.server.node().subscribe(vec![filter], Some(since), self.caller.turn())?;
+        self.subscription = Some(subscription.with_client(&self.caller.authority)?);
+        Ok(())
+    }
+
     /// Makes the first attempt to register. If an earlier run of the provider is still registered,
     /// tells the client that it has to wait. Fails if the request is rejected.
     async fn start(&mut self) -> Result<(), ServiceError> {
@@ -258,8 +303,12 @@ impl LiveRegistration {
             // If the client's host disappears, nothing else would close the connection.
             wire.set_user_timeout(Some(Duration::from_millis(u64::from(self.timeout_ms) / 2)));
         }
-        if let Some(presence) = &self.presence {
-            presence.record_live_session(session);
+        match &self.presence {
+            Some(presence) if self.renews_itself => {
+                presence.record_request(session, self.server.node().now_micros());
+            }
+            Some(presence) => presence.record_live_session(session),
+            None => {}
         }
 
         let data: Value = serde_json::from_slice(&self.entry.data).unwrap_or_default();
@@ -270,6 +319,7 @@ impl LiveRegistration {
             "timeout_ms": record.timeout_ms(), "zxid": zxid.0,
         });
         self.emit("registered", &registered);
+        self.is_finished |= self.renews_itself;
         Ok(())
     }
 
@@ -302,11 +352,12 @@ impl LiveRegistration {
 
 impl EventSource for LiveRegistration {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
+        let Some(subscription) = &mut self.subscription else { return false };
         let wait = self.next_heartbeat.saturating_duration_since(Instant::now());
         let delivery = tokio::select! {
             biased;
             () = self.server.stop().cancelled() => None,
-            delivery = self.subscription.next(wait) => delivery,
+            delivery = subscription.next(wait) => delivery,
         };
 
         // There is no delivery only if the node is shutting down.

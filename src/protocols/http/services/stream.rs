@@ -13,7 +13,7 @@ use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::registry::{Layouts, List, health_record_target, native_directory};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid};
+use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid, hash};
 use roost_core::watch::Message;
 
 use super::receipts::ReceiptId;
@@ -128,6 +128,7 @@ pub(crate) async fn watch_services(
         layouts: tree.layouts().clone(),
         uses_custom_layout: false,
         permissions: None,
+        permitted_at: None,
         unsent: None,
         changed: BTreeMap::new(),
     };
@@ -151,6 +152,8 @@ struct ServicesStream {
     /// The permissions that the client's lists reflect. `None` until the initial events have been
     /// started.
     permissions: Option<StreamPermissions>,
+    /// The state in which the client's grants were last found to cover all `native_lists`.
+    permitted_at: Option<Zxid>,
 
     /// The initial events that remain to be sent, at the start or after a reset.
     unsent: Option<PendingResponse<PendingServices>>,
@@ -168,6 +171,13 @@ impl NativeLists {
         let parent = path.parent_str().unwrap_or_default();
         let lists = self.0.iter().enumerate();
         lists.filter_map(move |(index, list)| (list.as_ref()?.as_str() == parent).then_some(index))
+    }
+
+    /// Returns whether `delivery` only consists of changes to entries of these lists.
+    fn contain_all(&self, delivery: &Delivery) -> bool {
+        let Delivery::Messages { messages, .. } = delivery else { return false };
+        let mut events = messages.iter().flat_map(|message| message.events());
+        events.all(|(_, event)| self.services_of(&event.path).next().is_some())
     }
 }
 
@@ -209,12 +219,13 @@ impl EventSource for ServicesStream {
 
         let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);
         let Some(delivery) = self.subscription.next(wait).await else { return false };
-        if !self.is_permitted() {
+        let is_native = self.native_lists.contain_all(&delivery);
+        if !self.is_permitted(is_native) {
             // The client learns the reason when it reconnects.
             return false;
         }
 
-        if self.are_lists_outdated(&delivery) {
+        if self.are_lists_outdated(&delivery, is_native) {
             self.subscription.reset(ResetReason::Skipped);
             return true;
         }
@@ -240,17 +251,30 @@ impl EventSource for ServicesStream {
 
 impl ServicesStream {
     /// Returns whether the client's current grants still allow it to watch all of the services.
-    fn is_permitted(&self) -> bool {
+    ///
+    /// The check costs several times as much as a delivery. If that `is_native`, which means that
+    /// only the entries of native lists have changed, the previous result usually still holds.
+    fn is_permitted(&mut self, is_native: bool) -> bool {
         let tree = self.server.node().local();
+        let is_unchanged = self.permitted_at >= Some(tree.last_permission_change());
+        if !tree.access().are_logins_required() || is_native && is_unchanged {
+            return true;
+        }
+
+        // A list that the client may not follow is only tolerated until its first entry.
+        let may_follow = |list: &ZnodePath| tree.may(&self.authority, list.as_str(), Right::Follow);
+        self.permitted_at =
+            self.native_lists.0.iter().flatten().all(may_follow).then(|| tree.zxid());
+
         let is_denied = |(selection, _): &(Arc<Selection>, Option<Zxid>)| {
             view::find_denied_path(&tree, &self.authority, selection, Right::Follow).is_some()
         };
-        !tree.access().are_logins_required() || !self.services.iter().any(is_denied)
+        !self.services.iter().any(is_denied)
     }
 
     /// Returns whether the client needs complete lists instead of `delivery`, because of a change
     /// that no delta can express.
-    fn are_lists_outdated(&mut self, delivery: &Delivery) -> bool {
+    fn are_lists_outdated(&mut self, delivery: &Delivery, is_native: bool) -> bool {
         let Some(permissions) = &mut self.permissions else { return false };
         let tree = self.server.node().local();
 
@@ -263,7 +287,9 @@ impl ServicesStream {
         };
         let has_other_lists = match delivery {
             Delivery::Snapshot { .. } => return false,
-            Delivery::Messages { messages, .. } => messages.iter().any(has_list_event),
+            Delivery::Messages { messages, .. } => {
+                !is_native && messages.iter().any(has_list_event)
+            }
             Delivery::Idle { .. } => false,
         };
         if !has_other_lists && tree.last_permission_change() <= permissions.zxid {
@@ -350,10 +376,21 @@ impl ServicesStream {
             || self.services.iter().any(|(selection, _)| selection.has_custom_layout(tree))
     }
 
-    /// Returns the next event about the service with `index`.
-    fn event(&self, index: usize, tree: Arc<Tree>, to: Zxid) -> ServiceEvent {
+    /// Returns the next event about the service with `index`. `previous` is another event for the
+    /// same `tree`, if there is one.
+    fn event(
+        &self,
+        index: usize,
+        tree: Arc<Tree>,
+        to: Zxid,
+        previous: Option<&ServiceEvent>,
+    ) -> ServiceEvent {
         let (selection, since) = self.services[index].clone();
-        ServiceEvent { tree, authority: self.authority.clone(), selection, since, to }
+        let visibility = match previous {
+            Some(event) if event.selection.namespace == selection.namespace => event.visibility,
+            _ => hash(&tree.visibility(&self.authority, &selection.namespace)),
+        };
+        ServiceEvent { tree, authority: self.authority.clone(), visibility, selection, since, to }
     }
 
     /// Writes the event for the next pending service. Returns whether more services remain, or
@@ -378,7 +415,7 @@ impl ServicesStream {
         }
 
         let after_id = out.len();
-        let event = self.event(index, tree, zxid);
+        let event = self.event(index, tree, zxid, None);
         let position = event.write_first(&self.server, past.as_deref(), out).await;
 
         // Without an event, drop the ID line. The batch must still end with an ID.
@@ -453,9 +490,10 @@ impl ServicesStream {
         out: &mut Vec<u8>,
     ) -> Result<(), ServiceError> {
         let mut events = Vec::new();
+        let mut previous = None;
         for (index, changes) in std::mem::take(&mut self.changed) {
             let to = changes.last().map_or(upto, |change| change.zxid);
-            let event = self.event(index, tree.clone(), to);
+            let event = self.event(index, tree.clone(), to, previous.as_ref());
             if event.since.is_none() {
                 // The client has been told that it may not read this service.
                 continue;
@@ -464,6 +502,7 @@ impl ServicesStream {
             let EncodedEvent { text, position } = event.for_changes(&self.server, changes).await?;
             self.services[index].1 = position;
             events.push(text);
+            previous = Some(event);
         }
 
         events.retain(|event| !event.is_empty());

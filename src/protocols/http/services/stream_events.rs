@@ -44,6 +44,8 @@ impl CachedResponse for EncodedEvent {
 pub(super) struct ServiceEvent {
     pub(super) tree: Arc<Tree>,
     pub(super) authority: Arc<[AclId]>,
+    /// A hash of what the client can see in the service's namespace.
+    pub(super) visibility: u64,
     pub(super) selection: Arc<Selection>,
     /// The zxid up to which the client has the service's changes, if it has its list.
     pub(super) since: Option<Zxid>,
@@ -123,8 +125,7 @@ impl ServiceEvent {
 
     /// Identifies the deltas after `since` in the cache, or the complete list if that is `None`.
     fn request_hash(&self, since: Option<Zxid>) -> u64 {
-        let visibility = self.tree.visibility(&self.authority, &self.selection.namespace);
-        hash(&(&self.selection, since, visibility, self.tree.mode().is_strict()))
+        hash(&(&self.selection, since, self.visibility, self.tree.mode().is_strict()))
     }
 
     /// Encodes and caches the event. A large one waits for the client's turn.

@@ -1,5 +1,6 @@
 use std::time::Duration;
 
+use futures::StreamExt;
 use serde_json::{Value, json};
 
 use roost_core::types::{Op, SessionId, ZnodePath, Zxid};
@@ -67,6 +68,33 @@ async fn a_registration_lasts_while_the_request_is_open_plus_the_timeout() {
         api.node.local().session(session).is_none()
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_response_ends_with_the_registration_if_the_client_sends_the_heartbeats() {
+    let api = TestApi::new().await;
+    let uri = "/v1/services/web/live?timeout_ms=60000";
+    let request = format!("POST {uri}");
+    let headers = [("roost-heartbeats", "client")];
+
+    let response = api.send_streaming(&request, &headers, "port=9001".to_owned()).await;
+    assert_eq!(response.headers()["roost-heartbeats"], "client");
+    let stream = response.into_body().into_data_stream();
+    let mut first = LiveStream { stream, buffer: String::new() };
+    let registered = first.expect_registered().await;
+    assert!(first.stream.next().await.is_none());
+
+    // The next run of the provider still waits for the first one.
+    let mut second = LiveStream::open(&api, uri, &headers, "port=9001").await;
+    assert_eq!(second.next().await.0, "waiting");
+    let close = format!("DELETE /v1/sessions/{}", session_id(&registered));
+    let token = [("roost-session", registered["token"].as_str().unwrap())];
+    assert_eq!(api.send(&close, &token, "").await.json()["removed"], 1);
+    second.expect_registered().await;
+    assert!(second.stream.next().await.is_none());
+
+    let misspelt = api.send(&request, &[("roost-heartbeats", "me")], "port=9002").await;
+    assert_eq!(misspelt.error(), (400, "bad_arguments".to_owned()));
 }
 
 #[tokio::test]

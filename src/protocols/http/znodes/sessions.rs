@@ -1,5 +1,6 @@
 use std::str::FromStr;
 
+use axum::Extension;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
@@ -18,6 +19,7 @@ use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, PageParams, PathParam, QueryRequest, ReadParams,
     ReadRequest, ServiceError, answer, in_range,
 };
+use crate::http_server::Presence;
 use crate::services::auth::Token;
 use crate::services::registration::{count_draining, end_session};
 use crate::services::write;
@@ -135,12 +137,19 @@ pub(crate) struct RenewParams {
     responses((status = 200, description = "The session was renewed", body = SessionRenewed)))]
 pub(crate) async fn renew_session(
     PathParam(id): PathParam<String>,
+    presence: Option<Extension<Presence>>,
     QueryRequest { server, caller, params }: QueryRequest<RenewParams>,
 ) -> HttpResult {
     let session = own_session(&id, &caller)?;
     let misses = validate_misses(params.misses)?;
 
-    let is_alive = server.node().sessions().renew(session).await?;
+    let sessions = server.node().sessions();
+    let is_alive = if presence.is_some_and(|presence| presence.is_request_routine()) {
+        sessions.renew_routinely(session).await?
+    } else {
+        sessions.renew(session).await?
+    };
+
     let tree = server.node().local();
     let stored = tree.session(session).filter(|_| is_alive);
     let stored = stored
