@@ -247,6 +247,8 @@ impl Access {
                 let groups = user.groups.iter().cloned().map(Grantee::Group);
                 [Grantee::User(id.id.clone())].into_iter().chain(groups).collect()
             }
+            // No client can authenticate as a group, but `roost access test` can ask about one.
+            "group" => vec![Grantee::Group(id.id.clone())],
             "x509" => vec![Grantee::Certificate(id.id.clone())],
             _ => Vec::new(),
         }
@@ -379,6 +381,15 @@ impl Access {
             })
     }
 
+    /// Returns the name of a service under the folder `path` on which a client has some grant.
+    pub fn granted_name_below<'a>(&'a self, authority: &'a [AclId], path: &str) -> Option<&'a str> {
+        let mut patterns = self.grants_for(authority).map(|(_, grant)| &grant.pattern);
+        let found = patterns.find(|pattern| {
+            pattern.services().is_some_and(|services| self.layouts.leads_to(services, path))
+        });
+        found.map(Pattern::as_str)
+    }
+
     /// Like [`Access::may_traverse`], for a client that would close `path` to others. The name of a
     /// service does not allow that for a folder that other services need too.
     pub fn may_restrict_parent(&self, authority: &[AclId], path: &str, right: Right) -> bool {
@@ -396,8 +407,8 @@ impl Access {
     /// Returns the patterns that a client may read and that satisfy `is_wanted`, or `None` if the
     /// client may read everything.
     ///
-    /// Patterns that fall inside a subtree pattern such as `/a/**` are omitted, so clients with
-    /// equivalent permissions usually get the same set.
+    /// Patterns that fall inside another one, such as `/a/**` or `service:*`, are omitted, so
+    /// clients with equivalent permissions usually get the same set.
     pub fn readable_patterns<'a>(
         &'a self,
         authority: &'a [AclId],
@@ -408,8 +419,21 @@ impl Access {
         }
 
         let patterns = self.grants_for(authority).map(|(_, grant)| &grant.pattern);
-        let patterns = patterns.filter(|pattern| is_wanted(pattern));
-        let mut all: BTreeSet<&str> = patterns.map(Pattern::as_str).collect();
+        let patterns: Vec<&Pattern> = patterns.filter(|pattern| is_wanted(pattern)).collect();
+        let mut all: BTreeSet<&str> = patterns.iter().copied().map(Pattern::as_str).collect();
+
+        // A client can have a grant for each of many services, so do not compare all pairs.
+        for wide in patterns.iter().filter(|pattern| spans_namespace(pattern)) {
+            // Of two patterns that cover each other, one has to remain.
+            if !all.contains(wide.as_str()) {
+                continue;
+            }
+            for pattern in &patterns {
+                if pattern != wide && self.covers_pattern(wide, pattern, Right::Read) {
+                    all.remove(pattern.as_str());
+                }
+            }
+        }
 
         // Drop each pattern that is covered by the subtree pattern of one of its ancestors.
         let subtrees: BTreeSet<&str> = all.iter().copied().filter_map(subtree_root).collect();
@@ -516,6 +540,16 @@ impl Access {
         });
         found.map(|(name, _)| name)
     }
+}
+
+/// Returns whether `pattern` matches all services of at least one namespace.
+fn spans_namespace(pattern: &Pattern) -> bool {
+    if let Some(services) = pattern.services() {
+        return services.name.is_none();
+    }
+
+    let Some(root) = pattern.as_str().strip_suffix("/**") else { return false };
+    matches!(root, "" | "/ns") || root.strip_prefix("/ns/").is_some_and(|name| !name.contains('/'))
 }
 
 /// Returns the root of a subtree pattern: `/a` for `/a/**`, which matches `/a` and all of its

@@ -153,6 +153,34 @@ fn equivalent_read_permissions_yield_the_same_patterns() {
 }
 
 #[test]
+fn a_grant_on_all_services_absorbs_only_the_patterns_that_it_covers() {
+    for (wide, own, is_covered) in [
+        ("service:*", "service:web", true),
+        ("service:*", "/services/web/**", true),
+        ("service/*:*", "service/prod:web", true),
+        ("service/*:*", "service:*", true),
+        ("/**", "service:web", true),
+        ("/ns/prod/**", "service/prod:web", true),
+        ("service:*", "service/prod:web", false),
+        ("service:*", "/config/web/**", false),
+        ("/services/**", "service:web", false),
+        ("/ns/prod/**", "service:web", false),
+    ] {
+        let [first, second] = [wide, own]
+            .map(|pattern| format!(r#"{{"may":"read","pattern":"{pattern}","to":["anyone"]}}"#));
+        let access = access(&[
+            (AccessZnode::Grant("wide"), first.as_str()),
+            (AccessZnode::Grant("own"), second.as_str()),
+            REQUIRED,
+        ]);
+
+        let readable = access.readable_patterns(&[], |_| true).unwrap();
+        assert!(readable.contains(wide), "{wide} and {own}");
+        assert_eq!(readable.contains(own), !is_covered, "{wide} and {own}");
+    }
+}
+
+#[test]
 fn removing_all_records_leaves_an_empty_state() {
     let records = [
         (AccessZnode::User("ann"), "{}"),
