@@ -12,7 +12,7 @@ use toml::Table;
 
 use roost_client::client::KubernetesObject;
 use roost_cluster::file_access::{BACKUP_CREDENTIAL, METRICS_CREDENTIAL};
-use roost_cluster::node::{Founder, Purpose, new_secret};
+use roost_cluster::node::{Founder, Purpose, generate_password};
 use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject, check_name};
 
@@ -76,7 +76,7 @@ pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Re
         entries.insert("login".to_owned(), login);
     }
     if let Some(user) = &args.mirror_user {
-        let generate = || format!("{user}:{}", new_secret());
+        let generate = || format!("{user}:{}", generate_password());
         entries.entry(MIRROR_LOGIN.to_owned()).or_insert_with(generate);
     }
 
@@ -130,7 +130,7 @@ fn complete(entries: &mut SecretEntries, names: &[String]) -> Result<(), CliErro
     // Empty nodes only accept a restore from `access.administrator`, so it has to follow `login`.
     let login = entries
         .entry("login".to_owned())
-        .or_insert_with(|| format!("admin:{}", new_secret()))
+        .or_insert_with(|| format!("admin:{}", generate_password()))
         .clone();
     if !has_administrator || entries.get(APPLIED_LOGIN) != Some(&login) {
         settings.insert("access.administrator".to_owned(), hash_login(&login)?.into());

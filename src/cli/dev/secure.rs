@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Value, json};
 
 use roost_client::client::{Client, Credentials, TlsFiles};
-use roost_cluster::node::Founder;
+use roost_cluster::node::{Founder, generate_password};
 use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject};
 
@@ -72,7 +72,7 @@ pub(super) fn prepare(dir: &Path, host: Option<IpAddr>) -> Result<DevLogin, CliE
     let auth = match fs::read_to_string(&file) {
         Ok(auth) => auth.trim().to_owned(),
         Err(err) if err.kind() == ErrorKind::NotFound => {
-            let auth = format!("{ADMINISTRATOR}:{:032x}", rand::random::<u128>());
+            let auth = format!("{ADMINISTRATOR}:{}", generate_password());
             cert::create(&file, &format!("{auth}\n"), 0o600).map_err(path_error(file.display()))?;
             auth
         }

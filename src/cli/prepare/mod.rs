@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use roost_cluster::node::{Founder, new_secret};
+use roost_cluster::node::{Founder, generate_password};
 use roost_core::limits::NODE_ID_MAX;
 use roost_net::clock::Clock;
 use roost_net::tls::{Authority, Subject, check_name};
@@ -117,7 +117,7 @@ pub(super) fn execute(args: &PrepareArgs, global: &GlobalArgs) -> Result<(), Cli
     let authority = Authority::generate(AUTHORITY_DAYS, now_s).map_err(local)?;
     cert::write(dir, "ca", &authority)?;
     let secret = new_cluster_secret();
-    let password = new_secret();
+    let password = generate_password();
     let founder = Founder::new(ADMINISTRATOR, &password).to_string();
 
     for (index, NodeNames(names)) in nodes.iter().enumerate() {

@@ -89,7 +89,9 @@ pub use access::anonymous_clients::{
 };
 pub use access::blocks::{BLOCKED_DELAY, ClientSessions, ConnectionUsers};
 pub use access::founder::Founder;
-pub use access::login::{NewToken, Purpose, SASL_REALM, md5, new_secret, sasl_hash};
+pub use access::intent::{restore_intent, trial_intent};
+pub use access::login::password::{generate_password, new_secret};
+pub use access::login::{NewToken, Purpose, SASL_REALM, md5, sasl_hash};
 pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;
 pub use apply::channels::{CloseReason, Inbox};
@@ -318,6 +320,8 @@ impl Node {
         self.cluster().wait_until_initialized().await?;
         self.admit_writes()?;
         self.access().admit((request.session, &request.authority), &request.op)?;
+        self.local().adopt_consumer_directories(&request.authority, &mut request.op);
+        request.authority.retain(|entry| !access::intent::is_intent(entry));
         if matches!(request.op, Op::Keys(_) | Op::Grant { .. }) {
             self.cluster().require(Feature::Keys).await?;
         }

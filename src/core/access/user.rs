@@ -10,7 +10,7 @@ use crate::types::Zxid;
 /// The stored hashes of a password.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct StoredPassword {
-    /// The deliberately slow password hash.
+    /// The Argon2id hash of the password.
     pub password: Option<String>,
     /// See [`User::md5`].
     pub md5: Option<String>,
@@ -23,7 +23,7 @@ pub struct StoredPassword {
 pub struct User {
     /// The groups that the user belongs to.
     pub groups: BTreeSet<String>,
-    /// The deliberately slow hash of the user's password. A user without a password can only
+    /// The Argon2id hash of the user's password. A user without a password can only
     /// authenticate with tokens.
     pub password: Option<String>,
     /// The hex-encoded MD5 hash of name, realm and password, which SASL DIGEST-MD5 requires.

@@ -234,6 +234,12 @@ table! {
         /// The leader tells the voters the [limits](crate::session) of overdue sessions instead of
         /// their deadlines, and its successor adds no time to them.
         SessionLimits = 10,
+        /// A drain or an override disables an instance of plain Curator, and hides it from its
+        /// list.
+        CuratorDrains = 10,
+        /// A generated password is stored as a fast hash. Earlier versions can verify it, but would
+        /// reject a wrong password so quickly as to reveal that the user exists.
+        FastPasswords = 10,
     }
 
     /// Returns the feature level that activates the feature.

@@ -18,7 +18,7 @@ use roost_core::access::{self, check_name};
 use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Data, Error, Feature, Op, ZnodePath, opaque};
 
-use super::login::hash_password;
+use super::login::password::{HashCost, hash_password};
 use crate::node::writing::propose::{Concern, Proposer};
 use crate::node::{Node, NodeAccess};
 
@@ -60,7 +60,8 @@ impl FromStr for Founder {
 impl Founder {
     /// Creates an administrator with the given `name`, hashing `password`.
     pub fn new(name: &str, password: &str) -> Founder {
-        Founder { name: name.to_owned(), hash: hash_password(password) }
+        let hash = hash_password(password, HashCost::for_password(password));
+        Founder { name: name.to_owned(), hash }
     }
 
     /// Returns the multi that creates the user, grants it full access and requires authentication.

@@ -1,29 +1,29 @@
 use axum::http::StatusCode;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use utoipa::IntoParams;
+use utoipa::{IntoParams, ToSchema};
 
-use roost_cluster::node::{AccessChange, AllAnonymousClients, new_secret, on_behalf, sasl_hash};
+use roost_cluster::blocking::work_on;
+use roost_cluster::node::{
+    AccessChange, AllAnonymousClients, generate_password, on_behalf, sasl_hash,
+};
 use roost_core::access::{
-    self, Grant, GrantError, Grantee, Right, StoredPassword, USER_SCHEME, check_name,
-    is_valid_token_id,
+    self, Grant, Grantee, Right, StoredPassword, USER_SCHEME, check_name, is_valid_token_id,
 };
 use roost_core::api::{
-    Access, AccessClient, AccessClients, AccessGrant, AccessTested, AccessToken, AccessUser,
-    CreateToken, Done, PermittedPattern, SetGrant, SetLogins, SetUser, TestAccess, TokenCreated,
-    UserSet, WhoAmI,
+    Access, AccessClient, AccessClients, AccessGrant, AccessToken, AccessUser, CreateToken, Done,
+    PermittedPattern, SetGrant, SetLogins, SetUser, TokenCreated, UserSet, WhoAmI,
 };
 use roost_core::identity::{client_display_name, is_super};
 use roost_core::limits::{
     FORMER_PASSWORDS_MAX, PASSWORD_BYTES_MAX, PASSWORD_CHARS_MIN, TTL_MS_MAX,
 };
-use roost_core::policy::Pattern;
 use roost_core::tree::Tree;
 use roost_core::types::{
-    AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid,
-    parse_path_or_label, znode_pattern,
+    AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid, znode_pattern,
 };
 
+use crate::http::policies::unmatched::grant_warnings;
 use crate::http::request::read;
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, PathParam, QueryRequest, ReadParams, ReadRequest,
@@ -289,7 +289,7 @@ pub(crate) async fn set_user(
     if is_random && caller.idempotency_key.is_some() {
         return Err(ServiceError::bad_arguments(SECRET_NOT_IDEMPOTENT));
     }
-    let generated = is_random.then(new_secret);
+    let generated = is_random.then(generate_password);
     let secret = match body.password.as_ref().or(generated.as_ref()) {
         None => None,
         Some(password) => {
@@ -424,9 +424,19 @@ pub(crate) async fn revoke_token(
     remove_record(request, (access::TOKENS, "token"), &id).await
 }
 
+/// The result of setting a grant.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct GrantSet {
+    /// Warnings about names that match nothing. The grant is in effect regardless.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+    /// The zxid of the write.
+    zxid: u64,
+}
+
 /// Creates or updates a grant.
 #[utoipa::path(put, path = "/v1/access/grants/{name}", tag = "access", request_body = SetGrant,
-    responses((status = 200, description = "The permission was granted", body = Done)))]
+    responses((status = 200, description = "The permission was granted", body = GrantSet)))]
 pub(crate) async fn set_grant(
     PathParam(name): PathParam<String>,
     BodyRequest { server, caller, body }: BodyRequest<SetGrant>,
@@ -460,10 +470,15 @@ pub(crate) async fn set_grant(
         return Err(Error::Refused(reason.to_owned()).into());
     }
 
+    let tree = server.latest().await?.tree;
+    let find_warnings = || grant_warnings(&tree, &caller.authority, &grant.pattern, &to);
+    let response = GrantSet { warnings: work_on(tree.znode_count(), find_warnings), zxid: 0 };
+
     let path = format!("{}/{name}", access::GRANTS);
+    let caller = caller.with_response(&response);
     let zxid =
         put_record(&server, caller, &path, CreateMode::Persistent, |_| Ok(fields.clone())).await?;
-    answer::done(zxid)
+    answer::ok(zxid, &GrantSet { zxid: zxid.0, ..response })
 }
 
 /// Revokes a grant.
@@ -494,38 +509,6 @@ pub(crate) async fn set_logins(
     let mode = CreateMode::Persistent;
     let zxid = put_record(&server, caller, access::LOGINS, mode, |_| Ok(fields.clone())).await?;
     answer::done(zxid)
-}
-
-/// Tests whether a client has a permission on a path, and reports the grant that allows it.
-#[utoipa::path(post, path = "/v1/access/test", tag = "access", request_body = TestAccess,
-    responses((status = 200, description = "The result of the check", body = AccessTested)))]
-pub(crate) async fn test_access(
-    BodyRequest { server, body, .. }: BodyRequest<TestAccess>,
-) -> HttpResult {
-    let invalid =
-        |field: &str, err: GrantError| ServiceError::bad_arguments(format!("{field}: {err}"));
-    let who = body.who.parse::<Grantee>().and_then(|who| who.validate().map(|()| who));
-    let who = who.map_err(|reason| invalid("who", reason))?;
-    let right = body.may.parse::<Right>().map_err(|reason| invalid("may", reason))?;
-
-    let view = server.latest().await?;
-    let access = view.tree.access();
-    let grant = if body.path.starts_with("service") {
-        let pattern = body.path.parse::<Pattern>();
-        let pattern = pattern.map_err(|err| ServiceError::bad_arguments(err.to_string()))?;
-        access.find_covering_grant(&who, &pattern, right)
-    } else {
-        let path = parse_path_or_label(&body.path)?;
-        if view.tree.is_key_registration(path.as_str()) {
-            access.find_service_grant(&who, path.as_str(), right)
-        } else {
-            access.find_grant_for(&who, path.as_str(), right)
-        }
-    };
-
-    let grant = grant.map(str::to_owned);
-    let logins_required = access.are_logins_required();
-    answer::ok(view.tree.zxid(), &AccessTested { allowed: grant.is_some(), grant, logins_required })
 }
 
 #[derive(Debug, Deserialize, IntoParams)]

@@ -113,8 +113,10 @@ async fn each_operation_requires_exactly_its_permission() {
                 .as_u16();
 
             let expected = match role.right {
-                // `steer` allows draining, although it does not include `register`.
-                Some(Right::Steer) if changes_drain(&request) => "allowed",
+                // `steer` allows draining and undoing, although it does not include `register`.
+                Some(Right::Steer) if changes_drain(&request) || request.uri == "/v1/undo" => {
+                    "allowed"
+                }
                 right
                     if least.is_none_or(|required| {
                         right.is_some_and(|right| right.includes(required))
@@ -372,6 +374,8 @@ async fn passwords_and_tokens_work_until_changed_or_revoked() {
     let changed = api.send(user, &admin, r#"{"new_password":true}"#).await.json();
     assert_eq!(status(&basic("long enough")).await, 401);
     assert_eq!(status(&basic(changed["password"].as_str().unwrap())).await, 200);
+    let stored = api.server.node().access().passwords_of("reader").remove(0).password.unwrap();
+    assert!(stored.contains("m=8,"), "a generated password needs no slow hash: {stored}");
 
     let token = &roles[1].authorization;
     assert_eq!(status(token).await, 200);

@@ -6,7 +6,8 @@
 use roost_core::types::{Error, Zxid};
 
 use super::memory::LoginFact;
-use super::{token_hash, verify};
+use super::password::{HashCost, verify};
+use super::token_hash;
 use crate::blocking;
 use crate::node::NodeAccess;
 
@@ -32,8 +33,12 @@ impl NodeAccess<'_> {
         hashes.any(|hash| token_hash(&hash) == fingerprint)
     }
 
-    /// Verifies a password against one slow hash. The result is cached, and never goes stale.
+    /// Verifies a password against one hash. A slow result is cached, and never goes stale.
     async fn matches_hash(self, password: &str, hash: &str) -> Result<bool, Error> {
+        if HashCost::for_hash(hash) == HashCost::Fast {
+            return Ok(verify(password, hash));
+        }
+
         let logins = &self.node.inner.access.logins;
         let key = logins.memory.cache_key(LoginFact::MatchesHash, &[hash, password]);
         if let Some(matches) = logins.memory.get(&key, Zxid(0)) {
@@ -50,7 +55,7 @@ impl NodeAccess<'_> {
         let password = password.to_owned();
         let hash = hash.to_owned();
         let verification = blocking::run(move || {
-            let matches = verify(&password, Some(&hash));
+            let matches = verify(&password, &hash);
             memory.insert(key, Zxid(0), matches);
             drop(turn);
             matches

@@ -69,7 +69,8 @@ pub(super) enum LoginFact {
 pub(super) type CacheKey = [u8; 32];
 
 pub(super) struct LoginCache {
-    key: [u8; 32],
+    /// Already keyed, because that is half the work of computing a cache key.
+    hmac: Hmac<Sha256>,
     /// For each fact, the zxid of the user's last change and whether the password was correct.
     known: Mutex<BoundedMap<CacheKey, (Zxid, bool)>>,
     guesses: Mutex<BoundedMap<LoginSource, FailedAttempts>>,
@@ -82,7 +83,7 @@ impl Default for LoginCache {
         let mut key = [0; 32];
         rand::rng().fill_bytes(&mut key);
         LoginCache {
-            key,
+            hmac: <Hmac<Sha256> as Mac>::new_from_slice(&key).expect("any length is fine"),
             known: Mutex::new(BoundedMap::new(LOGINS_KNOWN_MAX)),
             guesses: Mutex::new(BoundedMap::new(LOGINS_GUESSED_MAX)),
             #[cfg(test)]
@@ -94,8 +95,7 @@ impl Default for LoginCache {
 impl LoginCache {
     /// Returns the cache key for `fact` about `parts`.
     pub(super) fn cache_key(&self, fact: LoginFact, parts: &[&str]) -> CacheKey {
-        let mut hash =
-            <Hmac<Sha256> as Mac>::new_from_slice(&self.key).expect("any length is fine");
+        let mut hash = self.hmac.clone();
         hash.update(&[fact as u8]);
         for part in parts {
             hash.update(&(part.len() as u64).to_le_bytes());

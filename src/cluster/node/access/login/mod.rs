@@ -1,12 +1,14 @@
 //! Verifies passwords and tokens.
 //!
-//! Passwords are stored as slow hashes, so that a stolen hash is of little use. A node must not
-//! compute thousands of those during a reconnect storm, so:
+//! A correct password that roost has generated is accepted immediately (see `password`). Any other
+//! needs a slow hash. A node must not compute thousands of those during a reconnect storm, so:
 //!
 //! - The node caches verified passwords until the user changes, as a fast hash keyed with a secret
 //!   that only this process knows. Clients that share a user and password cost one slow hash.
 //! - Slow hashes use one CPU, or a quarter of them on a large machine, which leaves the others to
 //!   consensus. Addresses take turns (see `queue`).
+//! - While correct passwords wait for their turn, the node reports an overload, so that their
+//!   clients keep their sessions.
 //! - Each failed attempt doubles the delay before the next attempt for the same address and user. A
 //!   password that is known to be wrong, or that has already succeeded from this address, gets an
 //!   immediate response. One client with an outdated password therefore cannot lock out others
@@ -15,6 +17,7 @@
 
 mod fingerprint;
 mod memory;
+pub(crate) mod password;
 mod queue;
 
 use std::net::IpAddr;
@@ -22,8 +25,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use argon2::password_hash::SaltString;
-use argon2::{Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, Version};
 use md5::Md5;
 use rand::RngCore;
 use sha2::{Digest, Sha256};
@@ -32,21 +33,18 @@ use subtle::ConstantTimeEq;
 use roost_core::access::{StoredPassword, is_valid_token_id};
 use roost_core::identity::SuperDigest;
 use roost_core::limits::LOGIN_PATIENCE_MS_MAX;
-use roost_core::types::{AclId, Error, SessionId, Zxid};
+use roost_core::types::{AclId, Error, Feature, SessionId, Zxid};
 
 use crate::blocking;
 use crate::fair_limit::ClientNetwork;
 use crate::node::{Consistency, NodeAccess};
 use crate::peer::Secret;
 use memory::{LoginCache, LoginFact};
+use password::{HashCost, find_match, hash_password, new_secret};
 use queue::Queue;
 
 /// The prefix of every token, which lets people and secret scanners recognize one.
 const TOKEN_PREFIX: &str = "roost_";
-/// The memory, iterations and parallelism of Argon2id, as recommended by OWASP.
-const MEMORY_KIB: u32 = 19_456;
-const ROUNDS: u32 = 2;
-const THREADS: u32 = 1;
 const BUSY: Error =
     Error::Busy { what: "the queue of pending logins", retry_after_ms: LOGIN_PATIENCE_MS_MAX };
 
@@ -78,24 +76,6 @@ impl Logins {
     }
 }
 
-fn password_hasher() -> Argon2<'static> {
-    let params = Params::new(MEMORY_KIB, ROUNDS, THREADS, None).expect("the parameters are valid");
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
-}
-
-/// Returns whether `password` matches `hash`. Takes just as long without a hash, so that timing
-/// does not reveal which users exist.
-fn verify(password: &str, hash: Option<&str>) -> bool {
-    match hash.and_then(|hash| PasswordHash::new(hash).ok()) {
-        Some(hash) => password_hasher().verify_password(password.as_bytes(), &hash).is_ok(),
-        None => {
-            let _ =
-                password_hasher().hash_password_into(password.as_bytes(), &[0; 16], &mut [0; 32]);
-            false
-        }
-    }
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -107,23 +87,6 @@ fn token_hash(secret: &str) -> String {
 /// Splits a token into its id and its secret.
 fn split_token(token: &str) -> Option<(&str, &str)> {
     token.strip_prefix(TOKEN_PREFIX)?.split_once('_')
-}
-
-/// Hashes `password` with a random salt. This is slow by design.
-pub(super) fn hash_password(password: &str) -> String {
-    let mut salt = [0; 16];
-    rand::rng().fill_bytes(&mut salt);
-    let salt = SaltString::encode_b64(&salt).expect("16 bytes are a salt");
-    let hash = password_hasher().hash_password(password.as_bytes(), &salt);
-    hash.expect("the parameters are valid").to_string()
-}
-
-/// Returns a random string of 20 letters and digits, which has about 100 bits of entropy.
-pub fn new_secret() -> String {
-    const LETTERS: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-    let mut bytes = [0; 20];
-    rand::rng().fill_bytes(&mut bytes);
-    bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte % 32)])).collect()
 }
 
 /// The SASL DIGEST-MD5 realm that ZooKeeper servers use.
@@ -234,6 +197,15 @@ impl<'a> NodeAccess<'a> {
             return Ok(true);
         }
 
+        // A generated password cannot be guessed, so it needs no backoff either.
+        if HashCost::for_password(password) == HashCost::Fast {
+            let user_zxid = user_zxid();
+            if find_match(password, &self.passwords_of(&source.name), HashCost::Fast).is_some() {
+                memory.insert(address_key, user_zxid, true);
+                return Ok(true);
+            }
+        }
+
         let password_key = memory.cache_key(LoginFact::Password, &parts[1..]);
         // A correct password that was only seen from another address is delayed like a guess.
         // Otherwise the fast response would distinguish it from wrong ones.
@@ -254,8 +226,9 @@ impl<'a> NodeAccess<'a> {
         }
 
         // Wait out the backoff, and then for the turn to compute a hash.
-        let turn = loop {
+        let (turn, queued_ms) = loop {
             self.wait_for_backoff(&source).await;
+            let queued_at_ms = self.node.now_ms();
             let known = || memory.get(&password_key, user_zxid());
             let turn = if known().is_none() { Some(slot.turn().await) } else { None };
 
@@ -269,7 +242,7 @@ impl<'a> NodeAccess<'a> {
 
             // Further failed attempts may have extended the backoff in the meantime.
             if memory.backoff_ms(&source, self.node.now_ms()) == 0 {
-                break turn;
+                break (turn, self.node.now_ms().saturating_sub(queued_at_ms));
             }
         };
 
@@ -280,16 +253,26 @@ impl<'a> NodeAccess<'a> {
         let password = password.to_owned();
         let memory = memory.clone();
         let clock = self.node.inner.applier.clock.clone();
+        let inner = Arc::downgrade(&self.node.inner);
 
         // The closure owns the guards and runs to completion even if the client disconnects.
         // Otherwise a client could start many concurrent hashes.
         let verified = blocking::run(move || {
-            let is_valid =
-                stored.iter().any(|candidate| verify(&password, candidate.password.as_deref()));
-            memory.insert(password_key, user_zxid, is_valid);
-            if is_valid {
+            let matched = find_match(&password, &stored, HashCost::Slow);
+            if let Some(hash) = matched {
+                // This saves an etcd client a second turn, for the fingerprint.
+                let hash_key = memory.cache_key(LoginFact::MatchesHash, &[hash, password.as_str()]);
+                memory.insert(hash_key, Zxid(0), true);
                 memory.insert(address_key, user_zxid, true);
+
+                // Wrong passwords must not count, or anyone could keep dead sessions alive.
+                if let Some(inner) = inner.upgrade() {
+                    inner.sessions.stalls.record_overload(queued_ms);
+                }
             }
+
+            let is_valid = matched.is_some();
+            memory.insert(password_key, user_zxid, is_valid);
             memory.record_attempt(source, is_valid, clock.now_ms());
             drop((turn, slot_guard, slot));
             is_valid
@@ -438,11 +421,17 @@ impl<'a> NodeAccess<'a> {
         self.record_rejection((SessionId::NONE, &[AclId::new("ip", peer)]), ("login", "/"), reason);
     }
 
-    /// Computes the slow hash of a new password. Fails if the node is stopping.
+    /// Computes the hash of a new password. Fails if the node is stopping.
     pub async fn hash_password(self, password: String) -> Result<String, Error> {
+        if HashCost::for_password(&password) == HashCost::Fast
+            && self.node.local().has(Feature::FastPasswords)
+        {
+            return Ok(hash_password(&password, HashCost::Fast));
+        }
+
         let turn = self.node.inner.access.logins.queue.turn().await;
         let hashing = blocking::run(move || {
-            let hash = hash_password(&password);
+            let hash = hash_password(&password, HashCost::Slow);
             drop(turn);
             hash
         });

@@ -1,3 +1,4 @@
+use futures::FutureExt;
 use futures::future::join_all;
 use tokio::time::Instant;
 
@@ -6,8 +7,10 @@ use roost_core::limits::{
     LOGINS_CLIENTS_PER_ADDRESS_MAX, LOGINS_WAITING_PER_ADDRESS_MAX, LOGINS_WAITING_PER_USER_MAX,
 };
 use roost_core::tree::Tree;
+use roost_core::types::{Op, Reply};
 use roost_net::testing::PollDeadline;
 
+use super::password::generate_password;
 use super::*;
 use crate::node::{Node, testing};
 
@@ -15,8 +18,10 @@ const PASSWORD: &str = "correct horse";
 
 /// Starts a node whose cluster has the user `ann`.
 async fn node_with_user() -> Node {
-    let salt = SaltString::encode_b64(&[7; 16]).unwrap();
-    let hash = password_hasher().hash_password(PASSWORD.as_bytes(), &salt).unwrap().to_string();
+    node_with_hash(&hash_password(PASSWORD, HashCost::Slow)).await
+}
+
+async fn node_with_hash(hash: &str) -> Node {
     let mut tree = Tree::new();
     let user = serde_json::json!({ "password": hash }).to_string();
     testing::put(&mut tree, SessionId::NONE, &format!("{USERS}/ann"), &user);
@@ -150,6 +155,65 @@ async fn externally_verified_attempts_get_the_same_backoff() {
     // None of these attempts has made any password valid.
     for password in ["", "ann"] {
         assert_eq!(node.access().log_in("10.0.0.2", "ann", password).await, Ok(false));
+    }
+}
+
+#[tokio::test]
+async fn only_a_correct_generated_password_skips_the_queue() {
+    let password = generate_password();
+    let node = node_with_hash(&hash_password(&password, HashCost::Fast)).await;
+    let access = node.access();
+
+    // Every failure takes the slow path, whether or not the user exists.
+    for (name, guess) in [("ann", generate_password()), ("bob", password.clone())] {
+        assert_eq!(access.log_in("10.0.0.1", name, &guess).await, Ok(false));
+    }
+    assert_eq!(hash_count(&node), 2);
+
+    let _turn = node.inner.access.logins.queue.turn().await;
+    assert_eq!(access.log_in("10.0.0.1", "ann", &password).now_or_never(), Some(Ok(true)));
+    let fingerprint = access.password_fingerprint("ann", &password).now_or_never();
+    assert!(matches!(fingerprint, Some(Ok(Some(_)))));
+}
+
+#[tokio::test]
+async fn a_generated_password_that_an_earlier_version_has_stored_costs_one_slow_hash() {
+    let password = generate_password();
+    let node = node_with_hash(&hash_password(&password, HashCost::Slow)).await;
+    assert_eq!(node.access().log_in("10.0.0.1", "ann", &password).await, Ok(true));
+
+    let _turn = node.inner.access.logins.queue.turn().await;
+    let fingerprint = node.access().password_fingerprint("ann", &password).now_or_never();
+    assert!(matches!(fingerprint, Some(Ok(Some(_)))));
+}
+
+#[tokio::test]
+async fn only_the_wait_of_a_correct_password_extends_sessions() {
+    const WAIT_MS: u64 = 60_000;
+
+    for (password, is_valid) in [(PASSWORD, true), ("a guess", false)] {
+        let node = node_with_user().await;
+        let open = Op::OpenSession { timeout_ms: 600_000, password: [0; 16], owner: None };
+        let Reply::Session { session, .. } = node.submit_ok(SessionId::NONE, open).await else {
+            panic!("expected a session")
+        };
+        node.advance_time(2_000).await;
+        let deadline_ms =
+            async || node.sessions().remaining_ms(session).await.unwrap() + node.now_ms();
+        let before_ms = deadline_ms().await;
+
+        let turn = node.inner.access.logins.queue.turn().await;
+        let blocking_queue = async {
+            node.advance_time(WAIT_MS).await;
+            drop(turn);
+        };
+        let login = node.access().log_in("10.0.0.1", "ann", password);
+        assert_eq!(futures::future::join(login, blocking_queue).await.0, Ok(is_valid));
+
+        node.advance_time(2_000).await;
+        let extension_ms = deadline_ms().await.saturating_sub(before_ms);
+        assert_eq!(extension_ms > WAIT_MS / 2, is_valid, "{extension_ms}");
+        node.stop().await;
     }
 }
 
