@@ -297,6 +297,10 @@ chaos() {
         in_turn 180 protocols-$workload roost-etcd,roost-consul --workload $workload --seed "$seed" --duration $length
         [ -z "$long" ] || jepsen 180 "$out/etcd-$workload" run --target etcd --workload $workload --seed "$seed" --duration $length
     done
+    # ZooKeeper clients that never call `sync`.
+    for workload in registry ${long:+register}; do
+        in_mode strict 180 "linearizable-$workload" roost-zk-linearizable --workload "$workload" --seed "$seed" --duration 12s
+    done
     for family in clock rate fsync full power damage member copy; do
         # While all nodes are without power what clients write has no known outcome; those of registers also read.
         [ $family = power ] && workload=register || workload=set
@@ -347,12 +351,12 @@ clients() {
     [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
-    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls
+    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls behaviours roles
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
     [ -z "$long" ] || fleet=nacos:fleet
-    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login xds xds:other etcd:programs $fleet
+    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login openapi xds xds:other etcd:programs $fleet
     # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
     beside scripts/clients.sh guarantees sites wrappers

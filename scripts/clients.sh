@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other sites tree calls chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours chaos)
 fi
 
 work=$target/clients
@@ -96,6 +96,8 @@ suite() {
     sites) "$python" "$here/python/sites.py" ;;
     # `roost lock` and `roost run` beside `flock`: signals, terminals and exit statuses.
     wrappers) "$python" "$here/python/wrappers.py" ;;
+    # Clients that openapi-generator makes from /openapi.json.
+    openapi) PYTHONPATH=$work/openapi "$python" "$here/python/generated_clients.py" ;;
     dns) "$python" "$here/python/dns_lookups.py" ;;
     go) "$python" "$here/python/go_programs.py" ;;
     etcd) "$python" "$here/python/etcd_clients.py" ;;
@@ -113,6 +115,8 @@ suite() {
     tree) install_roost_clients && cp "$here/node/tree.mjs" "$work/roost/" && "$python" "$here/python/tree.py" ;;
     # Deadlines, cancellation and a lock's writes in the libraries.
     calls) install_roost_clients && cp "$here/node/calls.mjs" "$work/roost/" && "$python" "$here/python/calls.py" ;;
+    # clients/behaviours.json, and the libraries' connections, forks and client certificates.
+    behaviours) install_roost_clients && cp "$here/node/behaviours.mjs" "$work/roost/" && "$python" "$here/python/behaviours.py" ;;
     # Locks of the libraries and of `roost lock` under faults, and followed values.
     locks) install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) "$python" "$here/python/locks.py" ;;
     roost-javascript)
@@ -183,6 +187,16 @@ suite() {
         classes=$work/guarantees:$(java_class_path)
         mkdir -p "$work/guarantees" && javac -nowarn -d "$work/guarantees" -cp "$classes" "$here/curator/CacheReader.java" &&
             ROOST_CLASS_PATH=$classes NODE_PATH=$work/node/node_modules "$python" "$here/python/guarantees.py"
+        ;;
+    # Five roles do their work on a secured cluster, with only the manual's grants.
+    roles)
+        local jar classes
+        classes=$work/roles:$(java_class_path)
+        for jar in netty-{buffer,codec,common,handler,resolver,transport{,-native-epoll,-native-unix-common}}; do
+            classes+=:/usr/share/java/$jar.jar
+        done
+        mkdir -p "$work/roles" && javac -nowarn -d "$work/roles" -cp "$classes" "$here/curator/Roles.java" &&
+            install_roost_clients && ROOST_CLASS_PATH=$classes "$python" "$here/python/roles.py"
         ;;
     java-login)
         local jar classes=$work/java

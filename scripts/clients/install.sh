@@ -14,7 +14,7 @@ packages=(
     zookeeper libzookeeper-java libzookeeper-mt-dev libcurator-client-java libcurator-framework-java
     libcurator-recipes-java libcurator-discovery-java libguava-java libslf4j-java libjackson2-databind-java
     python3-venv gcc libc6-dev libssl-dev pkg-config curl bind9-dnsutils dnsmasq-base python3-grpcio etcd-client jq shellcheck
-    iproute2 procps
+    iproute2 procps libhttpclient5-java libjsr305-java libgeronimo-annotation-1.3-spec-java
 )
 have() {
     command -v "$1" >/dev/null
@@ -74,6 +74,14 @@ fi
 # Its module has the same name as that of py-consul.
 if ! [ -e "$work/python-consul/consul" ]; then
     "$work/venv/bin/pip" install --quiet --disable-pip-version-check --target "$work/python-consul" python-consul==1.1.0
+fi
+
+# The generator's jar, and the one package that its Python clients need besides those above.
+generator=7.26.0
+if ! [ -e "$work/openapi/openapi_generator_cli-$generator.dist-info" ]; then
+    rm -rf "$work/openapi"
+    "$work/venv/bin/pip" install --quiet --disable-pip-version-check --target "$work/openapi" \
+        "openapi-generator-cli==$generator" python-dateutil==2.9.0.post0
 fi
 
 if ! cmp -s node/package-lock.json "$work/node/node_modules/package-lock.json"; then

@@ -2,11 +2,13 @@
 //! what they all share: request and response headers, the error response, and the authentication
 //! schemes.
 
+mod unions;
+
 use axum::http::Method;
 use utoipa::openapi::header::Header;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, Paths};
 use utoipa::openapi::response::Response;
-use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, Schema, SchemaFormat, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{
     Content, InfoBuilder, License, OpenApi, OpenApiBuilder, PathItem, Ref, RefOr, Required,
@@ -18,6 +20,8 @@ use super::request::guards::{FENCE, accepts_fences};
 
 const PASSWORD: &str = "password";
 const TOKEN: &str = "token";
+/// The probes, which ignore credentials.
+const PROBES: [&str; 3] = ["/healthz", "/readyz", "/v1/cluster/restart-check"];
 /// The router's syntax for a parameter that matches the rest of the URL.
 pub(crate) const WILDCARD: &str = "{*path}";
 /// The default descriptions of path parameters, by the URL segment that contains them. An operation
@@ -43,6 +47,9 @@ pub(crate) fn to_openapi_path(template: &str) -> String {
 
 /// Returns a document that has only the `info` section.
 pub(crate) fn base_document() -> OpenApi {
+    let mut license = License::new("Apache-2.0");
+    license.identifier = Some(license.name.clone());
+
     let info = InfoBuilder::new()
         .title("roost")
         .version(env!("CARGO_PKG_VERSION"))
@@ -50,7 +57,7 @@ pub(crate) fn base_document() -> OpenApi {
             "The HTTP API of roost, a replicated service registry. docs/HTTP.md describes \
                  the conventions that apply to all requests.",
         ))
-        .license(Some(License::new("Apache-2.0")))
+        .license(Some(license))
         .build();
     OpenApiBuilder::new().info(info).build()
 }
@@ -60,6 +67,7 @@ pub(crate) fn base_document() -> OpenApi {
 pub(crate) fn complete(mut api: OpenApi) -> OpenApi {
     let components = api.components.get_or_insert_default();
     components.schemas.insert(ErrorBody::name().into_owned(), ErrorBody::schema());
+    unions::flatten(components);
 
     let mut password = Http::new(HttpAuthScheme::Basic);
     password.description = Some(
@@ -77,10 +85,30 @@ pub(crate) fn complete(mut api: OpenApi) -> OpenApi {
     for (template, mut item) in paths {
         for (is_write, operation) in operations(&mut item) {
             complete_operation(&template, is_write, operation);
+            describe_binary_bodies(operation);
         }
         api.paths.paths.insert(to_openapi_path(&template), item);
     }
     api
+}
+
+/// Marks raw bodies as binary. utoipa describes a `Vec<u8>` as an array of integers, which
+/// generated clients would send as JSON.
+fn describe_binary_bodies(operation: &mut Operation) {
+    const OCTETS: &str = "application/octet-stream";
+
+    let request = operation.request_body.as_mut().and_then(|body| body.content.get_mut(OCTETS));
+    let responses = operation.responses.responses.values_mut().filter_map(|response| {
+        let RefOr::T(response) = response else { return None };
+        response.content.get_mut(OCTETS)
+    });
+
+    for content in responses.chain(request) {
+        let binary = ObjectBuilder::new()
+            .schema_type(Type::String)
+            .format(Some(SchemaFormat::KnownFormat(KnownFormat::Binary)));
+        content.schema = Some(RefOr::T(Schema::Object(binary.build())));
+    }
 }
 
 /// Derives the namespaced variants (`/v1/ns/{namespace}/...`) of the operations under
@@ -147,13 +175,15 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         }
     };
 
-    // Client routes accept credentials and a session, and most of their writes accept an
-    // idempotency key.
-    if is_client_route {
+    if !PROBES.contains(&template) {
         let anonymous = SecurityRequirement::default();
         let authenticated =
             [PASSWORD, TOKEN].map(|scheme| SecurityRequirement::new(scheme, Vec::<String>::new()));
         operation.security = Some([anonymous].into_iter().chain(authenticated).collect());
+    }
+
+    // Client routes accept a session, and most of their writes accept an idempotency key.
+    if is_client_route {
         add_header("Roost-Session", "A session token. The request also renews the session");
     }
 

@@ -284,6 +284,21 @@ impl<S: Sync> FromRequestParts<S> for Accept {
     }
 }
 
+/// Turns the query parameter `lastEventId` of a read into the `Last-Event-ID` header. The polyfills
+/// of `EventSource` resume in that way, and give up if the parameter is rejected.
+pub(super) fn move_last_event_id(request: &mut Request) {
+    const PREFIX: &str = "lastEventId=";
+
+    let pairs = request.uri().query().unwrap_or_default().split('&');
+    let id = pairs.clone().find_map(|pair| HeaderValue::from_str(pair.strip_prefix(PREFIX)?).ok());
+    let Some(id) = id.filter(|_| request.method().is_safe()) else { return };
+
+    let others: Vec<&str> = pairs.filter(|pair| !pair.starts_with(PREFIX)).collect();
+    let target = format!("{}?{}", request.uri().path(), others.join("&"));
+    *request.uri_mut() = Uri::try_from(target).expect("a part of a valid query is valid");
+    request.headers_mut().entry(LAST_EVENT_ID).or_insert(id);
+}
+
 /// The `Last-Event-ID` header: the zxid of the last event that the client received before
 /// reconnecting.
 #[derive(Debug)]
@@ -400,7 +415,12 @@ async fn read_json_body(request: Request, server: &HttpServer) -> Result<Value, 
         .is_some_and(|content_type| content_type.trim().to_ascii_lowercase().starts_with(FORM));
 
     let bytes_max = body_bytes_max(request.uri().path());
+    let budget = request.extensions().get::<BodyBudget>().cloned();
     let bytes = read_body(request, &server.0.bodies, "the body size in bytes", bytes_max).await?;
+
+    if let Some(budget) = &budget {
+        budget.reserve_json(server.node(), &bytes).await?;
+    }
     parse_body(&bytes, is_form)
 }
 

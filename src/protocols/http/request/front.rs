@@ -16,7 +16,7 @@ use roost_core::sites::CREDENTIAL_PREFIX;
 use roost_core::types::{AclId, Code};
 use roost_net::process::ConnectionClass;
 
-use super::extract::{SESSION, parse_query, with_fingerprint};
+use super::extract::{SESSION, move_last_event_id, parse_query, with_fingerprint};
 use super::fields::from_query;
 use super::read::NoParams;
 use super::{guards, login_expiry, origin};
@@ -238,6 +238,7 @@ async fn handle(front: &RouteState, mut request: Request, next: Next) -> Respons
     // Do not pin this version of the tree: a stream may last for days.
     drop(tree);
 
+    move_last_event_id(&mut request);
     if let Err(err) = guards::take_fences(&mut request) {
         return err.into_response();
     }

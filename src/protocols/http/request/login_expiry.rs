@@ -24,6 +24,7 @@ use roost_core::types::{AclId, Code, Error};
 
 use super::front::{Gate, RouteState};
 use crate::http::ServiceError;
+use crate::http::watch::events::EVENT_STREAM;
 use crate::http::watch::staleness::asks_for_stale;
 use crate::http_server::authorization;
 use crate::services::auth::{Identified, Login};
@@ -49,8 +50,7 @@ pub(crate) async fn run(front: &RouteState, request: Request, next: Next) -> Res
         }
     };
 
-    let content_type = response.headers().get(header::CONTENT_TYPE);
-    if content_type.is_none_or(|content_type| content_type != "text/event-stream") {
+    if response.headers().get(header::CONTENT_TYPE) != Some(&EVENT_STREAM) {
         return response;
     }
     let isolated = Box::pin(async move { wait_for_failover(&node, accepts_stale).await });

@@ -40,6 +40,10 @@ async fn the_document_is_complete() {
     let api = TestApi::new().await;
     let document = api.get("/openapi.json").await.json();
     assert_eq!(document["openapi"], "3.1.0");
+    assert_eq!(document["info"]["license"]["identifier"], "Apache-2.0");
+    for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
+        assert!(schema["oneOf"].is_null(), "generated Java clients cannot use the union {name}");
+    }
 
     let mut ids = BTreeSet::new();
     for (template, item) in document["paths"].as_object().unwrap() {
@@ -47,11 +51,16 @@ async fn the_document_is_complete() {
             let name = format!("{method} {template}");
             assert!(ids.insert(operation["operationId"].as_str().unwrap().to_owned()), "{name}");
             assert!(operation["summary"].is_string(), "{name}");
-            let tag = &operation["tags"][0];
-            let is_for_clients = tag != "cluster" && tag != "operation";
-            assert_eq!(operation["security"].is_array(), is_for_clients, "{name}");
+            let is_probe =
+                ["/healthz", "/readyz", "/v1/cluster/restart-check"].contains(&&**template);
+            assert_eq!(operation["security"].is_array(), !is_probe, "{name}");
 
             let responses = operation["responses"].as_object().unwrap();
+            for body in responses.values().chain([&operation["requestBody"]]) {
+                let raw = &body["content"]["application/octet-stream"];
+                assert!(raw.is_null() || raw["schema"]["format"] == "binary", "{name}");
+            }
+
             let error = &responses["default"]["content"]["application/json"]["schema"]["$ref"];
             assert_eq!(error, "#/components/schemas/Error", "{name}");
             let ok: Vec<_> = responses.keys().filter(|status| status.starts_with('2')).collect();

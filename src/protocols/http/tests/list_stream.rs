@@ -20,7 +20,7 @@ struct ListReader {
 impl ListReader {
     async fn open(api: &TestApi, uri: &str, headers: &[(&str, &str)]) -> ListReader {
         let response = api.send_streaming(&format!("GET {uri}"), headers, "").await;
-        assert_eq!(response.headers()["content-type"], "text/event-stream");
+        assert_eq!(response.headers()["content-type"], "text/event-stream; charset=utf-8");
         ListReader { stream: response.into_body().into_data_stream(), buffer: String::new() }
     }
 

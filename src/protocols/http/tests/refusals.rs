@@ -156,9 +156,10 @@ async fn an_event_source_gets_transient_errors_as_events() {
     api.stop.cancel();
     let browser = [("accept", "text/event-stream"), ("cache-control", "no-cache")];
 
-    for (headers, status, kind) in
-        [(&browser[..], 200, "text/event-stream"), (&browser[..1], 503, "application/json")]
-    {
+    for (headers, status, kind) in [
+        (&browser[..], 200, "text/event-stream; charset=utf-8"),
+        (&browser[..1], 503, "application/json"),
+    ] {
         let response = api.send("GET /readyz", headers, "").await;
         assert_eq!((response.status, response.header("content-type")), (status, Some(kind)));
         assert!(String::from_utf8(response.body).unwrap().contains("stopping"));

@@ -10,6 +10,22 @@ use roost_net::testing::PollDeadline;
 use super::{TestApi, advance_time, next_event};
 
 #[tokio::test]
+async fn a_polyfill_resumes_with_the_last_event_id_in_the_query() {
+    let api = TestApi::new().await;
+    api.post("/v1/znodes/w", "").await;
+    api.post("/v1/znodes/w/a", "1").await;
+
+    for url in ["/v1/watch?watch=children:/w", "/v1/children/w?watch=true"] {
+        let response = api.send_streaming(&format!("GET {url}&lastEventId=1"), &[], "").await;
+        assert_eq!(response.status(), 200, "{url}");
+
+        let mut stream = response.into_body().into_data_stream();
+        let (kind, id, _) = next_event(&mut stream, &mut String::new()).await;
+        assert_eq!((kind.as_str(), id), ("change", Some(2)), "{url}");
+    }
+}
+
+#[tokio::test]
 async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
     let api = TestApi::new().await;
     api.post("/v1/znodes/w", "").await;
@@ -17,7 +33,7 @@ async fn a_stream_sends_a_snapshot_changes_and_progress_and_resumes_exactly() {
 
     let response =
         api.send_streaming("GET /v1/watch?watch=children_data:/w&watch=data:/none", &[], "").await;
-    assert_eq!(response.headers()["content-type"], "text/event-stream");
+    assert_eq!(response.headers()["content-type"], "text/event-stream; charset=utf-8");
     let mut stream = response.into_body().into_data_stream();
     let mut buffer = String::new();
 

@@ -20,7 +20,9 @@ use roost_core::types::Zxid;
 
 use crate::http::answer;
 
-const EVENT_STREAM: HeaderValue = HeaderValue::from_static("text/event-stream");
+/// Events are always UTF-8, but general HTTP clients decode text without a charset as ISO 8859-1.
+pub(crate) const EVENT_STREAM: HeaderValue =
+    HeaderValue::from_static("text/event-stream; charset=utf-8");
 /// An empty SSE comment, sent as a keep-alive while there are no events. Clients ignore it.
 const KEEP_ALIVE: &[u8] = b":\n\n";
 /// How long a stream may be idle before it sends a keep-alive, unless the client chooses.
@@ -160,7 +162,7 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
         value.to_str().is_ok_and(|text| text.to_ascii_lowercase().contains("no-cache"))
     };
     *method == Method::GET
-        && headers.get(header::ACCEPT) == Some(&EVENT_STREAM)
+        && headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
         && headers.get(header::CACHE_CONTROL).is_some_and(is_no_cache)
 }
 
