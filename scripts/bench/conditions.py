@@ -5,12 +5,13 @@
     scripts/bench/conditions.py OLD NEW --only links-pause,quiet --logs logs
     scripts/bench/conditions.py --list
 
-Requires root, `ip`, `nft`, util-linux, Node.js and a C compiler. A full run takes about ten minutes
+Requires root, `ip`, `nft`, util-linux, Node.js and a C compiler. A full run takes about 20 minutes
 on two cores. Build both binaries with the same profile. Unoptimized builds are enough for
 everything but throughput and the storm.
 
 For each condition, each binary gets a new three-node cluster in strict mode, with default timing,
-on a private network. Except in the storm and the deployment, these clients start on every node:
+on a private network. The storm, the deployment and the secured restarts have their own clients. In
+the other conditions, these start on every node:
 
     6 ZooKeeper clients   6 s sessions, with the timing of the Java client. Two hold a lock, one
                           holds a service instance, two read, and one only pings.

@@ -7,7 +7,7 @@ from functools import partial
 
 from rollout.trial import Plan, deploy
 
-from . import load, scenarios
+from . import load, scenarios, secured
 from .clients import SMALL_WRITE_BYTES
 from .cluster import Setup
 from .rows import Row
@@ -114,6 +114,18 @@ CONDITIONS = (
         "deployment",
         "100 of 1,000 instances are replaced, while the libraries call them and six clients follow the complete list.",
         partial(deploy, plan=Plan(instances=1000, replaced=100, parallel=25, consumers_per_language=1, list_readers=6)),
+        Load.HEAVY,
+    ),
+    Condition(
+        "secured-restart",
+        "With TLS and a generated password for each service, all nodes are killed and restarted.",
+        partial(secured.restart, are_passwords_chosen=False),
+        Load.HEAVY,
+    ),
+    Condition(
+        "chosen-passwords",
+        "With TLS and a chosen password for each service, all nodes are killed and restarted.",
+        partial(secured.restart, are_passwords_chosen=True),
         Load.HEAVY,
     ),
     Condition(

@@ -30,6 +30,7 @@ SHOWN = {
     ("links-pause", "ZooKeeper lock holders disconnected"),
     ("distant-nodes", "ZooKeeper reads, 90th percentile"),
     ("tls-relay", "Both ends of the link accept writes"),
+    ("secured-restart", "Sessions lost"),
     ("deployment", "Drains that were not confirmed"),
 }
 
