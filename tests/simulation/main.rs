@@ -29,6 +29,7 @@ mod copies;
 mod expiry;
 mod failover;
 mod faults;
+mod fresh_reads;
 mod late_writes;
 mod mixed;
 mod net;

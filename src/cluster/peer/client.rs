@@ -23,7 +23,7 @@ use roost_net::threads::boxed;
 use super::dialer::{Dialer, Routing};
 use super::frame::FrameReader;
 use super::handshake::{Established, NodeIdentity, initiate_handshake};
-use super::message::{CallKind, Message, PeerError};
+use super::message::{CallKind, Message, ONE_WAY_ID, PeerError};
 use super::net::Net;
 use super::outbox::{Outbox, Queue, outbox};
 use super::progress::TransferProgress;
@@ -120,6 +120,16 @@ impl Peer {
         let progress = self.shared.progress.clone();
         let pending = progress.unless_stalled(timeout, self.shared.send(kind, payload)).await?;
         Ok(async move { progress.unless_stalled(timeout, pending.wait_for_response()).await })
+    }
+
+    /// Like [`Peer::begin`], but asks for no response, which saves a packet and a wakeup. The
+    /// caller does not learn whether the request has arrived.
+    pub(crate) async fn send_one_way(&self, kind: CallKind, payload: Bytes, timeout: Duration) {
+        debug_assert!(payload.len() <= PEER_PAYLOAD_BYTES_MAX, "a one-way call fits into a frame");
+        let Ok(connection) = self.shared.connection() else { return };
+
+        let message = Message::Call { kind: kind.number(), id: ONE_WAY_ID, payload };
+        let _ = tokio::time::timeout(timeout, connection.outbox.push(message)).await;
     }
 
     /// Returns whether the connection for calls is open or being opened.

@@ -124,6 +124,10 @@ const TAG_FAILURE: u8 = 3;
 const TAG_ITEM: u8 = 4;
 const TAG_END: u8 = 5;
 
+/// The id of every call that needs no response. Versions before 0.11.0 execute such a call like any
+/// other, and the caller ignores their response.
+pub(super) const ONE_WAY_ID: u64 = u64::MAX;
+
 /// A message on a connection after the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {

@@ -24,7 +24,7 @@ use crate::fair_limit::{ClientNetwork, FairLimit};
 
 use super::frame::FrameReader;
 use super::handshake::{Established, Hello, NodeIdentity, accept_handshake, is_misdirected};
-use super::message::{CallKind, Message, PeerError};
+use super::message::{CallKind, Message, ONE_WAY_ID, PeerError};
 use super::net::Acceptor;
 use super::outbox::{Outbox, outbox};
 use super::progress::read_with_reports;
@@ -211,7 +211,7 @@ impl Server {
 
             let work =
                 CallKind::from_number(kind).map(|kind| self.handler.call(caller, kind, payload));
-            let outbox = outbox.clone();
+            let outbox = (id != ONE_WAY_ID).then(|| outbox.clone());
             let shutdown = self.shutdown.clone();
             self.tasks.spawn(async move {
                 let respond = async {
@@ -220,7 +220,9 @@ impl Server {
                         None => Err(CallRejection::UnknownKind(kind).into()),
                     };
                     // If the connection was lost, the response is discarded.
-                    outbox.push(response_message(id, result)).await;
+                    if let Some(outbox) = &outbox {
+                        outbox.push(response_message(id, result)).await;
+                    }
                 };
                 shutdown.run_until_cancelled(respond).await;
                 drop(slot);

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, Stream, StreamExt};
+use openraft::entry::EntryPayload;
 use openraft::errors::{RPCError, RaftError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
@@ -17,8 +18,9 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use roost_core::limits::APPENDS_IN_FLIGHT_MAX;
+use roost_core::limits::{APPENDS_IN_FLIGHT_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
 use roost_core::types::{Member, NodeId};
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
@@ -198,12 +200,6 @@ impl Link {
         &self,
         rpc: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = Rpc<AppendResult<TypeConfig>>> + use<> {
-        if rpc.entries.is_empty() {
-            // Writes that were waiting for this commit often follow immediately. Yield so that one
-            // system call can send both messages.
-            tokio::task::yield_now().await;
-        }
-
         let previous = rpc.prev_log_id;
         let last = rpc.last_log_id();
         let message = wire::encode(&self.append_message(rpc));
@@ -215,6 +211,61 @@ impl Link {
             response.into_result(previous, last).map_err(|err| Unreachable::from_string(err).into())
         }
     }
+
+    /// Queues a request of a pipeline once its entries fit into `window`. Returns a future for the
+    /// response, if the request needs one.
+    async fn begin_pipelined(
+        &self,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        is_first: bool,
+        window: Arc<Semaphore>,
+    ) -> Option<BoxFuture<'static, Rpc<AppendResult<TypeConfig>>>> {
+        // Such a request only carries the commit index, and its response would repeat the one
+        // before it. If it is lost, the next heartbeat carries the index too.
+        if rpc.entries.is_empty() && !is_first {
+            let message = wire::encode(&self.append_message(rpc));
+            self.peer.send_one_way(CallKind::Append, message, APPEND_TIMEOUT).await;
+            return None;
+        }
+
+        let bytes = batch_bytes(&rpc).min(APPENDS_IN_FLIGHT_BYTES_MAX) as u32;
+        let permit = window.acquire_many_owned(bytes).await.expect("nobody closes it");
+        let response = self.begin_append(rpc).await;
+        Some(Box::pin(async move {
+            let _permit = permit;
+            response.await
+        }))
+    }
+
+    /// Pipelines append requests and yields the responses in order. The stream ends at the first
+    /// failure, because openraft resends the later requests.
+    fn pipeline_appends(
+        &self,
+        input: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
+    ) -> BoxStream<'_, Rpc<AppendResult<TypeConfig>>> {
+        let window = Arc::new(Semaphore::new(APPENDS_IN_FLIGHT_BYTES_MAX));
+        let sent = input.enumerate().filter_map(move |(position, rpc)| {
+            self.begin_pipelined(rpc, position == 0, window.clone())
+        });
+        let responses = sent.buffered(APPENDS_IN_FLIGHT_MAX).boxed();
+
+        let until_failure = stream::unfold(Some(responses), |responses| async {
+            let mut responses = responses?;
+            let response = responses.next().await?;
+            let is_success = matches!(response, Ok(Ok(_)));
+            Some((response, is_success.then_some(responses)))
+        });
+        until_failure.boxed()
+    }
+}
+
+/// Returns the total size of the batches in `rpc`.
+fn batch_bytes(rpc: &AppendEntriesRequest<TypeConfig>) -> usize {
+    let sizes = rpc.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(batch) => batch.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    sizes.sum()
 }
 
 /// Returns whether `rpc` names an entry of a later term at an index that is already `committed`.
@@ -237,26 +288,6 @@ fn unreachable(err: PeerError) -> RPCError<TypeConfig> {
     Unreachable::from_string(err).into()
 }
 
-/// Pipelines append requests through `begin` and yields the responses in order. The stream ends at
-/// the first failure, because openraft resends the later requests.
-fn pipeline_appends<'s, S, B, A>(
-    input: S,
-    begin: impl Fn(AppendEntriesRequest<TypeConfig>) -> B + Send + 's,
-) -> impl Stream<Item = Rpc<AppendResult<TypeConfig>>> + Send + 's
-where
-    S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 's,
-    B: Future<Output = A> + Send + 's,
-    A: Future<Output = Rpc<AppendResult<TypeConfig>>> + Send + 's,
-{
-    let responses = input.then(begin).buffered(APPENDS_IN_FLIGHT_MAX).boxed();
-    stream::unfold(Some(responses), |responses| async {
-        let mut responses = responses?;
-        let response = responses.next().await?;
-        let is_success = matches!(response, Ok(Ok(_)));
-        Some((response, is_success.then_some(responses)))
-    })
-}
-
 impl RaftNetworkV2<TypeConfig> for Link {
     type SnapshotData = SnapshotData;
 
@@ -268,7 +299,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         self.begin_append(rpc).await.await
     }
 
-    /// Keeps several requests in flight. Later entries and the commit index, which the follower's
+    /// Keeps many requests in flight. Later entries and the commit index, which the follower's
     /// clients are waiting for, then do not have to wait until the follower has synced earlier
     /// entries.
     fn stream_append<'s, S>(
@@ -282,7 +313,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let link = &*self;
         let responses = match link.repeat_interval {
             Some(interval) => input.then(move |rpc| link.send_heartbeat(rpc, interval)).boxed(),
-            None => pipeline_appends(input, move |rpc| link.begin_append(rpc)).boxed(),
+            None => link.pipeline_appends(input.boxed()),
         };
         Box::pin(async move { Ok(responses) })
     }

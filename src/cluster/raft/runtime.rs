@@ -3,6 +3,7 @@
 
 use std::cell::Cell;
 use std::pin::Pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -35,6 +36,22 @@ fn next_seed() -> Option<u64> {
         mixed ^ (mixed >> 31)
     })
     .ok()
+}
+
+/// Moves this task to the back of its thread's run queue. The tasks that are ready now run first,
+/// each followed by the last task that it wakes.
+///
+/// Unlike `tokio::task::yield_now`, this does not poll for I/O, which takes a system call.
+pub(super) async fn let_ready_tasks_run() {
+    let mut has_yielded = false;
+    std::future::poll_fn(|context| {
+        if std::mem::replace(&mut has_yielded, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
 }
 
 /// A deterministic tokio runtime for openraft.
@@ -181,5 +198,26 @@ mod tests {
     #[test]
     fn passes_the_openraft_runtime_suite() {
         Suite::<Runtime>::test_all();
+    }
+
+    /// tokio does not promise this order, so an upgrade could make followers' reads staler.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn ready_tasks_and_those_that_they_wake_run_first() {
+        let (sender, mut order) = tokio::sync::mpsc::unbounded_channel();
+        tokio::spawn(async move {
+            for sender in [sender.clone(), sender.clone()] {
+                tokio::spawn(async move {
+                    tokio::spawn(async move { sender.send("commit") });
+                });
+            }
+            tokio::spawn(async move {
+                let_ready_tasks_run().await;
+                sender.send("reply")
+            });
+        });
+
+        for expected in ["commit", "commit", "reply"] {
+            assert_eq!(order.recv().await, Some(expected));
+        }
     }
 }

@@ -16,6 +16,7 @@ use roost_core::batch::{self, BatchError};
 use roost_core::tree::{Guard, Tree};
 use roost_core::types::{KeyRequest, NodeId, Op, Outcome, Txn, TxnTime, Zxid};
 
+use super::runtime::let_ready_tasks_run;
 use super::snapshot::{SnapshotData, Snapshots};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::blocking;
@@ -206,6 +207,14 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
+
+            // Only the leader has responders. openraft has just woken the tasks that send the
+            // commit index, but tokio runs the task that was woken last, this one, first. A client
+            // could then take its reply to a follower that has not heard of the commit.
+            if responder.is_some() {
+                let_ready_tasks_run().await;
+            }
+
             let index = entry.log_id.index;
             let last_term = self.last_applied.map_or(0, |id| id.committed_leader_id().term);
             if last_term != entry.log_id.committed_leader_id().term {

@@ -322,7 +322,7 @@ pub const PEER_HANDSHAKE_BYTES_MAX: usize = 2048;
 pub const PEER_REASON_CHARS_MAX: usize = 256;
 /// Maximum number of in-flight requests on one connection between nodes. The sender waits before
 /// sending more.
-pub const PEER_IN_FLIGHT_MAX: usize = 256;
+pub const PEER_IN_FLIGHT_MAX: usize = 2048;
 /// Maximum size of the send queue of one connection between nodes, in bytes. The sender waits while
 /// the queue is full. A larger message is sent on its own.
 pub const PEER_QUEUE_BYTES_MAX: usize = 4 << 20;
@@ -420,8 +420,9 @@ pub const GLANCE_READERS_MAX: usize = 16;
 /// How long a node waits for in-flight HTTP requests during shutdown, in ms. It then closes their
 /// connections.
 pub const HTTP_DRAIN_MS_MAX: u64 = 10_000;
-/// Maximum time that a long-polling request is held open, in ms. Proxies time out after 60 s.
-pub const POLL_ANSWERED_MS_MAX: u64 = 50_000;
+/// Maximum time that a long-polling request is held open, in ms. Debian's HAProxy times out after
+/// 50 s, and most other proxies after 60 s.
+pub const POLL_ANSWERED_MS_MAX: u64 = 45_000;
 /// How long an event stream may be idle before it sends a keep-alive comment, in ms. Proxies close
 /// idle connections.
 pub const STREAM_SIGN_MS_MAX: u64 = 10_000;
@@ -440,9 +441,12 @@ pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 /// Maximum total size of the log entries that are sent to a follower, or read for applying, in one
 /// batch, in bytes. The rest go into later batches. A larger entry is handled on its own.
 pub const APPEND_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of in-flight messages with log entries or commit indexes per follower. The next
-/// message waits for a response.
-pub const APPENDS_IN_FLIGHT_MAX: usize = 8;
+/// Maximum total size of the log entries that a follower has been sent but has not synced yet, in
+/// bytes. The next message waits for a response.
+pub const APPENDS_IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+/// Maximum number of messages with those entries. This is as many as a connection can carry if a
+/// commit index follows each. The next message waits for a response.
+pub const APPENDS_IN_FLIGHT_MAX: usize = PEER_IN_FLIGHT_MAX / 2;
 
 /// Size of the chunks in which a tree snapshot is written and transferred, in bytes.
 pub const SNAPSHOT_CHUNK_BYTES_MAX: usize = 64 << 10;

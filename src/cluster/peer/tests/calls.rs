@@ -3,6 +3,8 @@ use futures::future::join_all;
 use roost_core::limits::{PEER_IN_FLIGHT_MAX, PEER_PAYLOAD_BYTES_MAX};
 
 use super::*;
+use crate::peer::handshake::initiate_handshake;
+use crate::peer::message::{Message, ONE_WAY_ID};
 
 #[tokio::test]
 async fn a_call_gets_a_response_and_the_handler_knows_the_caller() {
@@ -48,6 +50,25 @@ async fn pipelined_calls_start_in_order() {
     for (response, number) in join_all(responses).await.into_iter().zip(0..) {
         assert_eq!(response, Ok(Bytes::from(i32::to_string(&number))));
     }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn a_one_way_call_is_executed_in_order_and_gets_no_response() {
+    let node = Node::tcp().await;
+    let io = TcpNet::default().connect(&node.addr).await.unwrap();
+    let mut opened = initiate_handshake(io, &identity(1), 2, None).await.map_err(drop).unwrap();
+
+    for id in [ONE_WAY_ID, 1] {
+        let call = Message::Call { kind: CallKind::Lost.number(), id, payload: Bytes::new() };
+        opened.writer.write(call).await.unwrap();
+    }
+
+    let mut first = Message::Ping;
+    while first == Message::Ping {
+        first = Message::decode(opened.reader.next().await.unwrap()).unwrap();
+    }
+    assert_eq!(first, Message::Response { id: 1, payload: Bytes::from("1") });
     node.stop().await;
 }
 
