@@ -41,7 +41,8 @@ const TARGETS: [&str; 6] = ["roost", "ap-described", "ap-careful", "rnacos", "zo
 /// Every valid target name, for error messages.
 const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consul, \
                            roost-automatic, roost-automatic-strict, roost-strict, \
-                           roost-zk-strict, roost-etcd-strict, roost-consul-strict, ap-described, \
+                           roost-zk-strict, roost-etcd-strict, roost-consul-strict, \
+                           roost-zk-linearizable, roost-zk-linearizable-strict, ap-described, \
                            ap-careful, rnacos, zookeeper, etcd";
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
@@ -168,8 +169,9 @@ enum Verb {
 struct TargetArgs {
     /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, roost-consul,
     /// roost-automatic, roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict,
-    /// roost-automatic-strict, ap-described, ap-careful, rnacos, zookeeper, etcd. Defaults to every
-    /// installed target that supports the workload, except the `roost-` variants.
+    /// roost-automatic-strict, roost-zk-linearizable, roost-zk-linearizable-strict, ap-described,
+    /// ap-careful, rnacos, zookeeper, etcd. Defaults to every installed target that supports the
+    /// workload, except the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Session timeout.
@@ -388,6 +390,9 @@ fn find_system(name: &str, args: &TargetArgs) -> Result<Arc<dyn System>, String>
         "ap-careful" => ap(Form::Careful),
         "roost" | "roost-strict" => roost(AccessMode::Http),
         "roost-zk" | "roost-zk-strict" => roost(AccessMode::Zk),
+        "roost-zk-linearizable" | "roost-zk-linearizable-strict" => {
+            roost(AccessMode::LinearizableZk)
+        }
         "roost-etcd" | "roost-etcd-strict" => roost(AccessMode::Etcd),
         "roost-consul" | "roost-consul-strict" => roost(AccessMode::Consul),
         "roost-automatic" | "roost-automatic-strict" => roost(AccessMode::Http),

@@ -14,8 +14,8 @@ use crate::check::registry::measure;
 use crate::check::session::{SessionHistory, check_liveness, ghost_us};
 use crate::check::watch::{Notification, WatchedWrite};
 use crate::check::{
-    ActivityRequirement, Verdict, check_activity, listing, lock, lock_state, monotonic, multi,
-    progress, recovery, session, set, steering, stuck, watch, wgl, witness,
+    ActivityRequirement, Verdict, check_activity, listing, lock, lock_state, lookups, monotonic,
+    multi, progress, recovery, session, set, steering, stuck, watch, wgl, witness,
 };
 use crate::fault::NemesisReport;
 use crate::history::kv::{KvCall, KvOp, KvResponse};
@@ -43,6 +43,8 @@ pub const LOST: &str = "no acknowledged registration is lost";
 pub const NEVER_KEPT: &str = "no instance is kept past its timeout";
 /// Verdict name for [`listing::check_never_hidden`].
 pub const NEVER_HIDDEN: &str = "no instance is hidden before its timeout";
+/// Verdict name for [`lookups::check_fresh`].
+pub const NEVER_STALE: &str = "no lookup is stale";
 /// Verdict name for `check::witness`.
 pub const WITNESS: &str = "one history in zxid order (witness)";
 /// Verdict name for `check::wgl`.
@@ -210,6 +212,13 @@ pub fn registry(events: &[TimedEvent], result: &mut RunResult) {
     let faults = result.fault_periods();
     result.add_verdict(NEVER_KEPT, listing::check_never_kept(events, &frame, &faults, GRACE_US));
     result.add_verdict(NEVER_HIDDEN, listing::check_never_hidden(events, &frame, &faults));
+}
+
+/// Adds a verdict on the lookups that [`registry`] has classified.
+pub fn fresh_lookups(result: &mut RunResult) {
+    let classified = result.measures.as_ref().and_then(|measures| measures.lookups.as_ref());
+    let verdict = lookups::check_fresh(classified.unwrap_or(&lookups::Lookups::default()));
+    result.add_verdict(NEVER_STALE, verdict);
 }
 
 /// Evaluates a run of the register, multi or monotonic workload.

@@ -265,6 +265,7 @@ async fn run_workload(
 
     match result.workload {
         Workload::Registry => {
+            let forbids_stale_lookups = world.system.forbids_stale_lookups();
             let clients = registry::run(world, result.frame, observers);
             let (events, faults) = tokio::join!(clients, nemesis);
             let events = events?;
@@ -275,6 +276,9 @@ async fn run_workload(
             let judging = tokio::task::spawn_blocking(move || {
                 save(&path, &events)?;
                 judge::registry(&events, &mut judged);
+                if forbids_stale_lookups {
+                    judge::fresh_lookups(&mut judged);
+                }
                 Ok(judged)
             });
             let judged = judging.await.map_err(|err| format!("a task failed: {err}"))?;

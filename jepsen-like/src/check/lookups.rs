@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::Verdict;
 use super::life::Lifecycle;
 use super::registry::{Distribution, RunInfo};
 use super::truth::Truth;
@@ -101,6 +102,16 @@ pub(super) fn measure(
 
     lookups.agreement_ms = measure_agreement(&rounds, bands, &truth.frame);
     (!rounds.is_empty()).then_some(lookups)
+}
+
+/// Checks that every lookup was either current or refused.
+pub fn check_fresh(lookups: &Lookups) -> Verdict {
+    let count = |freshness| lookups.periodic.get(freshness) + lookups.after_change.get(freshness);
+    match count(Freshness::MarkedStale) + count(Freshness::SilentlyStale) {
+        0 if count(Freshness::Current) == 0 => Verdict::Unknown("no lookup succeeded".into()),
+        0 => Verdict::Ok,
+        stale => Verdict::from_violations(vec![format!("{stale} of the lookups were stale")]),
+    }
 }
 
 fn classify(lookup: &Lookup<'_>, truth: &Truth<'_>) -> Freshness {

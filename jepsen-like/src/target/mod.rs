@@ -129,6 +129,11 @@ pub trait System: Send + Sync {
         &[]
     }
 
+    /// Returns whether a stale lookup fails the run. Otherwise, such lookups are only counted.
+    fn forbids_stale_lookups(&self) -> bool {
+        false
+    }
+
     /// Creates a client for `node`, which is reachable at `addr`.
     fn client(&self, node: u8, addr: &str) -> Result<Arc<dyn TargetClient>, String>;
 

@@ -23,6 +23,8 @@ pub enum AccessMode {
     Http,
     /// Over the ZooKeeper protocol.
     Zk,
+    /// Over the ZooKeeper protocol, with `zk.linearizable_reads` and without `sync`.
+    LinearizableZk,
     /// Over the ZooKeeper protocol, with a policy that removes crashed providers sooner.
     Tuned,
     /// Over the etcd protocol.
@@ -87,6 +89,7 @@ impl System for Roost {
             AccessMode::Http if self.is_automatic => "roost-automatic",
             AccessMode::Http => "roost",
             AccessMode::Zk => "roost-zk",
+            AccessMode::LinearizableZk => "roost-zk-linearizable",
             AccessMode::Tuned => "roost-tuned",
             AccessMode::Etcd => "roost-etcd",
             AccessMode::Consul => "roost-consul",
@@ -120,6 +123,10 @@ impl System for Roost {
         if self.is_strict { &[] } else { &[NEVER_KEPT, NEVER_HIDDEN] }
     }
 
+    fn forbids_stale_lookups(&self) -> bool {
+        self.access == AccessMode::LinearizableZk
+    }
+
     fn has_all_protocols(&self) -> bool {
         self.workload == Workload::Mixed
     }
@@ -137,6 +144,10 @@ impl System for Roost {
     }
 
     fn settings(&self) -> String {
+        if self.access == AccessMode::LinearizableZk {
+            let plain = Roost { access: AccessMode::Zk, ..self.clone() }.settings();
+            return format!("{plain} In addition, `zk.linearizable_reads` is on.");
+        }
         if self.is_strict {
             return "Strict mode, with default settings.".into();
         }
@@ -159,6 +170,9 @@ impl System for Roost {
             }
             AccessMode::Zk | AccessMode::Tuned => {
                 Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT))
+            }
+            AccessMode::LinearizableZk => {
+                Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT).without_sync())
             }
             AccessMode::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
             AccessMode::Consul => Arc::new(ConsulClient::new(node, addr, REQUEST_TIMEOUT)?),
@@ -187,12 +201,17 @@ impl System for Roost {
         let listeners = match (place.zk_and_etcd, self.access) {
             (Some([zk, etcd]), _) => vec![("zk", zk), ("etcd", etcd)],
             (None, AccessMode::Http) => Vec::new(),
-            (None, AccessMode::Zk | AccessMode::Tuned) => vec![("zk", *client)],
+            (None, AccessMode::Zk | AccessMode::LinearizableZk | AccessMode::Tuned) => {
+                vec![("zk", *client)]
+            }
             (None, AccessMode::Etcd) => vec![("etcd", *client)],
             (None, AccessMode::Consul) => vec![("consul", *client)],
         };
         for (section, port) in listeners {
             config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");
+            if self.access == AccessMode::LinearizableZk {
+                config += "linearizable_reads = true\n";
+            }
         }
 
         config += match self.workload {

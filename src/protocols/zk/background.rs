@@ -12,6 +12,7 @@ use roost_core::types::{AclId, Error, Zxid};
 
 use super::connection::NOT_SERVING;
 use super::connection_state::ConnectionState;
+use super::multi_memory::MultiMemory;
 use super::pending::ClaimedIdentity;
 use super::reconfig;
 
@@ -24,6 +25,17 @@ pub(super) type BackgroundTask = BoxFuture<'static, Result<TaskCompletion, &'sta
 
 /// Applies the result of a background task to the connection's state.
 pub(super) type TaskCompletion = Box<dyn FnOnce(&mut ConnectionState) + Send>;
+
+/// Reserves `bytes` for the large multi in the next frame.
+pub(super) fn wait_for_memory(node: Node, bytes: usize) -> BackgroundTask {
+    Box::pin(async move {
+        let permit = node.sessions().reserve_request_memory(bytes).await;
+        let permit = permit.map_err(|_| "this node has no memory for the client's multi")?;
+        Ok(Box::new(move |state: &mut ConnectionState| {
+            state.multi_memory = MultiMemory::Reserved(permit);
+        }) as TaskCompletion)
+    })
+}
 
 /// Verifies a password, or applies the throttling for credentials that have already been verified.
 pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) -> BackgroundTask {
@@ -47,7 +59,7 @@ pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) 
     })
 }
 
-/// Completes `count` sync requests once this node has applied everything committed before them.
+/// Lets `count` requests proceed once this node has applied everything committed before them.
 /// Keeps retrying, however long there is no leader.
 pub(super) fn sync(node: Node, count: usize) -> BackgroundTask {
     Box::pin(async move {

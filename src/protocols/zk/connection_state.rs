@@ -26,6 +26,7 @@ use super::connection::NOT_SERVING;
 use super::intake::{self, classify, client_address, ready_reply};
 use super::limits::{ZK_BYTES_FREE, ZK_OUTPUT_BYTES_MAX, ZK_PENDING_BYTES_MAX, ZK_PENDING_MAX};
 use super::meters::{ConnectionStats, Latency};
+use super::multi_memory::MultiMemory;
 use super::pending::{PendingRequest, PendingWork, estimate_memory};
 use super::plan::{Plan, ReadBudget, is_plain_read, plan, plan_plain_reads};
 use super::reads::{self, ReadResult, Requester};
@@ -53,6 +54,7 @@ pub(super) struct ConnectionState {
     /// The memory reserved for the client's requests and replies. Small amounts need no
     /// reservation.
     memory: Permit,
+    pub(super) multi_memory: MultiMemory,
     /// Whether the output buffer was full during the last step.
     was_full: bool,
     /// Whether the first pending request is a read that waits for the client's turn.
@@ -82,6 +84,7 @@ impl ConnectionState {
         ConnectionState {
             server,
             memory,
+            multi_memory: MultiMemory::Unneeded,
             channel,
             pending: VecDeque::new(),
             pending_bytes: 0,
@@ -108,6 +111,7 @@ impl ConnectionState {
     /// Returns whether another request may be read. This is the connection's backpressure.
     pub(super) fn accepts_requests(&self) -> bool {
         !self.is_closing
+            && !matches!(self.multi_memory, MultiMemory::Wanted(_))
             && self.pending.len() < ZK_PENDING_MAX
             && self.pending_bytes < ZK_PENDING_BYTES_MAX
             && self.has_output_capacity()
@@ -163,6 +167,14 @@ impl ConnectionState {
     /// Returns the background task that must finish before the connection can continue, if any.
     pub(super) fn background_task(&self) -> Option<BackgroundTask> {
         let node = || self.server.node.clone();
+
+        // Earlier requests finish first, because they may hold the memory that the next one needs.
+        if let MultiMemory::Wanted(bytes) = self.multi_memory
+            && self.pending.is_empty()
+        {
+            return Some(background::wait_for_memory(node(), bytes));
+        }
+
         match self.pending.front().map(|request| &request.work) {
             Some(PendingWork::Reconfig { request: reconfig_request, outcome: None }) => {
                 let authority = self.channel.authority().to_vec();
@@ -185,10 +197,9 @@ impl ConnectionState {
             _ => {}
         }
 
-        let is_waiting_sync = |request: &&PendingRequest| {
-            matches!(request.work, PendingWork::Sync { is_complete: false, .. })
-        };
-        let count = self.pending.iter().filter(is_waiting_sync).count();
+        // Requests that arrive later need the next task, because this one's read index could miss a
+        // write that was acknowledged before them.
+        let count = self.pending.iter().filter(|request| request.needs_sync).count();
         (count > 0).then(|| background::sync(node(), count))
     }
 
@@ -245,16 +256,18 @@ impl ConnectionState {
         self.users.iter().any(is_deleted)
     }
 
-    /// Marks the first `count` waiting syncs as complete, because this node has applied everything
-    /// that was committed before their barrier.
+    /// Lets the first `count` requests that need a sync proceed, because this node has applied
+    /// everything that was committed before they arrived.
     pub(super) fn complete_syncs(&mut self, count: usize) {
-        let waiting = self.pending.iter_mut().filter_map(|request| match &mut request.work {
-            PendingWork::Sync { is_complete, .. } if !*is_complete => Some(is_complete),
-            _ => None,
-        });
-        for is_complete in waiting.take(count) {
-            *is_complete = true;
+        for request in self.pending.iter_mut().filter(|request| request.needs_sync).take(count) {
+            request.needs_sync = false;
         }
+    }
+
+    /// Returns whether there is memory for the request in `frame`. If not, the connection accepts
+    /// no requests until its background task has reserved it.
+    pub(super) fn admit_frame(&mut self, frame: &[u8]) -> bool {
+        self.multi_memory.admit(&self.server.node, frame)
     }
 
     /// Decodes the body of a frame that arrived at `now_us`, and queues the request. An error is
@@ -280,6 +293,7 @@ impl ConnectionState {
         self.usage.requests += 1;
         self.usage.bytes += frame.len() as u64;
 
+        let memory = self.multi_memory.take_for(request.as_ref().ok());
         let bytes = request
             .as_ref()
             .map_or(size_of::<PendingRequest>(), |decoded| estimate_memory(decoded, frame.len()));
@@ -301,8 +315,22 @@ impl ConnectionState {
             task,
             PendingWork::Fatal(..) | PendingWork::Write { shape: ReplyKind::Close, .. }
         );
+
+        let needs_sync = match task {
+            PendingWork::Sync { .. } => true,
+            PendingWork::Read(_) => self.server.section.linearizable_reads,
+            _ => false,
+        };
+        let request = PendingRequest {
+            xid,
+            bytes,
+            _memory: memory,
+            received_us: now_us,
+            needs_sync,
+            work: task,
+        };
         self.pending_bytes += bytes;
-        self.pending.push_back(PendingRequest { xid, bytes, received_us: now_us, work: task });
+        self.pending.push_back(request);
         Ok(())
     }
 
@@ -504,7 +532,7 @@ impl ConnectionState {
                 reads::execute(root, Requester::new(&self.channel, &self.server.section), request)
             }
             PendingWork::Rearm(_) => Ok(Response::Empty.into()),
-            PendingWork::Sync { path, .. } => Ok(Response::Path(path).into()),
+            PendingWork::Sync { path } => Ok(Response::Path(path).into()),
             PendingWork::Reconfig { outcome: Some(outcome), .. } => outcome.and_then(|()| {
                 let read = reads::get_data_request(reconfig::CONFIG_PATH);
                 reads::execute(root, Requester::new(&self.channel, &self.server.section), &read)

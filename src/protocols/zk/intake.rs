@@ -43,7 +43,7 @@ pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Reques
             let op = Op::CloseSession { session: channel.session(), unless_moved_from: None };
             PendingWork::Write { op: Some(Box::new(op)), shape: ReplyKind::Close }
         }
-        Request::Sync(path) => PendingWork::Sync { path, is_complete: false },
+        Request::Sync(path) => PendingWork::Sync { path },
         // `setWatches` is the same as `setWatches2` without any persistent watches.
         Request::SetWatches(one_shot) => {
             let (persistent, persistent_recursive) = Default::default();

@@ -55,6 +55,9 @@ section! {
         /// The minimum session timeout of ZooKeeper clients, in milliseconds. The range in
         /// `[sessions]` takes precedence. Corresponds to ZooKeeper's `minSessionTimeout`.
         pub session_timeout_ms_min: u32 = 0,
+        /// Whether every read sees all writes that were acknowledged before it, on any node. Each
+        /// read then waits until a quorum has confirmed the leader.
+        pub linearizable_reads: bool = false,
     }
 }
 
@@ -76,6 +79,7 @@ impl Interface for Section {
     fn settings(&self) -> Vec<(&'static str, String)> {
         vec![
             ("frame_bytes_max", self.frame_bytes_max.to_string()),
+            ("linearizable_reads", self.linearizable_reads.to_string()),
             ("publish_addresses", self.publish_addresses.to_string()),
             ("session_timeout_ms_min", self.session_timeout_ms_min.to_string()),
         ]

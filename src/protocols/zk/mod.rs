@@ -35,6 +35,8 @@
 //!
 //! # Other rules
 //!
+//! - With `zk.linearizable_reads`, a read waits as if a `sync` had arrived together with it. The
+//!   waiting requests of a connection share one read index.
 //! - Invalid requests are rejected before they reach the log.
 //! - A session stays alive while its client sends heartbeats. A broken connection does not end it,
 //!   unless the client closed the connection and a `disconnect` policy covers the session's znodes.
@@ -53,6 +55,7 @@ mod interface;
 pub mod limits;
 mod measures;
 mod meters;
+mod multi_memory;
 mod pending;
 mod plan;
 mod reads;

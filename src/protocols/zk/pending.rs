@@ -1,5 +1,7 @@
 //! Outstanding requests, and the work that remains before each can be answered.
 
+use tokio::sync::OwnedSemaphorePermit;
+
 use roost_core::jute::{Reconfig, Request, Response, WriteOp};
 use roost_core::types::{AclId, Op, Zxid};
 
@@ -11,8 +13,13 @@ pub(super) struct PendingRequest {
     pub(super) xid: i32,
     /// The request's estimated memory.
     pub(super) bytes: usize,
+    /// The memory for executing the request, if it is a large multi.
+    pub(super) _memory: Option<OwnedSemaphorePermit>,
     /// When the request was read from the socket.
     pub(super) received_us: u64,
+    /// Whether the request still waits for this node to apply everything that was committed when
+    /// it arrived.
+    pub(super) needs_sync: bool,
     pub(super) work: PendingWork,
 }
 
@@ -68,12 +75,8 @@ pub(super) enum PendingWork {
     Read(Box<Request>),
     /// Restore the client's watches, in batches.
     Rearm(Box<WatchRestorer>),
-    /// Wait until this node has applied everything that was committed when the request arrived.
-    Sync {
-        /// The path, which the reply echoes.
-        path: String,
-        is_complete: bool,
-    },
+    /// Reply to a `sync` by echoing its path.
+    Sync { path: String },
 
     /// Change the cluster's membership. `outcome` is set once that has finished.
     Reconfig { request: Box<Reconfig>, outcome: Option<Result<(), i32>> },

@@ -71,7 +71,8 @@ pub(super) fn plan_plain_reads(
 ) -> Plan {
     let mut capacity = budget.capacity;
     let mut ready = 0;
-    for entry in pending.iter().take(ZK_READS_AT_ONCE).take_while(|entry| is_plain_read(entry)) {
+    let synced = pending.iter().take(ZK_READS_AT_ONCE).take_while(|entry| !entry.needs_sync);
+    for entry in synced.take_while(|entry| is_plain_read(entry)) {
         let PendingWork::Read(request) = &entry.work else { break };
         if budget.needs_turn(ready, || reads::is_long(root, session, request)) {
             return Plan::new(ready, true);
@@ -105,12 +106,10 @@ pub(super) fn plan(
     let mut reads = 0;
     let mut ready = 0;
 
-    for entry in pending.iter_mut() {
+    for entry in pending.iter_mut().take_while(|entry| !entry.needs_sync) {
         match &mut entry.work {
             PendingWork::Write { op: None, .. } if results > 0 => results -= 1,
-            PendingWork::Write { .. }
-            | PendingWork::Sync { is_complete: false, .. }
-            | PendingWork::Reconfig { outcome: None, .. } => break,
+            PendingWork::Write { .. } | PendingWork::Reconfig { outcome: None, .. } => break,
             // The first read always proceeds, so a reply that exceeds the capacity is sent on its
             // own.
             PendingWork::Read(_) if reads >= ZK_READS_AT_ONCE || (reads > 0 && capacity == 0) => {

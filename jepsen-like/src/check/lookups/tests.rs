@@ -139,3 +139,12 @@ fn the_nodes_agree_when_all_return_the_same_list_after_an_outage() {
 fn a_history_without_lookups_has_no_counts() {
     assert_eq!(measure_sorted(provider("a")).lookups, None);
 }
+
+#[test]
+fn a_stale_lookup_is_a_violation_and_no_lookup_is_inconclusive() {
+    assert!(super::check_fresh(&two_nodes(&[], 0)).is_violated());
+    assert!(super::check_fresh(&two_nodes(&[], 12)).is_ok());
+
+    let verdict = super::check_fresh(&Lookups::default());
+    assert!(!verdict.is_ok() && !verdict.is_violated());
+}

@@ -170,7 +170,7 @@ impl TargetClient for ZkClient {
     fn children<'a>(&'a self, parent: &'a str, is_stale: bool) -> BoxFuture<'a, Reply<ChildList>> {
         async move {
             let own = self.own_connection(0).await?;
-            if !is_stale {
+            if !is_stale && self.sends_sync {
                 own.call(Request::Sync(parent.to_owned()), false).await?;
             }
             read_children(&own, parent).await

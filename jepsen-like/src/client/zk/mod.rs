@@ -66,6 +66,8 @@ pub struct ZkClient {
     node: u8,
     addr: String,
     request_timeout: Duration,
+    /// Whether a linearizable read is preceded by a `sync`.
+    sends_sync: bool,
     connections: Mutex<Connections>,
     /// Paths that are known to exist.
     ensured: std::sync::Mutex<std::collections::BTreeSet<String>>,
@@ -76,7 +78,14 @@ impl ZkClient {
     pub fn new(node: u8, addr: &str, request_timeout: Duration) -> ZkClient {
         let addr = addr.to_owned();
         let connections = Mutex::default();
-        ZkClient { node, addr, request_timeout, connections, ensured: std::sync::Mutex::default() }
+        let ensured = std::sync::Mutex::default();
+        ZkClient { node, addr, request_timeout, sends_sync: true, connections, ensured }
+    }
+
+    /// Makes the client rely on the server for linearizable reads.
+    #[must_use]
+    pub fn without_sync(self) -> ZkClient {
+        ZkClient { sends_sync: false, ..self }
     }
 
     /// Returns the connection of the private session, reconnecting unless the server is known to
@@ -150,7 +159,7 @@ impl ZkClient {
     /// Sends a read request, preceded by a `sync` of `path` if `needs_sync` is set.
     async fn read(&self, path: &str, request: Request, needs_sync: bool) -> Reply<ZxidResponse> {
         let own = self.own_connection(0).await?;
-        let response = if needs_sync {
+        let response = if needs_sync && self.sends_sync {
             own.call_all(vec![Request::Sync(path.to_owned()), request], false).await?
         } else {
             own.call(request, false).await?

@@ -265,6 +265,35 @@ async fn a_read_waits_for_a_turn_only_after_its_client_has_used_much() {
     assert_eq!(connection.pending_len(), 0);
 }
 
+#[tokio::test]
+async fn a_linearizable_read_waits_for_a_read_index_that_was_requested_after_it() {
+    let node = Node::in_memory().await;
+    let watching = Request::Exists(PathWatch { watch: true, ..root_path() });
+
+    for read in [get(), watching] {
+        let mut connection = connect_to(&node, Vec::new());
+        Arc::get_mut(&mut connection.server).unwrap().section.linearizable_reads = true;
+
+        receive(&mut connection, &read);
+        receive(&mut connection, &read);
+        let first_round = connection.background_task().unwrap();
+        receive(&mut connection, &read);
+        receive(&mut connection, &set(1));
+        assert_eq!(error_code_for(&mut connection, &Request::Ping).await, errors::OK);
+        assert_eq!(connection.pending_len(), 4, "only the ping is answered");
+
+        first_round.await.unwrap()(&mut connection);
+        assert_eq!(connection.advance(0), Ok(()));
+        assert_eq!(connection.pending_len(), 2, "the first two reads share a round");
+        assert!(connection.pending[1].work.is_unsubmitted_write(), "the read must not see it");
+
+        connection.background_task().unwrap().await.unwrap()(&mut connection);
+        assert_eq!(connection.advance(0), Ok(()));
+        assert!(!connection.pending.iter().any(|request| request.work.is_read()));
+        assert!(!connection.has_unsubmitted_write());
+    }
+}
+
 #[test]
 fn no_request_costs_more_in_a_larger_state() {
     let run = async |node: &Node, name: &str, meter: &mut CostMeter| {
@@ -302,4 +331,29 @@ fn no_request_costs_more_in_a_larger_state() {
         }
     };
     check_cost_with(Node::clone, run, &[]);
+}
+
+#[tokio::test]
+async fn a_large_multi_holds_memory_from_before_it_is_decoded_until_its_reply() {
+    let node = Node::in_memory().await;
+    let mut connection = connect_to(&node, Vec::new());
+    let reserve_all = || node.sessions().try_reserve_request_memory(usize::MAX);
+
+    let check = WriteOp::Check(PathVersion { path: "/".to_owned(), version: -1 });
+    let multi = Request::Multi(Ops(vec![check; 1_000]));
+    let mut frame = Vec::new();
+    let header = RequestHeader { xid: 1, opcode: multi.opcode() };
+    append_message(&mut frame, &header, |writer| multi.encode(writer));
+
+    let others = reserve_all().unwrap();
+    assert!(!connection.admit_frame(&frame[4..]) && !connection.accepts_requests());
+
+    drop(others);
+    let complete = connection.background_task().unwrap().await.unwrap();
+    complete(&mut connection);
+    assert!(connection.accepts_requests() && connection.admit_frame(&frame[4..]));
+    assert!(reserve_all().is_none());
+
+    assert_eq!(error_code_for(&mut connection, &multi).await, errors::OK);
+    assert!(reserve_all().is_some());
 }
