@@ -93,7 +93,8 @@ def die_with_parent():
 class Ensemble:
     """The processes. Subclasses know how to configure and to ask one kind of server."""
 
-    def __init__(self, directory, defaults, binary=None, is_secure=False, has_etcd=False):
+    def __init__(self, directory, defaults, binary=None, is_secure=False, has_etcd=False, has_linearizable_reads=False):
+        self.has_linearizable_reads = has_linearizable_reads
         self.defaults, self.is_secure, self.has_etcd = defaults, is_secure, has_etcd
         self.dir = pathlib.Path(directory).resolve()
         self.binary = binary and pathlib.Path(binary).resolve()
@@ -358,6 +359,7 @@ class Roost(Ensemble):
             f'listen = "{HOST}:{self.client_ports[server]}"',
             'words = ["*"]',
             "reconfig = true",
+            *(["linearizable_reads = true"] if self.has_linearizable_reads else []),
             "[access]",
             f'super_digest = "{digest_id(SUPER)}"',
             "",
@@ -536,9 +538,10 @@ def main():
     parser.add_argument("--defaults", action="store_true")
     parser.add_argument("--secure", action="store_true")
     parser.add_argument("--etcd", action="store_true")
+    parser.add_argument("--linearizable-reads", action="store_true", help="sets zk.linearizable_reads in roost")
     args = parser.parse_args()
     kinds = {"roost": Roost, "zookeeper": ZooKeeper, "etcd": Etcd}
-    ensemble = kinds[args.kind](args.dir, args.defaults, args.binary, args.secure, args.etcd)
+    ensemble = kinds[args.kind](args.dir, args.defaults, args.binary, args.secure, args.etcd, args.linearizable_reads)
     # Children die with the thread that started them: all are started by this one, which also serves.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     threading.Thread(target=end_with_stdin, daemon=True).start()
