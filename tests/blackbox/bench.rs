@@ -91,3 +91,30 @@ async fn a_deployment_fails_if_the_consumers_list_an_unexpected_instance() {
     assert_eq!(result.code, 1, "{result:?}");
     assert!(result.out.starts_with("start: only 0 consumers current"), "{result:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_deployments_register_each_service_as_its_own_user() {
+    let (_cluster, shell) = start_node("http").await;
+    let admin = shell.ok("access user admin").await;
+    shell.ok("access grant administer '/**' --to user:admin").await;
+
+    let mut logins = String::new();
+    for name in ["bench-deploy-0", "bench-deploy-1"] {
+        logins += shell.ok(&format!("access user {name}")).await.trim();
+        logins.push('\n');
+        shell.ok(&format!("access grant register service:{name} --to user:{name}")).await;
+        shell.ok(&format!("access grant follow 'service:*' --to user:{name}")).await;
+    }
+    shell.ok(&format!("--auth {} access require --force", admin.trim())).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, logins).unwrap();
+
+    let sizes = "--providers 4 --service-size 2 --consumers 2 --deployments 3";
+    let line = format!("--json bench deploy {sizes} --logins {}", file.path().display());
+    let result = shell.run(&line).await;
+    assert_eq!(result.code, 0, "{result:?}");
+
+    let phase = |line: &str| serde_json::from_str::<Value>(line).unwrap()["phase"].take();
+    let phases: Vec<Value> = result.out.lines().map(phase).collect();
+    assert_eq!(phases, ["start", "deploy", "deploy", "deploy", "verify"]);
+}

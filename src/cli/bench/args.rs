@@ -1,5 +1,6 @@
 //! The arguments of `roost bench`.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
@@ -199,6 +200,13 @@ pub struct DeployArgs {
     /// registration instead of draining.
     #[arg(long)]
     pub drain: bool,
+    /// Number of deployments, one after another and under the same consumers.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=50))]
+    pub deployments: u32,
+    /// File with a NAME:PASSWORD on each line. The providers of the service bench-deploy-0 log in
+    /// with the first, and so on. The consumers take turns.
+    #[arg(long, value_name = "FILE")]
+    pub logins: Option<PathBuf>,
     /// Session timeout, in milliseconds.
     #[arg(long, default_value_t = 15_000, value_parser = clap::value_parser!(u32).range(1_000..=600_000))]
     pub timeout_ms: u32,
@@ -208,7 +216,7 @@ pub struct DeployArgs {
     /// Maximum time for each phase.
     #[arg(long, value_name = "TIME", value_parser = parse::duration, default_value = "120s")]
     pub limit: Duration,
-    /// Wait for a line on standard input before the deployment, and before the verification. Use
+    /// Wait for a line on standard input before each deployment, and before the verification. Use
     /// this to measure or restart the servers in between.
     #[arg(long)]
     pub step: bool,

@@ -69,14 +69,19 @@ impl fmt::Display for BenchHost {
 }
 
 /// Connects to `host`. If the endpoint uses TLS, offers `protocols` through ALPN.
-///
-/// Servers limit each client address, so a connection to a local server comes from the loopback
-/// address with the number `source`.
 pub(super) async fn dial(
     host: &BenchHost,
     source: u32,
     protocols: &[&str],
 ) -> io::Result<Box<dyn Duplex>> {
+    secure(connect(host, source).await?, host, protocols).await
+}
+
+/// Opens a TCP connection to `host`.
+///
+/// Servers limit each client address, so a connection to a local server comes from the loopback
+/// address with the number `source`.
+pub(super) async fn connect(host: &BenchHost, source: u32) -> io::Result<TcpStream> {
     let stream = match host.address.parse::<SocketAddrV4>() {
         Ok(server) if server.ip().is_loopback() => {
             let socket = TcpSocket::new_v4()?;
@@ -87,6 +92,15 @@ pub(super) async fn dial(
     };
 
     stream.set_nodelay(true)?;
+    Ok(stream)
+}
+
+/// Performs the TLS handshake, if `host` uses TLS.
+pub(super) async fn secure(
+    stream: TcpStream,
+    host: &BenchHost,
+    protocols: &[&str],
+) -> io::Result<Box<dyn Duplex>> {
     let Some(tls) = &host.tls else { return Ok(Box::new(stream)) };
     tls.connect_with_alpn(protocols, stream, &host.address).await.map_err(io::Error::other)
 }

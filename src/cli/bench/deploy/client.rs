@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use roost_net::tls::Duplex;
 
 use super::DeployRun;
-use super::plan::{BenchInstance, Release};
+use super::plan::BenchInstance;
 use super::progress::{ClientActivity, DeployProgress};
 use crate::cli::bench::args::DeployProtocol;
 use crate::cli::bench::connection::{self, BenchHost, connection_lost};
@@ -18,6 +21,8 @@ use crate::cli::bench::reconnect::BACKOFF_MAX;
 
 /// How long a provider keeps running after its drain, for the calls that are on their way.
 pub(super) const DRAIN_GRACE: Duration = Duration::from_secs(1);
+/// The error code for a connection that this process had no file descriptor for.
+const OUT_OF_FILES: &str = "client_out_of_files";
 
 /// One provider or consumer, and the server that it uses.
 pub(super) struct DeployClient {
@@ -26,15 +31,19 @@ pub(super) struct DeployClient {
     /// Selects the current server, modulo their number. Heartbeats and a drain use it concurrently.
     rotation: AtomicUsize,
     source_address: u32,
+    login_index: usize,
 }
 
 impl DeployClient {
-    /// Creates a client. `number` determines its first server and its source address.
-    pub(super) fn new(run: Arc<DeployRun>, number: u32) -> DeployClient {
+    /// Creates a client. `number` determines its first server and its source address, and `user`
+    /// its login.
+    pub(super) fn new(run: Arc<DeployRun>, number: u32, user: u32) -> DeployClient {
+        let login_index = user as usize % run.logins.len();
         DeployClient {
-            hosts: BenchHost::clone_for_new_client(&run.hosts),
+            hosts: BenchHost::clone_for_new_client(&run.logins[login_index].hosts),
             rotation: AtomicUsize::new(number as usize),
             source_address: number % run.args.source_addresses,
+            login_index,
             run,
         }
     }
@@ -44,7 +53,12 @@ impl DeployClient {
     }
 
     pub(super) fn login(&self) -> Option<&str> {
-        self.run.login.as_deref()
+        self.run.logins[self.login_index].digest.as_deref()
+    }
+
+    /// Returns whether each service belongs to the user of its providers.
+    pub(super) fn has_owners(&self) -> bool {
+        self.run.args.logins.is_some()
     }
 
     pub(super) fn session_timeout(&self) -> Duration {
@@ -65,7 +79,11 @@ impl DeployClient {
     }
 
     pub(super) fn host(&self) -> &BenchHost {
-        &self.hosts[self.host_index()]
+        self.host_at(self.host_index())
+    }
+
+    pub(super) fn host_at(&self, host_index: usize) -> &BenchHost {
+        &self.hosts[host_index]
     }
 
     /// Moves on to the next server.
@@ -86,7 +104,18 @@ impl DeployClient {
     }
 
     pub(super) async fn dial(&self, protocols: &[&str]) -> Result<Box<dyn Duplex>, String> {
-        connection::dial(self.host(), self.source_address, protocols).await.map_err(connection_lost)
+        let socket = self.connect(self.host_index()).await?;
+        connection::secure(socket, self.host(), protocols).await.map_err(connection_lost)
+    }
+
+    pub(super) async fn connect(&self, host_index: usize) -> Result<TcpStream, String> {
+        self.progress().record_connection();
+        connection::connect(self.host_at(host_index), self.source_address).await.map_err(|err| {
+            match err.raw_os_error().map(Errno::from_raw) {
+                Some(Errno::EMFILE) => OUT_OF_FILES.to_owned(),
+                _ => connection_lost(err),
+            }
+        })
     }
 
     /// Runs `step`, and records its latency or its error code.
@@ -114,6 +143,9 @@ pub(super) struct ProviderControl {
     /// Cancelled when the provider has registered for the first time.
     pub(super) registered: CancellationToken,
     started_at: Instant,
+    /// When the provider sent the last request that is known to have renewed its session.
+    renewed_at: Mutex<Instant>,
+    session_timeout: Duration,
     progress: Arc<DeployProgress>,
 }
 
@@ -121,10 +153,12 @@ impl ProviderControl {
     pub(super) fn new(run: &DeployRun, instance: BenchInstance) -> ProviderControl {
         ProviderControl {
             instance,
-            should_drain: run.args.drain && instance.release == Release::Old,
+            should_drain: run.args.drain && instance.release.0 < run.args.deployments,
             stopping: CancellationToken::new(),
             registered: CancellationToken::new(),
             started_at: Instant::now(),
+            renewed_at: Mutex::new(Instant::now()),
+            session_timeout: Duration::from_millis(run.args.timeout_ms.into()),
             progress: run.progress.clone(),
         }
     }
@@ -141,5 +175,12 @@ impl ProviderControl {
     pub(super) fn report_heartbeat(&self, sent_at: Instant) {
         self.progress.record_latency(ClientActivity::Heartbeat, sent_at.elapsed());
         self.progress.record_live(self.instance);
+        *self.renewed_at.lock() = sent_at;
+    }
+
+    /// Reports that the provider exits although no server has confirmed its deregistration.
+    pub(super) fn report_unconfirmed_stop(&self) {
+        let expires_at = *self.renewed_at.lock() + self.session_timeout;
+        self.progress.record_unconfirmed_stop(self.instance, expires_at);
     }
 }

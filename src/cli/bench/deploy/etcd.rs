@@ -101,7 +101,11 @@ pub(super) async fn provide(client: DeployClient, control: ProviderControl) {
         client.measure(ClientActivity::Drain, channel.call(DELETE, key)).await;
         sleep(DRAIN_GRACE).await;
     }
-    client.measure(ClientActivity::Deregistration, channel.call(REVOKE, LeaseRequest { id })).await;
+
+    let revoke = channel.call(REVOKE, LeaseRequest { id });
+    if client.measure(ClientActivity::Deregistration, revoke).await.is_none() {
+        control.report_unconfirmed_stop();
+    }
 }
 
 struct EtcdProvider<'a> {
@@ -240,9 +244,6 @@ async fn watch(
 /// Replaces `list` with the service's current keys, and returns their revision.
 async fn read_list(channel: &mut EtcdChannel<'_>, list: &mut ConsumerList) -> Result<i64, String> {
     let response: RangeResponse = decode(channel.call(RANGE, service_range(list.service)).await?)?;
-    list.clear();
-    for kv in response.kvs {
-        list.insert(&kv.key);
-    }
+    list.replace(response.kvs.iter().map(|kv| &kv.key[..]));
     Ok(response.header.unwrap_or_default().revision)
 }

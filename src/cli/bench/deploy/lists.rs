@@ -5,61 +5,87 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use super::plan::{BenchService, Release};
+use super::plan::{BenchInstance, BenchService, Release};
 use super::progress::DeployProgress;
 
 /// One consumer's copy of a service. A change takes constant time.
 pub(super) struct ConsumerList {
     pub(super) service: BenchService,
-    /// Whether each slot's instance of each [`Release`] is listed.
-    is_listed: Vec<[bool; 2]>,
-    /// The number of listed instances of each [`Release`].
-    counts: [u32; 2],
+    /// For each slot, a bit for each [`Release`] whose instance is listed.
+    listed: Vec<u64>,
+    /// The number of listed instances of each [`Release`], and of all together.
+    counts: [u32; Release::COUNT_MAX],
+    total: u32,
     /// The listed IDs that do not belong to the service.
     unexpected: BTreeSet<Vec<u8>>,
+    progress: Arc<DeployProgress>,
 }
 
 impl ConsumerList {
-    fn new(service: BenchService) -> ConsumerList {
-        let is_listed = vec![[false; 2]; service.size as usize];
-        ConsumerList { service, is_listed, counts: [0; 2], unexpected: BTreeSet::new() }
+    fn new(service: BenchService, progress: Arc<DeployProgress>) -> ConsumerList {
+        ConsumerList {
+            service,
+            listed: vec![0; service.size as usize],
+            counts: [0; Release::COUNT_MAX],
+            total: 0,
+            unexpected: BTreeSet::new(),
+            progress,
+        }
     }
 
-    pub(super) fn clear(&mut self) {
-        *self = ConsumerList::new(self.service);
+    /// Replaces the list with the instances that have these IDs, paths or keys.
+    pub(super) fn replace<'a>(&mut self, names: impl Iterator<Item = &'a [u8]>) {
+        let before =
+            std::mem::replace(self, ConsumerList::new(self.service, self.progress.clone()));
+        for name in names {
+            self.insert(name);
+        }
+
+        for (index, slot) in self.service.slots().enumerate() {
+            let removed = before.listed[index] & !self.listed[index];
+            if removed != 0 {
+                self.progress.record_removal(slot, Release(removed.ilog2()));
+            }
+        }
     }
 
     /// Adds the instance with the ID, path or key `name`.
     pub(super) fn insert(&mut self, name: &[u8]) {
-        if !self.set_listed(name, true) {
+        if let Some(instance) = self.service.find_instance(name) {
+            self.set_listed(instance, true);
+        } else {
             self.unexpected.insert(last_segment(name).to_vec());
         }
     }
 
     /// Removes the instance with the ID, path or key `name`.
     pub(super) fn remove(&mut self, name: &[u8]) {
-        if !self.set_listed(name, false) {
+        if let Some(instance) = self.service.find_instance(name) {
+            self.set_listed(instance, false);
+            self.progress.record_removal(instance.slot, instance.release);
+        } else {
             self.unexpected.remove(last_segment(name));
         }
     }
 
-    /// Returns `false` if `name` does not belong to the service.
-    fn set_listed(&mut self, name: &[u8], is_listed: bool) -> bool {
-        let Some(instance) = self.service.find_instance(name) else { return false };
-        let slot = (instance.slot - self.service.first_slot) as usize;
-        let release = instance.release as usize;
+    fn set_listed(&mut self, instance: BenchInstance, is_listed: bool) {
+        let releases = &mut self.listed[(instance.slot - self.service.first_slot) as usize];
+        let bit = 1 << instance.release.0;
+        if (*releases & bit != 0) == is_listed {
+            return;
+        }
 
-        let was_listed = std::mem::replace(&mut self.is_listed[slot][release], is_listed);
-        self.counts[release] += u32::from(is_listed);
-        self.counts[release] -= u32::from(was_listed);
-        true
+        *releases ^= bit;
+        for count in [&mut self.counts[instance.release.0 as usize], &mut self.total] {
+            *count = if is_listed { *count + 1 } else { *count - 1 };
+        }
     }
 
-    /// Returns whether the list has all instances of `release`, and nothing else.
-    fn matches(&self, release: Release) -> bool {
-        let mut expected = [0; 2];
-        expected[release as usize] = self.service.size;
-        self.counts == expected && self.unexpected.is_empty()
+    /// Returns the release of which the list has all instances, if it has nothing else.
+    fn complete_release(&self) -> Option<Release> {
+        let release = self.listed[0].checked_ilog2()?;
+        let is_complete = [self.counts[release as usize], self.total] == [self.service.size; 2];
+        (is_complete && self.unexpected.is_empty()).then_some(Release(release))
     }
 }
 
@@ -79,7 +105,8 @@ pub(super) struct ConsumerLists {
 
 impl ConsumerLists {
     pub(super) fn new(services: &[BenchService], progress: Arc<DeployProgress>) -> ConsumerLists {
-        let all = services.iter().copied().map(ConsumerList::new).collect();
+        let list = |service: &BenchService| ConsumerList::new(*service, progress.clone());
+        let all = services.iter().map(list).collect();
         ConsumerLists { all, subscribed: CancellationToken::new(), reported: None, progress }
     }
 
@@ -91,8 +118,9 @@ impl ConsumerLists {
 
     /// Reports the state of the lists. Call it after each change while the consumer is subscribed.
     pub(super) fn report(&mut self) {
-        let matches = |release: &Release| self.all.iter().all(|list| list.matches(*release));
-        let release = [Release::Old, Release::New].into_iter().find(matches);
+        let mut releases = self.all.iter().map(ConsumerList::complete_release);
+        let first = releases.next().flatten();
+        let release = first.filter(|_| releases.all(|other| other == first));
         self.set_reported(release);
     }
 
@@ -112,24 +140,49 @@ impl ConsumerLists {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use tokio::time::{Instant, advance};
+
     use super::*;
+
+    const SERVICE: BenchService = BenchService { number: 1, first_slot: 2, size: 2 };
+
+    #[tokio::test(start_paused = true)]
+    async fn a_provider_is_left_to_expire_only_if_it_is_still_listed_when_its_session_can_expire() {
+        let progress = Arc::new(DeployProgress::new(4, 3));
+        let mut list = ConsumerList::new(SERVICE, progress.clone());
+        let timeout = Duration::from_secs(15);
+        let [_, late] = [2, 3].map(|slot| {
+            let instance = BenchInstance { service: SERVICE, slot, release: Release(2) };
+            list.insert(instance.id().as_bytes());
+            progress.record_unconfirmed_stop(instance, Instant::now() + timeout);
+            instance.id()
+        });
+        assert_eq!(list.complete_release(), Some(Release(2)));
+
+        list.replace([late.as_bytes()].into_iter());
+        advance(timeout).await;
+        list.remove(late.as_bytes());
+        assert_eq!(progress.take_left_to_expire(), 1);
+    }
 
     #[test]
     fn a_list_matches_only_if_it_has_exactly_the_instances_of_a_release() {
-        let mut list = ConsumerList::new(BenchService { number: 1, first_slot: 2, size: 2 });
+        let mut list = ConsumerList::new(SERVICE, Arc::new(DeployProgress::new(4, 1)));
         list.insert(b"instance-5");
         list.insert(b"instance-5");
-        assert!(!list.matches(Release::New), "an instance is missing");
+        assert_eq!(list.complete_release(), None, "an instance is missing");
 
         list.insert(b"instance-7");
-        assert!(list.matches(Release::New) && !list.matches(Release::Old));
+        assert_eq!(list.complete_release(), Some(Release(1)));
 
         // An old instance, an instance of another service, and something else.
         for extra in ["instance-4", "instance-9", "other"] {
             list.insert(extra.as_bytes());
-            assert!(!list.matches(Release::New), "{extra}");
+            assert_eq!(list.complete_release(), None, "{extra}");
             list.remove(format!("/services/bench-deploy-1/{extra}").as_bytes());
-            assert!(list.matches(Release::New), "{extra}");
+            assert_eq!(list.complete_release(), Some(Release(1)), "{extra}");
         }
     }
 }

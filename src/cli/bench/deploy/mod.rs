@@ -4,7 +4,8 @@
 //! be running, and the servers have acknowledged a registration or heartbeat of each of them.
 //!
 //! 1. `start`: the old providers register and the consumers subscribe, a few at a time.
-//! 2. `deploy`: each old provider stops, and its successor then starts at another address.
+//! 2. `deploy`: each old provider stops, and its successor then starts at another address. This
+//!    phase can be repeated.
 //! 3. `verify`: nothing changes. This reveals sessions that were lost in the deployment. If the
 //!    servers were restarted before this phase, it measures how long the clients take to return.
 //!
@@ -16,6 +17,7 @@ mod client;
 mod etcd;
 mod http;
 mod lists;
+mod logins;
 mod plan;
 mod progress;
 mod zookeeper;
@@ -35,6 +37,7 @@ use roost_net::threads::spawn;
 
 use self::client::{DeployClient, ProviderControl};
 use self::lists::ConsumerLists;
+use self::logins::BenchLogin;
 use self::plan::{BenchInstance, BenchService, Release};
 use self::progress::DeployProgress;
 use super::args::{DeployArgs, DeployProtocol};
@@ -53,17 +56,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The state that all clients of a run share.
 struct DeployRun {
     args: DeployArgs,
-    hosts: Vec<BenchHost>,
-    /// The credentials of ZooKeeper clients, in the form `NAME:PASSWORD`.
-    login: Option<String>,
+    /// There is at least one.
+    logins: Vec<BenchLogin>,
     progress: Arc<DeployProgress>,
 
     /// Paces the setup and the cleanup, so that only the deployment can overload the servers.
     setup_permits: Semaphore,
     /// Cancelled when all old providers have registered.
     populated: CancellationToken,
-    /// Cancelled when the deployment starts.
-    deploying: CancellationToken,
+    /// Each is cancelled when its deployment starts.
+    deployments: Vec<CancellationToken>,
     /// Cancelled when the clients should leave.
     finished: CancellationToken,
 }
@@ -78,27 +80,27 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     check_file_limit(&args)?;
     let run = Arc::new(DeployRun {
-        args,
-        hosts,
-        login,
-        progress: Arc::default(),
+        logins: logins::load(&args, BenchLogin { hosts, digest: login })?,
+        progress: Arc::new(DeployProgress::new(args.providers, args.deployments)),
         setup_permits: Semaphore::new(SETUP_CLIENTS_MAX),
         populated: CancellationToken::new(),
-        deploying: CancellationToken::new(),
+        deployments: (0..args.deployments).map(|_| CancellationToken::new()).collect(),
         finished: CancellationToken::new(),
+        args,
     });
 
-    run.progress.begin_phase(Release::Old);
+    run.progress.begin_phase(Release::INITIAL);
     let clients = spawn_clients(&run);
     measure("start", &run, output).await?;
 
     let mut input = BufReader::new(stdin());
-    for phase in ["deploy", "verify"] {
+    let deployments = (1..=run.args.deployments).map(|number| ("deploy", number));
+    for (phase, number) in deployments.chain([("verify", run.args.deployments)]) {
         if run.args.step && !wait_for_step(&mut input).await? {
             return Err(local(format!("stdin was closed before the {phase} phase")));
         }
-        run.progress.begin_phase(Release::New);
-        run.deploying.cancel();
+        run.progress.begin_phase(Release(number));
+        run.deployments[number as usize - 1].cancel();
         measure(phase, &run, output).await?;
     }
 
@@ -110,7 +112,7 @@ pub(super) async fn run(
 
 /// Fails if this process cannot open all connections, for which the servers would be blamed.
 fn check_file_limit(args: &DeployArgs) -> Result<(), CliError> {
-    // An HTTP provider deregisters over a second connection.
+    // An HTTP provider opens a second connection when its node is slow.
     let is_http = matches!(args.protocol, DeployProtocol::Http | DeployProtocol::OlderHttp);
     let per_provider = if is_http { 2 } else { 1 };
     let needed = args.providers * per_provider + args.consumers + OTHER_FILES;
@@ -189,31 +191,32 @@ fn spawn_clients(run: &Arc<DeployRun>) -> Vec<JoinHandle<()>> {
     tasks
 }
 
-/// Runs an old provider, and then its successor. `batch` limits how many providers of the service
-/// are replaced at the same time.
+/// Runs a provider, and then its successors. `batch` limits how many providers of the service are
+/// replaced at the same time.
 async fn run_slot(run: Arc<DeployRun>, service: BenchService, slot: u32, batch: Arc<Semaphore>) {
     let start = |release| RunningProvider::start(&run, BenchInstance { service, slot, release });
 
     let permit = run.setup_permits.acquire().await;
-    let old = start(Release::Old).await;
+    let mut provider = start(Release::INITIAL).await;
     drop(permit);
 
-    run.deploying.cancelled().await;
-    let permit = batch.acquire().await;
-    old.stop().await;
-    let new = start(Release::New).await;
-    drop(permit);
+    for (number, deployment) in (1..).zip(&run.deployments) {
+        deployment.cancelled().await;
+        let _permit = batch.acquire().await;
+        provider.stop().await;
+        provider = start(Release(number)).await;
+    }
 
     run.finished.cancelled().await;
     let _permit = run.setup_permits.acquire().await;
-    new.stop().await;
+    provider.stop().await;
 }
 
 async fn run_consumer(run: Arc<DeployRun>, number: u32, services: Vec<BenchService>) {
     run.populated.cancelled().await;
     let permit = run.setup_permits.acquire().await;
 
-    let client = DeployClient::new(run.clone(), number);
+    let client = DeployClient::new(run.clone(), number, number);
     let lists = ConsumerLists::new(&services, run.progress.clone());
     let subscribed = lists.subscribed.clone();
     let task = match run.args.protocol {
@@ -236,7 +239,7 @@ struct RunningProvider {
 impl RunningProvider {
     /// Starts a provider, and waits until it is registered.
     async fn start(run: &Arc<DeployRun>, instance: BenchInstance) -> RunningProvider {
-        let client = DeployClient::new(run.clone(), instance.slot);
+        let client = DeployClient::new(run.clone(), instance.slot, instance.service.number);
         let control = ProviderControl::new(run, instance);
         let registered = control.registered.clone();
         let stopping = control.stopping.clone();

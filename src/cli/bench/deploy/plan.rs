@@ -10,18 +10,23 @@ use rand::seq::IndexedRandom;
 
 /// The start of the range reserved for benchmarks (RFC 2544), where no real host responds.
 const FIRST_HOST: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 1);
+/// How many addresses of that range the instances use. It allows two for each slot.
+const HOSTS: u32 = 120_000;
 /// The port that every instance registers.
 pub(super) const PORT: u16 = 8080;
 
-/// Whether a provider runs before or after the deployment.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Release {
-    #[default]
-    Old,
-    New,
+/// The number of the deployment that starts a provider.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Release(pub(super) u32);
+
+impl Release {
+    /// The providers that run before the first deployment.
+    pub(super) const INITIAL: Release = Release(0);
+    /// A bound on the number of releases, so that a set of them fits in a `u64`.
+    pub(super) const COUNT_MAX: usize = u64::BITS as usize;
 }
 
-/// A service with `size` slots. Each slot holds an old instance, and later a new one.
+/// A service with `size` slots. Each slot holds an instance of each release in turn.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BenchService {
     pub(super) number: u32,
@@ -41,9 +46,10 @@ impl BenchService {
     /// Returns the instance whose ID is at the end of `name`, if it belongs to this service.
     pub(super) fn find_instance(self, name: &[u8]) -> Option<BenchInstance> {
         let number = trailing_number(name)?;
-        let slot = number / 2;
-        let release = if number.is_multiple_of(2) { Release::Old } else { Release::New };
-        self.slots().contains(&slot).then_some(BenchInstance { service: self, slot, release })
+        let slot = number % HOSTS / 2;
+        let release = Release(number / HOSTS * 2 + number % 2);
+        let is_planned = self.slots().contains(&slot) && (release.0 as usize) < Release::COUNT_MAX;
+        is_planned.then_some(BenchInstance { service: self, slot, release })
     }
 }
 
@@ -55,8 +61,9 @@ pub(super) struct BenchInstance {
 }
 
 impl BenchInstance {
+    /// Returns a number that no other instance has. Reused IDs could hide a leak in a server.
     fn number(self) -> u32 {
-        self.slot * 2 + self.release as u32
+        self.release.0 / 2 * HOSTS + self.slot * 2 + self.release.0 % 2
     }
 
     pub(super) fn id(self) -> String {
@@ -64,7 +71,7 @@ impl BenchInstance {
     }
 
     pub(super) fn host(self) -> Ipv4Addr {
-        Ipv4Addr::from_bits(FIRST_HOST.to_bits() + self.number())
+        Ipv4Addr::from_bits(FIRST_HOST.to_bits() + self.number() % HOSTS)
     }
 }
 

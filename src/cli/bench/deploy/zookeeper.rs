@@ -14,7 +14,7 @@ use roost_core::jute::{
     Auth, ConnectRequest, ConnectResponse, Create, PathWatch, ReadOp, Request, Response,
     SetWatches, WriteOp, xids,
 };
-use roost_core::types::{Code, Data};
+use roost_core::types::{Acl, AclId, Code, Data, Perms};
 
 use super::client::{DRAIN_GRACE, DeployClient, ProviderControl};
 use super::lists::ConsumerLists;
@@ -31,6 +31,16 @@ fn service_path(service: BenchService) -> String {
 
 fn instance_path(instance: BenchInstance) -> String {
     format!("{}/{}", service_path(instance.service), instance.id())
+}
+
+/// Builds a request for a znode of a service. If that has an owner, the others may only read.
+fn create_owned(client: &DeployClient, path: &str, data: &[u8], flags: i32) -> WriteOp {
+    let mut create = Create::open(path, data, flags);
+    if client.has_owners() {
+        let owner = Acl { perms: Perms::ALL, id: AclId::new("auth", "") };
+        create.acl = vec![owner, Acl::everyone(Perms::READ)];
+    }
+    WriteOp::Create(create)
 }
 
 fn error_code(number: i32) -> String {
@@ -94,7 +104,8 @@ impl<'a> JavaSession<'a> {
         if let Some(login) = client.login() {
             let auth = Some(Data::new(login.as_bytes()));
             let request = Request::Auth(Auth { kind: 0, scheme: "digest".to_owned(), auth });
-            self.call(request).await?;
+            // The Java client does not wait for the response either.
+            self.push(&request)?;
         }
         Ok(())
     }
@@ -126,6 +137,10 @@ impl<'a> JavaSession<'a> {
             if let Ok(message) = timeout_at(ping_at.min(give_up_at), connection.next()).await {
                 let message = message.map_err(connection_lost)?;
                 self.received_at = Instant::now();
+                if let Message::Reply { xid: xids::AUTH, result, .. } = message {
+                    result.map_err(error_code)?;
+                    continue;
+                }
                 if let Message::Reply { xid: 1.., zxid, .. } = message {
                     self.last_zxid = self.last_zxid.max(zxid);
                 }
@@ -177,7 +192,11 @@ pub(super) async fn provide(client: DeployClient, control: ProviderControl) {
         client.measure(ClientActivity::Drain, session.call(delete)).await;
         sleep(DRAIN_GRACE).await;
     }
-    client.measure(ClientActivity::Deregistration, session.call(Request::CloseSession)).await;
+
+    let close = session.call(Request::CloseSession);
+    if client.measure(ClientActivity::Deregistration, close).await.is_none() {
+        control.report_unconfirmed_stop();
+    }
 }
 
 async fn stay_registered(session: &mut JavaSession<'_>, control: &ProviderControl) {
@@ -225,15 +244,15 @@ async fn register(
         let is_retry = *creation == ZnodeCreation::Uncertain;
         *creation = ZnodeCreation::Uncertain;
 
-        let create = WriteOp::Create(Create::open(&path, data.as_bytes(), EPHEMERAL));
+        let create = create_owned(session.client, &path, data.as_bytes(), EPHEMERAL);
         let repairs = match session.exchange(Request::Write(create)).await? {
             Ok(_) => break,
             Err(code) if code == Code::NodeExists.number() && is_retry => break,
             // An earlier run of the benchmark has left the znode behind.
             Err(code) if code == Code::NodeExists.number() => vec![WriteOp::delete(&path)],
             Err(code) if code == Code::NoNode.number() => {
-                let parents = [ROOT, &service_path(instance.service)];
-                parents.map(|path| WriteOp::Create(Create::open(path, b"", 0))).into()
+                let service = create_owned(session.client, &service_path(instance.service), b"", 0);
+                vec![WriteOp::Create(Create::open(ROOT, b"", 0)), service]
             }
             Err(code) => return Err(error_code(code)),
         };
@@ -309,10 +328,7 @@ async fn watch(
                     && let Some(index) = reading.pop_front()
                 {
                     has_watch[index] = true;
-                    lists.all[index].clear();
-                    for name in names {
-                        lists.all[index].insert(name.as_bytes());
-                    }
+                    lists.all[index].replace(names.iter().map(|name| name.as_bytes()));
                 }
                 lists.report();
             }

@@ -17,10 +17,11 @@ use hyper::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Method, Response};
 use hyper_util::rt::TokioIo;
+use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::retry::{RequestFailure, STREAM_ENDED};
-use crate::cli::bench::connection::{CLIENT_TIMEOUT, within};
+use crate::cli::bench::connection::{CLIENT_TIMEOUT, CONNECTION_LOST, secure};
 use crate::cli::bench::deploy::client::DeployClient;
 
 /// How long the library normally waits for a connection, and then for a response.
@@ -43,8 +44,24 @@ impl Connection {
         limit: Duration,
     ) -> Result<Connection, RequestFailure> {
         let host_index = client.host_index();
-        let headers = client.host().headers.clone();
-        let socket = within(limit, client.dial(&[])).await.map_err(RequestFailure::new)?;
+        let open = async {
+            let socket = client.connect(host_index).await.map_err(RequestFailure::new)?;
+            Connection::over(socket, client, host_index, &[]).await
+        };
+        timeout(limit, open).await.map_err(|_| RequestFailure::new(CLIENT_TIMEOUT))?
+    }
+
+    /// Sets up a connection over `socket`. With TLS, it offers `protocols` through ALPN.
+    pub(super) async fn over(
+        socket: TcpStream,
+        client: &DeployClient,
+        host_index: usize,
+        protocols: &[&str],
+    ) -> Result<Connection, RequestFailure> {
+        let host = client.host_at(host_index);
+        let headers = host.headers.clone();
+        let socket = secure(socket, host, protocols).await;
+        let socket = socket.map_err(|_| RequestFailure::new(CONNECTION_LOST))?;
 
         let (sender, driver) = http1::handshake(TokioIo::new(socket)).await?;
         Ok(Connection { host_index, headers, sender, driver: driver.boxed().fuse() })
@@ -78,7 +95,7 @@ impl Connection {
         if !status.is_success() {
             return Err(RequestFailure::from_response(
                 status,
-                &self.read_all(response, limit).await?,
+                &self.read_all(response.into_body(), limit).await?,
             ));
         }
         Ok(response)
@@ -92,15 +109,15 @@ impl Connection {
         limit: Duration,
     ) -> Result<Bytes, RequestFailure> {
         let response = self.send(request, body, limit).await?;
-        self.read_all(response, limit).await
+        self.read_all(response.into_body(), limit).await
     }
 
-    async fn read_all(
+    pub(super) async fn read_all(
         &mut self,
-        response: Response<Incoming>,
+        body: Incoming,
         limit: Duration,
     ) -> Result<Bytes, RequestFailure> {
-        Ok(drive(&mut self.driver, limit, response.into_body().collect()).await??.to_bytes())
+        Ok(drive(&mut self.driver, limit, body.collect()).await??.to_bytes())
     }
 
     /// Returns the next chunk of a response body that is not supposed to end.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::Request;
 use hyper::header::{ACCEPT, CONNECTION, HeaderValue};
 
+use super::caller::{CallStagger, LibraryCall, LibraryCaller, UNLIMITED};
 use super::connection::{Connection, RESPONSE_TIMEOUT};
 use super::events::{UnparsedEvent, UnparsedEvents};
 use super::retry::{RequestFailure, StreamBackoff};
@@ -20,7 +21,7 @@ const KEEP_ALIVE_MS: u32 = 1_500;
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long any other node may be silent.
 const SILENCE_MAX: Duration = Duration::from_secs(25);
-/// How long a node may take to confirm that its state is current.
+/// How long version 0.9.0 waits for a node to confirm that its state is current.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a node that was stale from the start.
 const STALE_PAUSE: Duration = Duration::from_secs(1);
@@ -56,11 +57,11 @@ struct HttpConsumer<'a> {
 impl HttpConsumer<'_> {
     /// Opens a stream, and updates the lists until it fails.
     async fn watch(&mut self, backoff: &mut StreamBackoff) -> Result<Infallible, RequestFailure> {
-        if self.zxids.contains(&None) {
-            self.confirm_state(CONFIRMATION_TIMEOUT).await?;
+        if self.zxids.contains(&None) && self.client.is_older_library() {
+            Box::pin(self.confirm_state(CONFIRMATION_TIMEOUT)).await?;
         }
 
-        let mut events = self.subscribe(backoff.response_timeout(self.client)).await?;
+        let mut events = self.subscribe().await?;
         let mut is_stale = false;
         let mut has_position = false;
         loop {
@@ -98,25 +99,38 @@ impl HttpConsumer<'_> {
         Ok(())
     }
 
-    async fn subscribe(&mut self, limit: Duration) -> Result<UnparsedEvents, RequestFailure> {
-        let mut request = Request::post("/v1/watch")
-            .header(CONNECTION, "close")
-            .header(ACCEPT, "text/event-stream")
-            .header(KEEP_ALIVE_HEADER, KEEP_ALIVE_MS);
-        if let Some(cluster) = &self.cluster {
-            request = request.header(CLUSTER_HEADER, cluster);
-        }
+    async fn subscribe(&mut self) -> Result<UnparsedEvents, RequestFailure> {
+        // A first list must have what was registered before.
+        let (path, stagger) = if self.zxids.contains(&None) && !self.client.is_older_library() {
+            let others = (self.client.host_count() as u32 - 1).max(1);
+            let stagger = CallStagger::fixed(RESPONSE_TIMEOUT / others);
+            ("/v1/watch?consistency=linearizable", CallStagger { tries_all_nodes: true, ..stagger })
+        } else {
+            ("/v1/watch", CallStagger::fixed(RESPONSE_TIMEOUT))
+        };
+        let request = || {
+            let request = Request::post(path)
+                .header(ACCEPT, "text/event-stream")
+                .header(KEEP_ALIVE_HEADER, KEEP_ALIVE_MS);
+            match &self.cluster {
+                Some(cluster) => request.header(CLUSTER_HEADER, cluster),
+                None => request,
+            }
+        };
 
-        let mut connection = Connection::open(self.client, limit).await?;
-        let response = connection.send(request, self.request_body(), limit).await;
-        let distrusts_silence = self.client.is_older_library() || self.cluster.is_none();
-        if response.as_ref().is_err_and(|failure| {
-            (distrusts_silence && failure.is_timeout()) || !failure.is_temporary()
-        }) {
+        let call = LibraryCall {
+            activity: ClientActivity::Subscription,
+            request: &request,
+            body: &self.request_body(),
+            limit: UNLIMITED,
+            stagger,
+        };
+        let response = LibraryCaller::new(self.client).open(&call).await;
+        if response.as_ref().is_err_and(|failure| failure.is_timeout() || !failure.is_temporary()) {
             // The library suspects a new cluster, which would never reach its position.
             self.forget_position();
         }
-        let response = response?;
+        let (connection, response) = response?;
 
         let cluster = response.headers().get(CLUSTER_HEADER);
         if cluster.is_some() && cluster != self.cluster.as_ref() {
@@ -157,18 +171,17 @@ impl HttpConsumer<'_> {
                 Box::pin(self.confirm_state(RESPONSE_TIMEOUT)).await?;
                 return Err(RequestFailure::new(STALE));
             }
-            self.lists.all[index].clear();
-        } else if zxid <= self.zxids[index] {
-            return Ok(());
+            self.lists.all[index].replace(event.upserted_ids());
+        } else if zxid > self.zxids[index] {
+            for path in event.removed_paths() {
+                self.lists.all[index].remove(path);
+            }
+            for id in event.upserted_ids() {
+                self.lists.all[index].insert(id);
+            }
         }
 
-        self.zxids[index] = zxid;
-        for path in event.removed_paths() {
-            self.lists.all[index].remove(path);
-        }
-        for id in event.upserted_ids() {
-            self.lists.all[index].insert(id);
-        }
+        self.zxids[index] = self.zxids[index].max(zxid);
         Ok(())
     }
 }

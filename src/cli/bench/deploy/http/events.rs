@@ -94,6 +94,12 @@ impl UnparsedEvents {
         }
     }
 
+    /// Reads the response to its end, and returns its connection.
+    pub(super) async fn finish(mut self) -> Result<Connection, RequestFailure> {
+        self.connection.read_all(self.body, self.silence).await?;
+        Ok(self.connection)
+    }
+
     /// Returns the next line with its line break. It is copied only if it spans several chunks.
     async fn next_line(&mut self) -> Result<Bytes, RequestFailure> {
         let mut line = BytesMut::new();

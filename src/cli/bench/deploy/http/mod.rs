@@ -4,12 +4,15 @@
 //! can also behave like version 0.9.0, because the servers have to cope with the clients that are
 //! already deployed.
 //!
-//! The one difference is in the `start` phase. If a consumer has no list yet and its node has no
-//! quorum, it tries the next node instead of looking for the newest stale list.
+//! There are three differences. A consumer without a list does not look for the newest stale one
+//! when the cluster has no quorum. An abandoned request ends with a normal close, never with a
+//! reset. And a client resumes its TLS session at the same node more than once.
 
+mod caller;
 mod connection;
 mod consumer;
 mod events;
+mod older;
 mod provider;
 mod retry;
 

@@ -1,14 +1,14 @@
-//! A provider. It keeps one connection for its heartbeats, its drain and its deregistration. If a
-//! heartbeat fails, it repeats its registration on the next node.
+//! A provider. It uses one connection for its registration, its heartbeats, its drain and its
+//! deregistration, and registers again only if its session or its instance is gone.
 //!
-//! Version 0.9.0 also does so if the heartbeat was merely late, and opens a new connection for
-//! every other request.
+//! Version 0.9.0 registers again whenever a heartbeat fails.
 
-use std::convert::Infallible;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper::header::{ACCEPT, CONNECTION};
+use futures::future::{Either, select};
+use hyper::header::ACCEPT;
 use hyper::http::request::Builder;
 use hyper::{Method, Request};
 use parking_lot::Mutex;
@@ -18,19 +18,20 @@ use tokio::time::{Instant, sleep};
 
 use roost_client::client::encode_path;
 
-use super::connection::{Connection, RESPONSE_TIMEOUT};
+use super::caller::{CallStagger, LibraryCall, LibraryCaller, UNLIMITED};
+use super::connection::RESPONSE_TIMEOUT;
 use super::events::UnparsedEvents;
-use super::retry::{RequestFailure, StreamBackoff, call_staggered};
-use crate::cli::bench::connection::CLIENT_TIMEOUT;
+use super::retry::{RequestFailure, StreamBackoff};
 use crate::cli::bench::deploy::client::{DRAIN_GRACE, DeployClient, ProviderControl};
 use crate::cli::bench::deploy::plan::PORT;
 use crate::cli::bench::deploy::progress::ClientActivity;
 
 const SESSION_HEADER: &str = "roost-session";
+const KEY_HEADER: &str = "idempotency-key";
+const HEARTBEATS_HEADER: &str = "roost-heartbeats";
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
+/// When the first heartbeat follows a registration whose stream the client had to close.
 const FIRST_HEARTBEAT_DELAY: Duration = Duration::from_millis(100);
-/// The shortest timeout to which the retries of a late heartbeat are reduced.
-const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The shortest pause before a provider that somebody has deregistered registers again.
 const RETURN_DELAY_MIN: Duration = Duration::from_secs(2);
 
@@ -40,13 +41,10 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 const DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 500}"#;
 /// The same for version 0.9.0, which sends only one request.
 const OLDER_DRAIN_BODY: &str = r#"{"deadline_ms": 7000, "wait_ms": 4500}"#;
-/// How long the deregistration may take if no node has accepted the drain.
+/// How long the deregistration may take without a drain.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time that a request gets when the drain has used up its own.
 const HURRIED_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a drain or a deregistration waits for a connection while other nodes remain to be
-/// tried.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The time that a node gets even if the deadline is closer.
-const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
 /// The data of a `registered` event.
 #[derive(Clone, Default, Deserialize)]
@@ -90,65 +88,57 @@ struct SessionCall<'a> {
     path: &'a str,
     body: &'a str,
     limit: Duration,
+    stagger: CallStagger,
 }
 
 /// Runs a provider until it is told to stop.
 pub(in crate::cli::bench::deploy) async fn provide(client: DeployClient, control: ProviderControl) {
     let provider = HttpProvider {
-        client,
+        client: &client,
+        caller: LibraryCaller::new(&client),
         control,
-        idempotency_key: format!("{:032x}", rand::random::<u128>()),
+        idempotency_key: random_key(),
         run_id: format!("{:016x}", rand::random::<u64>()),
         granted: Mutex::default(),
-        kept: Mutex::default(),
     };
 
-    // The heartbeats continue during the drain.
-    let limit = tokio::select! {
-        biased;
-        limit = provider.prepare_to_stop() => limit,
-        never = provider.stay_registered() => match never {},
-    };
-
-    // If this fails, the instance stays listed until its session expires.
-    let path = format!("/v1/sessions/{}", provider.granted.lock().session);
-    let activity = ClientActivity::Deregistration;
-    let call = SessionCall { activity, method: Method::DELETE, path: &path, body: "", limit };
-    let start = Instant::now();
-    if provider.call(&call).await.is_ok() {
-        provider.client.progress().record_latency(activity, start.elapsed());
+    // The heartbeats continue during the drain. One that is in flight after that passes its
+    // connection on to the deregistration.
+    let stop = pin!(provider.stop());
+    let heartbeats = pin!(provider.stay_registered());
+    if let Either::Right(((), stop)) = select(stop, heartbeats).await {
+        stop.await;
     }
 }
 
-struct HttpProvider {
-    client: DeployClient,
+struct HttpProvider<'a> {
+    client: &'a DeployClient,
+    caller: LibraryCaller<'a>,
     control: ProviderControl,
     idempotency_key: String,
     run_id: String,
     /// The latest session. It is empty until the first registration.
     granted: Mutex<GrantedSession>,
-    /// The connection of the heartbeats, while it is idle.
-    kept: Mutex<Option<Connection>>,
 }
 
-impl HttpProvider {
-    /// Registers and sends heartbeats.
-    async fn stay_registered(&self) -> Infallible {
+impl HttpProvider<'_> {
+    /// Registers and sends heartbeats, until the deregistration begins.
+    async fn stay_registered(&self) {
         let mut backoff = StreamBackoff::new(self.client.session_timeout() / 2);
-        loop {
-            let (activity, failure) = match self.register(&mut backoff).await {
-                Ok(granted) => {
-                    self.record_registration(&granted);
-                    let Err(failure) = self.send_heartbeats(&granted, &mut backoff).await;
-                    (ClientActivity::Heartbeat, failure)
+        while !self.caller.is_closing() {
+            match self.register(&mut backoff).await {
+                Ok(first_delay) => self.send_heartbeats(first_delay, &mut backoff).await,
+                Err(failure) => {
+                    self.record_failure(ClientActivity::Registration, &failure);
+                    self.client.rotate();
+                    backoff.wait(&failure).await;
                 }
-                Err(failure) => (ClientActivity::Registration, failure),
-            };
-
-            self.client.progress().record_failure(activity, &failure.code);
-            self.client.rotate();
-            backoff.wait(&failure).await;
+            }
         }
+    }
+
+    fn record_failure(&self, activity: ClientActivity, failure: &RequestFailure) {
+        self.client.progress().record_failure(activity, &failure.code);
     }
 
     /// Starts a request other than a heartbeat.
@@ -156,18 +146,22 @@ impl HttpProvider {
         Request::builder().method(method).uri(path).header("roost-run-id", &self.run_id)
     }
 
-    /// Opens a live registration, and closes its stream as soon as the instance is registered.
-    async fn register(
-        &self,
-        backoff: &mut StreamBackoff,
-    ) -> Result<GrantedSession, RequestFailure> {
+    /// Registers the instance, and returns the time until its first heartbeat.
+    async fn register(&self, backoff: &mut StreamBackoff) -> Result<Duration, RequestFailure> {
         let instance = self.control.instance;
         let session_timeout = self.client.session_timeout();
-        let request = self
-            .request(Method::POST, &format!("/v1/services/{}/live", instance.service.name()))
-            .header(CONNECTION, "close")
-            .header(ACCEPT, "text/event-stream")
-            .header("idempotency-key", &self.idempotency_key);
+        let path = format!("/v1/services/{}/live", instance.service.name());
+        let request = || {
+            let request = self
+                .request(Method::POST, &path)
+                .header(ACCEPT, "text/event-stream")
+                .header(KEY_HEADER, &self.idempotency_key);
+            if self.client.is_older_library() {
+                request
+            } else {
+                request.header(HEARTBEATS_HEADER, "client")
+            }
+        };
         let body = format!(
             r#"{{"port": {PORT}, "host": "{}", "id": "{}", "timeout_ms": {}}}"#,
             instance.host(),
@@ -175,12 +169,18 @@ impl HttpProvider {
             session_timeout.as_millis()
         );
 
-        let limit = backoff.response_timeout(&self.client);
-        let mut connection = Connection::open(&self.client, limit).await?;
-        let response = connection.send(request, body, limit).await?;
+        let call = LibraryCall {
+            activity: ClientActivity::Registration,
+            request: &request,
+            body: &body,
+            limit: UNLIMITED,
+            stagger: CallStagger::fixed(RESPONSE_TIMEOUT),
+        };
+        let (connection, response) = self.caller.open(&call).await?;
+        let will_end = response.headers().contains_key(HEARTBEATS_HEADER);
         let mut events = UnparsedEvents::new(connection, response.into_body(), session_timeout / 2);
 
-        loop {
+        let granted: GrantedSession = loop {
             let event = events.next().await?;
             if event.name == "problem" || event.name == "ended" {
                 // A node that is stopping ends the stream itself.
@@ -192,9 +192,17 @@ impl HttpProvider {
 
             backoff.record_event();
             if event.name == "registered" {
-                return Ok(serde_json::from_slice(&event.data)?);
+                break serde_json::from_slice(&event.data)?;
             }
+        };
+
+        let mut first_delay = FIRST_HEARTBEAT_DELAY;
+        if will_end && let Ok(connection) = events.finish().await {
+            self.caller.keep(connection);
+            first_delay = Duration::from_millis(granted.timeout_ms) / HEARTBEATS_PER_TIMEOUT;
         }
+        self.record_registration(&granted);
+        Ok(first_delay)
     }
 
     fn record_registration(&self, granted: &GrantedSession) {
@@ -206,41 +214,47 @@ impl HttpProvider {
         self.control.report_registration();
     }
 
-    async fn send_heartbeats(
-        &self,
-        granted: &GrantedSession,
-        backoff: &mut StreamBackoff,
-    ) -> Result<Infallible, RequestFailure> {
-        let interval = Duration::from_millis(granted.timeout_ms) / HEARTBEATS_PER_TIMEOUT;
-        sleep(FIRST_HEARTBEAT_DELAY).await;
-
+    /// Sends heartbeats until the provider has to register again, or the deregistration begins.
+    async fn send_heartbeats(&self, first_delay: Duration, backoff: &mut StreamBackoff) {
+        let granted = self.granted.lock().clone();
+        let session_timeout = Duration::from_millis(granted.timeout_ms);
+        let interval = session_timeout / HEARTBEATS_PER_TIMEOUT;
         let path = format!("/v1/sessions/{}", granted.session);
-        let heartbeat = || Request::put(&path).header(SESSION_HEADER, &granted.token);
+        let request = || Request::put(&path).header(SESSION_HEADER, &granted.token);
+        // The copies come sooner when the session is about to expire.
+        let stagger =
+            CallStagger { fraction: 0.25, ..CallStagger::fixed(interval.min(RESPONSE_TIMEOUT)) };
 
         let mut is_drained = false;
         let mut renewed_at = Instant::now();
-        loop {
+        sleep(first_delay).await;
+
+        while !self.caller.is_closing() {
             let sent_at = Instant::now();
-            let limit = self.heartbeat_timeout(interval, renewed_at);
-            let body = match self.exchange(heartbeat, "", limit).await {
-                Err(failure) if failure.is_timeout() && !self.client.is_older_library() => {
-                    self.client.progress().record_failure(ClientActivity::Heartbeat, &failure.code);
-                    self.client.rotate();
-                    backoff.wait(&failure).await;
-                    continue;
-                }
-                result => result?,
-            };
+            let limit =
+                session_timeout.checked_sub(renewed_at.elapsed()).unwrap_or(session_timeout);
+            let activity = ClientActivity::Heartbeat;
+            let call = LibraryCall { activity, request: &request, body: "", limit, stagger };
+            let result = self.caller.fetch(&call).await;
+            if self.caller.is_closing() {
+                return;
+            }
+
+            let response: HeartbeatBody =
+                match result.and_then(|body| Ok(serde_json::from_slice(&body)?)) {
+                    Ok(response) => response,
+                    Err(failure) if self.recover(&failure, backoff).await => continue,
+                    Err(_) => return,
+                };
             renewed_at = Instant::now();
             backoff.record_event();
-            let response: HeartbeatBody = serde_json::from_slice(&body)?;
 
             // An instance that a drain has removed must not return.
             if response.ephemerals != Some(0) {
                 is_drained = response.draining.is_some();
             } else if !is_drained {
-                sleep(RETURN_DELAY_MIN.max(self.client.session_timeout() / 3)).await;
-                return Err(RequestFailure::new("deregistered"));
+                self.client.progress().record_failure(activity, "deregistered");
+                return sleep(RETURN_DELAY_MIN.max(session_timeout / 3)).await;
             }
 
             self.control.report_heartbeat(sent_at);
@@ -248,50 +262,48 @@ impl HttpProvider {
         }
     }
 
-    /// Returns how long a heartbeat may take. The time shrinks when the session is about to expire.
-    fn heartbeat_timeout(&self, interval: Duration, renewed_at: Instant) -> Duration {
-        let usual = interval.min(RESPONSE_TIMEOUT);
-        let left = (interval * HEARTBEATS_PER_TIMEOUT).saturating_sub(renewed_at.elapsed());
-        if left.is_zero() || self.client.is_older_library() {
-            return usual;
+    /// Handles a failed heartbeat, and returns whether to send another one.
+    async fn recover(&self, failure: &RequestFailure, backoff: &mut StreamBackoff) -> bool {
+        self.record_failure(ClientActivity::Heartbeat, failure);
+        if failure.is_gone() && !self.client.is_older_library() {
+            return false;
         }
-        usual.min(HEARTBEAT_TIMEOUT_MIN.max(left / 4))
+
+        self.client.rotate();
+        backoff.wait(failure).await;
+        !self.client.is_older_library()
     }
 
-    /// Sends one request, and keeps its connection. Opens a new one if the kept connection is in
-    /// use, or turns out to be closed.
-    async fn exchange(
-        &self,
-        request: impl Fn() -> Builder,
-        body: &str,
-        limit: Duration,
-    ) -> Result<Bytes, RequestFailure> {
-        let mut kept = self.kept.lock().take();
-        kept.take_if(|connection| connection.host_index != self.client.host_index());
-        loop {
-            let is_reused = kept.is_some();
-            let mut connection = match kept.take() {
-                Some(connection) => connection,
-                None => Connection::open(&self.client, RESPONSE_TIMEOUT).await?,
-            };
-
-            match connection.fetch(request(), body.to_owned(), limit).await {
-                Ok(body) => {
-                    *self.kept.lock() = Some(connection);
-                    return Ok(body);
-                }
-                Err(failure) if is_reused && failure.status.is_none() && !failure.is_timeout() => {}
-                Err(failure) => return Err(failure),
-            }
-        }
-    }
-
-    /// Waits until the provider should stop, and drains it if that was asked for. Returns how long
-    /// the deregistration may take.
-    async fn prepare_to_stop(&self) -> Duration {
+    /// Waits until the provider should stop, and deregisters it.
+    async fn stop(&self) {
         self.control.stopping.cancelled().await;
+        let limit = self.prepare_to_stop().await;
+        self.caller.begin_closing();
+
+        let path = format!("/v1/sessions/{}", self.granted.lock().session);
+        let activity = ClientActivity::Deregistration;
+        let call = SessionCall {
+            activity,
+            method: Method::DELETE,
+            path: &path,
+            body: "",
+            limit,
+            stagger: CallStagger::DEFAULT,
+        };
+        let start = Instant::now();
+        match self.call(&call).await {
+            Ok(_) => self.client.progress().record_latency(activity, start.elapsed()),
+            // Another copy of the request has ended the session.
+            Err(failure) if failure.is_gone() => {}
+            Err(_) => self.control.report_unconfirmed_stop(),
+        }
+    }
+
+    /// Drains the provider if that was asked for. Returns how long the deregistration may take.
+    async fn prepare_to_stop(&self) -> Duration {
+        let is_older = self.client.is_older_library();
         if !self.control.should_drain {
-            return RESPONSE_TIMEOUT;
+            return if is_older { RESPONSE_TIMEOUT } else { CLOSE_TIMEOUT };
         }
 
         let start = Instant::now();
@@ -306,8 +318,15 @@ impl HttpProvider {
             Err(failure) => failure.status.is_none_or(|status| status.is_server_error()),
         };
 
+        let unused = DRAIN_TIMEOUT.saturating_sub(start.elapsed());
+        let limit = match (is_older, is_outage) {
+            (false, true) => return DRAIN_GRACE + HURRIED_TIMEOUT,
+            (false, false) => RESPONSE_TIMEOUT + unused,
+            (true, true) => HURRIED_TIMEOUT,
+            (true, false) => RESPONSE_TIMEOUT,
+        };
         sleep(DRAIN_GRACE).await;
-        if is_outage { HURRIED_TIMEOUT } else { RESPONSE_TIMEOUT }
+        limit
     }
 
     /// Starts the drain, and returns the latest report on its consumers.
@@ -322,6 +341,7 @@ impl HttpProvider {
             path: &path,
             body: if self.client.is_older_library() { OLDER_DRAIN_BODY } else { DRAIN_BODY },
             limit: DRAIN_TIMEOUT,
+            stagger: CallStagger::DEFAULT,
         };
         let stragglers: DrainStragglers = serde_json::from_slice(&self.call(&call).await?)?;
 
@@ -334,10 +354,12 @@ impl HttpProvider {
         let path =
             format!("/v1/drain?instance={}&wait_ms={wait_ms}", encode_path(&stragglers.path));
         let limit = left.max(HURRIED_TIMEOUT);
-        let wait = SessionCall { method: Method::GET, path: &path, body: "", limit, ..call };
 
         // The node is expected to be silent, so that is no reason to repeat this request.
-        match self.call_with_stagger(&wait, Some(DRAIN_TIMEOUT)).await {
+        let stagger = CallStagger::fixed(DRAIN_TIMEOUT);
+        let wait =
+            SessionCall { method: Method::GET, path: &path, body: "", limit, stagger, ..call };
+        match self.call(&wait).await {
             Ok(body) => Ok(serde_json::from_slice(&body)?),
             Err(_) => Ok(stragglers),
         }
@@ -345,74 +367,23 @@ impl HttpProvider {
 
     /// Repeats `call` until a node handles it or its limit has passed. Records the failures.
     async fn call(&self, call: &SessionCall<'_>) -> Result<Bytes, RequestFailure> {
-        if self.client.is_older_library() {
-            return self.call_each_node(call).await;
-        }
-        self.call_with_stagger(call, None).await
-    }
-
-    /// Like [`call`](Self::call). `stagger` overrides how long an attempt may be silent.
-    async fn call_with_stagger(
-        &self,
-        call: &SessionCall<'_>,
-        stagger: Option<Duration>,
-    ) -> Result<Bytes, RequestFailure> {
+        let SessionCall { activity, path, body, limit, stagger, .. } = *call;
         let token = self.granted.lock().token.clone();
-        let request =
-            || self.request(call.method.clone(), call.path).header(SESSION_HEADER, &token);
-        let record_failure =
-            |code: &str| self.client.progress().record_failure(call.activity, code);
-        let attempt = || async {
-            let result = self.exchange(&request, call.body, call.limit).await;
-            // A timeout counts once, when the whole call has failed.
-            if let Err(failure) = &result
-                && !failure.is_timeout()
-            {
-                record_failure(&failure.code);
+        let needs_key = call.method == Method::POST && !self.client.is_older_library();
+        let key = needs_key.then(random_key);
+        let request = || {
+            let request = self.request(call.method.clone(), path).header(SESSION_HEADER, &token);
+            match &key {
+                Some(key) => request.header(KEY_HEADER, key),
+                None => request,
             }
-            result
         };
 
-        // The heartbeats stay with their node, wherever the attempts go.
-        let host_index = self.client.host_index();
-        let outcome = call_staggered(&self.client, call.limit, stagger, attempt).await;
-        self.client.return_to(host_index);
-
-        outcome.unwrap_or_else(|| {
-            record_failure(CLIENT_TIMEOUT);
-            Err(RequestFailure::new(CLIENT_TIMEOUT))
-        })
+        let call = LibraryCall { activity, request: &request, body, limit, stagger };
+        self.caller.fetch(&call).await.inspect_err(|failure| self.record_failure(activity, failure))
     }
+}
 
-    /// Like [`call`](Self::call), but tries each node once and in turn, as version 0.9.0 does.
-    async fn call_each_node(&self, call: &SessionCall<'_>) -> Result<Bytes, RequestFailure> {
-        let SessionCall { activity, path, body, limit, .. } = *call;
-        let token = self.granted.lock().token.clone();
-        let start = Instant::now();
-        let mut nodes_left = self.client.host_count();
-
-        loop {
-            nodes_left -= 1;
-            let remaining = limit.saturating_sub(start.elapsed()).max(ATTEMPT_TIMEOUT_MIN);
-            let connect_limit = if nodes_left > 0 { CONNECT_TIMEOUT } else { RESPONSE_TIMEOUT };
-            let request = self
-                .request(call.method.clone(), path)
-                .header(CONNECTION, "close")
-                .header(SESSION_HEADER, &token);
-            let result = match Connection::open(&self.client, remaining.min(connect_limit)).await {
-                Ok(mut connection) => connection.fetch(request, body.to_owned(), remaining).await,
-                Err(failure) => Err(failure),
-            };
-
-            let Err(failure) = &result else {
-                return result;
-            };
-            self.client.progress().record_failure(activity, &failure.code);
-
-            if failure.is_final() || nodes_left == 0 || start.elapsed() >= limit {
-                return result;
-            }
-            self.client.rotate();
-        }
-    }
+fn random_key() -> String {
+    format!("{:032x}", rand::random::<u128>())
 }
