@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 from typing import Callable, Mapping, Optional, Union
 
-from ._children import ChildChange, FollowedChildren
+from ._children import ChildChange, FollowedChildren, FollowedTree
 from ._client import Client
 from ._errors import BadVersion, LockLost, NodeExists, NoNode, NotEmpty, RoostError, SessionExpired, Unavailable
 from ._lock import Lock
@@ -20,11 +20,12 @@ from ._rules import Provider
 from ._service import NoProvider, Service
 from ._session import Session
 from ._tree import Op, OpResult, Znode
-from ._value import FollowedValue, holder_url, value_url
+from ._value import FollowedValue
 
 __all__ = ["NoProvider", "Provider", "Registration", "RoostError", "Service", "register", "service"]
 __all__ += ["FollowedValue", "Lock", "LockLost", "follow", "follow_holder", "lock"]
 __all__ += ["ChildChange", "Client", "FollowedChildren", "Op", "OpResult", "Session", "Znode", "follow_children"]
+__all__ += ["FollowedTree", "follow_tree"]
 __all__ += ["BadVersion", "NoNode", "NodeExists", "NotEmpty", "SessionExpired", "Unavailable"]
 
 
@@ -74,19 +75,26 @@ def lock(
     return Lock(path, value, ttl, timeout, on_lost)
 
 
-def follow(name: str, *, store: Optional[str] = None, namespace: Optional[str] = None) -> FollowedValue:
-    """Follows a key in the store `consul` (the default), `etcd` or `nacos`. Without a store, a path names a znode."""
-    return FollowedValue(value_url(name, store, namespace))
+def follow(name: str, *, store: Optional[str] = None, namespace: Optional[str] = None, allow_stale: bool = False) -> FollowedValue:
+    """Follows a key in the store `consul` (the default), `etcd` or `nacos`. Without a store, a path names a znode.
+
+    If no node has a quorum, `allow_stale=True` starts from the newest value that a node has, instead of waiting."""
+    return Client().follow(name, store=store, namespace=namespace, allow_stale=allow_stale)
 
 
 def follow_holder(path: str) -> FollowedValue:
     """Follows the value of whoever holds the lock at `path`, such as the address of an elected leader."""
-    return FollowedValue(holder_url(path))
+    return Client().follow_holder(path)
 
 
-def follow_children(path: str) -> FollowedChildren:
-    """Follows the children of the znode at `path`, with their data."""
-    return FollowedChildren(path)
+def follow_children(path: str, *, allow_stale: bool = False) -> FollowedChildren:
+    """Follows the children of the znode at `path`, with their data. `allow_stale` works as for `follow`."""
+    return Client().follow_children(path, allow_stale=allow_stale)
+
+
+def follow_tree(path: str, *, allow_stale: bool = False) -> FollowedTree:
+    """Follows the znode at `path` and all its descendants, with their data. `allow_stale` works as for `follow`."""
+    return Client().follow_tree(path, allow_stale=allow_stale)
 
 
 @functools.lru_cache(maxsize=None)

@@ -1,4 +1,4 @@
-"""Requests that are repeated until a node responds or their deadline passes.
+"""The retry loop: every request is repeated until a node responds or its deadline passes.
 
 An endpoint can be a load balancer or a name for many nodes, so the number of endpoints says nothing about how many
 attempts are worthwhile. Nor can a client tell a node that hangs from a slow one. It therefore leaves a silent attempt
@@ -7,24 +7,19 @@ open while it starts the next one, and uses the first response.
 
 from __future__ import annotations
 
-import contextlib
-import http.client
 import json
 import math
-import os
-import queue
 import random
-import socket
-import threading
-import time
-import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Callable, Sequence
 
+from . import _failures
+from ._attempt import Attempt, Reply, Request
 from ._cancellation import Cancellation
-from ._errors import KeyForgotten, RoostError, Unavailable
-from ._stream import PAUSE_S_MAX, PAUSE_S_MIN, Registry, error_status, shut_down
-from ._write import Write
+from ._errors import KeyForgotten, RoostError, Unavailable, error_status, is_refusal
+from ._failures import Node
+from ._http import Connection
+from ._io import Steps, Wait, now, run
+from ._registry import Registry
 
 # A silent attempt gets this share of the call's remaining time before the next one starts, within these bounds.
 STAGGER_FRACTION = 0.4
@@ -35,266 +30,262 @@ STAGGER_S_MAX = 2.0
 BYTES_PER_S = 50_000
 # How many attempts of one call can be open. One more replaces the second oldest, so a slow node can still respond.
 OPEN_ATTEMPTS_MAX = 3
-# How many idle connections are kept. Further ones are closed.
-IDLE_CONNECTIONS_MAX = 32
+# How long a busy cluster gets before another attempt. This outlasts a node's queue for new clients, which takes 5 s.
+BUSY_S_MAX = 10.0
+# The pause after a failed attempt doubles within these bounds.
+PAUSE_S_MIN = 0.05
+PAUSE_S_MAX = 2.0
 
 
-def now() -> float:
-    """Returns a monotonic time that, where possible, keeps running while the machine is suspended."""
-    boot_clock = getattr(time, "CLOCK_BOOTTIME", None)
-    return time.monotonic() if boot_clock is None else time.clock_gettime(boot_clock)
+class Call:
+    """One request and its attempts.
 
+    Another attempt starts whenever the latest one has failed, or has been silent for `stagger` seconds. Nothing is sent
+    later than `timeout` seconds after `since`, or after a cancellation.
+    """
 
-class Reply(NamedTuple):
-    """The JSON of a response, and when its request was sent."""
+    # The following options are for streams and registrations, which set them before the call starts.
 
-    body: Any
-    sent_at: float
-
-
-class _Attempt:
-    """One request to one node."""
+    # Where the first attempt goes if there is no idle connection.
+    first_route: Node | Attempt | None = None
+    # When the response is needed, if that is before the deadline. Attempts become more frequent towards that time.
+    due_at = -math.inf
+    # False if a lone survivor can serve the request, so that every endpoint has to be tried early.
+    needs_quorum = True
+    # Whether a refusal only counts once no endpoint accepts the request. A node that has lost its disk knows no users.
+    needs_agreement = False
+    # Is told of each failed or silent attempt, and can end the call by raising an error.
+    on_problem: Callable[[Exception], None] | None = None
+    # Takes the oldest open attempt if the call ends without a response. It would otherwise be closed.
+    on_unfinished: Callable[[Attempt], None] | None = None
 
     def __init__(
-        self, node: Registry, headers: Mapping[str, str], write: Write | None, is_over: Callable[[], bool]
-    ) -> None:
-        self.node = node
-        self.headers = {**node.headers, **headers, **(write.headers(node.seen.zxid) if write else {})}
-        self.sent_at = now()
-        self.body: Any = None
-        self.error: Exception | None = None
-        self._write = write
-        self._is_over = is_over
-        self._socket: socket.socket | None = None
-        self._is_abandoned = False
-
-    def note_socket(self, connection: socket.socket) -> None:
-        """Runs just before the request is sent. That happens twice if a kept connection breaks."""
-        self._socket = connection
-        if self._is_abandoned or self._is_over():
-            self._is_abandoned = True
-            raise RoostError("cancelled", "the request is no longer needed")
-        if self._write is not None:
-            self._write.note_sent(self.sent_at)
-
-    def run(self, send: Callable[[_Attempt], Any], finished: queue.SimpleQueue[_Attempt | None]) -> None:
-        try:
-            self.body = send(self)
-        except Exception as error:  # noqa: BLE001 (the calling thread handles it)
-            self.error = error
-
-        if self._is_abandoned:
-            self.node.close()
-        finished.put(None if self._is_abandoned else self)
-
-    def abandon(self) -> None:
-        self._is_abandoned = True
-        if self._socket is not None:
-            shut_down(self._socket)
-        self.node.close()
-
-
-class _OpenAttempts:
-    """The attempts of one call that are waiting for a response."""
-
-    def __init__(self, send: Callable[[_Attempt], Any]) -> None:
-        self._send = send
-        self._open: list[_Attempt] = []
-        # `None` only wakes the calling thread.
-        self._finished: queue.SimpleQueue[_Attempt | None] = queue.SimpleQueue()
-
-    def __len__(self) -> int:
-        return len(self._open)
-
-    @contextlib.contextmanager
-    def until_cancelled(self, cancellations: Sequence[Cancellation]) -> Iterator[_OpenAttempts]:
-        """Abandons all attempts on a cancellation, and at the end of the block."""
-        with contextlib.ExitStack() as stack:
-            stack.callback(self._abandon)
-            for cancellation in cancellations:
-                stack.enter_context(cancellation.listen(self._abandon))
-            yield self
-
-    def _abandon(self) -> None:
-        self._finished.put(None)
-        for attempt in self._open.copy():
-            attempt.abandon()
-
-    def note_silence(self) -> None:
-        for attempt in self._open:
-            attempt.node.note_failure()
-
-    def start(self, attempt: _Attempt) -> None:
-        if len(self._open) >= OPEN_ATTEMPTS_MAX:
-            self._open.pop(1).abandon()
-        self._open.append(attempt)
-
-        arguments = self._send, self._finished
-        try:
-            threading.Thread(target=attempt.run, args=arguments, name="roost request", daemon=True).start()
-        except RuntimeError:
-            # Python 3.12 starts no threads while the program exits.
-            attempt.run(*arguments)
-
-    def take_finished(self, until: float) -> _Attempt | None:
-        """Waits for an attempt to finish. May return `None` before `until`."""
-        with contextlib.suppress(queue.Empty):
-            attempt = self._finished.get(timeout=max(until - now(), 0))
-            if attempt is not None and attempt in self._open:
-                self._open.remove(attempt)
-                return attempt
-        return None
-
-
-def _is_cancelled(cancellations: Sequence[Cancellation]) -> bool:
-    return any(cancellation.is_cancelled() for cancellation in cancellations)
-
-
-def _default_stagger(timeout: float, left: float, size: int) -> float:
-    usual = min(left * STAGGER_FRACTION, STAGGER_S_MAX)
-    return max(min(usual + size / BYTES_PER_S, timeout / 2), STAGGER_S_MIN)
-
-
-def _is_transient(error: Exception) -> bool:
-    if isinstance(error, RoostError):
-        return error.is_temporary and error.status != 410
-    return isinstance(error, (OSError, ValueError, http.client.HTTPException))
-
-
-def _close_all(nodes: list[Registry]) -> None:
-    with contextlib.suppress(IndexError):
-        while True:
-            nodes.pop().close()
-
-
-class Caller:
-    """Sends requests that are safe to repeat, and keeps their connections. Threads can share it."""
-
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
-        self._idle: list[Registry] = []
-        self._pid = os.getpid()
-        weakref.finalize(self, _close_all, self._idle)
-
-    def call(
         self,
-        method: str,
-        url: str,
-        body: object = None,
-        headers: Mapping[str, str] | None = None,
-        *,
+        registry: Registry,
+        request: Request,
         timeout: float,
+        *,
         stagger: float | None = None,
         since: float | None = None,
-        write: Write | None = None,
         cancellations: Sequence[Cancellation] = (),
-    ) -> Reply:
-        """Returns the first response. Raises the cluster's rejection, or `Unavailable` `timeout` seconds after `since`.
+    ) -> None:
+        if request.body is not None and not isinstance(request.body, bytes):
+            request = request._replace(body=json.dumps(request.body).encode())
+        self._registry = registry
+        self._request = request
+        self._timeout = timeout
+        self._stagger = stagger
+        self._deadline = (now() if since is None else since) + timeout
+        self._cancellations = cancellations
 
-        Another attempt starts whenever the latest one has failed, or has been silent for `stagger` seconds. A request
-        that must not be applied twice needs a `write`. Nothing is sent after the deadline or a cancellation.
-        """
-        deadline = (now() if since is None else since) + timeout
-        payload = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
-        calling_thread = threading.get_ident()
+        self._open: list[Attempt] = []
+        # The nodes of the attempts that have ended, with the latest one last, and any refusal of each endpoint.
+        self._tried: list[Node] = []
+        self._verdicts: dict[str, Exception | None] = {}
+        self._problem: Exception | None = None
+        self._has_response = False
+        self._pause = PAUSE_S_MIN
+        # When the next attempt starts, or `None` if that depends on the silence of the latest one.
+        self._retry_at: float | None = None
+        self._jitter = 1.0
 
-        def silence() -> float:
-            return stagger or _default_stagger(timeout, deadline - now(), len(payload or b""))
+    @property
+    def is_connected(self) -> bool:
+        """Whether a node has responded, or may be working on the request."""
+        return self._has_response or any(attempt.is_connected for attempt in self._open.copy())
 
-        def send(attempt: _Attempt) -> Any:
-            # An attempt without a thread of its own has to end before the next one can start.
-            limit = silence() if threading.get_ident() == calling_thread else timeout
-            return attempt.node.exchange(method, url, payload, attempt.headers, limit, attempt.note_socket)
+    def run(self) -> Reply:
+        return run(self.steps())
 
-        def is_over() -> bool:
-            return now() >= deadline or _is_cancelled(cancellations)
+    def steps(self) -> Steps[Reply]:
+        """Returns the first response. Raises the cluster's rejection, or `Unavailable` at the deadline."""
+        try:
+            self._check()
+            self._start(self._registry.take_idle() or self.first_route)
 
-        problem: Exception | None = None
-        pause = PAUSE_S_MIN
-        next_at = now()
-        with _OpenAttempts(send).until_cancelled(cancellations) as attempts:
-            while not is_over() and (attempts or next_at < math.inf):
-                if now() >= next_at:
-                    # Calls that retry in step can get the same node from a round-robin balancer every time.
-                    next_at = now() + silence() * random.uniform(1, 1.2)
-                    attempts.note_silence()
-
-                    # Behind a load balancer, an idle connection may lead to the node that has just failed.
-                    node = self._registry.branch() if attempts or problem else self._take_idle()
-                    attempts.start(_Attempt(node, headers or {}, write, is_over))
-
-                if (attempt := attempts.take_finished(min(next_at, deadline))) is None:
+            while self._open or self._retry_at != math.inf:
+                if finished := next(filter(Attempt.advance, self._open), None):
+                    if reply := self._conclude(finished):
+                        return reply
                     continue
-                problem = attempt.error
-                if write is not None:
-                    write.note_error(attempt.sent_at, problem)
 
-                if write is not None and isinstance(problem, KeyForgotten):
-                    if write.advance(problem, now()):
-                        problem = None
-                        next_at = now() + silence()
-                        attempts.start(_Attempt(attempt.node, headers or {}, write, is_over))
-                    else:
-                        # Only an attempt that is still open can tell the outcome.
-                        next_at = math.inf
-                        attempt.node.close()
-                elif problem is None or not _is_transient(problem):
-                    return self._finish(attempt)
-                elif next_at < math.inf:
-                    attempt.node.note_failure()
+                self._check()
+                if (next_at := self._next_at()) <= now():
+                    self._retry()
+                else:
+                    interests = [attempt.interest for attempt in self._open]
+                    yield Wait(interests, min(next_at, self._deadline), self._cancellations)
+            raise self._unavailable() from self._problem
+        finally:
+            self._abandon()
 
-                    # Only a busy node's advice also applies to the other nodes.
-                    advised = getattr(problem, "retry_after_ms", 0) / 1000 if error_status(problem) == 429 else 0
-                    next_at = now() + max(pause, min(advised, timeout * STAGGER_FRACTION)) * random.uniform(1, 1.5)
-                    pause = min(2 * pause, silence(), PAUSE_S_MAX)
+    def _check(self) -> None:
+        for cancellation in self._cancellations:
+            if cancellation.is_cancelled():
+                raise RoostError("cancelled", "the request was cancelled")
+        if now() >= self._deadline:
+            raise self._unavailable() from self._problem
 
-        if _is_cancelled(cancellations):
-            raise RoostError("cancelled", "the request was cancelled")
-        raise self._unavailable(method, problem) from problem
+    def _start(self, route: Connection | Attempt | Node | None) -> None:
+        avoided: list[Node] = []
+        if route is None:
+            avoided = [*_failures.recent(), *self._tried, *(attempt.node for attempt in self._open)]
+            ranks = {node.endpoint: rank for rank, node in enumerate(avoided)}
+            route = Node(min(self._registry.endpoints, key=lambda endpoint: ranks.get(endpoint, -1)))
 
-    def _unavailable(self, method: str, problem: Exception | None) -> Unavailable:
-        reason = str(problem or "the request timed out")
+        self._open.append(Attempt(self._registry, self._request, route, avoided, self._check))
+        self._retry_at = None
+        # Calls that retry in step can get the same node from a round-robin balancer every time.
+        self._jitter = 1 + random.random() / 5
+
+    def _retry(self) -> None:
+        if self._retry_at is None:
+            endpoint = self._open[-1].node.endpoint
+            self._report(endpoint, RoostError("timeout", f"{endpoint} does not answer", is_temporary=True))
+
+        if len(self._open) >= OPEN_ATTEMPTS_MAX:
+            self._discard(self._open.pop(1))
+
+        # Behind a load balancer, an idle connection may lead to the node that has just failed.
+        self._start(None)
+
+    def _silence(self, start: float) -> float:
+        """Returns how long an attempt that begins at `start` may be silent."""
+        if self._stagger and start < self.due_at:
+            return min(self._stagger, max((self.due_at - start) / 4, STAGGER_S_MIN))
+        if self._stagger:
+            return self._stagger
+
+        size = len(self._request.body) if isinstance(self._request.body, bytes) else 0
+        usual = min((self._deadline - start) * STAGGER_FRACTION, STAGGER_S_MAX)
+        return max(min(usual + size / BYTES_PER_S, self._timeout / 2), STAGGER_S_MIN)
+
+    def _next_at(self) -> float:
+        if self._retry_at is not None:
+            return self._retry_at
+
+        start = self._open[-1].started_at
+        silence = self._silence(start)
+        if not self._open[-1].is_connected and len(self._open) < OPEN_ATTEMPTS_MAX:
+            # No node is working on that attempt.
+            silence = min(silence, STAGGER_S_MIN)
+        elif self._is_cluster_busy():
+            left = (self.due_at if start < self.due_at else self._deadline) - start
+            silence = max(silence, min(left / 2, BUSY_S_MAX))
+        return start + silence * self._jitter
+
+    def _is_cluster_busy(self) -> bool:
+        """Only a minority of a working cluster can hang. Fewer than three endpoints may be load balancers."""
+        count = len(self._registry.endpoints)
+        if count < 3 or len(self._open) < 2:
+            return False
+        if not self.needs_quorum and len({*self._verdicts, self._open[-1].node.endpoint}) < count:
+            return False
+
+        silent = {attempt.node.endpoint for attempt in self._open if attempt.is_connected}
+        return len(silent) > count // 2
+
+    def _conclude(self, attempt: Attempt) -> Reply | None:
+        """Returns or raises the outcome of a finished attempt, or else arranges for the next one."""
+        error = attempt.error
+        write = self._request.write
+        if write is not None:
+            write.note_error(attempt.started_at, error)
+
+        if write is not None and isinstance(error, KeyForgotten):
+            self._open.remove(attempt)
+            self._keep_connection(attempt)
+            if write.advance(error, now()):
+                self._start(self._registry.take_idle())
+            else:
+                # Only an attempt that is still open can tell the outcome.
+                self._problem = error
+                self._retry_at = math.inf
+        elif error is None or error_status(error) == 410 or (is_refusal(error) and not self.needs_agreement):
+            self._accept(attempt)
+            if error is not None:
+                raise error
+        else:
+            self._back_off(attempt, error)
+        return attempt.reply
+
+    def _accept(self, winner: Attempt) -> None:
+        # Only a node that was overtaken has failed.
+        for attempt in self._open:
+            if attempt.started_at < winner.started_at:
+                _failures.record(attempt.node)
+            if attempt is not winner:
+                attempt.close()
+
+        self._has_response = True
+        self._open.clear()
+        _failures.clear(winner.node)
+        if not (self._request.is_stream and winner.reply):
+            self._keep_connection(winner)
+
+    def _keep_connection(self, attempt: Attempt) -> None:
+        if attempt.connection is not None:
+            self._registry.release(attempt.connection)
+
+    def _back_off(self, attempt: Attempt, error: Exception) -> None:
+        self._open.remove(attempt)
+        attempt.close()
+        self._check()
+        self._problem = error
+        if self._retry_at == math.inf:
+            return
+
+        # Nodes and proxies close idle connections, which is no failure.
+        if attempt.is_reused and isinstance(error, OSError):
+            self._retry_at = now()
+            return
+
+        self._discard(attempt)
+        self._report(attempt.node.endpoint, error)
+
+        # Only a busy node's advice also applies to the other nodes.
+        advised = getattr(error, "retry_after_ms", 0) / 1000 if error_status(error) == 429 else 0
+        left = self.due_at - now() if now() < self.due_at else self._timeout
+        pause = max(self._pause, min(advised, left * STAGGER_FRACTION, BUSY_S_MAX))
+        self._retry_at = now() + pause * random.uniform(1, 1.5)
+        self._pause = min(2 * self._pause, self._silence(now()), PAUSE_S_MAX)
+
+    def _discard(self, attempt: Attempt) -> None:
+        attempt.close()
+        self._tried = [*(node for node in self._tried if node != attempt.node), attempt.node]
+        if attempt.error is None or not is_refusal(attempt.error):
+            _failures.record(attempt.node)
+
+    def _report(self, endpoint: str, error: Exception) -> None:
+        """Notes what an endpoint has made of the request. Raises a refusal that no endpoint has contradicted."""
+        if self.on_problem is not None:
+            self.on_problem(error)
+
+        # At first, a node with a temporary error may still accept the request, for example after an election.
+        if is_refusal(error):
+            self._verdicts[endpoint] = error
+        elif not error_status(error) or self._pause >= min(self._silence(now()), PAUSE_S_MAX):
+            self._verdicts[endpoint] = None
+
+        refusal = next(filter(None, self._verdicts.values()), None)
+        if refusal is not None and len(self._verdicts) == len(self._registry.endpoints):
+            raise refusal
+
+    def _abandon(self) -> None:
+        if self._open and self.on_unfinished is not None:
+            self.on_unfinished(self._open.pop(0))
+
+        while self._open:
+            attempt = self._open.pop()
+            attempt.close()
+            if now() >= min(attempt.started_at + STAGGER_S_MIN, self._deadline):
+                _failures.record(attempt.node)
+
+    def _unavailable(self) -> Unavailable:
+        reason = str(self._problem or "the request timed out")
         # A node that says "not applied" knows nothing about the other attempts.
-        if method != "GET" and isinstance(problem, RoostError) and problem.status:
+        if self._request.method != "GET" and self._problem is not None and error_status(self._problem):
             reason = f"the write may have been applied, although one attempt failed with {reason}"
 
         message = f"no response from {', '.join(self._registry.endpoints)}: {reason}"
         return Unavailable("unreachable", message, is_temporary=True)
-
-    def _take_idle(self) -> Registry:
-        # After a fork, the connections belong to the parent.
-        if self._pid != os.getpid():
-            self.close()
-            self._pid = os.getpid()
-
-        with contextlib.suppress(IndexError):
-            while (node := self._idle.pop()).is_failing():
-                node.close()
-            return node
-        return self._registry.branch()
-
-    def _finish(self, attempt: _Attempt) -> Reply:
-        if len(self._idle) < IDLE_CONNECTIONS_MAX:
-            self._idle.append(attempt.node)
-        else:
-            attempt.node.close()
-
-        if attempt.error is not None:
-            raise attempt.error
-        return Reply(attempt.body, attempt.sent_at)
-
-    @contextlib.contextmanager
-    def borrow_connection(self) -> Iterator[None]:
-        """Lets the calls in this block use the registry's own idle connection, and returns it afterwards."""
-        borrower = self._registry.branch()
-        self._registry.pass_connection(borrower)
-        self._idle.append(borrower)
-        try:
-            yield
-        finally:
-            for node in self._idle:
-                node.pass_connection(self._registry)
-
-    def close(self) -> None:
-        """Closes the idle connections."""
-        _close_all(self._idle)

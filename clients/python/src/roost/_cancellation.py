@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 
 class Cancellation:
@@ -21,10 +20,10 @@ class Cancellation:
         for listener in self._listeners.copy():
             listener()
 
-    @contextlib.contextmanager
-    def listen(self, listener: Callable[[], None]) -> Iterator[None]:
+    def listen(self, listener: Callable[[], None]) -> bool:
+        """Adds a listener. Returns `False` if the condition is already true, so that no notification may follow."""
         self._listeners.add(listener)
-        try:
-            yield
-        finally:
-            self._listeners.discard(listener)
+        return not self.is_cancelled()
+
+    def ignore(self, listener: Callable[[], None]) -> None:
+        self._listeners.discard(listener)

@@ -1,18 +1,17 @@
-"""Follows the children of a znode, with their data."""
+"""Follows the children or the whole subtree of a znode, with their data."""
 
 from __future__ import annotations
 
 import contextlib
-import http.client
-import urllib.parse
 from collections import deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
 from ._settings import Settings
+from ._target import Kind, Target, znode_target
 from ._tree import Znode, parse_znode, quote_path
-from ._watch import CONFIRMED, FIRST_STATE_S, Followed, Watch
+from ._watch import FIRST_STATE_S, Followed, Watch
 
 # How many changes can wait for a slow loop. Beyond that, it gets the difference to the current children instead.
 PENDING_CHANGES_MAX = 10_000
@@ -30,7 +29,8 @@ class ChildChange:
 
 def _difference(before: Mapping[str, Znode], after: Mapping[str, Znode]) -> Iterator[ChildChange]:
     kept = {name for name, old in before.items() if name in after and after[name].stat["czxid"] == old.stat["czxid"]}
-    for name in sorted(before.keys() - kept):
+    # In a subtree, children are deleted before their parents, and created after them.
+    for name in sorted(before.keys() - kept, key=lambda name: (-name.count("/"), name)):
         yield ChildChange("deleted", before[name], from_snapshot=True)
 
     for name, new in sorted(after.items()):
@@ -50,66 +50,52 @@ class _Cursor:
 
 
 class _ChildrenWatch(Watch):
-    def __init__(self, path: str, settings: Settings | None) -> None:
+    needs_every_change = True
+
+    def __init__(self, target: Target, settings: Settings, allows_stale: bool) -> None:
+        super().__init__(target, settings, allows_stale)
         self.children: dict[str, Znode] = {}
-        self._parent = path
+        # How often the children have changed.
+        self.revision = 0
         self._cursors: list[_Cursor] = []
-        query = urllib.parse.urlencode({"watch": f"children_data:{path}", **CONFIRMED})
-        super().__init__(f"/v1/watch?{query}", settings)
 
-    def _on_response(self, response: http.client.HTTPResponse) -> float:
-        # A zxid means nothing in another cluster.
-        cluster = response.headers.get("Roost-Cluster")
-        if cluster is not None and cluster != self._headers.get("Roost-Cluster"):
-            self._headers["Roost-Cluster"] = cluster
-            self._forget_position()
-        return super()._on_response(response)
+    def _key(self, path: str) -> str:
+        return path if self.target.kind == "subtree" else path.rpartition("/")[2]
 
-    def _reached(self, position: int) -> None:
-        self._headers["Last-Event-ID"] = str(position)
-        self._confirm()
-
-    def _forget_position(self) -> None:
-        self._headers.pop("Last-Event-ID", None)
-
-    def _take(self, event: str, data: Any) -> None:
-        if event == "stale":
-            raise ConnectionError("the node has lost its quorum")
-        if event not in ("snapshot", "change"):
-            return
-
+    @contextlib.contextmanager
+    def _update(self) -> Iterator[list[ChildChange]]:
+        """Passes the changes that the block collects to the loops."""
         with self.changed:
             cursors = self._cursors.copy()
             for cursor in cursors:
                 if cursor.skipped_from is None and len(cursor.pending) >= PENDING_CHANGES_MAX:
                     cursor.skipped_from = dict(self.children)
 
-            changes = self._replace(data) if event == "snapshot" else self._apply(data)
+            changes: list[ChildChange] = []
+            yield changes
+
             for cursor in cursors:
                 if cursor.skipped_from is None:
                     cursor.pending.extend(changes)
+            self.revision += bool(changes)
+            self.changed.notify_all()
 
-    def _replace(self, snapshot: Any) -> list[ChildChange]:
-        znodes = [parse_znode(entry) for entry in snapshot["watches"][0]["znodes"]]
-        before = self.children
-        self.children = {znode.name: znode for znode in znodes}
-        return list(_difference(before, self.children))
+    def replace(self, znodes: list[Any]) -> None:
+        children = {self._key(entry["path"]): parse_znode(entry) for entry in znodes}
+        with self._update() as result:
+            result.extend(_difference(self.children, children))
+            self.children = children
 
-    def _apply(self, transaction: Any) -> list[ChildChange]:
-        changes = []
-        for entry in transaction["changes"]:
-            # The stream also reports the creation and the deletion of the parent.
-            if entry["path"] == self._parent:
-                continue
-
-            name = entry["path"].rpartition("/")[2]
-            if entry["kind"] != "deleted":
-                znode = parse_znode(entry)
-                changes.append(ChildChange("changed" if name in self.children else "created", znode))
-                self.children[name] = znode
-            elif name in self.children:
-                changes.append(ChildChange("deleted", self.children.pop(name)))
-        return changes
+    def apply(self, changes: list[Any]) -> None:
+        with self._update() as result:
+            for entry in changes:
+                key = self._key(entry["path"])
+                if entry["kind"] != "deleted":
+                    znode = parse_znode(entry)
+                    result.append(ChildChange("changed" if key in self.children else "created", znode))
+                    self.children[key] = znode
+                elif key in self.children:
+                    result.append(ChildChange("deleted", self.children.pop(key)))
 
     @contextlib.contextmanager
     def cursor(self) -> Iterator[_Cursor]:
@@ -123,11 +109,27 @@ class _ChildrenWatch(Watch):
             self._cursors.remove(cursor)
 
     def can_advance(self, cursor: _Cursor) -> bool:
-        """Returns whether a loop has a change or has to end. The caller must hold `changed`."""
+        """Returns whether a loop has a change. The caller must hold `changed`."""
         if not cursor.pending and cursor.skipped_from is not None:
             cursor.pending.extend(_difference(cursor.skipped_from, self.children))
             cursor.skipped_from = None
-        return bool(cursor.pending) or self.is_closed
+        return bool(cursor.pending)
+
+
+class _StateCursor:
+    """The children that one loop over whole states has last seen."""
+
+    def __init__(self, watch: _ChildrenWatch) -> None:
+        self.children: dict[str, Znode] = {}
+        self._watch = watch
+        self._revision = -1
+
+    def advance(self) -> bool:
+        if self._revision == self._watch.revision:
+            return False
+        self._revision = self._watch.revision
+        self.children = dict(self._watch.children)
+        return True
 
 
 class FollowedChildren(Followed[_ChildrenWatch]):
@@ -137,9 +139,12 @@ class FollowedChildren(Followed[_ChildrenWatch]):
     exist has no children.
     """
 
-    def __init__(self, path: str, settings: Settings | None = None) -> None:
+    _kind: Kind = "children_data"
+
+    def __init__(self, path: str, settings: Settings | None = None, allows_stale: bool = False) -> None:
         quote_path(path)
-        super().__init__(_ChildrenWatch(path, settings))
+        target = znode_target(self._kind, path)
+        super().__init__(_ChildrenWatch(target, settings or Settings.from_environment(), allows_stale))
 
     def get(self, timeout: float = FIRST_STATE_S) -> dict[str, Znode]:
         """Returns the latest children by name. Waits only for the first state, for at most `timeout` seconds."""
@@ -150,25 +155,41 @@ class FollowedChildren(Followed[_ChildrenWatch]):
     async def get_async(self, timeout: float = FIRST_STATE_S) -> dict[str, Znode]:
         """The asynchronous version of `get`."""
         await self._watch.wait_for_state_async(timeout)
-        return self.get()
+        return self.get(0)
+
+    def changes(self) -> Iterator[dict[str, Znode]]:
+        """Yields the result of `get` now, and again whenever it has changed. A slow loop skips to the latest state."""
+        cursor = _StateCursor(self._watch)
+        while self._watch.wait_until(cursor.advance):
+            yield cursor.children
+
+    async def changes_async(self) -> AsyncIterator[dict[str, Znode]]:
+        """The asynchronous version of `changes`."""
+        cursor = _StateCursor(self._watch)
+        while await self._watch.wait_until_async(cursor.advance):
+            yield cursor.children
 
     def __iter__(self) -> Iterator[ChildChange]:
         watch = self._watch
-        with watch.cursor() as cursor:
+        # A loop in a forked process must not start with the parent's state.
+        if watch.has_state:
             watch.wait_for_state(FIRST_STATE_S)
-            while True:
-                with watch.changed:
-                    watch.changed.wait_for(lambda: watch.can_advance(cursor))
-                if watch.is_closed:
-                    return
+
+        with watch.cursor() as cursor:
+            while watch.wait_until(lambda: watch.can_advance(cursor)):
                 yield cursor.pending.popleft()
 
     async def __aiter__(self) -> AsyncIterator[ChildChange]:
         watch = self._watch
-        with watch.cursor() as cursor:
+        if watch.has_state:
             await watch.wait_for_state_async(FIRST_STATE_S)
-            while True:
-                await watch.changed.wait_for_async(lambda: watch.can_advance(cursor))
-                if watch.is_closed:
-                    return
+
+        with watch.cursor() as cursor:
+            while await watch.wait_until_async(lambda: watch.can_advance(cursor)):
                 yield cursor.pending.popleft()
+
+
+class FollowedTree(FollowedChildren):
+    """Like `FollowedChildren`, for a znode and all its descendants. The keys of a state are their paths."""
+
+    _kind: Kind = "subtree"

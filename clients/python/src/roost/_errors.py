@@ -70,3 +70,16 @@ ERROR_TYPES: dict[str, type[RoostError]] = {
     "session_expired": SessionExpired,
     "key_forgotten": KeyForgotten,
 }
+
+
+def error_status(error: BaseException) -> int:
+    return error.status if isinstance(error, RoostError) else 0
+
+
+def error_code(error: BaseException) -> str:
+    return error.code if isinstance(error, RoostError) else ""
+
+
+def is_refusal(error: BaseException) -> bool:
+    """Returns whether the same node would give the same error again."""
+    return isinstance(error, RoostError) and not error.is_temporary

@@ -2,31 +2,44 @@
 
 from __future__ import annotations
 
+import math
 import time
+from typing import NamedTuple
 
 # How long a failure is remembered, in seconds. If it were for ever, a rolling restart would send all clients to the
 # node that restarted first.
 MEMORY_S = 60.0
 
-# When each address of each endpoint last failed. Threads only use single operations on it, because a lock could stay
-# locked after a fork.
-_failed_at: dict[tuple[str, str], float] = {}
+
+class Node(NamedTuple):
+    """One address of an endpoint. The address is empty if the endpoint's name has not been resolved."""
+
+    endpoint: str
+    address: str = ""
 
 
-def record(endpoint: str, address: str) -> None:
-    _failed_at[endpoint, address] = time.monotonic()
+# When each node last failed. Threads only use single operations on it, because a lock could stay locked after a fork.
+_failed_at: dict[Node, float] = {}
 
 
-def clear(endpoint: str, address: str) -> None:
-    _failed_at.pop((endpoint, address), None)
+def record(node: Node) -> None:
+    _failed_at[node] = time.monotonic()
 
 
-def recent() -> list[tuple[str, str]]:
-    """Returns the endpoints and addresses that have failed, with the latest failure last."""
+def clear(node: Node) -> None:
+    _failed_at.pop(node, None)
+
+
+def is_failing(node: Node) -> bool:
+    return time.monotonic() - _failed_at.get(node, -math.inf) < MEMORY_S
+
+
+def recent() -> list[Node]:
+    """Returns the nodes that have failed, with the latest failure last."""
     failures = []
-    for node, failed_at in sorted(_failed_at.copy().items(), key=lambda entry: entry[1]):
-        if time.monotonic() - failed_at < MEMORY_S:
+    for node, _ in sorted(_failed_at.copy().items(), key=lambda entry: entry[1]):
+        if is_failing(node):
             failures.append(node)
         else:
-            clear(*node)
+            clear(node)
     return failures

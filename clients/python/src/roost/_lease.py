@@ -11,12 +11,15 @@ import secrets
 import threading
 from collections.abc import Awaitable, Callable
 
-from ._calls import Caller, now
+from ._attempt import Attempt, Request
+from ._calls import Call
 from ._cancellation import Cancellation
 from ._errors import RoostError, Unavailable
+from ._io import now
+from ._registry import Registry
 from ._settings import Settings
-from ._stream import Registry, log
-from ._waiting import Condition
+from ._stream import log
+from ._waiting import Condition, start_thread
 
 # How many times a session is renewed per TTL.
 RENEWALS_PER_TTL = 4
@@ -66,7 +69,7 @@ class Lease:
     """One session. Until `hold` is called, nothing relies on it, so it outlasts any outage."""
 
     def __init__(self, settings: Settings, ttl: float, subject: str) -> None:
-        self.caller = Caller(Registry(settings))
+        self.registry = Registry(settings)
         self.ttl = ttl
         self.token = ""
         self.ended = Cancellation(self.is_over)
@@ -74,6 +77,9 @@ class Lease:
         self._pid = os.getpid()
         # How long the last successful heartbeat took.
         self._round_trip = 0.0
+        # The thread that sends the heartbeats, and the heartbeat that was in flight when the session was closed.
+        self._renewer: threading.Thread | None = None
+        self._unfinished: Attempt | None = None
 
         # The condition guards the fields below it, and is notified when they change.
         self._changed = Condition()
@@ -109,11 +115,12 @@ class Lease:
         self._confirmed_at = now()
         body = {"timeout_ms": round(self.ttl * 1000)}
         headers = {"Idempotency-Key": secrets.token_hex(16)}
-        reply = self.caller.call("POST", "/v1/sessions", body, headers, timeout=timeout, cancellations=[self.ended])
+        request = Request("POST", "/v1/sessions", body, headers)
+        reply = Call(self.registry, request, timeout, cancellations=[self.ended]).run()
 
         self.token = reply.body["token"]
         self.ttl = reply.body["timeout_ms"] / 1000
-        threading.Thread(target=self._renew_until_over, name=f"roost: {self._subject}", daemon=True).start()
+        self._renewer = start_thread(f"roost: {self._subject}", self._renew_until_over)
 
     def hold(self, on_lost: LossHandler, znode_zxid: float = math.inf) -> bool:
         """Starts to rely on the session. Returns `False` if its last confirmation is too old, as after a pause."""
@@ -123,7 +130,7 @@ class Lease:
             self._deadline = self._confirmed_at + self.ttl * TRUSTED_FRACTION
             self._znode_zxid = znode_zxid
 
-        threading.Thread(target=self._report_loss, args=[on_lost], name=f"roost: {self._subject}", daemon=True).start()
+        start_thread(f"roost: {self._subject}", self._report_loss, on_lost)
         return True
 
     def confirm(self, sent_at: float) -> None:
@@ -137,20 +144,23 @@ class Lease:
         """Sends a heartbeat."""
         # Early retries help against a node that hangs, but would only add to the load of a slow cluster.
         stagger = min(self.ttl / ATTEMPTS_PER_TTL + 2 * self._round_trip, self.ttl / RENEWALS_PER_TTL)
-        reply = self.caller.call(
-            "PUT",
-            f"/v1/sessions/{self.id}",
-            headers=self.headers,
-            timeout=self.ttl,
-            stagger=stagger,
-            cancellations=[self.ended],
-        )
+        request = Request("PUT", f"/v1/sessions/{self.id}", None, self.headers)
+        call = Call(self.registry, request, self.ttl, stagger=stagger, cancellations=[self.ended])
+        call.due_at = self._confirmed_at + self.ttl * TRUSTED_FRACTION
+        call.on_unfinished = self._keep_for_closing
+        reply = call.run()
         self._round_trip = now() - reply.sent_at
 
         # Somebody may have deleted the lock's znode.
         if reply.body.get("ephemerals") == 0 and reply.body["zxid"] >= self._znode_zxid:
             self.lose()
         self.confirm(reply.sent_at)
+
+    def _keep_for_closing(self, heartbeat: Attempt) -> None:
+        if self._is_closed:
+            self._unfinished = heartbeat
+        else:
+            heartbeat.close()
 
     def _renew_until_over(self) -> None:
         while not self._wait_until_over(self._confirmed_at + self.ttl / RENEWALS_PER_TTL - now()):
@@ -160,7 +170,10 @@ class Lease:
                 if error.status == 410:
                     self.lose()
                 self._wait_until_over(self.ttl / ATTEMPTS_PER_TTL)
-        self.caller.close()
+
+        # Closing the session needs the connection.
+        if not self._is_closed:
+            self.registry.close()
 
     def lose(self) -> None:
         """Stops relying on the session. It stays open, so that the holder has the rest of the TTL to stop."""
@@ -172,7 +185,8 @@ class Lease:
     def _report_loss(self, on_lost: LossHandler) -> None:
         """Waits for the deadline. This has a thread of its own, because a renewal can block for longer."""
         self._wait_until_over(math.inf)
-        is_lost = not self._is_closed
+        # A greenlet lives on after a fork, but the session is not the child's to lose.
+        is_lost = not self._is_closed and self._pid == os.getpid()
         self.lose()
         if is_lost:
             log.warning("%s may be lost", self._subject)
@@ -203,9 +217,11 @@ class Lease:
             self._is_closed = self._is_closed or not self.is_over()
             self.lose()
 
+        if self._renewer is not None and self._renewer is not threading.current_thread():
+            self._renewer.join(WAIT_S_MAX)
         if self.token and not self._closes_in_background and not self._delete(min(self.ttl, SESSION_PATIENCE_S)):
             self._close_in_background()
-        self.caller.close()
+        self.registry.close()
 
     def _close_in_background(self) -> None:
         with self._changed:
@@ -213,18 +229,23 @@ class Lease:
                 return
             self._closes_in_background = True
 
-        arguments = BACKGROUND_CLOSE_S_MAX, BACKGROUND_RETRY_S
         with contextlib.suppress(RuntimeError):  # Python 3.12 starts no threads while the program exits.
-            threading.Thread(target=self._delete, args=arguments, name="roost release", daemon=True).start()
+            start_thread("roost release", self._delete, BACKGROUND_CLOSE_S_MAX, BACKGROUND_RETRY_S)
 
     def _delete(self, timeout: float, stagger: float | None = None) -> bool:
         """Asks the cluster to close the session. Returns `False` if it is worth trying again."""
+        request = Request("DELETE", f"/v1/sessions/{self.id}", None, self.headers)
+        call = Call(self.registry, request, timeout, stagger=stagger)
+        heartbeat, self._unfinished = self._unfinished, None
+        call.first_route = heartbeat
         try:
-            self.caller.call("DELETE", f"/v1/sessions/{self.id}", None, self.headers, timeout=timeout, stagger=stagger)
+            call.run()
         except RoostError as error:
             if error.status != 410:
                 log.warning("cannot release %s now, so it may last until its ttl ends: %s", self._subject, error)
             return not isinstance(error, Unavailable)
         finally:
-            self.caller.close()
+            if heartbeat is not None:
+                heartbeat.close()
+            self.registry.close()
         return True

@@ -15,14 +15,15 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from ._calls import STAGGER_S_MAX, now
+from ._attempt import Request
+from ._calls import STAGGER_S_MAX, Call
 from ._errors import LockLost, RoostError, Unavailable
 from ._fence import FencedTree
+from ._io import now
 from ._lease import SESSION_PATIENCE_S, Lease, LossHandler
 from ._settings import Settings
-from ._stream import in_thread
 from ._tree import TIMEOUT_S, Tree, quote_path
-from ._waiting import Condition, clean_up
+from ._waiting import Condition, clean_up, in_thread
 
 if TYPE_CHECKING:
     from typing_extensions import Concatenate, ParamSpec  # noqa: UP035 (Python 3.9 has neither)
@@ -113,23 +114,22 @@ class _Acquisition:
         url = f"{lock_url(self._path)}?wait_ms={math.ceil(wait * 1000)}{'' if is_last else '&keep_place=true'}"
         lease = self.lease
         stagger = wait + STAGGER_S_MAX if wait else None
-        reply = lease.caller.call(
-            "POST", url, value, lease.headers, timeout=self._patience(), stagger=stagger, cancellations=[lease.ended]
-        )
+        request = Request("POST", url, value, lease.headers)
+        reply = Call(lease.registry, request, self._patience(), stagger=stagger, cancellations=[lease.ended]).run()
 
         lease.confirm(reply.sent_at)
         return int(reply.body["token"]) if lease.hold(self._on_lost, reply.body["zxid"]) else None
 
-    def release(self) -> None:
+    def close(self) -> None:
         if not self.is_released:
             self.is_released = True
             self.lease.close()
-            atexit.unregister(self.release)
+            atexit.unregister(self.close)
 
     def give_up(self) -> None:
         """Closes the session after a failed wait. That continues in the background once the call has to return."""
         self.is_released = True
-        atexit.unregister(self.release)
+        atexit.unregister(self.close)
         closing = threading.Thread(target=self.lease.close, name="roost release", daemon=False)
         closing.start()
         closing.join(max(self._patience(), 0))
@@ -154,6 +154,7 @@ class Lock:
 
     create = _fenced(Tree.create)
     get = _fenced(Tree.get)
+    exists = _fenced(Tree.exists)
     set = _fenced(Tree.set)
     delete = _fenced(Tree.delete)
     children = _fenced(Tree.children)
@@ -161,6 +162,7 @@ class Lock:
 
     create_async = _fenced(Tree.create_async)
     get_async = _fenced(Tree.get_async)
+    exists_async = _fenced(Tree.exists_async)
     set_async = _fenced(Tree.set_async)
     delete_async = _fenced(Tree.delete_async)
     children_async = _fenced(Tree.children_async)
@@ -175,6 +177,7 @@ class Lock:
         on_lost: Callable[[], object] | None,
         settings: Settings | None = None,
         call_timeout: float = TIMEOUT_S,
+        adopt: Callable[[_Acquisition], object] = lambda _: None,
     ) -> None:
         lock_url(path)
         if not isinstance(value, (str, bytes)):
@@ -187,6 +190,7 @@ class Lock:
         self._on_lost = on_lost
         self._settings = settings
         self._call_timeout = call_timeout
+        self._adopt = adopt
         self._tree: FencedTree | None = None
         self._reset()
 
@@ -247,6 +251,7 @@ class Lock:
         )
         acquisition.task = task
         acquisition.is_block = is_block
+        self._adopt(acquisition)
 
         with self._changed:
             first = self._acquisition
@@ -258,7 +263,7 @@ class Lock:
             else:
                 raise RuntimeError(f"this object already holds or awaits {self.path}: call `roost.lock` for another")
 
-        atexit.register(acquisition.release)
+        atexit.register(acquisition.close)
         return acquisition
 
     def _acquire(self, acquisition: _Acquisition) -> None:
@@ -286,7 +291,7 @@ class Lock:
     def _end(self, acquisition: _Acquisition) -> None:
         """Closes the acquisition's session, and gives the next thread or task its turn."""
         try:
-            acquisition.release()
+            acquisition.close()
         finally:
             with self._changed:
                 if acquisition in self._queue:
@@ -309,7 +314,7 @@ class Lock:
 
         # A block keeps its turn until it ends, or else it could mistake its successor's lock for its own.
         if acquisition.is_block:
-            acquisition.release()
+            acquisition.close()
         else:
             self._end(acquisition)
 

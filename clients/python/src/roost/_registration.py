@@ -7,7 +7,6 @@ import atexit
 import contextlib
 import errno
 import hashlib
-import http.client
 import multiprocessing.process
 import os
 import secrets
@@ -18,14 +17,17 @@ import threading
 import time
 import urllib.parse
 from types import FrameType
-from typing import Any, Callable, Generator, Mapping, Optional
+from typing import Any, Callable, Iterator, Mapping, Optional
 
 from . import _stream
-from ._calls import Caller
-from ._errors import RoostError, Unavailable
+from ._attempt import Attempt, Request
+from ._calls import Call
+from ._errors import RoostError, Unavailable, error_code, error_status
+from ._events import Event
+from ._io import now
 from ._settings import Settings
-from ._stream import Stream, in_thread, log
-from ._waiting import clean_up
+from ._stream import Stream, log
+from ._waiting import clean_up, in_thread
 from ._workers import Holders
 from ._write import Write
 
@@ -37,10 +39,8 @@ SILENCE_S = 60.0
 RETURN_S_MIN = 2.0
 # How long a drain waits for the consumers. Docker kills a container 10 s after SIGTERM, and its server needs time to stop too.
 DRAIN_S = 5.0
-# How long each step of the deregistration may take if no node has accepted the drain.
+# How much longer than the grace period the deregistration may take if no node has accepted the drain.
 HURRY_S = 0.5
-# The shortest timeout to which the retries of a late heartbeat are reduced.
-RETRY_S_MIN = 0.5
 
 # The registrations of this process, by what makes them the same provider.
 _present: dict[str, Registration] = {}
@@ -54,8 +54,10 @@ class Registration(Stream):
     _awaits_server = False
 
     def __init__(self, path: str, fields: dict[str, object], ttl: float, settings: Optional[Settings] = None) -> None:
-        super().__init__("POST", f"{path}/live", ttl / 2, settings)
-        self._registry.states_addresses = "host" not in fields
+        super().__init__(f"{path}/live", ttl / 2, settings)
+        self._headers["Roost-Heartbeats"] = "client"
+        # A busy node serves the heartbeats' connection before new ones.
+        self._registry.is_sticky = True
         self._service, self._body, self._ttl_ms = path, fields, round(ttl * 1000)
         self._name = urllib.parse.unquote(path.rpartition("/")[2])
         place = [path, *(fields.get(name) for name in ("host", "port", "id", "group"))]
@@ -81,6 +83,7 @@ class Registration(Stream):
 
     def _begin(self) -> None:
         super()._begin()
+        self._answered = threading.Event()
         self._headers["Idempotency-Key"] = secrets.token_hex(16)
         self._session = self._token = ""
         # What the registry has chosen, and the end of the connection on this machine by which it did.
@@ -88,10 +91,11 @@ class Registration(Stream):
         self._address: Any = None
         # Whether the client keeps trying after a refusal, and whether it has logged that the registration is late.
         self._is_patient = self._is_late = False
-        # Whether a request to register has no answer yet.
-        self._is_registering = False
-        # Whether the last heartbeat got no response in time, and whether the last response reported a drain.
-        self._is_heartbeat_late = self._is_drained = False
+        # The request to register while it has no answer, and a heartbeat that was in flight when the provider stopped.
+        self._registering: Optional[Call] = None
+        self._unfinished: Optional[Attempt] = None
+        # Whether heartbeats are all that the registration needs, and whether the last response reported a drain.
+        self._is_registered = self._is_drained = False
         self._heartbeat_s = self._renewed_at = 0.0
         self._signals: list[int] = []
         if hasattr(self, "_holders"):
@@ -109,76 +113,105 @@ class Registration(Stream):
             self._chosen = {}
         return {**self._body, **self._chosen, "timeout_ms": self._ttl_ms}
 
-    def _events(self) -> Generator[tuple[str, Any], None, None]:
-        """Registers, and then gives signs of life. While the request is open, the registry would keep the provider registered
-        even if the program hangs, because the system keeps the connection."""
-        # A slow node does not end the session, so the next node only needs a heartbeat.
-        was_late, self._is_heartbeat_late = self._is_heartbeat_late, False
-        if was_late and self._token and not self._outdated.is_set() and not self._has_moved():
-            yield from self._heartbeats(is_resumed=True)
+    def _serve(self) -> None:
+        # A failed node does not end the session. Unlike a registration, a heartbeat never waits for a login.
+        if self._is_registered and self._token and not self._is_outdated and not self._has_moved():
+            self._renew()
+        else:
+            self._register()
+
+    def _note_problem(self, error: Exception) -> None:
+        super()._note_problem(error)
+        if self._has_moved() or self._closed.is_set() and error_code(error) != "timeout":
+            raise RoostError("cancelled", "the request is no longer needed")
+
+    def _register(self) -> None:
+        """Registers, and ends the request. While it is open, the registry would keep the provider registered even if the
+        program hangs, because the system keeps the connection."""
+        self._is_registered = self._is_outdated = self._is_drained = False
+        has_host = "host" in self._body
+        request = Request("POST", self._path, self._fields(), self._headers, is_stream=True, states_addresses=not has_host)
+        self._registering = self._new_call(request, _stream.ANSWER_S)
+        try:
+            response = self._registering.run().body
+            is_kept = response.headers.get("roost-heartbeats") == "client"
+            with self._reading(response):
+                address = response.connection.socket.getsockname()
+                data = self._await_registered(self._events(response, self._silence_s), is_kept)
+            self._note_registered(data, address)
+        finally:
+            self._registering = None
+
+        # If the client has hung up, its first heartbeat tells the node that the program has not left.
+        self._pause(self._heartbeat_s if response.connection.is_free else min(self._heartbeat_s, 0.1))
+
+    def _await_registered(self, events: Iterator[Event], is_kept: bool) -> Any:
+        for event, data, _ in events:
+            if event == "registered":
+                break
+            self._registering = None
+            self._take(event, data)
+        else:
+            raise EOFError("the node has ended its answer")
+
+        if is_kept:
+            with contextlib.suppress(OSError):  # That only costs the connection.
+                next(events, None)
+        else:
+            # A child that was forked just now may have the connection too.
+            self._hang_up()
+        return data
+
+    def _note_registered(self, data: Any, address: Any) -> None:
+        self.id, self._session, self._token = data["id"], data["session"], data["token"]
+        if not self._chosen:
+            # Another node may see another address, for example that of a proxy.
+            self._chosen, self._address = {"id": data["id"], "host": data["host"]}, address
+            self._warn_of_other_address(data["host"])
+
+        # There are four signs of life per ttl.
+        self._heartbeat_s = data.get("timeout_ms", self._ttl_ms) / 4000
+        self._note_alive()
+
+    def _note_alive(self) -> None:
+        if self.ended is not None or self._is_late:
+            log.warning("%s is registered now as %s", self._name, self.id)
+        self.ended, self._is_late = None, False
+        self._is_registered, self._renewed_at = True, now()
+        self._answered.set()
+
+    def _renew(self) -> None:
+        """Sends a heartbeat, and waits until the next one is due."""
+        request = Request("PUT", f"/v1/sessions/{self._session}", None, {"Roost-Session": self._token})
+        call = self._new_call(request, min(self._heartbeat_s, _stream.ANSWER_S))
+        call.due_at = self._renewed_at + 4 * self._heartbeat_s
+        call.on_unfinished = self._keep_for_deregistration
+        try:
+            answer = call.run().body
+        except RoostError as error:
+            if not error.status:
+                raise
+            # The session has expired, or the cluster does not know its token.
+            self._is_registered = False
             return
 
-        events = super()._events()
-        self._is_registering = True
-        try:
-            for event, data in events:
-                self._is_registering = False
-                yield event, data
-                if event == "registered":
-                    break
-            else:
-                return
-        finally:
-            self._is_registering = False
-        # A child that was forked just now may have the connection too.
-        self._hang_up()
-        events.close()
-        # There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
-        self._heartbeat_s = data.get("timeout_ms", self._ttl_ms) / 4000
-        self._renewed_at = time.monotonic()
-        self._pause(min(self._heartbeat_s, 0.1))
-        self._is_drained = False
-        yield from self._heartbeats()
+        # A provider that a drain has removed must not return while the process runs.
+        if answer.get("ephemerals") != 0:
+            self._is_drained = "draining" in answer
+        elif not self._is_drained:
+            self._is_registered = False
+            self._take("ended", {"code": "deregistered", "message": "somebody has deregistered it"})
+        self._note_alive()
+        self._pause(self._heartbeat_s)
 
-    def _heartbeat_timeout(self) -> float:
-        """Returns how long the next heartbeat may take. A load balancer can send several in a row to a node that hangs, so
-        the attempts get shorter when the session is about to expire."""
-        usual_s = min(self._heartbeat_s, _stream.ANSWER_S)
-        left_s = self._renewed_at + 4 * self._heartbeat_s - time.monotonic()
-        return min(usual_s, max(left_s / 4, RETRY_S_MIN)) if left_s > 0 else usual_s
-
-    def _heartbeats(self, is_resumed: bool = False) -> Generator[tuple[str, Any], None, None]:
-        while not self._closed.is_set() and not self._outdated.is_set():
-            try:
-                answer = self._registry.renew(self._session, self._token, self._heartbeat_timeout())
-                self._renewed_at = time.monotonic()
-            except RoostError as error:
-                self._is_heartbeat_late = _stream.is_timeout(error)
-                # If the session has expired in the meantime, register at this node without another pause.
-                if error.status == 410 and is_resumed:
-                    self._send_again()
-                raise
-
-            # A provider that a drain has removed must not return while the process runs.
-            if answer.get("ephemerals") != 0:
-                self._is_drained = "draining" in answer
-            elif not self._is_drained:
-                yield "ended", {"code": "deregistered", "message": "somebody has deregistered it"}
-            yield "alive", answer
-            self._pause(self._heartbeat_s)
+    def _keep_for_deregistration(self, heartbeat: Attempt) -> None:
+        if self._closed.is_set() and self._token:
+            self._unfinished = heartbeat
+        else:
+            heartbeat.close()
 
     def _take(self, event: str, data: Any) -> None:
-        if event == "registered":
-            self.id, self._session, self._token = data["id"], data["session"], data["token"]
-            if not self._chosen and self._socket is not None:
-                # Another node may see another address, for example that of a proxy.
-                self._chosen, self._address = {"id": data["id"], "host": data["host"]}, self._socket.getsockname()
-                self._warn_of_other_address(data["host"])
-            if self.ended is not None or self._is_late:
-                log.warning("%s is registered now as %s", self._name, self.id)
-            self.ended, self._is_late = None, False
-            self._answered.set()
-        elif event == "waiting":
+        if event == "waiting":
             # Consumers find this address already, by the registration of an earlier run.
             if self.id is None:
                 log.warning("%s", data["message"])
@@ -191,6 +224,7 @@ class Registration(Stream):
             self.ended = RoostError(data["code"], data["message"], is_temporary=True)
             log.error("%s is not registered any more, and registers again soon: %s", self.id, data["message"])
             self._pause(max(self._ttl_ms / 3000, RETURN_S_MIN))
+            self._send_again()
             raise self.ended
         elif event == "ended" or event == "problem" and data["code"] != "stopping":
             # This node cannot keep the registration. Another one may, or this one later.
@@ -206,11 +240,10 @@ class Registration(Stream):
         self, method: str, path: str, body: object, timeout: float, write: Optional[Write] = None, stagger: Optional[float] = None
     ) -> Any:
         """Sends a request in the registration's session, and repeats it until a node responds or `timeout` has passed."""
-        headers = {"Roost-Session": self._token}
-
-        # A busy node serves the heartbeats' connection before new ones, and that connection leads past a hung node.
-        with contextlib.closing(Caller(self._registry)) as caller, caller.borrow_connection():
-            return caller.call(method, path, body, headers, timeout=max(timeout, HURRY_S), stagger=stagger, write=write).body
+        headers = {"Roost-Session": self._token, "Roost-Run-Id": self._headers["Roost-Run-Id"]}
+        call = Call(self._registry, Request(method, path, body, headers, write), max(timeout, HURRY_S), stagger=stagger)
+        call.first_route = self._unfinished
+        return call.run().body
 
     def _refused(self, error: RoostError) -> None:
         """Goes on trying what was accepted before: a password may be replaced, for example."""
@@ -281,12 +314,13 @@ class Registration(Stream):
             return
         if self._pid is not None:
             super()._begin()
+            self._answered = threading.Event()
             self._session = self._token = ""
         self._pid, self.ended = os.getpid(), None
         # The workers of a server have one address. They share the registration, which ends with the last of them.
         key = self._headers["Idempotency-Key"] = self._holders.join()
         # The key changes when all workers have exited, which is when a drain should end. Unlike the key, the run ID is public.
-        self._registry.headers["Roost-Run-Id"] = hashlib.sha256(key.encode()).hexdigest()[:16]
+        self._headers["Roost-Run-Id"] = hashlib.sha256(key.encode()).hexdigest()[:16]
         before, _present[self._place] = _present.get(self._place), self
         if before is not None and before is not self:
             before._give_up()
@@ -305,7 +339,7 @@ class Registration(Stream):
 
     def close(self) -> None:
         """Deregisters at once. If no node answers, the registration ends after its ttl."""
-        self._close(_stream.ANSWER_S)
+        self._close(PATIENCE_S)
 
     def _close(self, patience_s: float) -> None:
         self._reminder.cancel()
@@ -313,20 +347,18 @@ class Registration(Stream):
             return  # It is not registered, or this process was forked: then it belongs to the parent.
         with self._lock:
             is_last = self._holders.leave()
-            if self._answered.is_set() and not self._is_registering:
-                self._stop(HURRY_S)
-            else:
+            self._closed.set()
+            self._wake.set()
+            if (call := self._registering) and call.is_connected and self._thread is not None:
                 # The registry may be registering it just now. Only the answer tells how to deregister.
-                self._closed.set()
-                self._wake.set()
-                if self._awaits_server:
-                    self._hang_up()
-                if self._thread is not None:
-                    self._thread.join(patience_s if self._socket is not None else 0.1)
-                self._stop(0)
+                self._thread.join(patience_s)
+            self._stop(patience_s)
+
             if is_last and self._token:
                 self._deregister(patience_s)
-            self._token = ""
+            if self._unfinished is not None:
+                self._unfinished.close()
+            self._token, self._unfinished = "", None
             self._registry.close()
             self._answered.set()
             if _present.get(self._place) is self:
@@ -337,8 +369,8 @@ class Registration(Stream):
         """Ends the registration, if a node answers."""
         try:
             self._call("DELETE", f"/v1/sessions/{self._session}", None, timeout)
-        except (RoostError, OSError, http.client.HTTPException) as error:
-            if _stream.error_status(error) != 410:
+        except RoostError as error:
+            if error_status(error) != 410:
                 log.info("cannot deregister %s: %s", self.id, error)
         self._token = ""
 
@@ -347,15 +379,23 @@ class Registration(Stream):
         seconds for calls that are on their way. Afterwards the server can close its port."""
         if self._pid != os.getpid() or self._closed.is_set():
             return
-        has_others = bool(self._token) and not self._holders.leave()
-        is_outage = False
-        if self._token and not has_others:
-            is_outage = not self._announce(timeout, grace)
-            time.sleep(grace)
-        self._close(HURRY_S if is_outage else _stream.ANSWER_S)
-        if has_others:
+        if not self._token:
+            return self.close()
+
+        began = now()
+        if not self._holders.leave():
             # The workers of a server usually stop together. Calls come to each of them until the consumers know.
+            self.close()
             time.sleep(grace)
+        elif self._announce(timeout, grace):
+            unused_s = max(began + min(timeout, DRAIN_S) - now(), 0)
+            time.sleep(grace)
+            self._close(_stream.ANSWER_S + unused_s)
+        else:
+            # Only the deregistration can still tell the consumers, so it comes before the grace period.
+            ends = now() + grace
+            self._close(grace + HURRY_S)
+            time.sleep(max(ends - now(), 0))
 
     def _request_drain(self, timeout: float, grace: float) -> Any:
         """Starts the drain, and returns the latest report on its consumers.
@@ -387,9 +427,9 @@ class Registration(Stream):
         if no node was able to handle the request."""
         try:
             report = self._request_drain(timeout, grace)
-        except (RoostError, OSError, ValueError, http.client.HTTPException) as error:
+        except RoostError as error:
             log.warning("cannot tell the consumers of %s that it stops: %s", self.id, error)
-            return 0 < _stream.error_status(error.__cause__ or error) < 500
+            return 0 < error_status(error.__cause__ or error) < 500
 
         if report.get("lagging") or report.get("unknown"):
             log.warning("calls to %s may continue: not every consumer has confirmed the drain in time", self.id)
@@ -441,8 +481,8 @@ class Registration(Stream):
         try:
             # With the key, a delayed attempt cannot undo a later update.
             self._call("POST", f"{self._service}/providers", {**self._body, **self._chosen}, _stream.ANSWER_S, Write())
-        except (RoostError, OSError, http.client.HTTPException) as error:
-            if isinstance(error, RoostError) and not error.is_temporary:
+        except RoostError as error:
+            if not error.is_temporary:
                 self._body = before
                 raise
             self._send_again()

@@ -4,34 +4,28 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import http.client
-import json
 import os
 import random
 import socket
 import threading
 import time
-from typing import Any, AsyncIterator, Awaitable, Callable, Collection, Generator, Iterator, Optional, TypeVar
+from typing import Any, AsyncIterator, Awaitable, Callable, Collection, Iterator, Optional, TypeVar
 
+from ._attempt import Request
+from ._calls import Call
 from ._errors import RoostError
+from ._io import Forked
 from ._rules import Instances, Provider
 from ._settings import Settings
-from ._stream import Stream, error_status, in_thread, log
-from ._waiting import Condition
+from ._stream import ANSWER_S, log
+from ._subscription import REFRESH_S, Subscription
+from ._waiting import Condition, in_thread
 
-# The registry gives a sign of life every 10 s at least.
-LIST_SILENCE_S = 25.0
-# The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it counts
-# as hung. That leaves a second to reach another node within 5 s.
-KEEP_ALIVE_MS = 1500
-KEEP_ALIVE_TIMEOUT_S = 4.0
 # The registry takes 200, of which each may have several lists.
 SERVICES_PER_STREAM = 100
 ATTEMPTS = 3
 CALL_S = 10.0
 PROBE_S = 1.0
-# How long a node may take to confirm that its state is current.
-CONFIRMATION_S = 1.0
 # The pause after a node that was stale from the start. The other nodes may be no better.
 STALE_PAUSE_MS = 1000
 # A list that has had no connection for this long has been through an outage. Moving to another node takes less.
@@ -73,10 +67,15 @@ class Service:
         self._is_confirmed = False
         self._disconnected_at_ms: Optional[int] = None
         self._lock, self._answered = Condition(), threading.Event()
+        # Whether the list is that of the parent process, and whether a caller should still wait for a newer one.
+        self._is_inherited = self._awaits_refresh = False
+        # How often the service has been closed, and how many open clients have used it.
+        self._closings = self._clients = 0
 
     def _begin(self) -> None:
-        """Replaces the locks after a fork, which does not copy their state. The list stays."""
-        is_known = self._answered.is_set()
+        """Replaces the locks after a fork, which does not copy their state. The list stays, for the case of an outage."""
+        is_known = self._is_inherited = self._awaits_refresh = self._answered.is_set()
+        self._since = None
         self._is_confirmed = False
         self._lock, self._answered = Condition(), threading.Event()
         if is_known:
@@ -94,6 +93,9 @@ class Service:
         upsert = [one for one in upsert if one["path"] not in others]
         with self._lock:
             self._note_connection()
+            if self._is_inherited and is_confirmed:
+                # A snapshot does not say why an instance is gone, so a deregistered one could be kept as expired.
+                self._instances, self._is_inherited = Instances(), False
             if event == "snapshot":
                 self._instances.replace(data["to"], upsert, _now_ms())
             else:
@@ -101,9 +103,14 @@ class Service:
             self._instances.is_strict = bool(data.get("strict"))
             self._instances.end_guard(_now_ms())
             self._set_confirmed(is_confirmed)
-            self._lock.notify_all()
+            self._end_refresh()
         self.ended = None
         self._answered.set()
+
+    def _end_refresh(self) -> None:
+        with self._lock:
+            self._awaits_refresh = False
+            self._lock.notify_all()
 
     def _note_disconnect(self) -> None:
         self._is_confirmed = False
@@ -145,6 +152,11 @@ class Service:
             raise TimeoutError(feed._no_answer())
         if self.ended is not None:
             raise self.ended
+
+        if self._awaits_refresh and timeout != 0:
+            with self._lock:
+                self._lock.wait_for(lambda: not self._awaits_refresh, min(timeout or REFRESH_S, REFRESH_S))
+            self._end_refresh()
 
     def providers(self, timeout: float = 10) -> tuple[Provider, ...]:
         """Returns the providers that accept traffic. Waits only for the first list."""
@@ -194,7 +206,7 @@ class Service:
 
     async def _pick_async(self, timeout: float, tried: Collection[str] = ()) -> Provider:
         # After a refusal it begins again, and waits.
-        has_list = self._answered.is_set() and self.ended is None
+        has_list = self._answered.is_set() and self.ended is None and not self._awaits_refresh
         return self._pick(timeout, tried) if has_list else await in_thread(self._pick, timeout, tried)
 
     def _probe(self, provider: Provider) -> None:
@@ -252,11 +264,12 @@ class Service:
     def close(self) -> None:
         """Stops following the service. The next use follows it again."""
         with _feeds_lock:
+            self._closings += 1
             feed, self._feed = self._feed, None
             if feed is not None:
                 feed.leave(self)
             self._instances, self._since = Instances(), None
-            self._is_confirmed = False
+            self._is_confirmed = self._is_inherited = self._awaits_refresh = False
             self._answered.clear()
         with self._lock:
             self._lock.notify_all()
@@ -268,17 +281,16 @@ class _Cursor:
     def __init__(self, service: Service) -> None:
         self.providers: tuple[Provider, ...] = ()
         self._service = service
-        self._instances = service._instances
+        self._closings = service._closings
         self._seen: object = None
 
     def is_closed(self) -> bool:
-        # Closing the service replaces its instances.
-        return self._service._instances is not self._instances
+        return self._service._closings != self._closings
 
     def advance(self) -> bool:
         """Moves to the latest list. Returns whether it differs, or the loop has to end. The caller must hold the lock."""
-        self._instances.end_guard(_now_ms())
-        self.providers = self._instances.callable()
+        self._service._instances.end_guard(_now_ms())
+        self.providers = self._service._instances.callable()
 
         # Equality ignores these fields, but a connection pool has to hear of a new process at the same address.
         before = self._seen
@@ -286,22 +298,18 @@ class _Cursor:
         return self._seen != before or self.is_closed()
 
 
-class _Feed(Stream):
+class _Feed(Subscription):
     """The lists of some services over one connection."""
 
     def __init__(self, place: object, allows_stale: bool = True, settings: Optional[Settings] = None) -> None:
         self._services: list[Service] = []
-        super().__init__("POST", WATCH_PATH, LIST_SILENCE_S, settings)
+        super().__init__(WATCH_PATH, settings)
         self._allows_stale = allows_stale
-        self._headers["Roost-Keep-Alive-Ms"] = str(KEEP_ALIVE_MS)
         self.place = place
         self._asked: list[Service] = []
         # Whether the node of the current connection is stale, and whether it has sent all lists.
         self._is_stale = False
         self._has_position = False
-        # Whether the current node was chosen because no other has a newer state, and whether it was asked for stale lists.
-        self._is_newest = False
-        self._is_fallback = False
 
     def _begin(self) -> None:
         super()._begin()
@@ -330,59 +338,29 @@ class _Feed(Stream):
     def _without_list(self) -> list[Service]:
         return [service for service in self._services if not service._answered.is_set()]
 
-    def _events(self) -> Generator[tuple[str, Any], None, None]:
-        self._is_newest = self._is_fallback = False
-        self._path = WATCH_PATH if self._allows_stale else f"{WATCH_PATH}?consistency=linearizable"
-        try:
-            yield from super()._events()
-            return
-        except RoostError as error:
-            if error.code != "no_leader" or not (self._allows_stale and self._is_newest and self._without_list()):
-                raise
+    def _accepts_stale(self) -> bool:
+        return self._allows_stale and bool(self._without_list())
 
-        # Even the best node has no quorum, and an old list is better than none.
-        self._is_fallback = True
-        self._path = f"{WATCH_PATH}?consistency=stale"
-        try:
-            yield from super()._events()
-        except RoostError as error:
-            # There is no other node that could disagree.
-            if not error.is_temporary:
-                self._refused(error)
-            raise
-
-    def _fields(self) -> object:
+    def _request(self) -> Request:
         # A service that has a list keeps it, because it may be newer than this node's.
         self._asked = self._without_list() if self._is_fallback else self._services
         self._is_stale = self._is_fallback
         self._has_position = False
-        if not self._is_fallback and self._without_list() and self._lacks_quorum():
-            self._registry.move_to_newest()
-            self._is_newest = True
-        return {"services": [_watched(service) for service in self._asked]}
 
-    def _lacks_quorum(self) -> bool:
-        """Lets the current node catch up, because a first list must have what was registered before. Returns whether the node
-        is unreachable or cannot do so. One that refuses for another reason, such as its load, does not count."""
-        path = "/v1/version?consistency=linearizable"
-        try:
-            self._registry.send("GET", path, timeout=CONFIRMATION_S, connect_s=CONFIRMATION_S).close()
-        except RoostError as error:
-            return error.code in ("timeout", "unreachable") or error.status >= 500
-        except (OSError, http.client.HTTPException):
-            return True
-        return False
+        # A first list must have what was registered before.
+        is_first = any(service._awaits_refresh or not service._answered.is_set() for service in self._asked)
+        if self._is_fallback:
+            self._path = f"{WATCH_PATH}?consistency=stale"
+        else:
+            self._path = WATCH_PATH if self._allows_stale and not is_first else f"{WATCH_PATH}?consistency=linearizable"
+        return self._request_for(self._asked)
 
-    def _on_response(self, response: http.client.HTTPResponse) -> float:
-        # A zxid means nothing in another cluster. A node that is told where the position comes from sends complete lists
-        # instead. If this connection breaks before they have arrived, the next one must ask for them again.
-        cluster = response.headers.get("Roost-Cluster")
-        if cluster is not None and cluster != self._headers.get("Roost-Cluster"):
-            self._headers["Roost-Cluster"] = cluster
-            self._forget_position()
+    def _request_for(self, services: list[Service]) -> Request:
+        return Request("POST", self._path, {"services": [_watched(one) for one in services]}, self._headers, is_stream=True)
 
-        # Nodes before version 0.8.0 ignore the requested interval.
-        return KEEP_ALIVE_TIMEOUT_S if "Roost-Keep-Alive-Ms" in response.headers else LIST_SILENCE_S
+    def _note_outage(self) -> None:
+        for service in self._services:
+            service._end_refresh()
 
     def _take(self, event: str, data: Any) -> None:
         if event in ("snapshot", "delta"):
@@ -401,7 +379,7 @@ class _Feed(Stream):
         elif event == "current":
             self._is_stale = self._is_fallback
         elif event == "error":
-            raise RoostError(data["code"], f"{data['service']} may not be followed any more")
+            raise RoostError(data["code"], f"{data['service']} may not be followed any more", is_temporary=True)
 
     def _confirms(self, service: Service) -> bool:
         # A service that was closed stays in the request until the next connection.
@@ -413,9 +391,9 @@ class _Feed(Stream):
         known = service._instances.zxid
         if zxid >= known:
             return
-        with self._registry.send("GET", "/v1/version?consistency=linearizable") as response:
-            if json.load(response)["zxid"] >= known:
-                raise RoostError("stale", f"the node's list of {service.name} is older than the current one", is_temporary=True)
+        version = Request("GET", "/v1/version?consistency=linearizable")
+        if self._is_stale or Call(self._registry, version, ANSWER_S).run().body["zxid"] >= known:
+            raise RoostError("stale", f"the node's list of {service.name} is older than the current one", is_temporary=True)
 
     def _reached(self, position: int) -> None:
         self._has_position = True
@@ -436,11 +414,16 @@ class _Feed(Stream):
     def _refused(self, error: RoostError) -> None:
         """Leaves out the services that are refused, so that the others are followed. A list that was known stays, and is
         asked for again."""
+        self._forget_position()
+        self._note_outage()
+
         # Most likely a new one is refused. Each costs a request.
         for service in self._without_list() or self._services:
             refusal = error if len(self._services) == 1 else self._refusal_of(service)
             if refusal is None:
                 continue
+            if len(self._services) > 1:
+                self._send_again()
             if not service._answered.is_set():
                 service.ended = refusal
                 service._answered.set()
@@ -456,11 +439,11 @@ class _Feed(Stream):
 
     def _refusal_of(self, service: Service) -> Optional[RoostError]:
         try:
-            self._registry.send(self._method, self._path, {"services": [_watched(service)]}, self._headers).close()
+            Call(self._registry, self._request_for([service]), ANSWER_S).run().body.connection.close()
+        except Forked:
+            raise
         except RoostError as error:
             return None if error.is_temporary else error
-        except Exception:
-            return None
         return None
 
 

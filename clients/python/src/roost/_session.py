@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import atexit
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any
 
+from ._attempt import Request
 from ._errors import RoostError, SessionExpired
+from ._io import Steps
 from ._lease import Lease, LossHandler
 from ._settings import Settings
-from ._stream import in_thread
 from ._tree import Tree
-from ._waiting import clean_up
-from ._write import Write
+from ._waiting import clean_up, in_thread
 
 
 class Session(Tree):
@@ -25,7 +25,7 @@ class Session(Tree):
     def __init__(self, settings: Settings, timeout: float, ttl: float, on_lost: Callable[[], object] | None) -> None:
         self._lease = Lease(settings, ttl, "the session")
         self._on_lost = on_lost
-        super().__init__(self._lease.caller, timeout)
+        super().__init__(self._lease.registry, timeout)
 
     @property
     def id(self) -> str:
@@ -55,10 +55,11 @@ class Session(Tree):
     def _mode(self, ephemeral: bool) -> str:
         return "ephemeral" if ephemeral else "persistent"
 
-    def _send(self, method: str, url: str, body: object, headers: Mapping[str, str], write: Write | None = None) -> Any:
+    def _send(self, request: Request, made_at: float) -> Steps[Any]:
         self.check()
+        request = request._replace(headers={**request.headers, **self._lease.headers})
         try:
-            return super()._send(method, url, body, {**headers, **self._lease.headers}, write)
+            return (yield from super()._send(request, made_at))
         except SessionExpired:
             self._lease.lose()
             raise

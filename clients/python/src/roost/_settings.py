@@ -23,6 +23,8 @@ class Settings:
     auth: str | None = field(default=None, repr=False)
     auth_file: str | None = None
     ca: str | None = None
+    cert: str | None = None
+    key: str | None = None
     is_from_environment: bool = False
 
     @staticmethod
@@ -32,6 +34,8 @@ class Settings:
             os.environ.get("ROOST_AUTH"),
             os.environ.get("ROOST_AUTH_FILE"),
             os.environ.get("ROOST_CA") or None,
+            os.environ.get("ROOST_CERT") or None,
+            os.environ.get("ROOST_KEY") or None,
             is_from_environment=True,
         )
 

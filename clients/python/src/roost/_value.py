@@ -3,30 +3,29 @@
 from __future__ import annotations
 
 import base64
-import functools
 import urllib.parse
 from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any
 
 from ._lock import lock_url
 from ._settings import Settings
-from ._watch import CONFIRMED, FIRST_STATE_S, Followed, Watch
+from ._target import Target, znode_target
+from ._watch import FIRST_STATE_S, Followed, Watch
 
 
-def value_url(name: str, store: str | None, namespace: str | None) -> str:
-    """Returns the URL that streams a key or, if `name` is a path and no store is given, a znode."""
+def value_target(name: str, store: str | None, namespace: str | None) -> Target:
+    """Returns the target for a key or, if `name` is a path and no store is given, a znode."""
     if store is None and namespace is None and name.startswith("/"):
-        return "/v1/watch?" + urllib.parse.urlencode({"watch": f"data:{name}", **CONFIRMED})
+        return znode_target("data", name)
 
-    query = {"store": store or ("nacos" if namespace else "consul"), "key": name, "watch": "true", **CONFIRMED}
+    query = {"store": store or ("nacos" if namespace else "consul"), "key": name, "watch": "true"}
     if namespace:
         query["namespace"] = namespace
-    return "/v1/key?" + urllib.parse.urlencode(query)
+    return Target("url", "/v1/key?" + urllib.parse.urlencode(query))
 
 
-def holder_url(path: str) -> str:
-    """Returns the URL that streams the holders of a lock."""
-    return f"{lock_url(path)}?" + urllib.parse.urlencode({"watch": "true", **CONFIRMED})
+def holder_target(path: str) -> Target:
+    return Target("url", f"{lock_url(path)}?watch=true")
 
 
 def _decode(payload: Mapping[str, Any] | None) -> str | None:
@@ -41,23 +40,31 @@ def _decode(payload: Mapping[str, Any] | None) -> str | None:
 class _ValueWatch(Watch):
     value: str | None = None
 
-    def _take(self, event: str, data: Any) -> None:
-        if event == "message" and "holder" in data:
-            self._update(data["holder"] and (data["holder"]["value"] or {}))
-        elif event == "message":
-            self._update(data["value"])
-        elif event == "snapshot":
-            self._update(next(iter(data["watches"][0]["znodes"]), None))
-        elif event == "change":
-            last = data["changes"][-1]
-            self._update(None if last["kind"] == "deleted" else last)
-        elif event == "stale":
-            raise ConnectionError("the node has lost its quorum")
+    def replace(self, znodes: list[Any]) -> None:
+        self._update(next(iter(znodes), None))
+
+    def apply(self, changes: list[Any]) -> None:
+        self._update(None if changes[-1]["kind"] == "deleted" else changes[-1])
 
     def _update(self, payload: Mapping[str, Any] | None) -> None:
         with self.changed:
             self.value = _decode(payload)
-            self._confirm()
+            self.changed.notify_all()
+
+
+class _Cursor:
+    """The value that one loop has last seen."""
+
+    def __init__(self, watch: _ValueWatch) -> None:
+        self.value: str | None = None
+        self._watch = watch
+        self._is_new = True
+
+    def advance(self) -> bool:
+        has_moved = self._is_new or self.value != self._watch.value
+        self.value = self._watch.value
+        self._is_new = False
+        return has_moved
 
 
 class FollowedValue(Followed[_ValueWatch]):
@@ -67,8 +74,8 @@ class FollowedValue(Followed[_ValueWatch]):
     and then each different one. A slow loop skips to the latest value.
     """
 
-    def __init__(self, url: str, settings: Settings | None = None) -> None:
-        super().__init__(_ValueWatch(url, settings))
+    def __init__(self, target: Target, settings: Settings, allows_stale: bool | None) -> None:
+        super().__init__(_ValueWatch(target, settings, allows_stale))
 
     def get(self, timeout: float = FIRST_STATE_S) -> str | None:
         """Returns the latest value. Waits only for the first one, for at most `timeout` seconds."""
@@ -80,24 +87,12 @@ class FollowedValue(Followed[_ValueWatch]):
         await self._watch.wait_for_state_async(timeout)
         return self._watch.value
 
-    def _can_advance(self, last: str | None) -> bool:
-        return self._watch.value != last or self._watch.is_closed
-
     def __iter__(self) -> Iterator[str | None]:
-        value = self.get()
-        while not self._watch.is_closed:
-            yield value
-            with self._watch.changed:
-                self._watch.changed.wait_for(functools.partial(self._can_advance, value))
-                value = self._watch.value
+        cursor = _Cursor(self._watch)
+        while self._watch.wait_until(cursor.advance):
+            yield cursor.value
 
     async def __aiter__(self) -> AsyncIterator[str | None]:
-        last = await self.get_async()
-        if not self._watch.is_closed:
-            yield last
-
-        while not self._watch.is_closed:
-            if (value := self._watch.value) != last:
-                last = value
-                yield value
-            await self._watch.changed.wait_for_async(functools.partial(self._can_advance, last))
+        cursor = _Cursor(self._watch)
+        while await self._watch.wait_until_async(cursor.advance):
+            yield cursor.value

@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import threading
 from collections.abc import Callable
+from typing import Any, TypeVar
+
+T = TypeVar("T")
 
 
 class Condition(threading.Condition):
@@ -49,6 +53,49 @@ class Condition(threading.Condition):
                 timer.cancel()
             with self:
                 self._tasks.pop(woken, None)
+
+
+def start_thread(name: str, function: Callable[..., object], *args: Any) -> threading.Thread:
+    """Starts a background thread that belongs to this process."""
+    pid = os.getpid()
+
+    def run() -> None:
+        try:
+            function(*args)
+        finally:
+            # Under gevent, the thread lives on after a fork. `threading` has forgotten it, and would fail if it ended.
+            if os.getpid() != pid:
+                threading.Event().wait()
+
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    return thread
+
+
+async def in_thread(function: Callable[..., T], *args: Any) -> T:
+    """Calls a function without blocking the event loop. Unlike an executor, this does not delay the program's exit."""
+    loop = asyncio.get_running_loop()
+    done: asyncio.Future[T] = loop.create_future()
+
+    def settle(result: T | None, error: BaseException | None) -> None:
+        if done.done():
+            return
+        if error is not None:
+            done.set_exception(error)
+        else:
+            done.set_result(result)  # type: ignore[arg-type]
+
+    def run() -> None:
+        result, failure = None, None
+        try:
+            result = function(*args)
+        except BaseException as error:  # noqa: BLE001 (the task handles it)
+            failure = error
+        with contextlib.suppress(RuntimeError):  # The loop has ended.
+            loop.call_soon_threadsafe(settle, result, failure)
+
+    threading.Thread(target=run, name="roost call", daemon=True).start()
+    return await done
 
 
 async def clean_up(function: Callable[[], None]) -> None:

@@ -2,104 +2,145 @@
 
 from __future__ import annotations
 
-import http.client
+import os
 import weakref
-from typing import Generic, TypeVar
+from collections.abc import Callable
+from typing import Any, Generic, TypeVar
 
 from ._errors import RoostError
-from ._service import KEEP_ALIVE_MS, KEEP_ALIVE_TIMEOUT_S
+from ._feed import Feed, subscribe
 from ._settings import Settings
-from ._stream import Stream, log
+from ._stream import log
+from ._subscription import REFRESH_S
+from ._target import Target
 from ._waiting import Condition
 
-# How long a node that has not agreed to send keep-alives may be silent, in seconds.
-SILENCE_S = 25.0
 # How long the client waits for the first state by default, in seconds.
 FIRST_STATE_S = 10.0
 
-# A node without a quorum would start from a state that may be older than the last one.
-CONFIRMED = {"consistency": "linearizable"}
 
+class Watch:
+    """The state of a target, which a feed keeps up to date. The condition `changed` guards that state.
 
-class Watch(Stream):
-    """A stream that keeps some state up to date. The condition `changed` guards that state."""
+    `allows_stale` is `None` if the application has no such choice.
+    """
 
-    def __init__(self, url: str, settings: Settings | None) -> None:
+    needs_every_change = False
+
+    def __init__(self, target: Target, settings: Settings, allows_stale: bool | None) -> None:
+        self.target = target
+        self.settings = settings
+        self.allows_stale = bool(allows_stale)
         self.has_state = False
         self.is_closed = False
-        super().__init__("GET", url, SILENCE_S, settings)
-        self._headers["Roost-Keep-Alive-Ms"] = str(KEEP_ALIVE_MS)
+        self._could_allow_stale = allows_stale is False
+        self._reset()
+        _watches.add(self)
 
-    def _begin(self) -> None:
-        super()._begin()
+    def _reset(self) -> None:
+        """Runs at first, and after a fork. A state from the parent is only used during an outage."""
         self.changed = Condition()
+        self.feed: Feed | None = None
+        # A zxid up to which the state is complete. The feed may be further.
+        self.position: int | None = None
         self.is_current = False
+        self._awaits_refresh = self.has_state
         self._refusal: RoostError | None = None
 
-    def _fields(self) -> None:
-        return None
+    def replace(self, znodes: list[Any]) -> None:
+        """Takes a whole state."""
+        raise NotImplementedError
 
-    def _on_response(self, response: http.client.HTTPResponse) -> float:
-        if self.is_closed:
-            raise ConnectionError("the watch was closed while it was connecting")
-        return KEEP_ALIVE_TIMEOUT_S if "Roost-Keep-Alive-Ms" in response.headers else SILENCE_S
+    def apply(self, changes: list[Any]) -> None:
+        """Takes the changes of one transaction."""
+        raise NotImplementedError
 
-    def _confirm(self) -> None:
-        with self.changed:
-            self.has_state = self.is_current = True
-            self._refusal = None
-            self.changed.notify_all()
+    def confirm(self, is_current: bool) -> None:
+        self.is_current = is_current
+        self.has_state = True
+        self._refusal = None
+        self.end_refresh()
 
-    def _lost(self) -> None:
-        self.is_current = False
-        if self.is_closed:
-            self._closed.set()
-
-    def _refused(self, error: RoostError) -> None:
-        # The client keeps trying, because a permission may be granted again.
+    def refuse(self, error: RoostError) -> None:
         if self.has_state and self._refusal is None:
-            log.error("cannot follow %s any more, and keeps its last value: %s", self._path, error)
+            log.error("cannot follow %s any more, and keeps its last value: %s", self.target.path, error)
+        self._refusal = error
+        self.end_refresh()
+
+    def end_refresh(self) -> None:
         with self.changed:
-            self._refusal = error
+            self._awaits_refresh = False
             self.changed.notify_all()
 
     def _is_settled(self) -> bool:
-        return self.has_state or self._refusal is not None or self.is_closed
+        return (self.has_state and not self._awaits_refresh) or self._refusal is not None or self.is_closed
 
     def _failure(self) -> Exception:
-        refusal = self._refusal
-        if refusal is None:
-            return TimeoutError(self._no_answer())
+        if (refusal := self._refusal) is not None:
+            # The traceback will refer to the application's object, so the watch must not keep the error that it raises.
+            message = str(refusal).removeprefix(f"{refusal.code}: ")
+            return type(refusal)(refusal.code, message, refusal.status)
+        if self.is_closed or self.feed is None:
+            return TimeoutError(f"the subscription to {self.target.path} was closed before its first state")
 
-        # The traceback will refer to the application's object, so the watch must not keep the error that it raises.
-        message = str(refusal).removeprefix(f"{refusal.code}: ")
-        return type(refusal)(refusal.code, message, refusal.status)
+        hint = "; pass allow_stale=True to start without a quorum" if self._could_allow_stale else ""
+        return TimeoutError(self.feed._no_answer() + hint)
+
+    def _begin_wait(self, timeout: float) -> float:
+        subscribe(self)
+        return min(timeout or REFRESH_S, REFRESH_S) if self.has_state and timeout != 0 else timeout
+
+    def _end_wait(self, timeout: float) -> None:
+        if not self.has_state:
+            raise self._failure()
+        if timeout != 0:
+            self.end_refresh()
 
     def wait_for_state(self, timeout: float) -> None:
-        if not self.is_closed:
-            self._start_thread()
-
-        with self.changed:
-            self.changed.wait_for(self._is_settled, timeout)
-            if not self.has_state:
-                raise self._failure()
+        if not self.has_state or self._awaits_refresh:
+            timeout = self._begin_wait(timeout)
+            with self.changed:
+                self.changed.wait_for(self._is_settled, timeout)
+            self._end_wait(timeout)
 
     async def wait_for_state_async(self, timeout: float) -> None:
-        if not self.is_closed:
-            self._start_thread()
-        await self.changed.wait_for_async(self._is_settled, timeout)
-        self.wait_for_state(0)
+        if not self.has_state or self._awaits_refresh:
+            await self.changed.wait_for_async(self._is_settled, self._begin_wait(timeout))
+            self._end_wait(timeout)
+
+    def wait_until(self, is_ready: Callable[[], object]) -> bool:
+        """Waits for the next step of a loop. Returns `False` if the watch is closed instead."""
+        self.wait_for_state(FIRST_STATE_S)
+        with self.changed:
+            self.changed.wait_for(lambda: self.is_closed or is_ready())
+        return not self.is_closed
+
+    async def wait_until_async(self, is_ready: Callable[[], object]) -> bool:
+        await self.wait_for_state_async(FIRST_STATE_S)
+        await self.changed.wait_for_async(lambda: self.is_closed or is_ready())
+        return not self.is_closed
 
     def abandon(self) -> None:
-        """Makes the thread end. This takes no lock, because the garbage collector can call it at any point."""
-        self.is_closed = True
-        self._hang_up()
+        """Makes the feed drop this watch. This takes no lock, because the garbage collector can call it anywhere."""
+        was_closed, self.is_closed = self.is_closed, True
+        if self.feed is not None and not was_closed:
+            self.feed.outdate()
 
     def close(self) -> None:
-        self.is_closed = True
-        self._stop(0)
-        with self.changed:
-            self.changed.notify_all()
+        self.abandon()
+        self.end_refresh()
+
+
+_watches: weakref.WeakSet[Watch] = weakref.WeakSet()
+
+
+def _reset_in_child() -> None:
+    for watch in _watches:
+        watch._reset()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_in_child)
 
 
 W = TypeVar("W", bound=Watch)
@@ -107,7 +148,7 @@ S = TypeVar("S")
 
 
 class Followed(Generic[W]):
-    """The application's side of a watch. The watch's thread does not refer to it, and ends when it is discarded."""
+    """The application's side of a watch. No feed refers to it, so discarding it ends the watch."""
 
     def __init__(self, watch: W) -> None:
         self._watch = watch

@@ -1,0 +1,268 @@
+"""Lets many watches share a stream.
+
+A stream either starts with a snapshot of all its paths, or resumes all of them from one zxid. New watches therefore
+start on a feed of their own, where they cannot hold up the others. Once they have their state, they move to an older
+feed. That one resumes from the lowest position, and each watch skips the changes that it already has.
+
+A node refuses the whole stream if one path is denied. The feed then splits in halves, until that path is alone.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections.abc import Collection, Iterable
+from typing import TYPE_CHECKING, Any
+
+from ._attempt import Request
+from ._errors import RoostError, error_status, is_refusal
+from ._settings import Settings
+from ._subscription import Subscription
+from ._target import Target, affected_by, can_share, stream_url, url_bytes
+
+if TYPE_CHECKING:
+    from ._watch import Watch
+
+# A feed restarts for watches that come and go at most this often, in seconds.
+RESTART_S = 0.1
+
+# The lock guards this list, and which feed each watch belongs to. Only a feed's own thread takes watches from it.
+_feeds: list[Feed] = []
+_feeds_lock = threading.RLock()
+
+
+class Feed(Subscription):
+    """One stream, and the watches that it keeps up to date."""
+
+    _hold_s = RESTART_S
+
+    def __init__(self, settings: Settings, allows_stale: bool) -> None:
+        super().__init__("watch", settings)
+        self._allows_stale = allows_stale
+        self._watches: dict[Target, list[Watch]] = {}
+        self._url_bytes = 0
+        # Whether the feed has had no state yet, whether a node confirms it, and whether one of its paths may be denied.
+        self._is_new = True
+        self._is_current = False
+        self._is_refused = False
+        # False if a proxy has refused a longer URL.
+        self._may_grow = True
+
+        # The watches in the current request, and how far its response has got.
+        self._asked: dict[Target, list[Watch]] = {}
+        self._position: int | None = None
+
+    def _all(self) -> list[Watch]:
+        with _feeds_lock:
+            return [watch for watches in self._watches.values() for watch in watches if not watch.is_closed]
+
+    def _add(self, watches: Iterable[Watch]) -> None:
+        for watch in watches:
+            if watch.target not in self._watches:
+                self._url_bytes += url_bytes([watch.target])
+            self._watches.setdefault(watch.target, []).append(watch)
+            watch.feed = self
+
+    def _keep_only(self, watches: list[Watch]) -> None:
+        self._watches = {}
+        self._url_bytes = 0
+        self._add(watches)
+        if not watches:
+            _feeds.remove(self)
+            self._stop(0)
+
+    def _launch(self, watches: Iterable[Watch]) -> None:
+        self._add(watches)
+        _feeds.append(self)
+        self._start_thread()
+
+    def _has_room(self, settings: Settings, targets: Collection[Target]) -> bool:
+        is_open = self._may_grow and not self._is_refused and self._registry.settings == settings
+        return is_open and can_share(self._watches, self._url_bytes, targets)
+
+    def _is_interrupted(self) -> bool:
+        # A watch that joins meanwhile waits for the next request.
+        return all(watch.is_closed for watches in self._asked.values() for watch in watches)
+
+    def _accepts_stale(self) -> bool:
+        return self._allows_stale and self._is_new
+
+    def _request(self) -> Request:
+        with _feeds_lock:
+            watches = self._all()
+            self._keep_only(watches)
+            self._asked = {target: group.copy() for target, group in self._watches.items()}
+        if not watches:
+            raise RoostError("cancelled", "all watches are closed")
+
+        # After a failure, a snapshot is the quickest way to the current state, unless somebody needs every change.
+        headers = dict(self._headers)
+        positions = [watch.position for watch in watches if watch.position is not None]
+        is_resumed = self._is_current or any(watch.needs_every_change for watch in watches)
+        if is_resumed and len(positions) == len(watches) and watches[0].target.kind != "url":
+            headers["Last-Event-ID"] = str(min(positions))
+
+        # A node without a quorum could start from a state that is older than the last one.
+        url = f"{stream_url(self._asked)}&consistency={'stale' if self._is_fallback else 'linearizable'}"
+        return Request("GET", url, None, headers, is_stream=True)
+
+    def _serve(self) -> None:
+        self._position = None
+        try:
+            super()._serve()
+        finally:
+            self._save_position()
+
+    def _served(self) -> list[Watch]:
+        return [watch for watches in self._asked.values() for watch in watches if watch.feed is self]
+
+    def _save_position(self) -> None:
+        if self._position is not None:
+            for watch in self._served():
+                watch.position = max(watch.position or 0, self._position)
+
+    def _take(self, event: str, data: Any) -> None:
+        if event == "stale" and not self._is_fallback:
+            raise RoostError("stale", "the node has lost its quorum", is_temporary=True)
+
+        if event == "change":
+            self._dispatch(data["zxid"], data["changes"])
+        elif event == "snapshot":
+            for watches, state in zip(self._asked.values(), data["watches"]):
+                for watch in watches:
+                    watch.position = data["zxid"]
+                    watch.replace(state["znodes"])
+        elif event == "message":
+            value = data["holder"] and (data["holder"]["value"] or {}) if "holder" in data else data["value"]
+            for watch in self._served():
+                watch.replace([] if value is None else [value])
+            # The stream of a key or a lock has no zxids.
+            self._reached(0)
+
+    def _dispatch(self, zxid: int, changes: list[Any]) -> None:
+        """Gives each watch its part of a transaction at once."""
+        parts: dict[Target, list[Any]] = {}
+        for change in changes:
+            for target in affected_by(change["path"]):
+                if target in self._asked:
+                    parts.setdefault(target, []).append(change)
+
+        for target, part in parts.items():
+            for watch in self._asked[target]:
+                if zxid > (watch.position or 0):
+                    watch.apply(part)
+
+    def _reached(self, position: int) -> None:
+        is_first = self._position is None
+        self._position = position
+        if not is_first:
+            return
+
+        self._save_position()
+        with _feeds_lock:
+            self._is_new = self._is_refused = False
+            self._is_current = not self._is_fallback
+            for watch in self._served():
+                watch.confirm(self._is_current)
+            self._regroup()
+
+        if self._is_fallback:
+            raise RoostError("stale", "the node has no quorum", is_temporary=True)
+
+    def _regroup(self) -> None:
+        """Starts the watches that came too late for the snapshot, and moves the others to another feed if possible."""
+        watches = self._all()
+        started = [watch for watch in watches if watch.position is not None]
+        for watch in watches:
+            if watch.position is None:
+                _start(watch)
+
+        targets = {watch.target for watch in started}
+        other = next((feed for feed in _feeds if started and feed._can_take_over(self, targets)), None)
+        if other is not None:
+            other._add(started)
+            other.outdate()
+        self._keep_only(started if other is None else [])
+
+    def _can_take_over(self, feed: Feed, targets: Collection[Target]) -> bool:
+        return (
+            feed is not self
+            and feed._may_grow
+            and not self._is_new
+            and self._is_current == feed._is_current
+            and self._headers.get("Roost-Cluster") == feed._headers.get("Roost-Cluster")
+            and self._has_room(feed._registry.settings, targets)
+        )
+
+    def _forget_position(self) -> None:
+        for watch in self._all():
+            watch.position = None
+
+    def _lost(self) -> None:
+        with _feeds_lock:
+            self._is_current = False
+            for watch in self._all():
+                watch.is_current = False
+
+    def _note_outage(self) -> None:
+        for watch in self._all():
+            watch.end_refresh()
+
+    def _should_split(self, error: Exception) -> bool:
+        # Wrong credentials and certificates affect all paths alike.
+        return len(self._watches) > 1 and is_refusal(error) and error_status(error) not in (0, 401)
+
+    def _note_problem(self, error: Exception) -> None:
+        super()._note_problem(error)
+        # The other paths should not have to wait until all nodes agree.
+        if self._should_split(error):
+            raise error
+
+    def _refused(self, error: RoostError) -> None:
+        with _feeds_lock:
+            if self._should_split(error):
+                return self._split(may_grow=error.code != "refused")
+
+            # The feed keeps trying, because a permission may be granted again.
+            self._is_refused = True
+            for watch in self._all():
+                watch.refuse(error)
+
+    def _split(self, may_grow: bool) -> None:
+        groups = list(self._watches.values())
+        middle = len(groups) // 2
+        for half in groups[:middle], groups[middle:]:
+            feed = Feed(self._registry.settings, self._allows_stale)
+            feed._headers = dict(self._headers)
+            feed._is_new = self._is_new
+            feed._is_refused = True
+            feed._may_grow = may_grow
+            feed._launch(watch for group in half for watch in group)
+        self._keep_only([])
+
+
+def _start(watch: Watch) -> None:
+    # A stale state could be older than the one that the watch already has.
+    allows_stale = watch.allows_stale and not watch.has_state
+    for feed in _feeds:
+        is_suitable = feed._is_new and feed._allows_stale == allows_stale
+        if is_suitable and feed._has_room(watch.settings, [watch.target]):
+            return feed._add([watch])
+    Feed(watch.settings, allows_stale)._launch([watch])
+
+
+def subscribe(watch: Watch) -> None:
+    """Gives a watch a feed, unless it has one."""
+    with _feeds_lock:
+        if watch.feed is None and not watch.is_closed:
+            _start(watch)
+
+
+def _reset_in_child() -> None:
+    global _feeds_lock
+    _feeds_lock = threading.RLock()
+    _feeds.clear()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_in_child)
