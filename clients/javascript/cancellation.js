@@ -35,14 +35,13 @@ export function onAbort(signals, listener) {
  * would keep retransmitting the write, and deliver it when a partition heals.
  *
  * @param {import("node:http").ClientRequest | undefined} request
- * @param {Error} [error]
  */
-export function abandonRequest(request, error) {
+export function abandonRequest(request) {
   const socket = request?.socket;
   if (socket?.writable && !socket.connecting && !request.res && request.hasHeader("Idempotency-Key")) {
     // This is what `socket.resetAndDestroy` does, but that method rejects TLS sockets.
     const tcp = socket.encrypted ? socket._handle?._parent : socket._handle;
     if (tcp?.reset) tcp.close = tcp.reset;
   }
-  request?.destroy(error);
+  request?.destroy();
 }

@@ -1,9 +1,8 @@
-// Follows the children of a znode, with their data.
+// Follows the children or the whole subtree of a znode, with their data.
 
-import { randomUUID } from "node:crypto";
-
+import { znodeTarget } from "./target.js";
 import { Znode, quotePath } from "./tree.js";
-import { CONFIRMED, Subscription, Watch } from "./watch.js";
+import { Followed, Watch } from "./watch.js";
 
 // How many changes can wait for a slow loop. Beyond that, it gets the difference to the current children instead.
 const PENDING_CHANGES_MAX = 10_000;
@@ -18,8 +17,11 @@ const PENDING_CHANGES_MAX = 10_000;
 function difference(before, after) {
   const changes = [];
   const isKept = name => before.get(name)?.stat.czxid === after.get(name)?.stat.czxid;
-  for (const name of [...before.keys()].sort()) {
-    if (!isKept(name)) changes.push({ kind: "deleted", znode: before.get(name), fromSnapshot: true });
+
+  // In a subtree, children are deleted before their parents, and created after them.
+  const gone = [...before.keys()].filter(name => !isKept(name)).sort();
+  for (const name of gone.sort((a, b) => b.split("/").length - a.split("/").length)) {
+    changes.push({ kind: "deleted", znode: before.get(name), fromSnapshot: true });
   }
 
   for (const name of [...after.keys()].sort()) {
@@ -43,154 +45,112 @@ class ChildrenWatch extends Watch {
    * @type {Set<{pending: ChildChange[], skippedFrom?: Map<string, Znode>}>}
    */
   cursors = new Set();
-  #parent;
+  revision = 0;
+  isCopied = true;
 
-  /**
-   * @param {string} url
-   * @param {import("./settings.js").Settings} settings
-   * @param {string} parent
-   */
-  constructor(url, settings, parent) {
-    super(url, settings);
-    this.#parent = parent;
+  get state() {
+    return new Map(this.children);
   }
 
-  fields() {
-    // Only loops need every change. Without one, a snapshot is the quickest way to the current state.
-    if (!this.cursors.size) this.forgetPosition();
-    return super.fields();
+  get needsEveryChange() {
+    return this.cursors.size > 0;
   }
 
-  /** @param {import("node:http").IncomingMessage} response */
-  onResponse(response) {
-    super.onResponse(response);
-
-    // A zxid means nothing in another cluster.
-    const cluster = response.headers["roost-cluster"];
-    if (cluster && cluster !== this.headers["Roost-Cluster"]) {
-      this.headers["Roost-Cluster"] = cluster;
-      this.forgetPosition();
-    }
+  /** @param {string} path */
+  #key(path) {
+    return this.target.startsWith("subtree:") ? path : path.slice(path.lastIndexOf("/") + 1);
   }
 
-  /** @param {number} position */
-  reached(position) {
-    this.headers["Last-Event-ID"] = `${position}`;
-    this.confirm();
-  }
-
-  forgetPosition() {
-    delete this.headers["Last-Event-ID"];
-  }
-
-  /**
-   * @param {string} event
-   * @param {any} data
-   */
-  take(event, data) {
-    if (event === "stale") throw new Error("the node has lost its quorum");
-    if (!["snapshot", "change"].includes(event)) return;
-
+  /** @param {() => ChildChange[]} change Changes the children, and returns what the loops get. */
+  #update(change) {
     for (const cursor of this.cursors) {
       if (cursor.pending.length >= PENDING_CHANGES_MAX) cursor.skippedFrom ??= new Map(this.children);
     }
 
-    const changes = event === "snapshot" ? this.#replace(data.watches[0].znodes) : this.#apply(data.changes);
+    const changes = change();
     for (const { pending, skippedFrom } of this.cursors) {
-      if (!skippedFrom) for (const change of changes) pending.push(change);
+      if (!skippedFrom) for (const entry of changes) pending.push(entry);
     }
+    if (changes.length) this.revision++;
+    this.notify();
   }
 
   /** @param {any[]} entries */
-  #replace(entries) {
-    const before = this.children;
-    this.children = new Map(entries.map(entry => new Znode(entry)).map(znode => [znode.name, znode]));
-    return difference(before, this.children);
+  replace(entries) {
+    this.#update(() => {
+      const before = this.children;
+      this.children = new Map(entries.map(entry => [this.#key(entry.path), new Znode(entry)]));
+      return difference(before, this.children);
+    });
   }
 
   /** @param {any[]} entries */
-  #apply(entries) {
-    const changes = [];
-    for (const entry of entries) {
-      // The stream also reports the creation and the deletion of the parent.
-      if (entry.path === this.#parent) continue;
-
-      const name = entry.path.split("/").at(-1);
-      const old = this.children.get(name);
-      if (entry.kind !== "deleted") {
-        const znode = new Znode(entry);
-        this.children.set(name, znode);
-        changes.push({ kind: old ? "changed" : "created", znode, fromSnapshot: false });
-      } else if (this.children.delete(name)) {
-        changes.push({ kind: "deleted", znode: old, fromSnapshot: false });
-      }
-    }
-    return changes;
-  }
-}
-
-/** The children of a znode, which are kept up to date in the background from their first use until `close`. */
-export class FollowedChildren {
-  #subscribe;
-  #subscription;
-  #hasOwnWatch = false;
-
-  /**
-   * @param {string} path
-   * @param {import("./settings.js").Settings} settings
-   */
-  constructor(path, settings) {
-    quotePath(path);
-    const url = `/v1/watch?${new URLSearchParams({ watch: `children_data:${path}`, ...CONFIRMED })}`;
-    const newWatch = () => new ChildrenWatch(url, settings, path);
-    this.#subscribe = owner => new Subscription(url, settings, newWatch, owner);
-    this.#subscription = this.#subscribe();
+  apply(entries) {
+    this.#update(() => entries.flatMap(entry => this.#applyOne(entry)));
   }
 
-  get stale() {
-    return this.#subscription.stale;
+  /** @type {(entry: any) => ChildChange[]} */
+  #applyOne(entry) {
+    const key = this.#key(entry.path);
+    const old = this.children.get(key);
+    if (entry.kind === "deleted") return this.children.delete(key) ? [{ kind: "deleted", znode: old, fromSnapshot: false }] : [];
+
+    const znode = new Znode(entry);
+    this.children.set(key, znode);
+    return [{ kind: old ? "changed" : "created", znode, fromSnapshot: false }];
   }
 
-  /** @param {number} [timeout] */
-  async get(timeout) {
-    const subscription = this.#subscription;
-    await subscription.waitForState(timeout);
-    return new Map(subscription.watch.children);
-  }
+  /** Yields each current child as `created`, and then each change. */
+  async *steps() {
+    // The loop must not start with the state from before a suspension.
+    if (this.hasState && !this.isCurrent) await this.waitForState();
 
-  async *[Symbol.asyncIterator]() {
-    // A shared watch starts over whenever another object joins it, which would skip changes.
-    if (!this.#hasOwnWatch && !this.#subscription.isClosed) {
-      // A stale subscription may still have a `get` to complete, so it is left to the garbage collector.
-      if (!this.stale) this.#subscription.close();
-      this.#subscription = this.#subscribe(randomUUID());
-      this.#hasOwnWatch = true;
-    }
-
-    const subscription = this.#subscription;
-    const { watch } = subscription;
-    const cursor = { pending: difference(new Map(), watch.children), skippedFrom: undefined };
-    watch.cursors.add(cursor);
+    const cursor = { pending: difference(new Map(), this.children), skippedFrom: undefined };
+    this.cursors.add(cursor);
     try {
-      await subscription.waitForState();
-      while (!subscription.isClosed) {
+      await this.waitForState();
+      while (!this.isClosed) {
         if (cursor.pending.length) {
           for (const change of cursor.pending.splice(0)) {
-            if (!subscription.isClosed) yield change;
+            if (!this.isClosed) yield change;
           }
         } else if (cursor.skippedFrom) {
-          cursor.pending = difference(cursor.skippedFrom, watch.children);
+          cursor.pending = difference(cursor.skippedFrom, this.children);
           cursor.skippedFrom = undefined;
         } else {
-          await subscription.waitForChange();
+          await this.waitForChange();
         }
       }
     } finally {
-      watch.cursors.delete(cursor);
+      this.cursors.delete(cursor);
     }
   }
+}
 
-  close() {
-    this.#subscription.close();
+/** The children of a znode, which are kept up to date in the background. */
+export class FollowedChildren extends Followed {
+  static kind = "children_data";
+
+  /**
+   * @param {string} path
+   * @param {import("./watch.js").Scope} scope
+   */
+  constructor(path, scope) {
+    quotePath(path);
+    super(new ChildrenWatch(znodeTarget(new.target.kind, path), scope));
   }
+
+  /** Yields the result of `get` now, and again whenever it has changed. A slow loop skips to the latest state. */
+  changes() {
+    return Followed.loop(this, watch => watch.states());
+  }
+
+  [Symbol.asyncIterator]() {
+    return Followed.loop(this, watch => watch.steps());
+  }
+}
+
+/** Like `FollowedChildren`, for a znode and all its descendants. The keys of a state are their paths. */
+export class FollowedTree extends FollowedChildren {
+  static kind = "subtree";
 }

@@ -30,3 +30,12 @@ export const ERROR_TYPES = new Map([
   ["session_expired", SessionExpired],
   ["lock_lost", LockLost],
 ]);
+
+/**
+ * Returns whether the same node would give the same error again.
+ *
+ * @param {unknown} error
+ */
+export function isRefusal(error) {
+  return error instanceof RoostError && !error.isTemporary;
+}

@@ -4,24 +4,29 @@
 // restarted first.
 const MEMORY_MS = 60_000;
 
-/** @type {Map<string, {endpoint: string, address: string | undefined, failedAt: number}>} */
+/** @typedef {{endpoint: string, address?: string}} Node One address of an endpoint, if that is known. */
+
+/** @type {Map<string, Node & {failedAt: number}>} */
 const failures = new Map();
 
-/**
- * @param {string} endpoint
- * @param {string | undefined} address
- */
-export function recordFailure(endpoint, address) {
-  clearFailure(endpoint, address);
-  failures.set(`${endpoint} ${address}`, { endpoint, address, failedAt: performance.now() });
+/** @param {Node} node */
+export const nodeKey = ({ endpoint, address }) => `${endpoint} ${address}`;
+
+/** @param {Node} node */
+export function recordFailure(node) {
+  clearFailure(node);
+  failures.set(nodeKey(node), { ...node, failedAt: performance.now() });
 }
 
-/**
- * @param {string} endpoint
- * @param {string | undefined} address
- */
-export function clearFailure(endpoint, address) {
-  failures.delete(`${endpoint} ${address}`);
+/** @param {Node} node */
+export function clearFailure(node) {
+  failures.delete(nodeKey(node));
+  failures.delete(nodeKey({ endpoint: node.endpoint }));
+}
+
+/** @param {Node} node */
+export function isFailing(node) {
+  return performance.now() - (failures.get(nodeKey(node))?.failedAt ?? -Infinity) < MEMORY_MS;
 }
 
 /** Returns the endpoints and addresses that have failed, with the latest failure last. */

@@ -3,9 +3,9 @@
 import { randomUUID } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 
-import { call, isTransient, now } from "./calls.js";
+import { call, now } from "./calls.js";
 import { Unavailable } from "./errors.js";
-import { log, sleep } from "./stream.js";
+import { log } from "./stream.js";
 
 // How many times a session is renewed per TTL.
 const RENEWALS_PER_TTL = 4;
@@ -39,9 +39,12 @@ export class Lease {
   #ended = new AbortController();
   /** @type {Promise<void> | undefined} */
   #closing;
+  #isClosed = false;
+  /** @type {import("./connection.js").Connection | undefined} That of a heartbeat in flight when the session was closed. */
+  #unfinished;
 
   /**
-   * @param {import("./stream.js").Registry} registry
+   * @param {import("./registry.js").Registry} registry
    * @param {number} ttl
    * @param {string} subject What messages call the session.
    * @param {Error} lossError The reason with which the signal is aborted after a loss.
@@ -117,7 +120,14 @@ export class Lease {
   async renew(signal) {
     // Early retries help against a node that hangs, but would only add to the load of a slow cluster.
     const stagger = Math.min(this.#ttl / ATTEMPTS_PER_TTL + 2 * this.#roundTrip, this.#ttl / RENEWALS_PER_TTL);
-    const options = { headers: this.headers, signals: [this.signal, signal], timeout: this.#ttl, stagger };
+    const options = {
+      headers: this.headers,
+      signals: [this.signal, signal],
+      timeout: this.#ttl,
+      stagger,
+      dueAt: this.#deadline,
+      onUnfinished: connection => (this.#isClosed && !this.#unfinished ? (this.#unfinished = connection) : connection.close()),
+    };
     const { body, sentAt } = await call(this.#registry, "PUT", `/v1/sessions/${this.id}`, options);
     this.#roundTrip = now() - sentAt;
 
@@ -139,34 +149,21 @@ export class Lease {
    * @param {unknown} reason The reason with which the signal is aborted.
    */
   close(reason) {
+    this.#isClosed = true;
     this.#ended.abort(reason);
     return (this.#closing ??= this.#delete());
   }
 
   async #delete() {
     if (!this.#token) return;
+    const send = options => call(this.#registry, "DELETE", `/v1/sessions/${this.id}`, { headers: this.headers, ...options });
+
     try {
-      const options = { headers: this.headers, timeout: Math.min(this.#ttl, SESSION_PATIENCE_MS) };
-      await call(this.#registry, "DELETE", `/v1/sessions/${this.id}`, options);
+      await send({ timeout: Math.min(this.#ttl, SESSION_PATIENCE_MS), firstRoute: this.#unfinished });
     } catch (error) {
       if (error.status !== 410) log(`cannot release ${this.#subject} now, so it may last until its ttl ends: ${error.message}`);
-      if (error instanceof Unavailable) this.#deleteInBackground();
-    }
-  }
-
-  /** A socket keeps the process alive while it connects, so these attempts are short, and never overlap as a call's do. */
-  async #deleteInBackground() {
-    const options = { headers: this.headers, agent: false, connectTimeout: BACKGROUND_RETRY_MS };
-    for (const ends = now() + BACKGROUND_CLOSE_MS_MAX; now() < ends; ) {
-      await sleep((BACKGROUND_RETRY_MS * (1 + Math.random())) / 2);
-
-      const node = this.#registry.branch();
-      try {
-        await node.exchange("DELETE", `/v1/sessions/${this.id}`, options);
-        return;
-      } catch (error) {
-        if (!isTransient(error)) return;
-        node.noteFailure();
+      if (error instanceof Unavailable) {
+        send({ timeout: BACKGROUND_CLOSE_MS_MAX, stagger: BACKGROUND_RETRY_MS, isBackground: true }).catch(() => {});
       }
     }
   }

@@ -4,7 +4,8 @@ import { STAGGER_MS_MAX, call, now } from "./calls.js";
 import { LockLost, RoostError, Unavailable } from "./errors.js";
 import { Fence } from "./fence.js";
 import { Lease, SESSION_PATIENCE_MS } from "./lease.js";
-import { Registry, isSettledWithin } from "./stream.js";
+import { Registry } from "./registry.js";
+import { isSettledWithin } from "./stream.js";
 import { Tree } from "./tree.js";
 
 // How long one request waits in the lock's queue. A node that hangs meanwhile is only noticed afterwards.

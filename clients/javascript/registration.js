@@ -2,9 +2,9 @@
 
 import { networkInterfaces } from "node:os";
 
-import { call } from "./calls.js";
+import { call, now } from "./calls.js";
 import { RoostError, Unavailable } from "./errors.js";
-import { ANSWER_MS, Stream, isSettledWithin, log, promise } from "./stream.js";
+import { ANSWER_MS, EndOfStream, Stream, isSettledWithin, log, promise } from "./stream.js";
 import { Holders } from "./workers.js";
 import { Write } from "./write.js";
 
@@ -14,25 +14,23 @@ const PATIENCE_MS = 5_000;
 const RETURN_MS_MIN = 2_000;
 // How long a drain waits for the consumers. Docker kills a container 10 s after SIGTERM, and its server needs time to stop too.
 const DRAIN_MS = 5_000;
-// How long each step of the deregistration may take if no node has accepted the drain.
+// How much longer than the grace period the deregistration may take if no node has accepted the drain.
 const HURRY_MS = 500;
-// The shortest timeout to which the retries of a late heartbeat are reduced.
-const RETRY_MS_MIN = 500;
 
 /** The registrations of this process, by what makes them the same provider. */
 const present = new Map();
 
 export class Registration extends Stream {
   answered = promise();
-  /** Whether a request to register has no answer yet. */
+  /** Whether a request to register has been sent, and has no answer yet. */
   isRegistering = false;
-  /** Whether the last heartbeat got no response in time, and whether the last response reported a drain. */
-  isHeartbeatLate = false;
+  /** Whether heartbeats are all that the registration needs, and whether the last response reported a drain. */
+  isRegistered = false;
   isDrained = false;
 
   constructor(path, fields, ttl, settings) {
-    super("POST", `${path}/live`, ttl / 2, settings);
-    this.statesAddresses = !fields.host;
+    super(`${path}/live`, ttl / 2, settings);
+    this.headers["Roost-Heartbeats"] = "client";
     Object.assign(this, { service: path, name: decodeURIComponent(path.split("/").at(-1)), body: fields, ttl });
     const { host, port, id, group } = fields;
     this.place = JSON.stringify([path, host, port, id, group, [...this.registry.endpoints].sort()]);
@@ -49,6 +47,7 @@ export class Registration extends Stream {
     if (before) {
       before.token = undefined;
       before.stop();
+      before.registry.close();
     }
     this.launch();
     const isAnswered = await isSettledWithin(this.answered, timeout ?? PATIENCE_MS);
@@ -82,68 +81,105 @@ export class Registration extends Stream {
     this.answered.settle();
   }
 
-  /**
-   * Registers, and then gives signs of life. While the request is open, the registry would keep the provider registered even
-   * if the program hangs, because the system keeps the connection.
-   */
-  async *events() {
-    // A slow node does not end the session, so the next node only needs a heartbeat.
-    const wasLate = this.isHeartbeatLate;
-    this.isHeartbeatLate = false;
-    if (wasLate && this.token && !this.isOutdated && !this.hasMoved()) return yield* this.heartbeats({ isResumed: true });
+  async serve() {
+    // A failed node does not end the session. Unlike a registration, a heartbeat never waits for a login.
+    const needsOnlyHeartbeat = this.isRegistered && this.token && !this.isOutdated && !this.hasMoved();
+    const pause = await (needsOnlyHeartbeat ? this.renew() : this.register());
+    if (!this.isOutdated) await this.pause(pause);
+  }
 
-    let registered;
-    this.isRegistering = true;
+  noteProblem(error) {
+    super.noteProblem(error);
+    return this.hasMoved() || (this.isClosed && error.code !== "timeout");
+  }
+
+  /**
+   * Registers, ends the request, and returns the pause before the first heartbeat. While the request is open, the registry
+   * would keep the provider registered even if the program hangs, because the system keeps the connection.
+   */
+  async register() {
+    this.isRegistered = this.isOutdated = this.isDrained = false;
+    const onSent = () => (this.isRegistering = true);
+    const options = { body: await this.fields(), isStream: true, statesAddresses: !this.body.host, onSent };
+
     try {
-      for await (const it of super.events()) {
-        this.isRegistering = false;
-        yield it;
-        if (it.event !== "registered") continue;
-        registered = it.data;
-        break;
-      }
+      const reply = await this.call("POST", this.path, options);
+      const { connection } = reply;
+      const address = connection.socket.localAddress;
+      const registered = await this.awaitRegistered(reply);
+      this.registry.release(connection);
+      this.noteRegistered(registered, address);
+
+      // If the client has hung up, its first heartbeat tells the node that the program has not left.
+      return connection.isOpen ? this.heartbeatInterval : Math.min(this.heartbeatInterval, 100);
     } finally {
       this.isRegistering = false;
     }
-    if (!registered) return;
-    // There are four signs of life per ttl. With the first one, the registry knows that the program has not left.
-    this.heartbeatInterval = (registered.timeout_ms ?? this.ttl) / 4;
-    this.renewedAt = performance.now();
-    await this.pause(Math.min(this.heartbeatInterval, 100));
-    this.isDrained = false;
-    yield* this.heartbeats();
   }
 
-  async *heartbeats({ isResumed = false } = {}) {
-    while (!this.isClosed && !this.isOutdated) {
-      const answer = await this.renew().catch(error => {
-        this.isHeartbeatLate = error.code === "timeout";
-        // If the session has expired in the meantime, register at this node without another pause.
-        if (error.status === 410 && isResumed) this.sendAgain();
-        throw error;
-      });
+  async awaitRegistered(reply) {
+    const isKept = reply.body.headers["roost-heartbeats"] === "client";
+    let registered;
+    const handle = async ({ name, data }) => {
+      this.isRegistering = name === "registered";
+      if (name === "registered") registered = data;
+      else await this.take(name, data);
+      return registered ? !isKept : this.isClosed;
+    };
 
-      const message = "somebody has deregistered it";
-      // A provider that a drain has removed must not return while the process runs.
-      if (answer.ephemerals !== 0) this.isDrained = "draining" in answer;
-      else if (!this.isDrained) yield { event: "ended", data: { code: "deregistered", message } };
-      yield { event: "alive", data: answer };
-      await this.pause(this.heartbeatInterval);
+    await this.read(reply, this.silence, handle).catch(error => {
+      if (!registered) throw error;
+    });
+    if (registered) return registered;
+    this.abandon(reply.connection);
+    throw new EndOfStream("the node has ended its answer");
+  }
+
+  noteRegistered({ id, host, session, token, timeout_ms = this.ttl }, address) {
+    // There are four signs of life per ttl.
+    Object.assign(this, { session, token, isRegistered: true, heartbeatInterval: timeout_ms / 4, renewedAt: now() });
+    if (!this.chosen) {
+      // Another node may see another address, for example that of a proxy.
+      Object.assign(this, { chosen: { id, host }, address });
+      this.warnOfOtherAddress(host);
     }
+    this.accepted(id);
   }
 
-  /** Gives a sign of life. */
+  /** Sends a heartbeat, and returns the pause before the next request. */
   async renew() {
-    // A load balancer can send several heartbeats in a row to a node that hangs, so the attempts get shorter when the session is
-    // about to expire.
-    const usual = Math.min(this.heartbeatInterval, ANSWER_MS);
-    const left = this.renewedAt + 4 * this.heartbeatInterval - performance.now();
-    const timeout = left > 0 ? Math.min(usual, Math.max(Math.ceil(left / 4), RETRY_MS_MIN)) : usual;
+    const options = {
+      headers: { "Roost-Session": this.token },
+      stagger: Math.min(this.heartbeatInterval, ANSWER_MS),
+      dueAt: this.renewedAt + 4 * this.heartbeatInterval,
+      // The deregistration uses this connection as soon as it is free.
+      onUnfinished: connection => (this.isClosed && this.token ? (this.unfinished = connection) : connection.close()),
+    };
 
-    const options = { headers: { "Roost-Session": this.token }, timeout };
-    const answer = await this.registry.exchange("PUT", `/v1/sessions/${this.session}`, options);
-    this.renewedAt = performance.now();
-    return answer;
+    let answer;
+    try {
+      answer = (await this.call("PUT", `/v1/sessions/${this.session}`, options)).body;
+    } catch (error) {
+      if (!error.status) throw error;
+      // The session has expired, or the cluster does not know its token.
+      this.isRegistered = false;
+      return 0;
+    }
+
+    // A provider that a drain has removed must not return while the process runs.
+    if (answer.ephemerals !== 0) this.isDrained = "draining" in answer;
+    else if (!this.isDrained) return this.noteRemoval("somebody has deregistered it");
+    this.renewedAt = now();
+    this.accepted(this.id);
+    return this.heartbeatInterval;
+  }
+
+  /** Returns the pause before the provider registers again. */
+  noteRemoval(message) {
+    log(`${this.id} is not registered any more, and registers again soon: ${message}`);
+    this.ended = new RoostError("deregistered", message, 0, true);
+    this.isRegistered = false;
+    return Math.max(this.ttl / 3, RETURN_MS_MIN);
   }
 
   /** Sends a request in a session, and repeats it until a node responds or `timeout` has passed. */
@@ -165,17 +201,7 @@ export class Registration extends Stream {
   }
 
   async take(event, data) {
-    if (event === "registered") {
-      const { id, host, session, token } = data;
-      Object.assign(this, { session, token });
-      if (!this.chosen) {
-        // Another node may see another address, for example that of a proxy.
-        this.chosen = { id, host };
-        this.address = this.request.socket?.localAddress;
-        this.warnOfOtherAddress(host);
-      }
-      this.accepted(id);
-    } else if (event === "waiting") {
+    if (event === "waiting") {
       // Consumers find this address already, by the registration of an earlier run.
       if (!this.id) log(data.message);
       this.accepted(data.id);
@@ -184,9 +210,7 @@ export class Registration extends Stream {
       this.ended = new RoostError(data.code, data.message);
       this.isClosed = true;
     } else if (event === "ended" && data.code === "deregistered") {
-      log(`${this.id} is not registered any more, and registers again soon: ${data.message}`);
-      this.ended = new RoostError(data.code, data.message, 0, true);
-      await this.pause(Math.max(this.ttl / 3, RETURN_MS_MIN));
+      await this.pause(this.noteRemoval(data.message));
       throw this.ended;
     } else if (event === "ended" || (event === "problem" && data.code !== "stopping")) {
       // This node cannot keep the registration. Another one may, or this one later.
@@ -213,17 +237,22 @@ export class Registration extends Stream {
   }
 
   async drain({ timeout = DRAIN_MS, grace = 1_000 } = {}) {
-    const isRegistered = this.token && !this.isClosed;
-    const hasOthers = isRegistered && !this.holders.leave();
+    if (!this.token || this.isClosed) return this.close();
+
+    const began = now();
     const wait = () => new Promise(resolve => setTimeout(resolve, grace));
-    let isOutage = false;
-    if (isRegistered && !hasOthers) {
-      isOutage = !(await this.announce(timeout, grace));
+    if (!this.holders.leave()) {
+      // The workers of a server usually stop together. Calls come to each of them until the consumers know.
+      await this.close();
       await wait();
+    } else if (await this.announce(timeout, grace)) {
+      const unused = Math.max(began + Math.min(timeout, DRAIN_MS) - now(), 0);
+      await wait();
+      await this.end(ANSWER_MS + unused);
+    } else {
+      // Only the deregistration can still tell the consumers, so it does not wait for the grace period.
+      await Promise.all([this.end(grace + HURRY_MS), wait()]);
     }
-    await this.end(isOutage ? HURRY_MS : ANSWER_MS);
-    // The workers of a server usually stop together. Calls come to each of them until the consumers know.
-    if (hasOthers) await wait();
   }
 
   /**
@@ -277,13 +306,13 @@ export class Registration extends Stream {
   }
 
   close() {
-    return this.end(ANSWER_MS);
+    return this.end(PATIENCE_MS);
   }
 
   /** Deregisters, and waits at most `patience` ms for each answer. */
   async end(patience) {
     this.isClosed = true;
-    if (this.isRegistering && this.request?.socket?.connecting === false) {
+    if (this.isRegistering) {
       // The registry may be registering it just now. Only the answer tells how to deregister.
       this.wake?.();
       await isSettledWithin(this.running, patience);
@@ -295,14 +324,19 @@ export class Registration extends Stream {
       // The other workers go on with the registration.
       if (!this.holders.leave()) this.token = undefined;
     }
-    if (this.token) await this.deregister(patience);
+
+    const { unfinished } = this;
+    this.unfinished = undefined;
+    if (this.token) await this.deregister(patience, unfinished);
+    unfinished?.close();
+    this.registry.close();
   }
 
   /** Ends the registration, if a node answers. */
-  async deregister(timeout = ANSWER_MS) {
+  async deregister(timeout = ANSWER_MS, firstRoute = undefined) {
     const { token } = this;
     this.token = undefined;
-    await this.ask(token, "DELETE", `/v1/sessions/${this.session}`, { timeout }).catch(() => {});
+    await this.ask(token, "DELETE", `/v1/sessions/${this.session}`, { timeout, firstRoute }).catch(() => {});
   }
 
   [Symbol.asyncDispose]() {

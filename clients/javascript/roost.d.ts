@@ -173,7 +173,7 @@ export interface Lock extends Tree {}
 /** Text, or bytes if the value is not valid UTF-8. Null if the key or znode does not exist, or the lock is free. */
 export type Value = string | Uint8Array | null;
 
-/** A value that is kept up to date in the background, from its first use until `close`. */
+/** A value that is kept up to date in the background, from its first use until `close` or the end of its last loop. */
 export class FollowedValue {
   private constructor();
   /** Whether no node currently confirms the value. The last one stays available meanwhile. */
@@ -184,6 +184,8 @@ export class FollowedValue {
   [Symbol.asyncIterator](): AsyncIterator<Value>;
   /** Stops following the value, and ends all loops over it. */
   close(): void;
+  /** For `using`: the same as `close`. */
+  [Symbol.dispose](): void;
 }
 
 /** The metadata of a znode, with the field names of the HTTP API. */
@@ -247,10 +249,12 @@ export interface Tree {
   create(path: string, data?: string | Uint8Array, options?: CreateOptions): Promise<string>;
   /** Reads a znode. Throws `NoNode`. */
   get(path: string, options?: CallOptions): Promise<Znode>;
+  /** Reads a znode, or returns null if there is none. */
+  exists(path: string, options?: CallOptions): Promise<Znode | null>;
   /** Replaces a znode's data, and returns its new version. Throws `NoNode` or `BadVersion`. */
   set(path: string, data: string | Uint8Array, options?: CallOptions & { version?: number }): Promise<number>;
-  /** Deletes a znode. Throws `NoNode`, `BadVersion` or `NotEmpty`. */
-  delete(path: string, options?: CallOptions & { version?: number }): Promise<void>;
+  /** Deletes a znode, and with `recursive`, its descendants first. Throws `NoNode`, `BadVersion` or `NotEmpty`. */
+  delete(path: string, options?: CallOptions & { version?: number; recursive?: boolean }): Promise<void>;
   /** Returns the sorted names of a znode's children. Throws `NoNode`. */
   children(path: string, options?: CallOptions): Promise<string[]>;
   /** Applies all operations or none. An error's `multiIndex` says which one has failed. */
@@ -283,17 +287,30 @@ export interface ChildChange {
   readonly fromSnapshot: boolean;
 }
 
-/** The children of a znode, which are kept up to date in the background from their first use until `close`. */
+/** The children of a znode, which are kept up to date in the background like a `FollowedValue`. */
 export class FollowedChildren {
-  private constructor();
+  protected constructor();
   /** Whether no node currently confirms the children. The last ones stay available meanwhile. */
   readonly stale: boolean;
   /** Returns the latest children by name. Waits only for the first state, for at most `timeout` ms (10000). */
   get(timeout?: number): Promise<Map<string, Znode>>;
+  /** Yields the result of `get` now, and again whenever it has changed. A slow loop skips to the latest state. */
+  changes(): AsyncIterableIterator<Map<string, Znode>>;
   /** Yields each current child as `created`, and then each change once and in order. */
   [Symbol.asyncIterator](): AsyncIterator<ChildChange>;
   /** Stops following the children, and ends all loops over them. */
   close(): void;
+  /** For `using`: the same as `close`. */
+  [Symbol.dispose](): void;
+}
+
+/** Like `FollowedChildren`, for a znode and all its descendants. The keys of a state are their paths. */
+export class FollowedTree extends FollowedChildren {}
+
+/** The options of everything that can be followed, except for a lock's holder. */
+export interface FollowOptions {
+  /** If no node has a quorum, starts from the newest state that a node has, instead of waiting. Default: false. */
+  allowStale?: boolean;
 }
 
 /** The options of a client. The environment variables provide the defaults only if `endpoints` is omitted. */
@@ -306,6 +323,10 @@ export interface ClientOptions {
   authFile?: string;
   /** The file with the CA certificate, for TLS. */
   ca?: string;
+  /** The file with the client's certificate, for mutual TLS. */
+  cert?: string;
+  /** The file with its private key. Default: the certificate's file. */
+  key?: string;
   /** How many ms an operation on znodes may take, including its retries. Default: 15000. */
   timeout?: number;
 }
@@ -315,11 +336,16 @@ export class Client {
   constructor(options?: ClientOptions);
   /** Opens a session. Its ephemeral znodes outlast a process that has crashed by `ttl` ms (15000). `signal` cancels the opening. */
   session(options?: { ttl?: number; signal?: AbortSignal }): Promise<Session>;
+  /** Ends the client's calls, subscriptions, sessions, locks and registrations. Later calls throw the code `closed`. */
+  close(): Promise<void>;
+  /** For `await using`: the same as `close`. */
+  [Symbol.asyncDispose](): Promise<void>;
 
   // The functions of this module, in the client's cluster.
   follow: typeof follow;
   followChildren: typeof followChildren;
   followHolder: typeof followHolder;
+  followTree: typeof followTree;
   lock: typeof lock;
   register: typeof register;
   service: typeof service;
@@ -327,7 +353,10 @@ export class Client {
 export interface Client extends Tree {}
 
 /** Follows the children of the znode at `path`, with their data. A znode that does not exist has no children. */
-export function followChildren(path: string): FollowedChildren;
+export function followChildren(path: string, options?: FollowOptions): FollowedChildren;
+
+/** Follows the znode at `path` and all its descendants, with their data. */
+export function followTree(path: string, options?: FollowOptions): FollowedTree;
 
 /**
  * Waits for the lock at `path`. Clients get it in the order of their requests. Throws `RoostError` with the code `timeout` if
@@ -336,7 +365,10 @@ export function followChildren(path: string): FollowedChildren;
 export function lock(path: string, options?: LockOptions): Promise<Lock>;
 
 /** Follows a key in a store, which is `consul` by default. Without a store, a path such as `/config/db` names a znode. */
-export function follow(name: string, options?: { store?: "consul" | "etcd" | "nacos"; namespace?: string }): FollowedValue;
+export function follow(
+  name: string,
+  options?: FollowOptions & { store?: "consul" | "etcd" | "nacos"; namespace?: string },
+): FollowedValue;
 
 /** Follows the value of whoever holds the lock at `path`, such as the address of an elected leader. */
 export function followHolder(path: string): FollowedValue;

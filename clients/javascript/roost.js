@@ -3,7 +3,7 @@
 import { Client } from "./client.js";
 import { sharedService } from "./service.js";
 
-export { FollowedChildren } from "./children.js";
+export { FollowedChildren, FollowedTree } from "./children.js";
 export { BadVersion, LockLost, NoNode, NodeExists, NotEmpty, RoostError, SessionExpired, Unavailable } from "./errors.js";
 export { Lock } from "./lock.js";
 export { Registration } from "./registration.js";
@@ -24,8 +24,12 @@ export function followHolder(path) {
   return new Client().followHolder(path);
 }
 
-export function followChildren(path) {
-  return new Client().followChildren(path);
+export function followChildren(path, options) {
+  return new Client().followChildren(path, options);
+}
+
+export function followTree(path, options) {
+  return new Client().followTree(path, options);
 }
 
 export async function register(name, options) {

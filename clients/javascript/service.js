@@ -1,30 +1,21 @@
 // Services that this program calls.
 
 import net from "node:net";
-import { json } from "node:stream/consumers";
 import { setImmediate } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
 
+import { call } from "./calls.js";
 import { RoostError } from "./errors.js";
 import { Instances } from "./rules.js";
 import { environmentSettings } from "./settings.js";
-import { Stream, isSettledWithin, log, promise, sleep } from "./stream.js";
+import { ANSWER_MS, GATHER_MS, isSettledWithin, log, promise, sleep } from "./stream.js";
+import { Subscription } from "./subscription.js";
 
-// The registry gives a sign of life every 10 s at least.
-const LIST_SILENCE_MS = 25_000;
-// The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it counts
-// as hung. That leaves a second to reach another node within 5 s.
-const KEEP_ALIVE_MS = 1_500;
-const KEEP_ALIVE_TIMEOUT_MS = 4_000;
 // The registry takes 200, of which each may have several lists.
 const SERVICES_PER_STREAM = 100;
-// Services that are asked for at nearly the same time share one request.
-const GATHER_MS = 10;
 const ATTEMPTS = 3;
 const CALL_MS = 10_000;
 const PROBE_MS = 1_000;
-// How long a node may take to confirm that its state is current.
-const CONFIRMATION_MS = 1_000;
 // The pause after a node that was stale from the start. The other nodes may be no better.
 const STALE_PAUSE_MS = 1_000;
 // A list that has had no connection for this long has been through an outage. Moving to another node takes less.
@@ -42,6 +33,8 @@ export class Service {
   stale = true;
   /** The promises of the loops that wait for a change. */
   waiting = new Set();
+  /** How many open clients have used the service. */
+  clients = 0;
 
   constructor(name, namespace = "", group = undefined, allowsStale = true, settings = undefined) {
     Object.assign(this, { name, namespace, group, allowsStale, settings });
@@ -203,20 +196,16 @@ export function sharedService(name, { namespace, group, allowStale = true }, set
 const watched = ({ name, namespace, since }) => ({ name, namespace, since });
 
 /** The lists of some services over one connection. */
-class Feed extends Stream {
+class Feed extends Subscription {
   services = [];
   asked = [];
   // Whether the node of the current connection is stale, and whether it has sent all lists.
   isStale = false;
   hasPosition = false;
-  // Whether the current node was chosen because no other has a newer state, and whether it was asked for stale lists.
-  isNewest = false;
-  isFallback = false;
 
   constructor(place, allowsStale = true, settings = undefined) {
-    super("POST", WATCH_PATH, LIST_SILENCE_MS, settings);
+    super(WATCH_PATH, settings);
     this.allowsStale = allowsStale;
-    this.headers["Roost-Keep-Alive-Ms"] = KEEP_ALIVE_MS;
     this.place = place;
   }
 
@@ -238,71 +227,34 @@ class Feed extends Stream {
     return this.services.filter(it => !it.isKnown);
   }
 
-  async begin() {
-    this.isNewest = this.isFallback = false;
-    this.path = this.allowsStale ? WATCH_PATH : `${WATCH_PATH}?consistency=linearizable`;
-    try {
-      return await super.begin();
-    } catch (error) {
-      if (error.code !== "no_leader" || !(this.allowsStale && this.isNewest && this.withoutList().length)) throw error;
-    }
-
-    // Even the best node has no quorum, and an old list is better than none.
-    this.isFallback = true;
-    this.path = `${WATCH_PATH}?consistency=stale`;
-    try {
-      return await super.begin();
-    } catch (error) {
-      // There is no other node that could disagree.
-      if (error.isTemporary === false) await this.refused(error);
-      throw error;
-    }
+  async serve() {
+    await sleep(GATHER_MS);
+    await super.serve();
   }
 
-  async fields() {
-    await sleep(GATHER_MS);
-    if (!this.isFallback && this.withoutList().length && (await this.lacksQuorum())) {
-      await this.registry.moveToNewest();
-      this.isNewest = true;
-    }
+  acceptsStale() {
+    return this.allowsStale && this.withoutList().length > 0;
+  }
 
-    this.isOutdated = false;
+  request() {
     // A service that has a list keeps it, because it may be newer than this node's.
     this.asked = this.isFallback ? this.withoutList() : [...this.services];
     this.isStale = this.isFallback;
     this.hasPosition = false;
-    return { services: this.asked.map(watched) };
+
+    // A first list must have what was registered before.
+    if (this.isFallback) this.path = `${WATCH_PATH}?consistency=stale`;
+    else this.path = this.allowsStale && !this.withoutList().length ? WATCH_PATH : `${WATCH_PATH}?consistency=linearizable`;
+    return { method: "POST", url: this.path, body: { services: this.asked.map(watched) } };
   }
 
-  /**
-   * Lets the current node catch up, because a first list must have what was registered before. Returns whether the node is
-   * unreachable or cannot do so. One that refuses for another reason, such as its load, does not count.
-   */
-  async lacksQuorum() {
-    try {
-      (await this.registry.send("GET", "/v1/version?consistency=linearizable", { timeout: CONFIRMATION_MS })).resume();
-      return false;
-    } catch (error) {
-      return !error.status || error.status >= 500;
-    }
-  }
-
-  /** @param {import("node:http").IncomingMessage} response */
-  onResponse({ headers }) {
-    // A zxid means nothing in another cluster. A node that is told where the position comes from sends complete lists instead.
-    // If this connection breaks before they have arrived, the next one must ask for them again.
-    const cluster = headers["roost-cluster"];
-    if (cluster && cluster !== this.headers["Roost-Cluster"]) {
-      this.headers["Roost-Cluster"] = cluster;
-      this.forgetPosition();
-    }
-
-    // Nodes before version 0.8.0 ignore the requested interval.
-    if (headers["roost-keep-alive-ms"]) this.request.setTimeout(KEEP_ALIVE_TIMEOUT_MS);
+  /** Sends a request beside the stream. */
+  probe(method, url, options) {
+    return call(this.registry, method, url, { ...options, timeout: ANSWER_MS, isBackground: true });
   }
 
   async take(event, data) {
-    if (event === "error") throw new RoostError(data.code, `${data.service} may not be followed any more`);
+    if (event === "error") throw new RoostError(data.code, `${data.service} may not be followed any more`, 0, true);
     if (event === "current") this.isStale = this.isFallback;
     if (event === "stale") {
       this.isStale = true;
@@ -330,8 +282,7 @@ class Feed extends Stream {
   async checkOrder(service, zxid) {
     const known = service.instances.zxid;
     if (zxid >= known) return;
-    const latest = await json(await this.registry.send("GET", "/v1/version?consistency=linearizable"));
-    if (latest.zxid >= known) {
+    if (this.isStale || (await this.probe("GET", "/v1/version?consistency=linearizable")).body.zxid >= known) {
       throw new RoostError("stale", `the node's list of ${service.name} is older than the current one`, 0, true);
     }
   }
@@ -358,6 +309,9 @@ class Feed extends Stream {
    * again.
    */
   async refused(error) {
+    const before = this.services;
+    this.forgetPosition();
+
     // Most likely a new one is refused. Each costs a request.
     const added = this.withoutList();
     for (const service of added.length ? added : [...this.services]) {
@@ -375,12 +329,13 @@ class Feed extends Stream {
       feeds.add(own);
       own.join(service);
     }
+    return this.services !== before;
   }
 
   async refusalOf(service) {
     try {
       const body = { services: [watched(service)] };
-      (await this.registry.send(this.method, this.path, { body, headers: this.headers })).destroy();
+      (await this.probe("POST", this.path, { body, headers: this.headers, isStream: true })).connection.close();
     } catch (error) {
       return error instanceof RoostError && !error.isTemporary ? error : undefined;
     }

@@ -4,7 +4,7 @@ import { once } from "node:events";
 
 import { SessionExpired } from "./errors.js";
 import { Lease } from "./lease.js";
-import { Registry } from "./stream.js";
+import { Registry } from "./registry.js";
 import { Tree } from "./tree.js";
 
 /** A session that renews itself. It keeps the process alive until it is closed or lost. */

@@ -1,6 +1,9 @@
 // Where a cluster is, and how to authenticate to it.
 
-/** @typedef {{endpoints: string[], auth?: string, authFile?: string, ca?: string, isFromEnvironment?: boolean}} Settings */
+/**
+ * @typedef {{endpoints: string[], auth?: string, authFile?: string, ca?: string, cert?: string, key?: string,
+ *   isFromEnvironment?: boolean}} Settings
+ */
 
 const ENDPOINTS_DEFAULT = ["127.0.0.1:8081", "127.0.0.1:8082", "127.0.0.1:8083"];
 
@@ -17,9 +20,10 @@ export function splitEndpoints(endpoints) {
 
 /** @returns {Settings} */
 export function environmentSettings() {
-  const { ROOST_ENDPOINTS = "", ROOST_AUTH: auth, ROOST_AUTH_FILE: authFile, ROOST_CA: ca } = process.env;
+  const { ROOST_ENDPOINTS = "", ROOST_AUTH: auth, ROOST_AUTH_FILE: authFile } = process.env;
+  const { ROOST_CA: ca, ROOST_CERT: cert, ROOST_KEY: key } = process.env;
   const given = splitEndpoints(ROOST_ENDPOINTS);
-  return { endpoints: given.length ? given : ENDPOINTS_DEFAULT, auth, authFile, ca, isFromEnvironment: true };
+  return { endpoints: given.length ? given : ENDPOINTS_DEFAULT, auth, authFile, ca, cert, key, isFromEnvironment: true };
 }
 
 /**

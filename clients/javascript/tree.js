@@ -1,8 +1,14 @@
 // Reads and writes znodes.
 
 import { call, now } from "./calls.js";
+import { NoNode, NotEmpty } from "./errors.js";
 import { Turns } from "./turns.js";
 import { Write } from "./write.js";
+
+// How often a recursive delete empties one znode in which others keep creating children.
+const DELETE_ROUNDS_MAX = 10;
+// As in ZooKeeper, this matches every version.
+const ANY_VERSION = -1;
 
 /** @typedef {import("./roost.js").CallOptions} CallOptions */
 /** @typedef {CallOptions & {body?: object, headers?: object, write?: Write}} Request */
@@ -64,9 +70,16 @@ function conditional(options) {
 
   // A znode or its stat can serve as the options, so other properties are fine beside a version.
   const { version, signal, ...others } = options;
+  if (version === ANY_VERSION) return { signal };
   if (version !== undefined) return { signal, headers: { "If-Match": `${version}` } };
   rejectUnknown(others, "version or signal");
   return { signal };
+}
+
+/** @param {unknown} error */
+function nullIfMissing(error) {
+  if (error instanceof NoNode) return null;
+  throw error;
 }
 
 /** The operations on znodes. Reads are linearizable, and a write is applied once however often it is retried. */
@@ -75,21 +88,24 @@ export class Tree {
   #timeout;
   #lease;
   #fence;
+  #closed;
   #turns = new Turns();
   #respondedAt = -Infinity;
 
   /**
-   * @param {import("./stream.js").Registry} registry
+   * @param {import("./registry.js").Registry} registry
    * @param {number} timeout
    * @param {object} scope
    * @param {import("./lease.js").Lease} [scope.lease] The session in which the requests are sent.
    * @param {import("./fence.js").Fence} [scope.fence] The lock that has to be held.
+   * @param {AbortSignal} [scope.closed] Ends all calls.
    */
-  constructor(registry, timeout, { lease, fence } = {}) {
+  constructor(registry, timeout, { lease, fence, closed } = {}) {
     this.#registry = registry;
     this.#timeout = timeout;
     this.#lease = lease;
     this.#fence = fence;
+    this.#closed = closed;
   }
 
   /**
@@ -113,6 +129,14 @@ export class Tree {
 
   /**
    * @param {string} path
+   * @param {CallOptions} options
+   */
+  exists(path, options) {
+    return this.get(path, options).catch(nullIfMissing);
+  }
+
+  /**
+   * @param {string} path
    * @param {string | Uint8Array} data
    * @param {CallOptions & {version?: number}} options
    */
@@ -123,10 +147,28 @@ export class Tree {
 
   /**
    * @param {string} path
-   * @param {CallOptions & {version?: number}} options
+   * @param {CallOptions & {version?: number, recursive?: boolean}} options
    */
   async delete(path, options = {}) {
-    await this.#write("DELETE", `/v1/znodes${quotePath(path)}`, conditional(options));
+    const { recursive, ...others } = options;
+    const request = conditional(Object.hasOwn(options, "recursive") ? others : options);
+    const { signal } = request;
+    if (recursive && path === "/") throw new TypeError("the root cannot be deleted");
+
+    // The first request checks the version before any descendant is deleted.
+    for (let round = 0; ; round++) {
+      try {
+        await this.#write("DELETE", `/v1/znodes${quotePath(path)}`, request);
+        return;
+      } catch (error) {
+        if (error instanceof NoNode && round > 0) return;
+        if (!(error instanceof NotEmpty) || !recursive || round === DELETE_ROUNDS_MAX) throw error;
+      }
+
+      for (const name of (await this.children(path, { signal }).catch(nullIfMissing)) ?? []) {
+        await this.delete(`${path.replace(/\/$/, "")}/${name}`, { recursive, signal }).catch(nullIfMissing);
+      }
+    }
   }
 
   /**
@@ -160,6 +202,7 @@ export class Tree {
       throw new TypeError(`the version of ${encoded.path} must be an integer, not ${encoded.version}`);
     }
 
+    if (encoded.version === ANY_VERSION) delete encoded.version;
     if (ephemeral) encoded.mode = this.#mode(ephemeral);
     if (["create", "set"].includes(encoded.op)) {
       encoded.data = toBuffer(encoded.data ?? "").toString("base64");
@@ -184,7 +227,7 @@ export class Tree {
   /** @type {(method: string, url: string, request: Request) => Promise<any>} */
   async #send(method, url, { signal, ...request }) {
     const madeAt = now();
-    const signals = [signal, this.#fence?.signal].filter(Boolean);
+    const signals = [signal, this.#fence?.signal, this.#closed].filter(Boolean);
 
     try {
       return await this.#turns.run(signals, () => this.#call(method, url, { ...request, signals }, madeAt));

@@ -1,147 +1,204 @@
 // What followed values and followed children have in common.
-//
-// Programs often call `get()` once and discard the object, and the garbage collector may take a long time to notice. All
-// objects that follow the same thing therefore share one connection.
 
-import { Stream, isSettledWithin, log, promise } from "./stream.js";
+import { setImmediate } from "node:timers/promises";
 
-// The keep-alive interval that a stream requests, and how long a node that has agreed to it may be silent.
-const KEEP_ALIVE_MS = 1_500;
-const KEEP_ALIVE_TIMEOUT_MS = 4_000;
-// How long any other node may be silent.
-const SILENCE_MS = 25_000;
+import { onAbort } from "./cancellation.js";
+import { RoostError } from "./errors.js";
+import { Feed } from "./feed.js";
+import { isSettledWithin, log, promise } from "./stream.js";
+
 const FIRST_STATE_MS = 10_000;
+// How long a watch that has been suspended waits for the current state before it uses its last one.
+const REFRESH_MS = 5_000;
 // A loop that waits for the next change sets a timer of this length, which keeps the process alive.
 const LOOP_TIMER_MS = 3_600_000;
 
-// A node without a quorum would start from a state that may be older than the last one.
-export const CONFIRMED = { consistency: "linearizable" };
+/**
+ * `allowsStale` is undefined if the application has no such choice. `closed` is the signal of the client.
+ *
+ * @typedef {{settings: import("./settings.js").Settings, allowsStale?: boolean, closed: AbortSignal}} Scope
+ */
 
-/** @type {Map<string, Watch>} */
-const watches = new Map();
-const discarded = new FinalizationRegistry(leave);
-
-/** @param {string} key */
-function leave(key) {
-  const watch = watches.get(key);
-  if (--watch.users > 0) return;
-  watches.delete(key);
-  watch.stop();
-}
-
-/** A stream that keeps some state up to date. */
-export class Watch extends Stream {
-  users = 0;
-  /** The number of requests so far, and the number of the last one whose response has confirmed the state. */
-  requests = 0;
-  confirmedRequest = 0;
+/**
+ * The state of a target, which a feed keeps up to date. A subclass has `replace(znodes)`, which takes a whole state, and
+ * `apply(changes)`, which takes the changes of one transaction. Its `revision` differs whenever its `state` does.
+ */
+export class Watch {
+  /** @type {Feed | undefined} */
+  feed;
+  /** @type {number | undefined} A zxid up to which the state is complete. The feed may be further. */
+  position;
+  hasState = false;
   isCurrent = false;
+  isClosed = false;
+  /** Whether reading `state` makes a copy. */
+  isCopied = false;
+
+  #hint;
+  #stopListening;
+  #awaitsRefresh = false;
   /** @type {Error | undefined} */
-  refusal;
-  changed = promise();
+  #refusal;
+  #changed = promise();
+  /** How many loops and calls are using the watch. */
+  #users = 0;
 
   /**
-   * @param {string} url
-   * @param {import("./settings.js").Settings} settings
+   * @param {string} target
+   * @param {Scope} scope
    */
-  constructor(url, settings) {
-    super("GET", url, SILENCE_MS, settings);
-    this.headers["Roost-Keep-Alive-Ms"] = KEEP_ALIVE_MS;
+  constructor(target, { settings, allowsStale, closed }) {
+    closed.throwIfAborted();
+    this.target = target;
+    this.settings = settings;
+    this.allowsStale = Boolean(allowsStale);
+    this.#hint = allowsStale === false ? "; pass allowStale: true to start without a quorum" : "";
+    this.#stopListening = onAbort([closed], () => this.close());
   }
 
-  fields() {
-    this.requests++;
-    return undefined;
-  }
-
-  /** @param {import("node:http").IncomingMessage} response */
-  onResponse(response) {
-    if (response.headers["roost-keep-alive-ms"]) this.request.setTimeout(KEEP_ALIVE_TIMEOUT_MS);
-  }
-
-  lost() {
-    this.isCurrent = false;
+  /** @param {boolean} isCurrent */
+  confirm(isCurrent) {
+    this.hasState = true;
+    this.isCurrent = isCurrent;
+    this.#refusal = undefined;
+    this.endRefresh();
   }
 
   /** @param {Error} error */
-  refused(error) {
-    // The client keeps trying, because a permission may be granted again.
-    if (this.confirmedRequest && !this.refusal) {
-      log(`cannot follow ${this.path} any more, and keeps its last value: ${error.message}`);
-    }
-    this.refusal = error;
-    this.notify();
+  refuse(error) {
+    if (this.hasState && !this.#refusal) log(`cannot follow ${this.target} any more, and keeps its last value: ${error.message}`);
+    this.#refusal = error;
+    this.endRefresh();
   }
 
-  confirm() {
-    this.confirmedRequest = this.requests;
-    this.isCurrent = true;
-    this.refusal = undefined;
+  endRefresh() {
+    this.#awaitsRefresh = false;
     this.notify();
   }
 
   notify() {
-    this.changed.settle();
-    this.changed = promise();
-  }
-}
-
-/** One object's use of a shared watch. It ends when it is closed or collected. */
-export class Subscription {
-  isClosed = false;
-  #key;
-  /** How many requests the watch had sent before the first use. */
-  #earlierRequests;
-
-  /**
-   * @param {string} url
-   * @param {import("./settings.js").Settings} settings
-   * @param {(url: string, settings: import("./settings.js").Settings) => Watch} newWatch
-   * @param {string} [owner] If given, only the subscriptions of this owner share the watch.
-   */
-  constructor(url, settings, newWatch, owner) {
-    this.#key = JSON.stringify([url, settings, owner]);
-    this.watch = watches.get(this.#key) ?? newWatch(url, settings);
-    watches.set(this.#key, this.watch);
-
-    this.watch.users++;
-    discarded.register(this, this.#key, this);
+    this.#changed.settle();
+    this.#changed = promise();
   }
 
-  get #hasState() {
-    return this.watch.confirmedRequest > (this.#earlierRequests ?? Infinity);
+  subscribe() {
+    if (!this.feed && !this.isClosed) Feed.start(this);
   }
 
-  get stale() {
-    return this.isClosed || !this.#hasState || !this.watch.isCurrent;
-  }
-
-  /** Waits for the first state, which includes every write that was complete before the first call. */
+  /** Waits for a state that includes every write that was complete when the watch subscribed. */
   async waitForState(timeout = FIRST_STATE_MS) {
-    const { watch } = this;
-    const ends = performance.now() + timeout;
-    this.#earlierRequests ??= watch.requests;
-    if (!this.isClosed) watch.launch();
+    this.subscribe();
+    if (this.hasState && !this.#awaitsRefresh) return;
 
-    while (!this.#hasState) {
-      if (watch.refusal && watch.requests > this.#earlierRequests) throw watch.refusal;
-      if (this.isClosed || performance.now() >= ends) throw watch.noAnswer();
+    this.#users++;
+    const ends = performance.now() + (this.hasState ? Math.min(timeout, REFRESH_MS) : timeout);
+    while ((!this.hasState || this.#awaitsRefresh) && !this.#refusal && !this.isClosed && performance.now() < ends) {
+      await this.waitForChange(ends - performance.now());
+    }
+    this.#users--;
 
-      // An open stream may lag behind, so ask again. A request that others still wait for is not interrupted.
-      if (watch.isCurrent && watch.confirmedRequest === watch.requests) watch.sendAgain();
-      await isSettledWithin(watch.changed, Math.min(ends - performance.now(), LOOP_TIMER_MS));
+    if (this.hasState) return this.endRefresh();
+    if (this.isClosed) throw new RoostError("timeout", `the subscription to ${this.target} was closed before its first state`);
+    if (!this.#refusal) throw this.feed.noAnswer(this.#hint);
+
+    // The application is likely to discard the object now. If it does not, its next call asks again.
+    const refusal = this.#refusal;
+    if (!this.#users) this.#suspend();
+    throw refusal;
+  }
+
+  waitForChange(timeout = LOOP_TIMER_MS) {
+    return isSettledWithin(this.#changed, Math.min(timeout, LOOP_TIMER_MS));
+  }
+
+  beginLoop() {
+    this.#users++;
+  }
+
+  /** The last loop suspends the watch until its next use, because the garbage collector may take a long time. */
+  endLoop() {
+    if (--this.#users === 0) this.#suspend();
+  }
+
+  #suspend() {
+    this.feed?.remove(this);
+    this.position = this.#refusal = undefined;
+    this.isCurrent = false;
+    this.#awaitsRefresh = this.hasState;
+  }
+
+  /** Yields the current state, and then each different one. */
+  async *states() {
+    await this.waitForState();
+    for (let last; !this.isClosed; ) {
+      if (this.revision !== last) {
+        last = this.revision;
+        yield this.state;
+      } else {
+        await this.waitForChange();
+        // The changes that have arrived together need only one copy.
+        if (this.isCopied) await setImmediate();
+      }
     }
   }
 
-  waitForChange() {
-    return isSettledWithin(this.watch.changed, LOOP_TIMER_MS);
+  close() {
+    this.isClosed = true;
+    this.#stopListening();
+    this.#suspend();
+    this.endRefresh();
+  }
+}
+
+const discarded = new FinalizationRegistry(watch => watch.close());
+
+/** The application's side of a watch. No feed refers to it, so the watch ends when it is collected. */
+export class Followed {
+  #watch;
+
+  /** @param {Watch} watch */
+  constructor(watch) {
+    this.#watch = watch;
+    discarded.register(this, watch);
   }
 
+  /** Whether no node currently confirms the state. */
+  get stale() {
+    if (this.#watch.hasState) this.#watch.subscribe();
+    return !this.#watch.isCurrent;
+  }
+
+  /**
+   * Returns the latest state. Waits only for the first one, for at most `timeout` ms.
+   *
+   * @param {number} [timeout]
+   */
+  async get(timeout) {
+    await this.#watch.waitForState(timeout);
+    return this.#watch.state;
+  }
+
+  /**
+   * Runs a loop over the watch of `followed`, which cannot be collected meanwhile.
+   *
+   * @param {Followed} followed
+   * @param {(watch: any) => AsyncGenerator} steps
+   */
+  static async *loop(followed, steps) {
+    followed.#watch.beginLoop();
+    try {
+      yield* steps(followed.#watch);
+    } finally {
+      followed.#watch.endLoop();
+    }
+  }
+
+  /** Stops following, and ends all loops over this object. */
   close() {
-    if (this.isClosed) return;
-    this.isClosed = true;
-    discarded.unregister(this);
-    leave(this.#key);
-    this.watch.notify();
+    this.#watch.close();
+  }
+
+  [Symbol.dispose ?? Symbol.for("Symbol.dispose")]() {
+    this.close();
   }
 }
