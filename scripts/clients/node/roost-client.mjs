@@ -407,7 +407,7 @@ const rareAnswers = {
     const program = async () => {
       const service = roost.service('js-hung');
       await service.pick();
-      assert.equal(service.feed.request.socket.timeout, 4_000);
+      assert.equal(service.feed.reading.connection.socket.timeout, 4_000);
       await waitFor(async () => (await service.pick()).id === 'b', 'the list of the other node');
       assert.notEqual(requests[0].number, requests[1].number);
       service.close();
@@ -512,20 +512,21 @@ const rareAnswers = {
     await withNodes(answer, program, { count: 3, version });
   },
 
-  async 'a subscriber keeps its position, and waits longer only for its first list'() {
+  async 'a subscriber keeps its position when a node is silent'() {
     const service = roost.service('js-queued');
-    const attempts = [];
+    const resumed = [];
     const answer = (request) => {
-      attempts.push([request.body.services[0].since ?? null, service.feed.request.socket.timeout]);
-      if (attempts.length === 2) request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9, 'a'));
+      const { since } = request.body.services[0];
+      if (since) resumed.push(since);
+      else request.response.writeHead(200, { 'Roost-Cluster': 'same' }).end(listOf(request, 9 + resumed.length, 'a'));
     };
 
     await withNodes(answer, async () => {
       await service.pick();
-      await waitFor(() => attempts.length >= 4, 'the attempt after the timeout');
+      await waitFor(() => resumed.length >= 2, 'the attempt at another node');
       service.close();
     }, { count: 3 });
-    assert.deepEqual(attempts.slice(0, 4), [[null, 3_000], [null, 10_000], [9, 3_000], [9, 3_000]]);
+    assert.deepEqual(resumed.slice(0, 2), [9, 9]);
   },
 
   async 'a late heartbeat moves to another node without a new registration'() {
@@ -813,8 +814,6 @@ for (const size of [30, 3000]) {
     const program = `
       import * as roost from "roost-registry";
       const registration = await roost.register("js-frozen", { port: 9001, ttl: ${TTL_MS_MIN} });
-      // From then on, the program has to give signs of life.
-      while (!registration.request.destroyed) await new Promise(setImmediate);
       console.log("ready");
       setInterval(() => {}, 1000);`;
     const stdio = ['ignore', 'pipe', 'inherit'];

@@ -33,9 +33,10 @@ class MockRequest(http.server.BaseHTTPRequestHandler):
     def serve(self):
         self.rfile.read(int(self.headers.get("Content-Length", 0)))
         self.server.requests.append((self.path, self.headers))
+        self.server.methods.append(self.command)
         self.server.respond(self)
 
-    do_PUT = do_POST = do_DELETE = serve
+    do_GET = do_PUT = do_POST = do_DELETE = serve
 
     def reply(self, status, body, zxid=7, remembered_ms=0):
         text = json.dumps(body).encode()
@@ -74,6 +75,7 @@ class MockNode(http.server.ThreadingHTTPServer):
         self.endpoint = f"127.0.0.1:{self.server_port}"
         self.respond = respond
         self.requests = []
+        self.methods = []
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
 
     def paths(self):

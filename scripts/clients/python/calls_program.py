@@ -2,7 +2,6 @@
 
 import asyncio
 import sys
-import threading
 import time
 import unittest
 
@@ -22,11 +21,6 @@ async def cancel_on_request(tasks):
     for task in tasks:
         task.cancel()
     await asyncio.wait(tasks)
-
-    # A call that is still running would block this until its timeout.
-    for thread in threading.enumerate():
-        if thread.name.startswith("roost") and thread.is_alive():
-            thread.join()
 
 
 async def expire():

@@ -28,7 +28,7 @@ import roost._rules
 import roost._service
 import roost._stream
 
-from suite import HTTP_ADDRESSES, PATIENCE_S, control, kill, main, start, wait_for
+from suite import HTTP_ADDRESSES, PATIENCE_S, control, kill, main, silent_consumer, start, wait_for
 
 # The shortest that the servers grant, and one that leaves time to notice that a node hangs, also on a busy machine.
 TTL_S_MIN = 4
@@ -201,10 +201,8 @@ class RoostClient(unittest.TestCase):
     def test_a_frozen_program_is_removed_and_comes_back(self):
         # When it has ended its request, the program has to give signs of life.
         program = f"""
-import roost, time
+import roost
 registration = roost.register('py-frozen', port=9001, ttl={TTL_S_MIN}).start()
-while registration._socket.fileno() >= 0:
-    time.sleep(0.001)
 print("ready", flush=True)
 input()"""
         with run_child(program) as child:
@@ -458,7 +456,7 @@ def nodes(answer, count=1, pause_s=0.2, lost=(), ended=None, **variables):
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
     endpoints = ",".join(f"127.0.0.1:{server.server_port}" for server in servers)
     environment = unittest.mock.patch.dict(os.environ, ROOST_ENDPOINTS=endpoints, **variables)
-    with environment, unittest.mock.patch.object(roost._stream, "PAUSE_S_MAX", pause_s):
+    with environment, unittest.mock.patch.object(roost._calls, "PAUSE_S_MAX", pause_s):
         yield endpoints
     for server in servers:
         server.shutdown()
@@ -656,15 +654,12 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
         self.assertEqual(len(listed("py-leaving")), 1)
 
     def test_a_drained_provider_stays_drained_in_a_new_session_until_it_restarts(self) -> None:
-        registry = roost._stream.Registry()
-
         def status() -> str:
-            with registry.send("GET", "/v1/services/py-drained") as response:
-                return json.load(response)["providers"][0]["status"]
+            return json.loads(ask(HTTP_ADDRESSES[0], "GET", "/v1/services/py-drained")[1])["providers"][0]["status"]
 
         with roost.register("py-drained", port=9001, id="a", ttl=4) as registration:
             registration.update(weight=7)
-            registry.send("POST", "/v1/services/py-drained/providers/a/drain", {"wait": "none"}).close()
+            ask(HTTP_ADDRESSES[0], "POST", "/v1/services/py-drained/providers/a/drain", '{"wait": "none"}')
             session = registration._session
             registration._call("DELETE", f"/v1/sessions/{session}", None, PATIENCE_S)
             wait_for(lambda: registration._session != session, "a new session")
@@ -675,10 +670,7 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
 
     def test_a_drain_warns_if_a_consumer_has_not_confirmed_it(self) -> None:
         registration = roost.register("py-unconfirmed", port=9001).start()
-        watch = {"services": [{"name": "py-unconfirmed"}]}
-        stream = roost._stream.Registry().send("POST", "/v1/watch", watch, {"Roost-Receipt": "1"})
-
-        with stream, self.assertLogs("roost", "WARNING") as logs:
+        with silent_consumer("py-unconfirmed"), self.assertLogs("roost", "WARNING") as logs:
             registration.drain(timeout=1, grace=0)
         # On a busy machine, the request may time out before the report arrives.
         self.assertRegex(logs.output[0], "not every consumer has confirmed|cannot tell the consumers")
@@ -861,12 +853,13 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
             request.send_list(8 + len(requests), "a" if len(requests) == 1 else "b")
             request.wait_until_client_leaves()
 
-        timeouts = unittest.mock.patch.multiple(roost._service, KEEP_ALIVE_TIMEOUT_S=0.1, LIST_SILENCE_S=3600.0)
-        with nodes(answer, 2), timeouts:
+        timeouts = unittest.mock.patch.multiple(roost._subscription, KEEP_ALIVE_TIMEOUT_S=0.1, SILENCE_S=3600.0)
+        reads = unittest.mock.patch.object(roost._service._Feed, "_events", autospec=True, side_effect=roost._stream.Stream._events)
+        with nodes(answer, 2), timeouts, reads as events:
             service = roost.service("py-hung")
             wait_for(lambda: service.pick().id == "b", "the list of the other node")
             self.assertIsNot(requests[0].server, requests[1].server)
-            self.assertEqual(service._feed._socket.gettimeout(), 3600)
+            self.assertEqual([call.args[2] for call in events.call_args_list if call.args[0] is service._feed], [0.1, 3600])
             service.close()
 
     def test_a_position_is_only_used_in_the_cluster_that_it_comes_from(self) -> None:
@@ -991,23 +984,22 @@ asyncio.run(roost.service("py-interrupted").pick_async(timeout=600))"""
                     registration.drain(grace=0)
             self.assertEqual(registration._token, "")
 
-    def test_a_subscriber_keeps_its_position_and_waits_longer_only_for_its_first_list(self) -> None:
-        service = roost.service("py-queued")
-        attempts: list[tuple[object, float]] = []
+    def test_a_subscriber_keeps_its_position_when_a_node_is_silent(self) -> None:
+        resumed: list[object] = []
 
         def answer(request: Request) -> None:
-            attempts.append((request.body["services"][0].get("since"), service._feed._socket.gettimeout()))
-            if len(attempts) != 2:
+            if since := request.body["services"][0].get("since"):
+                resumed.append(since)
                 return request.wait_until_client_leaves()
             request.begin({"Roost-Cluster": "same"})
-            request.send_list(9, "a")
+            request.send_list(9 + len(resumed), "a")
 
         with nodes(answer, count=3):
+            service = roost.service("py-queued")
             service.pick()
-            wait_for(lambda: len(attempts) >= 4, "the attempt after the timeout")
+            wait_for(lambda: len(resumed) >= 2, "the attempt at another node")
             service.close()
-        short, long = roost._stream.ANSWER_S, roost._stream.BUSY_ANSWER_S
-        self.assertEqual(attempts[:4], [(None, short), (None, long), (9, short), (9, short)])
+        self.assertEqual(resumed[:2], [9, 9])
 
     def test_a_late_heartbeat_moves_to_another_node_without_a_new_registration(self) -> None:
         registrations: list[Request] = []

@@ -1,6 +1,8 @@
 """What the Python suites share: the ensemble under test, clients of it, waiting for conditions, and counting."""
 
+import contextlib
 import http.client
+import json
 import logging
 import os
 import socket
@@ -63,6 +65,15 @@ def start(*servers):
 
 def leader():
     return wait_for(lambda: int(control("GET", "/leader")), "a leader")
+
+
+@contextlib.contextmanager
+def silent_consumer(name):
+    """Follows a service with the promise of receipts, and never sends one."""
+    with contextlib.closing(http.client.HTTPConnection(HTTP_ADDRESSES[0], timeout=PATIENCE_S)) as connection:
+        connection.request("POST", "/v1/watch", json.dumps({"services": [{"name": name}]}), {"Roost-Receipt": "1"})
+        with connection.getresponse():
+            yield
 
 
 def four_letters(address, word):

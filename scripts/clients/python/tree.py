@@ -24,7 +24,7 @@ import uuid
 
 import roost
 from locks import Link, ProcessTest, queue_length
-from suite import HTTP_ADDRESSES, PATIENCE_S, control, kill, leader, main, start, wait_for
+from suite import HTTP_ADDRESSES, PATIENCE_S, control, kill, leader, main, silent_consumer, start, wait_for
 
 TEXTBOOK = (pathlib.Path(__file__).parents[3] / "docs/TEXTBOOK.md").read_text()
 INTERPRETERS = {"python": [sys.executable, "-u", "-c"], "js": ["node", "--input-type=module", "-e"]}
@@ -254,10 +254,7 @@ class Surroundings(LibraryTest):
 
     def test_a_drain_is_retried_but_waits_for_a_slow_consumer_only_once(self):
         balancer = self.serve(Balancer(["starting"]))
-        watch = {"services": [{"name": self.name}]}
-
-        # This consumer promises receipts, and never sends one.
-        with roost._stream.Registry().send("POST", "/v1/watch", watch, {"Roost-Receipt": "1"}):
+        with silent_consumer(self.name):
             javascript = self.start_javascript("drain", balancer.endpoint, self.path)
             with self.assertLogs("roost", "WARNING") as logs:
                 roost.Client(balancer.endpoint).register(self.name, port=9001).start(PATIENCE_S).drain(grace=0)
@@ -270,7 +267,7 @@ class Surroundings(LibraryTest):
         link = self.serve(Link(HTTP_ADDRESSES[0]))
         client = roost.Client(f"127.0.0.1:{link.server_address[1]}")
         registration = client.register(self.name, port=9001, ttl=600).start(PATIENCE_S)
-        wait_for(lambda: registration._registry._kept, "the first heartbeat")
+        wait_for(lambda: registration._registry._idle, "the connection")
 
         # From now on, new connections wait in the backlog, as they do at an overloaded node.
         link.shutdown()
