@@ -135,7 +135,8 @@ pub struct World {
     pub timeout_ms: u64,
     /// The steps of the schedule, some of which may stop providers.
     steps: Arc<[Step]>,
-    system: Arc<dyn System>,
+    /// The system under test.
+    pub(crate) system: Arc<dyn System>,
     places: Vec<Placement>,
     addrs: BTreeMap<(u8, u8), String>,
 }
