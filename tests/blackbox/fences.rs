@@ -38,7 +38,7 @@ async fn a_holder_can_write_until_its_lock_is_taken_away() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn commands_are_fenced_by_every_enclosing_lock_of_their_own_cluster() {
-    use crate::harness::{ROOST, roost_with};
+    use crate::harness::{ROOST, eventually, roost_with};
 
     const SCRIPT: &str = r#"
         expect() {
@@ -75,5 +75,9 @@ async fn commands_are_fenced_by_every_enclosing_lock_of_their_own_cluster() {
 
     let shell = Shell { endpoints: cluster.endpoints() };
     assert_eq!(shell.ok("get /value").await.trim(), "held");
-    assert!(cluster.client_from(0).sessions().await.unwrap().sessions.is_empty());
+
+    // On a slow machine, `roost run` exits before its session is gone.
+    let client = cluster.client_from(0);
+    let are_closed = async || client.sessions().await.unwrap().sessions.is_empty().then_some(());
+    eventually("all sessions are closed", are_closed).await;
 }
