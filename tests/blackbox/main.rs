@@ -45,6 +45,8 @@ mod histories;
 mod hostile;
 mod kv;
 #[cfg(target_os = "linux")]
+mod large_requests;
+#[cfg(target_os = "linux")]
 mod layouts;
 mod ledger;
 mod links;
@@ -82,6 +84,8 @@ mod restore;
 #[cfg(target_os = "linux")]
 mod run;
 mod sdk;
+mod sdk_behaviours;
+mod sdk_followers;
 mod sdk_tree;
 mod secrets;
 mod site_links;

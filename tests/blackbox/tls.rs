@@ -5,6 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
+use tokio::io::AsyncReadExt;
+
+use roost::client::{Client, TlsFiles};
 
 use crate::harness::{Cluster, Node, Ports, Shell, eventually};
 
@@ -178,4 +181,32 @@ async fn peer_tls_is_enabled_by_a_rolling_restart() {
     node.spawn();
     cluster.nodes[0].process().wait_for_output("port=\"peer\"").await;
     shell.ok("create /last").await;
+}
+
+#[tokio::test]
+async fn only_the_handshake_of_a_heartbeat_or_a_close_asks_for_priority() {
+    let (dir, _) = certificates().await;
+    let files = TlsFiles { ca: Some(dir.path().join("ca.crt")), ..TlsFiles::default() };
+
+    for (request, has_priority) in [("open", false), ("renew", true), ("close", true)] {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("https://{}", listener.local_addr().unwrap());
+        let client = Client::new(vec![endpoint]).unwrap().with_tls(files.clone());
+        let call = async {
+            match request {
+                "open" => client.open_session(5_000).await.err(),
+                "renew" => client.renew_session("0x1.s").await.err(),
+                _ => client.close_session("0x1.s").await.err(),
+            }
+        };
+
+        let mut hello = [0; 4_096];
+        let receive = async { listener.accept().await.unwrap().0.read(&mut hello).await.unwrap() };
+        let length = tokio::select! {
+            error = call => panic!("{error:?}"),
+            length = receive => length,
+        };
+        let hello = String::from_utf8_lossy(&hello[..length]);
+        assert_eq!(hello.contains("\x08http/1.1\rroost-session"), has_priority, "{request}");
+    }
 }

@@ -91,8 +91,9 @@ impl Round {
     }
 
     /// Returns whether retrying is pointless after `round` rounds.
-    pub(super) fn should_give_up(&self, round: u32) -> bool {
-        let seems_absent = !self.was_connected && round >= ROUNDS_UNCONNECTED_MAX;
+    pub(super) fn should_give_up(&self, round: u32, is_subscription: bool) -> bool {
+        let seems_absent =
+            !is_subscription && !self.was_connected && round >= ROUNDS_UNCONNECTED_MAX;
         !self.is_connected && (self.is_uninitialized || seems_absent)
     }
 
@@ -189,7 +190,7 @@ mod tests {
                 round = round.next();
                 round.record_failure(RetryPolicy::Read, refused());
             }
-            assert_eq!(round.should_give_up(ROUNDS_UNCONNECTED_MAX), gives_up);
+            assert_eq!(round.should_give_up(ROUNDS_UNCONNECTED_MAX, false), gives_up);
         }
     }
 }

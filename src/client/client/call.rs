@@ -32,6 +32,8 @@ pub(super) struct Call {
     pub(super) retry_policy: RetryPolicy,
     /// How long the request asks the cluster to block before responding.
     pub(super) wait: Duration,
+    /// Whether the call starts a subscription, which keeps trying although connections are refused.
+    pub(super) is_subscription: bool,
 }
 
 impl Call {
@@ -48,8 +50,16 @@ impl Call {
         let query = String::new();
         let headers = Vec::new();
         let body = Bytes::new();
-        let call =
-            Call { method, path, query, headers, body, retry_policy: repeat, wait: Duration::ZERO };
+        let call = Call {
+            method,
+            path,
+            query,
+            headers,
+            body,
+            retry_policy: repeat,
+            wait: Duration::ZERO,
+            is_subscription: false,
+        };
         let key =
             (repeat == RetryPolicy::KeyedWrite).then(|| format!("{:032x}", rand::random::<u128>()));
         call.header("Idempotency-Key", key)
@@ -98,6 +108,11 @@ impl Call {
     /// IDs are never reused, so a session's calls cannot, and a late close is even useful.
     pub(super) fn can_undo_newer(&self) -> bool {
         self.method != Method::GET && !self.path.starts_with("/v1/sessions")
+    }
+
+    /// Returns whether the call renews or closes a session.
+    pub(super) fn is_session_upkeep(&self) -> bool {
+        self.method != Method::GET && self.path.starts_with("/v1/sessions/")
     }
 
     /// Returns whether the client's fences apply to the call. A former holder must still be able to

@@ -84,6 +84,15 @@ impl Error {
         matches!(self, Error::Timeout(_)) || self.is("outcome_unknown")
     }
 
+    /// Returns the error for a subscription that could not start. It has no outcome to be unsure
+    /// about.
+    pub(crate) fn for_subscription(self) -> Error {
+        match self {
+            Error::Timeout(reason) => Error::Unreachable(reason),
+            error => error,
+        }
+    }
+
     /// Returns whether repeating the call may help.
     pub(crate) fn is_transient(&self) -> bool {
         match self {

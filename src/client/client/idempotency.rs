@@ -36,6 +36,10 @@ impl AttemptLog {
         self.count
     }
 
+    pub(super) fn is_latest(&self, attempt: u64) -> bool {
+        attempt == self.count
+    }
+
     pub(super) fn record_failure(&mut self, attempt: u64, error: &Error) {
         if !error.is_outcome_unknown() {
             self.maybe_applied.remove(&attempt);

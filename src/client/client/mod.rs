@@ -13,8 +13,9 @@
 //!   Nor is a write whose result the cluster may have evicted (`idempotency`).
 //! - Nothing is sent after a call has timed out or was dropped, not even by TCP (`socket`).
 //! - An endpoint can be a load balancer, or a name with several addresses. A 404 or 5xx response
-//!   without `Roost-Node` therefore counts as a broken connection. If the only endpoint is silent,
-//!   the client repeats the request on a new connection, and uses the first response.
+//!   without `Roost-Node` therefore counts as a broken connection.
+//! - A silent request stays open while the client repeats it, at the next endpoint or on a new
+//!   connection to the only one. The first response is used, and its connection is kept.
 //! - Every call finishes within the client's timeout. It fails earlier if all endpoints refuse
 //!   connections, because waiting would hide a mistyped address. A slow lookup of one endpoint's
 //!   name delays the others by a second, and a later round uses its result.
@@ -31,8 +32,10 @@
 mod attempt;
 mod backup;
 mod call;
+mod catch_up;
 pub(crate) mod clock;
 mod cluster;
+mod connector;
 mod credentials;
 mod endpoint;
 mod error;
@@ -64,11 +67,12 @@ mod webhook;
 mod znodes;
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 pub use backup::Backup;
 pub use call::encode_element;
 pub use call::encode_path;
+pub(crate) use catch_up::{PollResponse, WatchPosition};
 pub use credentials::Credentials;
 pub use error::{Error, Refusal};
 pub(crate) use fence::LockStatus;
@@ -84,6 +88,7 @@ pub use roost_core::watch::WatchKind;
 pub use roost_net::probe::{Probe, ProbeFailure};
 pub use roost_net::tls::TlsFiles;
 pub use servers::{ConsulClient, EurekaClient, RegistryResponse, Servers};
+pub(crate) use sessions::Renewal;
 pub use sse::{SseMessage, SseOverflow, SseParser};
 pub(crate) use stream::stale_node_error;
 pub use stream::{Stream, StreamUpdate};

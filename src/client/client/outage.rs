@@ -1,13 +1,14 @@
 //! Finds the node with the newest state while no node has a quorum.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Incoming;
 use serde::Deserialize;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::call::Call;
 use super::error::Error;
@@ -42,8 +43,9 @@ impl Client {
         sleep(FIRST_DELAY).await;
 
         let mut pause = PAUSE_MIN;
+        let mut requests = BTreeMap::new();
         loop {
-            let states = self.survey().await;
+            let states = self.survey(&mut requests).await;
             if states.iter().all(|(state, _)| state.age_ms.0 > STALE_AGE_MS)
                 && let Some((_, newest)) = states.into_iter().max()
                 && let Ok(client) = self.with_endpoints([&[newest], self.endpoints()].concat())
@@ -56,21 +58,37 @@ impl Client {
         }
     }
 
-    /// Asks all endpoints at once, and returns the states of those that respond in time.
-    async fn survey(&self) -> Vec<(NodeState, String)> {
+    /// Asks all endpoints at once, and returns the states of those that respond in time. The other
+    /// `requests` stay open for the next survey, because new ones would add to a busy node's load.
+    async fn survey(
+        &self,
+        requests: &mut BTreeMap<String, JoinSet<Result<NodeState, Error>>>,
+    ) -> Vec<(NodeState, String)> {
         self.check_members(Instant::now() + SURVEY_TIMEOUT).await;
 
-        let mut requests = JoinSet::new();
         for index in self.usable_endpoints() {
             let endpoint = self.endpoints()[index].clone();
             let Ok(client) = self.with_endpoints(vec![endpoint.clone()]) else { continue };
-            let client = client.impatient().with_timeout(SURVEY_TIMEOUT);
-            requests.spawn(async move {
+            let mut client = client.impatient().with_timeout(SURVEY_TIMEOUT);
+            // Behind the only endpoint, it takes a new request to reach another node.
+            client.waits_if_busy = self.usable_endpoints().count() > 1;
+
+            // A response that has arrived during the pause is out of date.
+            let request = requests.entry(endpoint).or_default();
+            if request.try_join_next().is_some() || request.is_empty() {
                 let call = ReadOptions::Stale.apply(Call::read("/v1/version"));
-                Some((client.execute(&call, parse_state).await.ok()?, endpoint))
-            });
+                request.spawn(async move { client.execute(&call, parse_state).await });
+            }
         }
-        requests.join_all().await.into_iter().flatten().collect()
+
+        let deadline = Instant::now() + SURVEY_TIMEOUT;
+        let mut states = Vec::new();
+        for (endpoint, request) in requests {
+            if let Ok(Some(Ok(Ok(state)))) = timeout_at(deadline, request.join_next()).await {
+                states.push((state, endpoint.clone()));
+            }
+        }
+        states
     }
 }
 

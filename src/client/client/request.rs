@@ -21,7 +21,7 @@ use super::error::Error;
 use super::fence::{LockStatus, WriteFence};
 use super::members::LearnedMembers;
 use super::retry::Patience;
-use super::transport::{MayArriveLate, Transport, read};
+use super::transport::{MayArriveLate, SessionUpkeep, Transport, read};
 use super::znodes::ReadOptions;
 
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
@@ -385,6 +385,9 @@ impl Client {
         let mut request = Request::builder().method(&call.method).uri(url);
         if !call.can_undo_newer() {
             request = request.extension(MayArriveLate);
+        }
+        if self.token.is_some() && call.is_session_upkeep() {
+            request = request.extension(SessionUpkeep);
         }
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }

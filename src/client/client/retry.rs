@@ -3,13 +3,13 @@
 use std::future::{pending, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::Poll;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use roost_core::limits::ARRIVAL_MS_MAX;
 use roost_net::probe::full_body;
@@ -30,6 +30,11 @@ const FAILOVER_ATTEMPTS: usize = 3;
 /// The most requests that one attempt sends to a silent endpoint. The last one has a sixteenth of
 /// the time.
 const COPIES_MAX: u32 = 5;
+/// The most requests that stay open after their endpoint's turn. Later ones are closed.
+const OVERDUE_MAX: usize = 3;
+
+/// Requests that have no outcome yet.
+type OpenRequests<A> = Vec<Pin<Box<A>>>;
 
 /// How long a call keeps trying.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +52,8 @@ struct RunningCall<'a> {
     call: &'a Call,
     started_at: Instant,
     log: Mutex<AttemptLog>,
+    /// Whether a successful response has started to arrive during the current turn.
+    is_arriving: AtomicBool,
 }
 
 impl RunningCall<'_> {
@@ -72,8 +79,31 @@ impl Client {
 
         let needs_zxid = call.retry_policy == RetryPolicy::KeyedWrite && call.can_undo_newer();
         let log = AttemptLog::new(needs_zxid.then_some(self.seen_zxid().load(Relaxed)));
-        let running = RunningCall { call, started_at: Instant::now(), log: Mutex::new(log) };
+        let running = RunningCall {
+            call,
+            started_at: Instant::now(),
+            log: Mutex::new(log),
+            is_arriving: AtomicBool::new(false),
+        };
 
+        // The second branch is polled after the first, so it sees every request that is added.
+        let send = |index, send_by| self.attempt(index, &running, send_by, &read);
+        let overdue = Mutex::new(Vec::new());
+        tokio::select! {
+            biased;
+            outcome = self.try_endpoints(&running, &overdue, &send) => outcome,
+            outcome = first_definite(&overdue) => outcome,
+        }
+    }
+
+    /// Gives each endpoint a turn, in as many rounds as the client's patience allows.
+    async fn try_endpoints<T, A: Future<Output = Result<T, FailedAttempt>>>(
+        &self,
+        running: &RunningCall<'_>,
+        overdue: &Mutex<OpenRequests<A>>,
+        send: impl Fn(usize, Instant) -> A,
+    ) -> Result<T, Error> {
+        let call = running.call;
         let deadline = running.started_at + self.timeout();
         let mut round = 0;
         let mut attempts = Round::default();
@@ -86,7 +116,7 @@ impl Client {
                 let target = self.target();
                 let give_up_at = self.attempt_deadline(call, deadline, timeouts);
                 let attempt =
-                    self.attempt_with_copies(&running, give_up_at, &mut attempts, &read).await;
+                    self.take_turn(running, give_up_at, &mut attempts, overdue, &send).await;
                 let FailedAttempt { error, is_retryable: can_repeat } = match attempt {
                     Ok(response) => return Ok(response),
                     Err(failure) => failure,
@@ -119,7 +149,7 @@ impl Client {
                 Patience::Failover => {
                     attempts.is_unanswered() && round as usize * tried < FAILOVER_ATTEMPTS
                 }
-                Patience::UntilTimeout => !attempts.should_give_up(round),
+                Patience::UntilTimeout => !attempts.should_give_up(round, call.is_subscription),
             };
 
             // An endpoint has not been tried until its name has been resolved.
@@ -174,13 +204,15 @@ impl Client {
     ///
     /// The endpoint may be many nodes, of which one hangs. It may also be a single slow node, so
     /// the earlier requests stay open. Returns the first definite outcome, or else the last
-    /// failure. The other failures are recorded in `round`.
-    async fn attempt_with_copies<T, F: Future<Output = Result<T, Error>>>(
+    /// failure. The other failures are recorded in `round`. Requests that are still silent at
+    /// `give_up_at` move to `overdue`, because the next node may be just as slow.
+    async fn take_turn<T, A: Future<Output = Result<T, FailedAttempt>>>(
         &self,
         running: &RunningCall<'_>,
         give_up_at: Instant,
         round: &mut Round,
-        read_success: impl Fn(Response<Incoming>) -> F,
+        overdue: &Mutex<OpenRequests<A>>,
+        send: impl Fn(usize, Instant) -> A,
     ) -> Result<T, FailedAttempt> {
         let call = running.call;
 
@@ -195,16 +227,9 @@ impl Client {
             due_at + (give_up_at.saturating_duration_since(due_at) / 2).min(self.timeout())
         };
 
-        // A copy would only slow down a large response that is already arriving.
-        let is_arriving = AtomicBool::new(false);
-        let read_success = |response| {
-            is_arriving.store(true, Relaxed);
-            read_success(response)
-        };
-        let send = |index| Box::pin(self.attempt(index, running, give_up_at, &read_success));
-
+        running.is_arriving.store(false, Relaxed);
         let mut target = self.target();
-        let mut in_flight = vec![send(target.index)];
+        let mut in_flight = vec![Box::pin(send(target.index, give_up_at))];
         let mut copies_left = if sends_copies { COPIES_MAX - 1 } else { 0 };
         let mut copy_at = next_copy_time();
         loop {
@@ -214,7 +239,7 @@ impl Client {
             };
             tokio::select! {
                 biased;
-                outcome = next_finished(&mut in_flight) => match outcome {
+                outcome = poll_fn(|context| poll_any(&mut in_flight, context)) => match outcome {
                     Err(failure) if failure.is_retryable && !in_flight.is_empty() => {
                         let advised = Duration::from_millis(failure.error.retry_after_ms());
                         copy_at = copy_at.max(Instant::now() + advised);
@@ -222,32 +247,46 @@ impl Client {
                     }
                     outcome => return outcome,
                 },
+                () = sleep_until(give_up_at) => break,
                 () = copy_is_due, if copies_left > 0 => {
                     copies_left -= 1;
                     copy_at = next_copy_time();
-                    if !is_arriving.load(Relaxed) && !running.is_forgotten() {
+
+                    // A copy would only slow down a large response that is already arriving.
+                    if !running.is_arriving.load(Relaxed) && !running.is_forgotten() {
                         self.fail_over(target, true);
                         target = self.target();
-                        in_flight.push(send(target.index));
+                        in_flight.push(Box::pin(send(target.index, give_up_at)));
                     }
                 }
             }
         }
+
+        let mut overdue = overdue.lock();
+        overdue.append(&mut in_flight);
+        overdue.truncate(OVERDUE_MAX);
+
+        // Report the time since the call began, because the last turn may have been very short.
+        let ms = (give_up_at - running.started_at).as_millis();
+        let endpoint = self.address_at(target.index);
+        let error = Error::Timeout(format!("{endpoint} did not respond within {ms} ms"));
+        Err(FailedAttempt { error, is_retryable: call.retry_policy != RetryPolicy::Never })
     }
 
-    /// Sends a call to the endpoint at `index`. It is only repeated there after `key_forgotten`.
+    /// Sends a call to the endpoint at `index`, unless `send_by` has passed, and waits for the
+    /// response without a timeout. It is only repeated there after `key_forgotten`.
     async fn attempt<T, F: Future<Output = Result<T, Error>>>(
         &self,
         index: usize,
         running: &RunningCall<'_>,
-        give_up_at: Instant,
+        send_by: Instant,
         read_success: impl Fn(Response<Incoming>) -> F,
     ) -> Result<T, FailedAttempt> {
-        let RunningCall { call, started_at, log } = running;
+        let RunningCall { call, log, is_arriving, .. } = running;
         let endpoint = self.address_at(index);
         let exchange = async {
-            // A timeout polls its future once more after it has elapsed, which would send the call.
-            while Instant::now() < give_up_at {
+            // The process may have been paused since the turn began.
+            while Instant::now() < send_by {
                 let mut request = self.build_request(index, call);
                 if let Some(zxid) = log.lock().sent_after {
                     request = request.header("Roost-Sent-After", zxid);
@@ -263,6 +302,12 @@ impl Client {
                     self.seen_zxid().store(zxid, Relaxed);
                 }
                 if head.status.is_success() {
+                    // The call has moved on from a node that was only slow, and is still the best.
+                    if !log.lock().is_latest(number) {
+                        self.set_endpoint_index(index);
+                        self.http.restore_connections(&response);
+                    }
+                    is_arriving.store(true, Relaxed);
                     return Ok(Ok(read_success(response).await?));
                 }
 
@@ -281,22 +326,16 @@ impl Client {
             pending().await
         };
 
-        let error = match timeout_at(give_up_at, exchange).await {
-            Ok(Ok(outcome)) => return outcome,
-            Ok(Err(Error::Unreachable(reason))) => {
+        let error = match exchange.await {
+            Ok(outcome) => return outcome,
+            Err(Error::Unreachable(reason)) => {
                 Error::Unreachable(format!("cannot connect to {endpoint}: {reason}"))
             }
-            Ok(Err(Error::Timeout(reason))) => Error::Timeout(format!(
+            Err(Error::Timeout(reason)) => Error::Timeout(format!(
                 "{endpoint} closed the connection unexpectedly: {reason}; if this happens \
                      every time, check that this is the HTTP port of a node"
             )),
-            Ok(Err(invalid)) => invalid,
-            Err(_) => {
-                // Report the time since the call began, because the last attempt may have had very
-                // little time left.
-                let ms = (give_up_at - *started_at).as_millis();
-                Error::Timeout(format!("{endpoint} did not respond within {ms} ms"))
-            }
+            Err(invalid) => invalid,
         };
 
         let can_repeat = match error {
@@ -308,18 +347,32 @@ impl Client {
     }
 }
 
-/// Waits until one of `futures` has finished, and removes it. Cancel safe.
-async fn next_finished<F: Future>(futures: &mut Vec<Pin<Box<F>>>) -> F::Output {
-    let (index, output) = poll_fn(|context| {
-        for (index, future) in futures.iter_mut().enumerate() {
-            if let Poll::Ready(output) = future.as_mut().poll(context) {
-                return Poll::Ready((index, output));
+/// Waits until one of `requests` has an outcome that decides the call.
+async fn first_definite<T, A: Future<Output = Result<T, FailedAttempt>>>(
+    requests: &Mutex<OpenRequests<A>>,
+) -> Result<T, Error> {
+    poll_fn(|context| {
+        loop {
+            match ready!(poll_any(&mut requests.lock(), context)) {
+                // A later request may have newer credentials.
+                Err(failure) if failure.is_retryable || failure.error.status() == Some(401) => {}
+                outcome => return Poll::Ready(outcome.map_err(|failure| failure.error)),
             }
         }
-        Poll::Pending
     })
-    .await;
+    .await
+}
 
-    drop(futures.remove(index));
-    output
+/// Polls `requests` until one of them is finished, and removes it.
+fn poll_any<A: Future>(
+    requests: &mut OpenRequests<A>,
+    context: &mut Context<'_>,
+) -> Poll<A::Output> {
+    for (index, request) in requests.iter_mut().enumerate() {
+        if let Poll::Ready(outcome) = request.as_mut().poll(context) {
+            drop(requests.remove(index));
+            return Poll::Ready(outcome);
+        }
+    }
+    Poll::Pending
 }

@@ -1,9 +1,11 @@
 use std::collections::VecDeque;
 use std::future::ready;
+use std::pin::Pin;
 use std::time::Duration;
 
 use hyper::Response;
 use hyper::body::Incoming;
+use parking_lot::Mutex;
 use rand::Rng;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -73,6 +75,14 @@ pub(super) type Resumable<E> = (Resume, E);
 /// send.
 type DecodeFn<E> = fn(&SseMessage) -> Result<Option<Resumable<E>>, Error>;
 
+type StreamRequest = Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send>>;
+
+/// A request that stays open while the caller is told that the stream is stale. The mutex only
+/// keeps the stream `Sync`.
+struct SlowStreamRequest(Mutex<StreamRequest>);
+
+roost_core::opaque!(SlowStreamRequest);
+
 /// A subscription that reconnects and resumes automatically. Drop it to unsubscribe.
 #[derive(Debug)]
 pub struct Stream<E> {
@@ -89,6 +99,7 @@ pub struct Stream<E> {
     /// Whether the caller has been told that the stream is stale.
     is_stale: bool,
     connection: Option<Connection>,
+    slow_request: Option<SlowStreamRequest>,
     /// When the last connection was lost or went silent, if there has been one.
     disconnected_at: Option<Instant>,
     /// Where that connection led, until the stream has looked for a member to replace it.
@@ -127,6 +138,7 @@ impl<E> Stream<E> {
         interpret: DecodeFn<E>,
     ) -> Stream<E> {
         let client = client.clone();
+        let call = Call { is_subscription: true, ..call };
         let call = call.header("Accept", Some("text/event-stream"));
         let call = call.header("Roost-Keep-Alive-Ms", Some(KEEP_ALIVE_MS));
         let connection = None;
@@ -142,6 +154,7 @@ impl<E> Stream<E> {
             is_stale: false,
             disconnected_at: None,
             lost_target: None,
+            slow_request: None,
             connection,
             ready,
             not_before,
@@ -265,20 +278,35 @@ impl<E> Stream<E> {
         Ok(())
     }
 
-    /// Connects, but gives up in order to tell the caller if that makes the stream stale.
+    /// Connects, but pauses in order to tell the caller if that makes the stream stale.
     async fn connect_or_become_stale(&mut self) -> Result<(), Error> {
         let Some(lost_at) = self.disconnected_at.filter(|_| !self.is_stale) else {
             return self.connect().await;
         };
 
-        timeout_at(lost_at + RECONNECT_GRACE, self.connect()).await.unwrap_or_else(|_| {
-            let age_ms = u64::try_from(lost_at.elapsed().as_millis()).ok();
-            self.ready.push_back((Resume::Unchanged, StreamUpdate::Stale { age_ms }));
-            Ok(())
-        })
+        let stale_at = lost_at + RECONNECT_GRACE;
+        if timeout_at(stale_at, self.prepare_to_connect()).await.is_ok() {
+            let mut request = self.request();
+            match timeout_at(stale_at, &mut request).await {
+                Ok(response) => return self.handle_response(response),
+                Err(_) => self.slow_request = Some(SlowStreamRequest(Mutex::new(request))),
+            }
+        }
+
+        let age_ms = u64::try_from(lost_at.elapsed().as_millis()).ok();
+        self.ready.push_back((Resume::Unchanged, StreamUpdate::Stale { age_ms }));
+        Ok(())
     }
 
-    async fn connect(&mut self) -> Result<(), Error> {
+    pub(crate) async fn connect(&mut self) -> Result<(), Error> {
+        self.prepare_to_connect().await;
+        let slow_request = self.slow_request.take().map(|slow| slow.0.into_inner());
+        let request = slow_request.unwrap_or_else(|| self.request());
+        self.handle_response(request.await)
+    }
+
+    /// Waits out the backoff, and moves on from the node that was lost.
+    async fn prepare_to_connect(&mut self) {
         sleep_until(self.not_before).await;
         let deadline = Instant::now() + self.client.timeout();
 
@@ -287,27 +315,17 @@ impl<E> Stream<E> {
             self.client.fail_over(lost, false);
             self.lost_target = None;
         }
+    }
 
-        loop {
-            let error = match self.request().await {
-                Ok(response) => {
-                    self.record_cluster(&response);
-                    self.connection = Some(Connection::new(self.client.target(), response));
-                    return Ok(());
-                }
-                // A single call gives up early when connections are refused, but a stream keeps
-                // trying for the whole timeout.
-                Err(Error::Unreachable(_))
-                    if !self.client.is_impatient() && Instant::now() < deadline =>
-                {
-                    continue;
-                }
-                Err(Error::Timeout(reason)) => Error::Unreachable(reason),
-                Err(error) => error,
-            };
-            self.back_off(&error);
-            return Err(error);
-        }
+    fn handle_response(
+        &mut self,
+        response: Result<Response<Incoming>, Error>,
+    ) -> Result<(), Error> {
+        let response = response.map_err(Error::for_subscription);
+        let response = response.inspect_err(|error| self.back_off(error))?;
+        self.record_cluster(&response);
+        self.connection = Some(Connection::new(self.client.target(), response));
+        Ok(())
     }
 
     /// Records which cluster has sent `response`. A node that does not say so is assumed to be an
@@ -321,12 +339,12 @@ impl<E> Stream<E> {
     }
 
     /// Requests the stream with the client's read consistency.
-    fn request(&self) -> impl Future<Output = Result<Response<Incoming>, Error>> + use<E> {
+    fn request(&self) -> StreamRequest {
         let client = self.client.clone();
         let call = self.call.clone().header("Last-Event-ID", self.since);
         let call = call.header("Roost-Cluster", self.cluster.as_ref());
 
-        async move {
+        Box::pin(async move {
             let reads = client.reads();
             let accept = |response| ready(Ok(response));
             match client.execute(&reads.apply(call.clone()), accept).await {
@@ -336,7 +354,7 @@ impl<E> Stream<E> {
                 }
                 result => result,
             }
-        }
+        })
     }
 
     /// Delays the next connection attempt by the backoff that the cluster requested in `error`.

@@ -10,7 +10,6 @@ use hyper::body::{Bytes, Incoming};
 use hyper::header::LOCATION;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
-use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::Client as Pool;
 use hyper_util::client::legacy::connect::{Connect, HttpConnector, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
@@ -23,6 +22,7 @@ use url::Url;
 use roost_net::probe::{Body, describe};
 use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
+use super::connector::{Connector, IS_SESSION_UPKEEP};
 use super::error::Error;
 use super::resolver::{LOOKUP_PATIENCE, RotatingResolver};
 use super::socket::{RetractableWrite, Sockets};
@@ -71,8 +71,18 @@ pub(super) async fn next_chunk(body: &mut Incoming) -> Result<Option<Bytes>, Str
 #[derive(Clone, Copy)]
 pub(super) struct MayArriveLate;
 
-/// One connector type serves both plaintext and TLS, because hyper is monomorphized for each type.
-pub(super) type Connector = HttpsConnector<Sockets>;
+/// The extension of a request that renews or closes a session.
+#[derive(Clone, Copy)]
+pub(super) struct SessionUpkeep;
+
+/// The extension of a response that holds the pool to which its connection returns.
+#[derive(Clone)]
+struct UsedPool {
+    connections: Connections,
+    /// The connector from which the pool was built, if it uses TLS.
+    tls: Option<Arc<Connector>>,
+}
+
 type Connections = Pool<Connector, Body>;
 /// Loads the TLS files, and adds TLS to a TCP connector.
 type TlsSetup = Box<dyn Fn(&TlsFiles, Sockets) -> Result<Connector, TlsError> + Send + Sync>;
@@ -118,7 +128,7 @@ struct Loaded {
 impl Transport {
     /// Creates a transport that waits for a slow name server.
     pub(super) fn new(files: TlsFiles) -> Transport {
-        Transport::with_tls_setup(files, Box::new(cluster_tls))
+        Transport::with_tls_setup(files, Box::new(Connector::for_cluster))
     }
 
     /// Like [`new`](Self::new), for a server that needs other TLS settings than a roost cluster.
@@ -131,7 +141,7 @@ impl Transport {
     pub(super) fn for_failover(files: TlsFiles) -> Transport {
         Transport::with_resolver(
             files,
-            Box::new(cluster_tls),
+            Box::new(Connector::for_cluster),
             RotatingResolver::new(LOOKUP_PATIENCE),
         )
     }
@@ -142,7 +152,7 @@ impl Transport {
         resolver: RotatingResolver,
     ) -> Transport {
         let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
-        let plain_connector = Connector::from((tcp_connector(resolver.clone()), no_tls));
+        let plain_connector = Connector::new((tcp_connector(resolver.clone()), no_tls));
         let loader = TlsLoader { files, setup, resolver, state: Mutex::default() };
         Transport::from_parts(Arc::new(plain_connector), Arc::new(loader))
     }
@@ -162,7 +172,7 @@ impl Transport {
     /// connections.
     pub(super) fn with_files(&self, files: TlsFiles) -> Transport {
         let resolver = self.secure.loader.resolver.clone();
-        let secure = Transport::with_resolver(files, Box::new(cluster_tls), resolver);
+        let secure = Transport::with_resolver(files, Box::new(Connector::for_cluster), resolver);
         Transport { plain: self.plain.clone(), ..secure }
     }
 
@@ -175,6 +185,15 @@ impl Transport {
     pub(super) fn discard_connections(&self) {
         *self.plain.lock() = pool(Connector::clone(&self.plain_connector));
         *self.secure.current.lock() = None;
+    }
+
+    /// Undoes [`discard_connections`](Self::discard_connections) for the pool of `response`.
+    pub(super) fn restore_connections(&self, response: &Response<Incoming>) {
+        let Some(used) = response.extensions().get::<UsedPool>().cloned() else { return };
+        match used.tls {
+            Some(connector) => *self.secure.current.lock() = Some((connector, used.connections)),
+            None => *self.plain.lock() = used.connections,
+        }
     }
 
     /// Sends a request and returns as soon as the response headers arrive. Plaintext GET requests
@@ -218,7 +237,8 @@ impl Transport {
         &self,
         mut request: Request<Body>,
     ) -> Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send + '_>> {
-        Box::pin(async move {
+        let is_upkeep = request.extensions().get::<SessionUpkeep>().is_some();
+        Box::pin(IS_SESSION_UPKEEP.scope(is_upkeep, async move {
             let mut connection = None;
             if request.method() != Method::GET
                 && request.extensions().get::<MayArriveLate>().is_none()
@@ -226,23 +246,26 @@ impl Transport {
                 connection = Some(capture_connection(&mut request));
             }
 
-            let sending = match request.uri().scheme_str() {
+            let pool = match request.uri().scheme_str() {
                 Some("https") => {
-                    let pool = self.secure.pool().map_err(|err| Error::Invalid(err.to_string()))?;
-                    pool.request(request)
+                    self.secure.pool().map_err(|err| Error::Invalid(err.to_string()))?
                 }
-                _ => self.plain.lock().request(request),
+                _ => UsedPool { connections: self.plain.lock().clone(), tls: None },
             };
+            let sending = pool.connections.request(request);
             let response = match connection {
                 Some(connection) => RetractableWrite::new(sending, connection).response().await,
                 None => sending.await,
             };
-            response.map_err(|err| {
+
+            let mut response = response.map_err(|err| {
                 // The CA may have been rotated.
                 self.secure.loader.force_check();
                 classify_error(err.is_connect(), &err)
-            })
-        })
+            })?;
+            response.extensions_mut().insert(pool);
+            Ok(response)
+        }))
     }
 }
 
@@ -265,10 +288,6 @@ fn classify_error(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Err
         None if is_connect_error => Error::Unreachable(describe(err)),
         None => Error::Timeout(describe(err)),
     }
-}
-
-fn cluster_tls(files: &TlsFiles, sockets: Sockets) -> Result<Connector, TlsError> {
-    Ok(Connector::from((sockets, files.load_for_cluster()?)))
 }
 
 fn tcp_connector(resolver: RotatingResolver) -> Sockets {
@@ -294,13 +313,14 @@ fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
 
 impl TlsPool {
     /// Returns the pool, first replacing it if the TLS files have changed.
-    fn pool(&self) -> Result<Connections, TlsError> {
+    fn pool(&self) -> Result<UsedPool, TlsError> {
         let connector = self.loader.connector()?;
 
         let mut current = self.current.lock();
         current.take_if(|(built_from, _)| !Arc::ptr_eq(built_from, &connector));
         let build = || (connector.clone(), pool(Connector::clone(&connector)));
-        Ok(current.get_or_insert_with(build).1.clone())
+        let connections = current.get_or_insert_with(build).1.clone();
+        Ok(UsedPool { connections, tls: Some(connector) })
     }
 }
 
@@ -356,8 +376,11 @@ mod tests {
 
     fn client_with(resolver: RotatingResolver, port: u16) -> Client {
         let mut client = Client::new(vec![format!("http://roost-1:{port}")]).unwrap();
-        client.http =
-            Transport::with_resolver(TlsFiles::default(), Box::new(cluster_tls), resolver);
+        client.http = Transport::with_resolver(
+            TlsFiles::default(),
+            Box::new(Connector::for_cluster),
+            resolver,
+        );
         client
     }
 

@@ -8,6 +8,9 @@ use super::model::{
 };
 use super::request::Client;
 
+/// How often a recursive delete starts over because of new znodes, before it fails.
+const DELETE_PASSES_MAX: usize = 10;
+
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ReadOptions {
@@ -56,10 +59,23 @@ pub(super) fn znode_url(resource: &str, path: &str) -> Result<String, Error> {
     }
 }
 
+/// Returns the version that a write requires. As in ZooKeeper, -1 matches any version.
+fn required(version: Option<i32>) -> Option<i32> {
+    version.filter(|version| *version != -1)
+}
+
 impl Client {
     /// Returns a znode. Fails with `no_node` if it does not exist.
     pub async fn get(&self, path: &str, options: ReadOptions) -> Result<Znode, Error> {
         self.send(&options.apply(Call::read(znode_url("znodes", path)?))).await
+    }
+
+    /// Like [`get`](Client::get), but returns `None` if the znode does not exist.
+    pub async fn exists(&self, path: &str, options: ReadOptions) -> Result<Option<Znode>, Error> {
+        match self.get(path, options).await {
+            Err(error) if error.is("no_node") => Ok(None),
+            outcome => outcome.map(Some),
+        }
     }
 
     /// Returns all children of a znode, sorted by name. `values` and `stats` request their data and
@@ -114,7 +130,7 @@ impl Client {
         data: Vec<u8>,
         version: Option<i32>,
     ) -> Result<Changed, Error> {
-        let call = Call::write(Method::PUT, znode_url("znodes", path)?).if_match(version);
+        let call = Call::write(Method::PUT, znode_url("znodes", path)?).if_match(required(version));
         self.send(&Call { body: data.into(), ..call }).await
     }
 
@@ -132,18 +148,79 @@ impl Client {
         aversion: Option<i32>,
     ) -> Result<Changed, Error> {
         let call = Call::write(Method::PUT, znode_url("acl", path)?);
-        self.send(&call.json(&json!({ "acl": acl, "aversion": aversion }))).await
+        self.send(&call.json(&json!({ "acl": acl, "aversion": required(aversion) }))).await
     }
 
     /// Deletes a znode that has no children. If `version` is set, it must match the current
     /// version. Fails with `no_node`, `not_empty` or `bad_version`.
     pub async fn delete(&self, path: &str, version: Option<i32>) -> Result<Done, Error> {
-        self.send(&Call::write(Method::DELETE, znode_url("znodes", path)?).if_match(version)).await
+        self.send(
+            &Call::write(Method::DELETE, znode_url("znodes", path)?).if_match(required(version)),
+        )
+        .await
+    }
+
+    /// Like [`delete`](Client::delete), but also deletes the znode's descendants. This is not
+    /// atomic, and the timeout applies to each znode. `version` is checked before anything is
+    /// deleted. Fails with `not_empty` if other clients keep creating znodes.
+    pub async fn delete_recursive(&self, path: &str, version: Option<i32>) -> Result<(), Error> {
+        if path == "/" {
+            return Err(Error::Invalid("the root cannot be deleted".to_owned()));
+        }
+
+        let mut passes = 0;
+        loop {
+            match self.delete(path, version).await {
+                Err(error) if error.is("not_empty") && passes < DELETE_PASSES_MAX => passes += 1,
+                // A container disappears after its last child.
+                Err(error) if error.is("no_node") && passes > 0 => return Ok(()),
+                outcome => return outcome.map(drop),
+            }
+
+            for descendant in self.descendants(path).await?.into_iter().rev() {
+                if let Err(error) = self.delete(&descendant, None).await
+                    && !(error.is("no_node") || error.is("not_empty"))
+                {
+                    return Err(error);
+                }
+            }
+        }
+    }
+
+    /// Returns the paths below `root`, with parents before their children.
+    async fn descendants(&self, root: &str) -> Result<Vec<String>, Error> {
+        let mut paths = Vec::new();
+        let mut parents = vec![root.trim_end_matches('/').to_owned()];
+        while let Some(parent) = parents.pop() {
+            let listed = match self.children(&parent, false, true, ReadOptions::Linearizable).await
+            {
+                Err(error) if error.is("no_node") => continue,
+                outcome => outcome?,
+            };
+
+            for child in listed.children {
+                let path = format!("{parent}/{}", child.name);
+                if child.stat.is_none_or(|stat| stat.num_children > 0) {
+                    parents.push(path.clone());
+                }
+                paths.push(path);
+            }
+        }
+        Ok(paths)
     }
 
     /// Executes `ops` atomically. Fails with the error of the first op that fails, including its
     /// `multi_index`.
     pub async fn multi(&self, ops: &[MultiOp]) -> Result<MultiDone, Error> {
+        let mut ops = ops.to_vec();
+        for op in &mut ops {
+            if let MultiOp::Set { version, .. }
+            | MultiOp::Delete { version, .. }
+            | MultiOp::Check { version, .. } = op
+            {
+                *version = required(*version);
+            }
+        }
         self.send(&Call::write(Method::POST, "/v1/multi").json(&json!({ "ops": ops }))).await
     }
 }

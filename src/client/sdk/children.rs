@@ -1,20 +1,17 @@
-//! Follows the children of a znode, with their data.
+//! Follows the children or the whole subtree of a znode, with their data.
 
 use std::collections::BTreeMap;
 
-use tokio::time::sleep;
-
-use super::backoff::Backoff;
+use super::path_follower::{PathFollower, PathUpdate};
 use super::registry::Registry;
-use super::value::is_rejection;
-use crate::client::model::{Change, ChangeKind, Payload, Snapshot, Stat, WatchEvent};
-use crate::client::{Error, Watch, WatchFilter, WatchKind};
+use crate::client::model::{Change, ChangeKind, Payload, Snapshot, Stat};
+use crate::client::{Error, WatchKind};
 
 /// A child of a followed znode.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ChildZnode {
-    /// The last element of the child's path.
+    /// The last element of the child's path, or the whole path in a followed tree.
     pub name: String,
     /// The child's data.
     pub data: Vec<u8>,
@@ -36,28 +33,44 @@ pub enum ChildChange {
 /// A subscription to the children of a znode. Drop it to unsubscribe.
 #[derive(Debug)]
 pub struct FollowedChildren {
-    registry: Registry,
+    follower: PathFollower,
     known: KnownChildren,
-    stream: Option<Watch>,
     has_started: bool,
-    backoff: Backoff,
 }
 
 impl Registry {
     /// Follows the children of the znode at `path`, which need not exist. The subscription starts
     /// with the first call to [`next`](FollowedChildren::next).
     pub fn follow_children(&self, path: &str) -> FollowedChildren {
-        FollowedChildren {
-            registry: self.clone(),
-            known: KnownChildren::new(path),
-            stream: None,
-            has_started: false,
-            backoff: Backoff::default(),
-        }
+        FollowedChildren::new(self, WatchKind::ChildrenData, path)
+    }
+
+    /// Like [`follow_children`](Registry::follow_children), for the znode at `path` and all of its
+    /// descendants. Each of them is named by its whole path.
+    pub fn follow_tree(&self, path: &str) -> FollowedChildren {
+        FollowedChildren::new(self, WatchKind::Subtree, path)
     }
 }
 
 impl FollowedChildren {
+    fn new(registry: &Registry, kind: WatchKind, path: &str) -> FollowedChildren {
+        let known = KnownChildren::new(kind, path);
+        let follower = PathFollower::new(registry, kind, &known.path);
+        FollowedChildren { follower, known, has_started: false }
+    }
+
+    /// Lets the subscription start without a quorum, from the newest state that a node has.
+    pub fn allow_stale(mut self) -> FollowedChildren {
+        self.follower.allows_stale = true;
+        self
+    }
+
+    /// Returns whether [`allow_stale`](Self::allow_stale) has led to a state that no quorum has
+    /// confirmed yet. This only changes while [`next`](Self::next) is awaited.
+    pub fn is_stale(&self) -> bool {
+        self.follower.is_stale
+    }
+
     /// Returns the existing children on the first call, even if there are none. Each later call
     /// waits for the changes of one transaction. This method is cancel safe.
     ///
@@ -69,18 +82,11 @@ impl FollowedChildren {
     /// Later outages only make the wait longer.
     pub async fn next(&mut self) -> Result<Vec<ChildChange>, Error> {
         loop {
-            let changes = match self.receive().await {
-                Ok(WatchEvent::Snapshot(snapshot)) => self.known.replace(snapshot),
-                Ok(WatchEvent::Change(change)) => self.known.apply(change),
-                Ok(WatchEvent::Reset(_) | WatchEvent::Progress { .. }) => continue,
-                Err(error) if !self.has_started || is_rejection(&error) => return Err(error),
-                Err(_) => {
-                    sleep(self.backoff.failed(rand::random())).await;
-                    continue;
-                }
+            let changes = match self.follower.next().await? {
+                PathUpdate::Snapshot(snapshot) => self.known.replace(snapshot),
+                PathUpdate::Change(change) => self.known.apply(change),
             };
 
-            self.backoff.succeeded();
             if !self.has_started || !changes.is_empty() {
                 self.has_started = true;
                 return Ok(changes);
@@ -92,37 +98,30 @@ impl FollowedChildren {
     pub fn children(&self) -> &BTreeMap<String, ChildZnode> {
         &self.known.by_name
     }
-
-    async fn receive(&mut self) -> Result<WatchEvent, Error> {
-        if let Some(stream) = &mut self.stream {
-            return stream.next().await;
-        }
-
-        self.registry.learn_members().await;
-        let filter = WatchFilter { kind: WatchKind::ChildrenData, path: self.known.path.clone() };
-
-        // The snapshot of a node without a quorum could undo changes that were already returned.
-        let stream = self.registry.tree().watch(&[filter], None).requiring_quorum();
-        self.stream.insert(stream).next().await
-    }
 }
 
 /// The children that the application has been told about.
 #[derive(Debug)]
 struct KnownChildren {
+    is_tree: bool,
     path: String,
     by_name: BTreeMap<String, ChildZnode>,
 }
 
 impl KnownChildren {
-    fn new(path: &str) -> KnownChildren {
+    fn new(kind: WatchKind, path: &str) -> KnownChildren {
         let path = path.strip_suffix('/').filter(|rest| !rest.is_empty()).unwrap_or(path);
-        KnownChildren { path: path.to_owned(), by_name: BTreeMap::new() }
+        let is_tree = kind == WatchKind::Subtree;
+        KnownChildren { is_tree, path: path.to_owned(), by_name: BTreeMap::new() }
     }
 
-    /// Returns `None` for the followed znode itself, which the stream also reports.
+    /// Returns `None` for the parent of followed children, which the stream also reports.
     fn child(&self, path: &str, payload: Payload, stat: Option<Stat>) -> Option<ChildZnode> {
-        let (_, name) = path.rsplit_once('/').filter(|_| path != self.path)?;
+        let name = if self.is_tree {
+            path
+        } else {
+            path.rsplit_once('/').filter(|_| path != self.path)?.1
+        };
         Some(ChildZnode { name: name.to_owned(), data: payload.0.unwrap_or_default(), stat })
     }
 
@@ -167,7 +166,12 @@ impl KnownChildren {
             self.by_name.insert(child.name.clone(), child);
         }
 
-        gone.into_values().map(ChildChange::Deleted).chain(changes).collect()
+        // A znode is deleted after its descendants.
+        let mut gone: Vec<ChildZnode> = gone.into_values().collect();
+        if self.is_tree {
+            gone.reverse();
+        }
+        gone.into_iter().map(ChildChange::Deleted).chain(changes).collect()
     }
 }
 
@@ -194,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_after_a_reset_is_returned_as_a_difference() {
-        let mut known = KnownChildren::new("/p/");
+        let mut known = KnownChildren::new(WatchKind::ChildrenData, "/p/");
         known.replace(snapshot(&[("/p/a", 1, 1), ("/p/b", 2, 2), ("/p/c", 3, 3), ("/p/d", 4, 4)]));
         let old = known.by_name.clone();
 

@@ -16,7 +16,7 @@ use super::list::{Origin, ServiceList};
 use super::registry::Registry;
 use super::subscription::SubscriptionState;
 use crate::client::model::{ServiceEvent, Versions};
-use crate::client::{Error, FollowedEvent, StreamUpdate, stale_node_error};
+use crate::client::{Client, Error, FollowedEvent, StreamUpdate, stale_node_error};
 
 /// How long a node has to start the stream.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,8 +55,7 @@ pub(super) async fn run_subscriber(
         check_guards_at: None,
     };
 
-    // Once the only configured node has failed, it is too late to ask it for the others.
-    subscriber.registry.learn_members().await;
+    subscriber.learn_members().await;
 
     let mut positions = Positions::default();
     loop {
@@ -155,15 +154,31 @@ impl RegistrySubscriber {
         }
     }
 
-    fn open(&self, services: &[String], positions: &Positions) -> Feed {
-        let mut client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
+    /// Asks for the other nodes, which is too late once the only configured one has failed. The
+    /// stream then uses the same connection.
+    async fn learn_members(&self) {
+        let client = self.client(&Positions::default());
+        let outcome = self.registry.learn_members_through(&client).await;
+
+        // Report a long silence now, because the stream may have to wait just as long.
+        if let Err(error @ Error::Timeout(_)) = outcome
+            && self.shared.cache.is_none()
+        {
+            self.shared.mark_down(self.index, error.for_subscription());
+        }
+    }
+
+    fn client(&self, positions: &Positions) -> Client {
+        let client = self.registry.client().with_timeout(CONNECT_TIMEOUT);
 
         // Lists that are in use must not wait for a node that may hang. Nor may a start from the
         // disk cache, which follows the first failure.
-        if positions.zxids.is_empty() && self.shared.cache.is_none() {
-            client = client.waiting_if_busy();
-        }
+        let can_wait = positions.zxids.is_empty() && self.shared.cache.is_none();
+        if can_wait { client.waiting_if_busy() } else { client }
+    }
 
+    fn open(&self, services: &[String], positions: &Positions) -> Feed {
+        let client = self.client(positions);
         let permitted = services.iter().filter(|service| !self.forbidden.contains(*service));
         let receipt_id = |stream| Some(self.shared.receipts(self.index)?.id(stream));
         let services: Vec<String> = permitted.cloned().collect();

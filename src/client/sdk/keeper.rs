@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use roost_core::limits::REGISTRATION_UPDATES_MAX;
@@ -17,7 +18,7 @@ use super::registrar::{
 use super::registry::Registry;
 use super::sessions::SessionStore;
 use crate::client::model::{DrainReport, Registered, Registration};
-use crate::client::{Client, Error, Refusal};
+use crate::client::{Client, Error, Refusal, Renewal};
 
 /// The minimum timeout for a call, however short the TTL is.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_millis(300);
@@ -64,6 +65,20 @@ impl ActiveSession {
     fn record_renewal(&mut self, sent_at: Instant, advised_ms: Option<u64>) {
         self.renewed_at = sent_at;
         self.renew_at = Instant::now() + renew_after(self.ttl_ms, advised_ms, rand::random());
+    }
+}
+
+/// Sends heartbeats that outlive a cancelled step. Dropping a request would close its connection,
+/// just when the drain or the close of the session needs one.
+#[derive(Debug, Default)]
+struct HeartbeatTask(JoinSet<Result<Renewal, Error>>);
+
+impl HeartbeatTask {
+    async fn send(&mut self, client: Client, token: String) -> Result<Renewal, Error> {
+        self.0 = JoinSet::new();
+        self.0.spawn(async move { client.renew_and_count(&token).await });
+        let outcome = self.0.join_next().await.expect("a task has just been spawned");
+        outcome.unwrap_or_else(|err| Err(Error::Timeout(err.to_string())))
     }
 }
 
@@ -165,6 +180,7 @@ pub(super) struct Keeper {
     states: (watch::Sender<States>, usize),
     updates: mpsc::Receiver<Update>,
     session: Option<ActiveSession>,
+    heartbeat: HeartbeatTask,
     sessions: SessionStore,
     /// The tokens of previous sessions that are still alive and may hold the same registrations.
     previous_tokens: Vec<String>,
@@ -198,6 +214,7 @@ impl Keeper {
             states,
             updates,
             session: None,
+            heartbeat: HeartbeatTask::default(),
             sessions: options.sessions.clone(),
             previous_tokens: Vec::new(),
             zxid: 0,
@@ -320,7 +337,7 @@ impl Keeper {
         let is_due = |entry: &ProviderEntry| entry.is_pending() && entry.retry_at <= now;
         let next = self.entries.iter().position(is_due).filter(|_| now < session.renew_at);
         let Some(index) = next else {
-            let renewal = client.renew_and_count(&session.token).await?;
+            let renewal = self.heartbeat.send(client, session.token.clone()).await?;
             session.record_renewal(now, renewal.renewed.next_renew_ms);
 
             let registered = self.entries.iter().filter(|entry| entry.is_registered).count() as u64;
@@ -466,7 +483,7 @@ impl Keeper {
     /// Drains the providers, renewing the session until all consumers have been notified or the
     /// drain times out.
     async fn drain(
-        &self,
+        &mut self,
         session: &ActiveSession,
         options: ShutdownOptions,
     ) -> Vec<(String, DrainReport)> {
@@ -480,7 +497,7 @@ impl Keeper {
             loop {
                 sleep(Duration::from_millis(session.ttl_ms / 3)).await;
                 // The session is about to be closed, so failures do not matter.
-                let _ = self.client().renew_session(&session.token).await;
+                let _ = self.heartbeat.send(self.client(), session.token.clone()).await;
             }
         };
 

@@ -8,6 +8,7 @@ use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
 use super::pool::{PoolOptions, ServicePool};
+use super::shared_watch::SharedWatches;
 use super::subscription::{Subscription, SubscriptionOptions};
 use crate::client::model::Cluster;
 use crate::client::{Client, Credentials, Error, ReadOptions, TlsFiles};
@@ -23,6 +24,7 @@ pub struct Registry {
     name: Arc<str>,
     current: Arc<Mutex<CurrentClient>>,
     allows_stale: bool,
+    pub(super) watches: Arc<SharedWatches>,
 }
 
 /// The client for the latest known addresses, and when to refresh them.
@@ -77,6 +79,7 @@ impl Registry {
             name: Arc::from(name),
             current: CurrentClient::shared(client),
             allows_stale: true,
+            watches: Arc::default(),
         })
     }
 
@@ -134,7 +137,7 @@ impl Registry {
     }
 
     fn with_client(&self, client: Client) -> Registry {
-        Registry { current: CurrentClient::shared(client), ..self.clone() }
+        Registry { current: CurrentClient::shared(client), watches: Arc::default(), ..self.clone() }
     }
 
     /// Returns the registry's name.
@@ -157,8 +160,12 @@ impl Registry {
     /// Fetches the cluster's members, as fallbacks for the configured addresses. A member is only
     /// used after one of those has failed, and once it has responded itself.
     pub async fn refresh(&self) -> Result<(), Error> {
+        self.refresh_through(&self.client()).await
+    }
+
+    async fn refresh_through(&self, client: &Client) -> Result<(), Error> {
         // With `known`, the node does not wait for members that are down. Older nodes reject it.
-        let client = self.client().with_timeout(REFRESH_TIMEOUT);
+        let client = client.with_timeout(REFRESH_TIMEOUT);
         let cluster = match client.ask("/v1/cluster", &[("known", Some("true"))]).await {
             Err(error) if error.status() == Some(400) => client.cluster().await?,
             outcome => outcome?,
@@ -178,14 +185,21 @@ impl Registry {
     /// Like [`refresh`](Registry::refresh), unless the members are already known.
     #[doc(hidden)]
     pub async fn learn_members(&self) {
+        drop(self.learn_members_through(&self.client()).await);
+    }
+
+    /// Like [`learn_members`](Registry::learn_members), with the patience of `client`.
+    pub(super) async fn learn_members_through(&self, client: &Client) -> Result<(), Error> {
         if self.current.lock().has_asked {
-            return;
+            return Ok(());
         }
 
         // If the node will not answer this request, leave the rest to the periodic refresh.
-        if self.refresh().await.is_err_and(|error| matches!(error.status(), Some(400..=404))) {
+        let outcome = self.refresh_through(client).await;
+        if outcome.as_ref().is_err_and(|error| matches!(error.status(), Some(400..=404))) {
             self.current.lock().has_asked = true;
         }
+        outcome
     }
 
     /// Like [`refresh`](Registry::refresh), but only about once a minute, and ignoring errors.

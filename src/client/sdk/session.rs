@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use roost_net::threads::spawn;
@@ -44,7 +43,6 @@ impl Registry {
 pub struct Session {
     guard: SessionGuard,
     pub(super) lease: Arc<SessionLease>,
-    renewals: JoinHandle<()>,
 }
 
 impl Session {
@@ -62,7 +60,8 @@ impl Session {
             lock_zxid,
             lease: lease.clone(),
         };
-        Session { guard, lease, renewals: spawn(renewer.run(sent)) }
+        spawn(renewer.run(sent));
+        Session { guard, lease }
     }
 
     /// Returns a client whose requests belong to this session.
@@ -104,7 +103,6 @@ impl Session {
     /// Closes the session, and returns once its ephemeral znodes are deleted. If this fails, it
     /// keeps trying in the background, without delaying the program's exit.
     pub async fn close(mut self) -> Result<(), Error> {
-        self.renewals.abort();
         self.lease.revoke();
         self.guard.close().await
     }
@@ -112,12 +110,12 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.renewals.abort();
         self.lease.revoke();
     }
 }
 
-/// The task that renews a session.
+/// The task that renews a session. It ends with the lease, but first finishes a heartbeat that is
+/// in flight, so that the close of the session can use its connection.
 struct Renewer {
     client: Client,
     token: String,
@@ -132,7 +130,7 @@ impl Renewer {
         let interval = self.lease.ttl / RENEWALS_PER_TTL;
         let mut backoff = Backoff::up_to(self.lease.ttl / 20);
         let had_lock_at = |zxid| self.lock_zxid.is_some_and(|acquired| acquired <= zxid);
-        confirmed.wait_for(interval).await;
+        self.pause(confirmed, interval).await;
 
         while !self.lease.remaining().is_zero() {
             let sent = Stopwatch::start();
@@ -143,11 +141,18 @@ impl Renewer {
                 Ok(_) => {
                     self.lease.extend(sent);
                     backoff.succeeded();
-                    sent.wait_for(interval).await;
+                    self.pause(sent, interval).await;
                 }
                 Err(_) => sleep(backoff.failed(rand::random())).await,
             }
         }
         self.lease.revoke();
+    }
+
+    async fn pause(&self, since: Stopwatch, interval: Duration) {
+        tokio::select! {
+            () = since.wait_for(interval) => {}
+            () = self.lease.run_out() => {}
+        }
     }
 }

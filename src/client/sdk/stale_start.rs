@@ -19,19 +19,26 @@ use crate::client::{Client, Error, FollowedEvent, StreamUpdate, stale_node_error
 
 /// How long the node may take for each list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// How much later the nodes are surveyed if nothing has failed, so that they may just be slow. A
+/// lone survivor among hung nodes is still found within 5 s.
+const SILENCE_PATIENCE: Duration = Duration::from_millis(1_500);
 
 /// Loads a stale list for each service that gets no confirmed one. Never returns.
 pub(super) async fn run(shared: Arc<SubscriptionState>, index: usize, registry: Registry) {
     let mut wanted = shared.wanted.subscribe();
-    let mut loader = StaleLoader { shared, index, loaded: BTreeSet::new() };
+    let mut loader = StaleLoader { shared: shared.clone(), index, loaded: BTreeSet::new() };
 
     loop {
         while !loader.missing().is_empty() {
-            let client = registry.client();
+            let outage = async {
+                let _ =
+                    timeout(SILENCE_PATIENCE, shared.wait_until(|| shared.is_down(index))).await;
+                registry.client().wait_for_outage().await
+            };
             let is_complete = || loader.missing().is_empty();
             tokio::select! {
                 () = loader.shared.wait_until(is_complete) => {}
-                newest = client.wait_for_outage() => loader.load_missing(&newest).await,
+                newest = outage => loader.load_missing(&newest).await,
             }
         }
         wanted.changed().await.expect("`loader` holds the sender");

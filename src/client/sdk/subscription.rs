@@ -479,6 +479,11 @@ impl SubscriptionState {
         self.lists.lock().services.get(service).map_or(0, |(all, _)| all[index].zxid())
     }
 
+    /// Returns whether the latest attempt to reach the registry `index` has failed.
+    pub(super) fn is_down(&self, index: usize) -> bool {
+        self.lists.lock().streams[index].error.is_some()
+    }
+
     /// Marks the stream of the registry `index` as down because of `error`.
     pub(super) fn mark_down(&self, index: usize, error: Error) {
         let mut lists = self.lists.lock();

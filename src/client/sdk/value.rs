@@ -3,9 +3,12 @@
 use tokio::time::sleep;
 
 use super::backoff::Backoff;
+use super::path_follower::{
+    PathFollower, PathUpdate, advise_allow_stale, is_rejection, with_outage_advice,
+};
 use super::registry::Registry;
-use crate::client::model::{ChangeKind, KeyName, KeyStore, LockHolder, Payload, WatchEvent};
-use crate::client::{Error, KeyValue, Stream, Watch, WatchFilter, WatchKind};
+use crate::client::model::{ChangeKind, KeyName, KeyStore, LockHolder, Payload};
+use crate::client::{Error, KeyValue, Stream, WatchKind};
 
 /// What [`Registry::follow`] follows.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,7 +31,7 @@ impl ValueSource {
 #[derive(Debug)]
 enum ValueStream {
     Key(Stream<KeyValue>),
-    Znode(Watch),
+    Znode(PathFollower),
     Holder(Stream<LockHolder>),
 }
 
@@ -41,18 +44,42 @@ pub struct FollowedValue {
     /// The value that was last returned, if any.
     last: Option<Option<Vec<u8>>>,
     backoff: Backoff,
+    allows_stale: bool,
+    is_key_stale: bool,
 }
 
 impl Registry {
     /// Follows a value. The subscription starts with the first call to
     /// [`next`](FollowedValue::next).
     pub fn follow(&self, source: ValueSource) -> FollowedValue {
-        let registry = self.clone();
-        FollowedValue { registry, source, stream: None, last: None, backoff: Backoff::default() }
+        FollowedValue {
+            registry: self.clone(),
+            source,
+            stream: None,
+            last: None,
+            backoff: Backoff::default(),
+            allows_stale: false,
+            is_key_stale: false,
+        }
     }
 }
 
 impl FollowedValue {
+    /// Lets the subscription start without a quorum, from the newest value that a node has. It has
+    /// no effect on the holder of a lock.
+    pub fn allow_stale(self) -> FollowedValue {
+        // A stream that has not delivered anything is opened again with the new setting.
+        let stream = self.stream.filter(|_| self.last.is_some());
+        FollowedValue { allows_stale: true, stream, ..self }
+    }
+
+    /// Returns whether [`allow_stale`](Self::allow_stale) has led to a value that no quorum has
+    /// confirmed yet. This only changes while [`next`](Self::next) is awaited.
+    pub fn is_stale(&self) -> bool {
+        self.is_key_stale
+            || matches!(&self.stream, Some(ValueStream::Znode(follower)) if follower.is_stale)
+    }
+
     /// Returns the current value on the first call, and then waits until it is different. `None`
     /// means that the key or znode does not exist, or that the lock is free. This method is cancel
     /// safe.
@@ -60,71 +87,109 @@ impl FollowedValue {
     /// Fails if the cluster rejects the subscription, or cannot be reached for the first value.
     /// Later outages only make the wait longer.
     pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        if self.last.is_none() {
+            let value = self.start().await?;
+            return Ok(self.last.insert(value).clone());
+        }
+
         loop {
             match self.receive().await {
-                Ok(Some(value)) if self.last.as_ref() != Some(&value) => {
+                Ok(value) => {
                     self.backoff.succeeded();
-                    return Ok(self.last.insert(value).clone());
+                    self.is_key_stale = false;
+                    if self.last.as_ref() != Some(&value) {
+                        return Ok(self.last.insert(value).clone());
+                    }
                 }
-                Ok(_) => self.backoff.succeeded(),
-                Err(error) if self.last.is_none() || is_rejection(&error) => return Err(error),
+                Err(error) if is_rejection(&error) => return Err(error),
                 Err(_) => sleep(self.backoff.failed(rand::random())).await,
             }
         }
     }
 
-    /// Waits for the next event. Returns `None` if it says nothing about the value.
-    async fn receive(&mut self) -> Result<Option<Option<Vec<u8>>>, Error> {
+    async fn start(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let name = match &self.source {
+            ValueSource::Key(name) => name.clone(),
+            ValueSource::Znode(_) => return self.receive().await,
+            ValueSource::Holder(_) => {
+                let advice = "the holder of a lock is unknown until the cluster recovers";
+                return self.receive().await.map_err(|error| with_outage_advice(error, advice));
+            }
+        };
+
+        let allows_stale = self.allows_stale;
+        let client = self.registry.client();
+        let from_newest_node =
+            async { client.wait_for_outage().await.watch_key(&name).next().await };
+        let key = tokio::select! {
+            outcome = self.receive() => return outcome.map_err(advise_allow_stale),
+            key = from_newest_node, if allows_stale => key?,
+        };
+
+        self.is_key_stale = true;
+        Ok(key.value.map(into_bytes))
+    }
+
+    /// Waits for the next event, and returns the value after it.
+    async fn receive(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let opened = open(&self.registry, &self.source).await?;
+                let opened = open(&self.registry, &self.source, self.allows_stale).await?;
                 self.stream.insert(opened)
             }
         };
 
-        let bytes = |payload: Option<Payload>| payload.map(|it| it.0.unwrap_or_default());
-        Ok(match stream {
-            ValueStream::Key(stream) => Some(bytes(stream.next().await?.value)),
+        let payload = match stream {
+            ValueStream::Key(stream) => stream.next().await?.value,
             ValueStream::Holder(stream) => {
-                let holder = stream.next().await?.holder;
-                Some(bytes(holder.map(|holder| holder.value.unwrap_or_default())))
+                stream.next().await?.holder.map(|holder| holder.value.unwrap_or_default())
             }
-            ValueStream::Znode(stream) => znode_value(stream.next().await?).map(bytes),
-        })
+            ValueStream::Znode(follower) => znode_value(follower.next().await?),
+        };
+        Ok(payload.map(into_bytes))
     }
 }
 
-async fn open(registry: &Registry, source: &ValueSource) -> Result<ValueStream, Error> {
-    registry.learn_members().await;
-    let client = registry.client().patient();
-
+async fn open(
+    registry: &Registry,
+    source: &ValueSource,
+    allows_stale: bool,
+) -> Result<ValueStream, Error> {
     Ok(match source {
-        ValueSource::Key(name) => ValueStream::Key(client.watch_key(name)),
-        ValueSource::Holder(path) => ValueStream::Holder(client.watch_lock(path)?),
+        ValueSource::Key(name) => {
+            registry.learn_members().await;
+            let stream = registry.tree().watch_key(name);
+
+            // A stale value must only come from the node with the newest state.
+            ValueStream::Key(if allows_stale { stream.requiring_quorum() } else { stream })
+        }
+        ValueSource::Holder(path) => {
+            registry.learn_members().await;
+            ValueStream::Holder(registry.tree().watch_lock(path)?.requiring_quorum())
+        }
         ValueSource::Znode(path) => {
-            let filter = WatchFilter { kind: WatchKind::Data, path: path.clone() };
-            ValueStream::Znode(client.watch(&[filter], None))
+            let mut follower = PathFollower::new(registry, WatchKind::Data, path);
+            follower.allows_stale = allows_stale;
+            ValueStream::Znode(follower)
         }
     })
 }
 
-/// Returns the data of a watched znode after `event`, or `None` if the event does not tell.
-fn znode_value(event: WatchEvent) -> Option<Option<Payload>> {
-    match event {
-        WatchEvent::Snapshot(snapshot) => {
+/// Returns the data of a followed znode after `update`, or `None` if it does not exist.
+fn znode_value(update: PathUpdate) -> Option<Payload> {
+    match update {
+        PathUpdate::Snapshot(snapshot) => {
             let mut znodes = snapshot.watches.into_iter().flat_map(|watch| watch.znodes);
-            Some(znodes.next().map(|znode| znode.payload))
+            znodes.next().map(|znode| znode.payload)
         }
-        WatchEvent::Change(mut change) => {
+        PathUpdate::Change(mut change) => {
             let last = change.changes.pop()?;
-            Some((last.kind != ChangeKind::Deleted).then_some(last.payload))
+            (last.kind != ChangeKind::Deleted).then_some(last.payload)
         }
-        WatchEvent::Reset(_) | WatchEvent::Progress { .. } => None,
     }
 }
 
-/// Returns whether `error` is a definite response, rather than a sign of an outage.
-pub(super) fn is_rejection(error: &Error) -> bool {
-    error.status().is_some_and(|status| status < 500 && status != 429)
+fn into_bytes(payload: Payload) -> Vec<u8> {
+    payload.0.unwrap_or_default()
 }

@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use hyper_rustls::{DefaultServerNameResolver, FixedServerNameResolver, ResolveServerName};
+use hyper_rustls::{
+    DefaultServerNameResolver, FixedServerNameResolver, HttpsConnector, ResolveServerName,
+};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -14,8 +16,9 @@ use roost_net::text;
 use roost_net::tls::{CA_ADVICE, TlsFiles};
 
 use crate::client::Error;
+use crate::client::connector::Connector;
 use crate::client::socket::Sockets;
-use crate::client::transport::{Connector, Transport};
+use crate::client::transport::Transport;
 
 /// What to do if the API server's CA is not trusted.
 pub(super) const KUBECONFIG_CA_ADVICE: &str = "put the API server's CA into the kubeconfig file, as \
@@ -100,7 +103,7 @@ impl Kubeconfig {
         let embedded = self.embedded.clone();
         let setup = move |files: &TlsFiles, sockets: Sockets| {
             let config = files.load_with_contents(&embedded)?;
-            Ok(Connector::new(sockets, config, true, server_name.clone()))
+            Ok(Connector::new(HttpsConnector::new(sockets, config, true, server_name.clone())))
         };
         Ok(Transport::with_tls_setup(self.tls.clone(), Box::new(setup)))
     }

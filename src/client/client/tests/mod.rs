@@ -2,6 +2,7 @@
 
 mod balancer;
 mod late_writes;
+mod slow_nodes;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -104,7 +105,7 @@ fn client(servers: &[&str]) -> Client {
 }
 
 /// Moves the clock forward. It does not stay paused, because it would jump ahead during real I/O.
-pub(super) async fn skip(duration: Duration) {
+pub(crate) async fn skip(duration: Duration) {
     tokio::time::pause();
     tokio::time::advance(duration).await;
     tokio::time::resume();

@@ -1,6 +1,7 @@
 //! Tests subscriptions against a fake in-process registry, and pools against fixed targets.
 
 mod cases;
+mod heartbeats;
 mod registrar;
 mod release;
 
