@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Measures everything that the README claims, and generates the tables of docs/PERFORMANCE.md.
+"""Measures everything that the README claims, and generates its tables and those of the manual.
 
     scripts/bench/measure.py                      build, measure and render; resumes if it was stopped
     scripts/bench/measure.py --only storms,links  only these sections
@@ -10,6 +10,7 @@
 Requires an otherwise idle machine, root, ZooKeeper, etcd 3.7, kazoo, `ip`, `nft`, util-linux and a
 C compiler. On two cores, the builds take about two hours, and so do the sections:
 
+    overview     Deployments and storms over HTTP, open and secured, beside a warm ZooKeeper.
     throughput   Reads, writes, notifications and memory, beside ZooKeeper and etcd.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
     storms       Clients that all connect at once, and then all reconnect at once.
@@ -19,13 +20,15 @@ C compiler. On two cores, the builds take about two hours, and so do the section
     links        Clusters on a network that only partly works.
     conditions   Slow disks and poor networks, beside the last release.
 
-In the first three, the last two releases take turns with the current version. That version counts
+In throughput, failover and storms, the last two releases take turns with the current version. It counts
 as slower if the middle half of its rounds is worse than that of the release with the better median.
 With a single --release, the older release is left out.
 
-The page only shows the sections that were measured with the same programs. The exception is deploy,
-which lists its own. On its own, it needs only the last release, and accepts any etcd version:
+The page only shows the sections that were measured with the same programs. The exceptions are overview
+and deploy, which list their own. On its own, overview needs neither a release nor etcd, and deploy
+needs only the last release, and accepts any etcd version:
 
+    scripts/bench/measure.py --only overview --commit HEAD --profile release --binary NEW
     scripts/bench/measure.py --only deploy --commit HEAD --profile release --binary NEW --release OLD
 
 Every run is appended to benchmarks/SECTION.jsonl as soon as it ends. A run that fails or is
@@ -55,6 +58,7 @@ from measurement.deployments import Deployments
 from measurement.faults import SUITE, Faults
 from measurement.imperfect_conditions import Conditions
 from measurement.links import Links
+from measurement.overview import Overview
 from measurement.programs import CURRENT, PREVIOUS, RELEASES, SetupError
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results
 from measurement.running import Bench, log
@@ -80,19 +84,26 @@ def check_requirements(sections: list[type[Section]]) -> None:
     if needs_namespaces and os.geteuid() != 0:
         raise SetupError("the sections links and conditions create network namespaces, which requires root")
 
-    tools = TOOLS if needs_namespaces else ("cc", "taskset")
+    tools = TOOLS if needs_namespaces else ("cc", "setpriv", "taskset")
     if missing := [tool for tool in tools if not shutil.which(tool)]:
         raise SetupError(f"install these programs first: {', '.join(missing)}")
     if Links in sections and not importlib.util.find_spec("kazoo"):
         raise SetupError("the section links requires the Python package kazoo")
 
 
-def is_only_deploy(args: argparse.Namespace) -> bool:
-    return list(args.only) == [Deployments]
+def is_independent(args: argparse.Namespace) -> bool:
+    return set(args.only) <= set(page.INDEPENDENT)
+
+
+def is_only_overview(args: argparse.Namespace) -> bool:
+    return list(args.only) == [Overview]
 
 
 def needed_releases(args: argparse.Namespace) -> dict[str, tuple[str, str]]:
-    needs_only_last = is_only_deploy(args) or len(args.release or RELEASES) == 1
+    if is_only_overview(args):
+        return {}
+
+    needs_only_last = is_independent(args) or len(args.release or RELEASES) == 1
     return {PREVIOUS: RELEASES[PREVIOUS]} if needs_only_last else RELEASES
 
 
@@ -123,7 +134,7 @@ def prepare(args: argparse.Namespace, scratch: pathlib.Path) -> tuple[Bench, dic
     check_requirements(args.only)
     shared: dict[str, Any] = {
         "commit": programs.resolve_commit(args.commit),
-        "etcd": programs.etcd_version(allows_any_series=is_only_deploy(args)),
+        "etcd": None if is_only_overview(args) else programs.etcd_version(allows_any_series=is_independent(args)),
         "zookeeper": programs.zookeeper_version(),
         "machine": programs.describe_machine(),
     }
@@ -133,6 +144,11 @@ def prepare(args: argparse.Namespace, scratch: pathlib.Path) -> tuple[Bench, dic
     for name, (_, commit) in needed_releases(args).items():
         shared[name]["commit"] = commit
     setups = {section: {**shared, "sizes": section.QUICK if args.quick else section.FULL} for section in args.only}
+
+    if Overview in setups:
+        for unused in ("etcd", *RELEASES):
+            setups[Overview].pop(unused, None)
+        setups[Overview]["profile"] = args.profile
 
     if Deployments in setups:
         setups[Deployments].pop(programs.OLDER, None)
@@ -270,8 +286,8 @@ def parse_args() -> argparse.Namespace:
     if args.release and len(args.release) > len(RELEASES):
         versions = " and ".join(version for version, _ in RELEASES.values())
         parser.error(f"pass --release at most once for each of {versions}")
-    if args.profile != "dist" and not is_only_deploy(args):
-        parser.error("--profile release requires --only deploy, because the other tables are of dist builds")
+    if args.profile != "dist" and not is_independent(args):
+        parser.error("--profile release requires --only overview or deploy, because the other tables are of dist builds")
     if min(args.jobs, args.link_jobs) < 1:
         parser.error("--jobs and --link-jobs must be at least 1")
 

@@ -96,9 +96,16 @@ class PreparedCluster:
         headers = {"Authorization": f"Basic {base64.b64encode(administrator).decode()}"}
 
         def put(path: str, **body: object) -> Any:
-            connection.request("PUT", f"/v1/{path}", json.dumps(body), headers)
-            response = connection.getresponse()
-            result = json.load(response)
+            # A busy machine can cause an election.
+            deadline = time.monotonic() + START_S
+            while True:
+                connection.request("PUT", f"/v1/{path}", json.dumps(body), headers)
+                response = connection.getresponse()
+                result = json.load(response)
+                if response.status < http.client.INTERNAL_SERVER_ERROR or time.monotonic() > deadline:
+                    break
+                time.sleep(0.1)
+
             if response.status >= http.client.BAD_REQUEST:
                 raise SystemExit(f"bench: {path}: {result}")
             return result

@@ -13,6 +13,7 @@ from measurement import page
 from measurement.deployments import Deployments, format_rounds
 from measurement.failovers import Failovers
 from measurement.faults import BASELINE, COMPARISONS, Faults
+from measurement.overview import Overview
 from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
 from measurement.running import Bench, run_in_sequence
 from measurement.storms import Storms
@@ -201,7 +202,7 @@ class Deploying(WithResults):
     def finish_deployments(self, **changes):
         section = self.start(Deployments, current={"version": "0.10.0"}, commit="d" * 40, profile="release")
         report = {"current_ms": 1000, "elapsed_ms": 2000, "server_cpu_ms": 3000, "timeouts": {"heartbeat": 4}}
-        report |= {"is_complete": True, "lost_sessions": 0}
+        report |= {"errors": {"registration/connection_lost": 3}, "is_complete": True, "lost_sessions": 0}
         for run in section.plan():
             section.results.record(run, Status.OK, {"start": report, "deploy": report, "verify": report | changes})
         return section
@@ -216,11 +217,11 @@ class Deploying(WithResults):
         self.assertIn(f"| {page.DEPLOYMENTS_SETUP_TITLE} | |\n|---|---|\n| roost | 0.10.0, commit `dddddddd` |", text)
         self.assertIn("| Build profile | `release` |", text)
         self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", text)
-        self.assertIn("all at once | 1.0 / 3.0 (4 timed out) |", text)
-        self.assertIn("all servers restart | 2.0 / 3.0 (4 timed out) |", text)
+        self.assertIn("all at once | 1.0 / 3.0 (7 failed) |", text)
+        self.assertIn("all servers restart | 2.0 / 3.0 (7 failed) |", text)
 
     def test_a_repeated_deployment_shows_its_median_unless_a_round_went_wrong(self):
-        report = {"server_cpu_ms": 3000, "timeouts": {}, "is_complete": True, "lost_sessions": 0}
+        report = {"server_cpu_ms": 3000, "timeouts": {}, "errors": {}, "is_complete": True, "lost_sessions": 0}
         rounds = [{"deploy": report | {"current_ms": time_ms}} for time_ms in (9000, 1000, 2000)]
         self.assertEqual(format_rounds("large", rounds), "2.0 / 3.0; range 1.0 to 9.0")
 
@@ -232,6 +233,41 @@ class Deploying(WithResults):
 
         self.assertIn("all at once | `verify` incomplete after 2 s |", self.rendered_page())
         self.assertIn("incomplete: large, roost, round 1", section.problems())
+
+
+class Summarizing(WithResults):
+    def record(self, system, times_s, **last):
+        report = {"phase": "deploy", "is_complete": True, "elapsed_ms": 100_000, "server_cpu_ms": 6000}
+        report |= {"timeouts": {"drain": 1}, "errors": {"registration/busy": 2}}
+        report |= {"copies": 0, "lost_sessions": 0, "left_to_expire": 0, "idle_cores": 0.5, "server_peak_memory_mib": 9}
+        phases = [report | {"phase": "start"}, *(report | {"current_ms": time_s * 1000} for time_s in times_s)]
+        phases[-1] |= last
+
+        section = self.start(Overview, profile="release", **OTHER_BINARY)
+        section.results.record(Run("open", system), Status.OK, {"phases": phases})
+        return section
+
+    def rendered_readme(self):
+        return page.render(self.out)[self.out / page.README]
+
+    def test_the_readme_shows_warm_servers_and_the_page_counts_every_failure(self):
+        self.finish_failovers()
+        self.record("zookeeper", [90, 80, 22, 20, 21])
+
+        self.assertIn("consumers, open | no result | 21.0 s |", self.rendered_readme())
+        self.assertIn("| 5 | 90.0 | 21.0 (20.0 to 22.0) | 6.0 (6.0 to 6.0) | 18 |", self.rendered_page())
+        self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", self.rendered_page())
+
+    def test_a_run_that_breaks_down_gets_no_time(self):
+        self.record("current", [5, 5, 5, 5], is_complete=False, current_ms=None)
+
+        self.assertIn("open | deployment 4 incomplete after 100 s |", self.rendered_readme())
+
+    def test_lost_sessions_are_shown_and_reported(self):
+        section = self.record("current", [5, 5, 5], lost_sessions=2, left_to_expire=1)
+
+        self.assertIn("open | 5.0 s (2 sessions lost", self.rendered_readme())
+        self.assertLessEqual({"lost sessions: open", "left to expire: open"}, set(section.problems()))
 
 
 if __name__ == "__main__":

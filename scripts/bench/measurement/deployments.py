@@ -30,7 +30,7 @@ LABELS = {
     ONE_SERVICE: "one service, rolling with drains",
     RESTART: "all servers restart",
 }
-# The README compares these cells, and one run is too noisy for that.
+# One run is too noisy to compare these cells.
 REPEATED_TEST = "large"
 REPEATED_SERIES = ("roost", "previous roost", "zookeeper")
 ROUNDS = 3
@@ -38,6 +38,11 @@ ROUNDS = 3
 
 def count_lost_sessions(figures: Figures) -> int:
     return sum(report["lost_sessions"] for report in figures.values())
+
+
+def count_failures(report: Figures) -> int:
+    """Returns how many attempts in a phase timed out, lost their connection or were rejected."""
+    return int(sum(report["timeouts"].values()) + sum(report["errors"].values()))
 
 
 def format_deployment(test: str, figures: Figures | None) -> str:
@@ -52,7 +57,7 @@ def format_deployment(test: str, figures: Figures | None) -> str:
     # After a restart, the providers have to return too, although they are still listed.
     report = figures["verify" if test == RESTART else "deploy"]
     time_ms = report["elapsed_ms" if test == RESTART else "current_ms"]
-    counts = {"timed out": sum(report["timeouts"].values()), "expired": count_lost_sessions(figures)}
+    counts = {"failed": count_failures(report), "expired": count_lost_sessions(figures)}
     notes = ", ".join(f"{count:,} {name}" for name, count in counts.items() if count)
     return f"{time_ms / 1000:.1f} / {report['server_cpu_ms'] / 1000:.1f}" + (f" ({notes})" if notes else "")
 
@@ -93,9 +98,9 @@ class Deployments(Section):
 
     def measure_run(self, bench: Bench, run: Run, _: Clusters) -> Figures:
         providers, consumers = self.sizes["tests"][run.test]
-        options = [f"--providers={providers}", f"--consumers={consumers}", f"--limit={self.sizes['limit_s']}s"]
+        options = [f"--consumers={consumers}", f"--limit={self.sizes['limit_s']}s"]
         if run.test == ONE_SERVICE:
-            options += [f"--service-size={providers}", f"--batch-percent={self.sizes['batch_percent']}", "--drain"]
+            options += [f"--batch-percent={self.sizes['batch_percent']}", "--drain"]
 
         system, protocol = SERIES[run.system]
         deployment = deploy.Deployment(
@@ -105,6 +110,8 @@ class Deployments(Section):
             # The current binary provides the clients for all systems, so that only the servers differ.
             generator=bench.binaries[CURRENT],
             options=options,
+            providers=providers,
+            service_size=providers if run.test == ONE_SERVICE else deploy.SERVICE_SIZE,
             restart="after" if run.test == RESTART else None,
             directory=bench.scratch,
         )

@@ -1,4 +1,4 @@
-"""Generates the tables of PERFORMANCE.md and the storm chart, from the raw results alone.
+"""Generates the tables and charts of the manual and the README, from the raw results alone.
 
 A generated table is recognized by the first cell of its header. A comment cannot mark it, because
 the manual that roost serves and prints would show that comment.
@@ -9,11 +9,13 @@ import re
 import tempfile
 from collections.abc import Sequence
 
+from . import overview_tables
 from .deployments import Deployments
 from .failovers import Failovers
 from .faults import Faults
 from .imperfect_conditions import Conditions
 from .links import Links
+from .overview import Overview
 from .programs import CURRENT, RELEASES, VERSIONS
 from .results import Results, Status
 from .section import Section
@@ -23,18 +25,43 @@ from .throughput import Throughput
 from .warm_storms import WarmStorms
 
 # The sections, in the order in which they run.
-SECTIONS: tuple[type[Section], ...] = (Throughput, Failovers, Storms, WarmStorms, Deployments, Faults, Links, Conditions)
+SECTIONS: tuple[type[Section], ...] = (
+    Overview,
+    Throughput,
+    Failovers,
+    Storms,
+    WarmStorms,
+    Deployments,
+    Faults,
+    Links,
+    Conditions,
+)
+# These have their own table of the setup, so that they can be measured on their own.
+INDEPENDENT = (Overview, Deployments)
 COMPARED_WITH_RELEASES = (Throughput, Failovers, Storms)
 
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.
 PAGE = "docs/PERFORMANCE.md"
 CHART = "docs/storm.svg"
+WARM_CHART = "docs/warm-storm.svg"
+README = "README.md"
+CAPACITY = "docs/CAPACITY.md"
 RESULTS = "benchmarks"
 
 SETUP_TITLE = "Measured with"
 DEPLOYMENTS_SETUP_TITLE = "Deployments measured with"
+OVERVIEW_SETUP_TITLE = "Overview measured with"
 RUNS_TITLE = "Section of the benchmark"
 RELEASES_TITLE = "Compared with the releases"
+# The page and the title of each table of the overview.
+OVERVIEW_TABLES = {
+    (README, "With warm servers"): overview_tables.summary_table,
+    (CAPACITY, "HTTP clients"): overview_tables.capacity_table,
+    (PAGE, "Repeated deployments"): overview_tables.deployments_table,
+    (PAGE, "Memory after deployments"): overview_tables.memory_table,
+    (PAGE, "Registration storm"): overview_tables.storms_table,
+    (PAGE, "Pause for a caller (ms)"): overview_tables.failover_table,
+}
 
 NOT_MEASURED = "This has not been measured."
 NOT_MEASURED_CHART = f"""\
@@ -79,9 +106,9 @@ def setup_table(sections: Sequence[Section]) -> Table:
     return [
         ["", ""],
         ["roost", f"{setup[CURRENT]['version']}, commit `{setup['commit'][:8]}`"],
-        ["Earlier releases", "; ".join(releases)],
+        *([["Earlier releases", "; ".join(releases)]] if releases else []),
         *profile,
-        ["Other systems", f"{system_name(setup, 'zookeeper')} and {system_name(setup, 'etcd')}"],
+        ["Other systems", " and ".join(system_name(setup, name) for name in ("zookeeper", "etcd") if name in setup)],
         ["Machine", f"{machine['cores']} cores ({machine['cpu']}), {machine['memory_gib']} GiB, {machine['kernel']}"],
         ["Date", days[0] if len(days) == 1 else f"{days[0]} to {days[-1]}"],
     ]
@@ -100,7 +127,7 @@ def runs_table(sections: Sequence[Section]) -> Table:
         runs = by_name[name].plan()
         counts = [
             len(runs),
-            sum(len(results.attempts[run]) > 1 for run in runs),
+            sum(len(results.attempts.get(run, [])) > 1 for run in runs),
             sum(bool(results.figures(run)) and not results.count(run, Status.OK) for run in runs),
             sum(not results.figures(run) for run in runs),
         ]
@@ -150,22 +177,28 @@ def draw_chart(sections: Sequence[Section]) -> str:
 
 
 def render(out: pathlib.Path) -> dict[pathlib.Path, str]:
-    """Returns the content that the page and the chart in `out` should have."""
-    # The deployments have their own table of the setup, so that they can be measured on their own.
+    """Returns the content that the pages and the charts in `out` should have."""
+    overviews = [section for section in load_publishable(out, [Overview]) if isinstance(section, Overview)]
     deployments = load_publishable(out, [Deployments])
-    others = load_publishable(out, [section for section in SECTIONS if section is not Deployments])
-    sections = [*others, *deployments]
+    others = load_publishable(out, [section for section in SECTIONS if section not in INDEPENDENT])
+    sections = [*overviews, *others, *deployments]
 
     tables = {
         SETUP_TITLE: setup_table(others),
         DEPLOYMENTS_SETUP_TITLE: setup_table(deployments),
+        OVERVIEW_SETUP_TITLE: setup_table(overviews),
         RUNS_TITLE: runs_table(sections),
     }
     tables |= {section.TITLE: [] for section in SECTIONS if section.TITLE}
     tables |= {section.TITLE: section.table() for section in sections if section.TITLE}
     tables[RELEASES_TITLE] = releases_table(sections)
 
-    page = (out / PAGE).read_text() if (out / PAGE).exists() else "# Performance\n"
+    files = {name: (out / name).read_text() if (out / name).exists() else "" for name in (PAGE, README, CAPACITY)}
     for title, table in tables.items():
-        page = replace_table(page, title, table)
-    return {out / PAGE: page, out / CHART: draw_chart(sections)}
+        files[PAGE] = replace_table(files[PAGE], title, table)
+    for (name, title), build in OVERVIEW_TABLES.items():
+        files[name] = replace_table(files[name], title, build(overviews[0]) if overviews else [])
+
+    files[CHART] = draw_chart(sections)
+    files[WARM_CHART] = next(map(overview_tables.draw_storms, overviews), None) or NOT_MEASURED_CHART
+    return {out / name: content for name, content in files.items()}

@@ -171,12 +171,14 @@ class Clusters:
         self.stack.close()
 
 
-def run_in_sequence(results: Results, runs: Iterable[Run], measure: Callable[[Run, Clusters], Figures]) -> None:
+def run_in_sequence(
+    results: Results, runs: Iterable[Run], measure: Callable[[Run, Clusters], Figures], limit_s: int = RUN_TIMEOUT_S
+) -> None:
     """Measures and records `runs`, one at a time. After a failure, the next run gets new clusters."""
     with contextlib.closing(Clusters()) as clusters:
         for run in runs:
             try:
-                with time_limit(RUN_TIMEOUT_S):
+                with time_limit(limit_s):
                     figures = measure(run, clusters)
             # The older scripts report their failures with SystemExit.
             except (Exception, SystemExit, RunTimeout) as err:  # noqa: BLE001

@@ -67,7 +67,10 @@ def format_storm(figures: Figures | None) -> str:
         seconds = figures[f"{half}_s"]
         is_complete = figures[half] >= figures["clients"]
         halves.append(f"{seconds:.1f}" if is_complete else f"only {figures[half]:,} in {seconds:.0f} s")
-    return " / ".join(halves) + (f" ({figures['expired']:,} expired)" if figures["expired"] else "")
+
+    counts = {"failed": figures["refused"], "expired": figures["expired"]}
+    notes = ", ".join(f"{count:,} {name}" for name, count in counts.items() if count)
+    return " / ".join(halves) + (f" ({notes})" if notes else "")
 
 
 class Storms(Section):

@@ -69,5 +69,7 @@ class WarmStorms(Section):
             for unit, format_cell in {"time (s)": format_time, "CPU time per client (µs)": format_cost}.items():
                 table.append([f"{label}: {unit}", *(format_cell(rounds, half) for rounds in columns.values())])
 
-        expired = [sum(figures["expired"] for figures in rounds) for rounds in columns.values()]
-        return [*table, ["Expired sessions in all rounds", *(f"{count:,}" for count in expired)]]
+        for label, count in {"Failed attempts": "refused", "Expired sessions": "expired"}.items():
+            cells = [f"{sum(figures[count] for figures in rounds):,}" for rounds in columns.values()]
+            table.append([f"{label} in all rounds", *cells])
+        return table

@@ -129,7 +129,7 @@ macro_rules! files {
 /// directories.
 static FILES: &[Asset] = files! {
     "docs/console.png" "docs/design.svg" "docs/concepts.svg" "docs/storm.svg"
-    "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg"
+    "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg" "docs/warm-storm.svg"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
