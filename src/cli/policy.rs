@@ -207,9 +207,13 @@ async fn list(context: &Context, kind: Option<&str>) -> Result<(), CliError> {
         let rest = cells(policy, ["pattern", "set_by", "expires_at_ms", "reason"]);
         [cells(entry, ["kind", "name"]), vec![mode], rest].concat()
     };
-    context
-        .output
-        .result(&response, || table_with_keys(heading, items(&response["policies"]).map(row)))
+
+    context.output.result(&response, || {
+        if let Some(hidden @ 1..) = response["hidden"].as_u64() {
+            eprintln!("roost: {hidden} more hidden by your permissions");
+        }
+        table_with_keys(heading, items(&response["policies"]).map(row))
+    })
 }
 
 #[derive(Debug, clap::Args)]

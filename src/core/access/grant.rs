@@ -4,7 +4,7 @@ use std::str::FromStr;
 use super::user::{InvalidName, check_name};
 use crate::identity::{InvalidSubject, check_subject};
 use crate::limits::{ACL_ID_BYTES_MAX, GRANT_WHO_MAX};
-use crate::policy::{FieldError, Fields, Pattern};
+use crate::policy::{FieldError, Fields, Kind, Pattern};
 use crate::types::{is_consul_path, table};
 
 /// Why a part of a grant is invalid.
@@ -131,7 +131,7 @@ table! {
     pub enum Right {
         /// Read znodes and list services.
         Read = "read",
-        /// Watch znodes and subscribe to services.
+        /// Watch znodes, subscribe to services, and register as their consumer.
         Follow = "follow",
         /// Create, change and delete registrations and other ephemeral znodes.
         Register = "register",
@@ -156,6 +156,11 @@ impl Right {
     /// away from its holder.
     pub fn for_ephemeral(path: &str) -> Right {
         if is_consul_path(path) { Right::Write } else { Right::Register }
+    }
+
+    /// Returns the right that is needed on the pattern of a policy to set or remove it.
+    pub fn for_policy(kind: Kind) -> Right {
+        if kind == Kind::Overrides { Right::Steer } else { Right::Operate }
     }
 
     /// Returns whether this right allows everything that `other` allows.

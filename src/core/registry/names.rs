@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use super::custom::{Layouts, split_off_namespace};
-use super::place::{LayoutKind, List, decode_service_name};
+use super::place::{Category, LayoutKind, List, decode_service_name};
 use crate::types::{is_below_keys, is_consul_path};
 
 /// The services that a pattern such as `service:web` or `service/prod:*` selects.
@@ -91,10 +91,41 @@ impl Layouts {
             && !self.leads_to_custom_list(&ALL_SERVICES, path)
     }
 
+    /// Returns whether `path` is a list that can have entries, or a parent of a possible list.
+    pub(crate) fn is_on_way_to_list(&self, path: &str) -> bool {
+        match self.list_at(path) {
+            Some(list) => list.category != Category::Mapping,
+            None => self.leads_to(&ALL_SERVICES, path),
+        }
+    }
+
     /// Returns whether services of any name can have a list under `path`, as under `/dubbo`.
     pub(crate) fn is_shared_parent(&self, path: &str) -> bool {
         // No pattern can name the service `*`, so it stands for somebody else's.
         self.leads_to(&ServicePattern { namespace: None, name: Some(Arc::from("*")) }, path)
+    }
+
+    /// Like [`Layouts::leads_to`], but `path` may spell the name of the service in another case.
+    pub(crate) fn leads_to_in_any_case(&self, services: &ServicePattern, path: &str) -> bool {
+        if self.leads_to(services, path) {
+            return true;
+        }
+        let Some(name) = services.name.as_deref().filter(|_| self.leads_to(&ALL_SERVICES, path))
+        else {
+            return false;
+        };
+        let name = name.to_lowercase();
+
+        // The name of a serverset has several segments, of which `path` may have the first few.
+        let folders =
+            path.split_once("/serverset/").map(|(_, rest)| decode_service_name(rest) + "/");
+        let folders = folders.filter(|folders| name.starts_with(&folders.to_lowercase()));
+        let segments = path.split('/').map(decode_service_name);
+
+        segments.filter(|segment| segment.to_lowercase() == name).chain(folders).any(|spelling| {
+            let name = Some(Arc::from(&*spelling));
+            self.leads_to(&ServicePattern { name, ..services.clone() }, path)
+        })
     }
 
     /// Returns whether one of `services` can have a list under `path`. Directories of etcd keys do

@@ -155,6 +155,7 @@ impl Tree {
             || (is_etcd_path(path)
                 && self.access.may_by_name(authority, path, right)
                 && self.name_covers_key(path, right))
+            || (right == Right::Read && self.manages_policy_at(authority, path))
     }
 
     /// Updates the permissions after the znode at `path` was created, changed or deleted.

@@ -23,7 +23,15 @@ pub(crate) fn is_by_people(line: &AuditLine) -> bool {
 /// purge.
 pub(crate) fn may_read(tree: &Tree, authority: &[AclId], line: &AuditLine) -> bool {
     let Ok(path) = ZnodePath::parse(&line.path) else { return false };
-    if !tree.may(authority, path.as_str(), Right::Read) {
+    let is_granted = match policy::parse_path(&line.path) {
+        // The policy that has this name now may belong to another team.
+        Some((kind, _)) => {
+            tree.access().may(authority, &line.path, Right::Read)
+                || policy_pattern(line).is_some_and(|it| tree.manages_policy(authority, kind, &it))
+        }
+        None => tree.may(authority, &line.path, Right::Read),
+    };
+    if !is_granted {
         return false;
     }
 
@@ -45,8 +53,11 @@ pub(crate) fn may_read(tree: &Tree, authority: &[AclId], line: &AuditLine) -> bo
 /// instances. The line outlives the override.
 fn override_subject(tree: &Tree, line: &AuditLine) -> Option<ZnodePath> {
     policy::parse_path(&line.path).filter(|(kind, _)| *kind == Kind::Overrides)?;
-    let pattern: Pattern = line.policy.as_ref()?.get("pattern")?.as_str()?.parse().ok()?;
-    tree.pattern_subject(&pattern)
+    tree.pattern_subject(&policy_pattern(line)?)
+}
+
+fn policy_pattern(line: &AuditLine) -> Option<Pattern> {
+    line.policy.as_ref()?.get("pattern")?.as_str()?.parse().ok()
 }
 
 #[cfg(test)]

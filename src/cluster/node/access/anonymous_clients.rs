@@ -142,6 +142,11 @@ fn access_after(change: Option<&AccessChange>, root: &Tree) -> Access {
     }
 }
 
+/// Returns the least right that the owner of the ephemeral znode at `path` must have.
+fn registration_right(root: &Tree, path: &str) -> Right {
+    if root.ephemeral_right(path) == Right::Follow { Right::Follow } else { Right::Register }
+}
+
 /// Returns whether a client would lose something that it uses: its credentials, a registration or,
 /// if it registers nothing, read access. `before` is `None` if everything was permitted until now.
 fn would_lose_access<'a>(
@@ -152,7 +157,7 @@ fn would_lose_access<'a>(
     ephemerals: impl Iterator<Item = &'a ZnodePath>,
 ) -> bool {
     let may_register = |access: &Access, path: &str| {
-        access.find_grant(authority, path, Right::Register).is_some()
+        access.find_grant(authority, path, registration_right(root, path)).is_some()
             || (access.may_by_name(authority, path, Right::Register)
                 && root.is_key_registration(path))
     };
@@ -222,7 +227,8 @@ fn unidentified_clients<'a>(
         }
 
         let may_own = |authority: &[AclId]| {
-            record.ephemerals().any(|path| root.may(authority, path.as_str(), Right::Register))
+            let mut paths = record.ephemerals().map(ZnodePath::as_str);
+            paths.any(|path| root.may(authority, path, registration_right(root, path)))
         };
         let is_at_risk = match &affected {
             None => would_lose_access(root, None, &after, &[], record.ephemerals()),

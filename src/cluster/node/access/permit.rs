@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use roost_core::access::{self, Access, Right};
 use roost_core::checkup::RejectedClient;
 use roost_core::identity::{client_address, is_super, permits};
-use roost_core::policy::{self, Denial, Kind, Pattern, Policy, Reach};
-use roost_core::registry::{Category, is_etcd_path, native_directory};
+use roost_core::policy::{self, Denial, Pattern, Policy, Reach};
+use roost_core::registry::{Category, is_etcd_path};
 use roost_core::system::{BlockExtension, Drain, Effect, TOMBSTONES, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{
@@ -16,6 +16,7 @@ use roost_core::types::{
 
 use super::admission::check_each;
 use super::consul::missing_consul_permission;
+use super::intent::is_trial;
 use super::keys::{TxnAccesses, enclosing_path, writes_registration};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
@@ -84,6 +85,11 @@ impl NodeAccess<'_> {
             let Some((path, right)) = missing_permission(&root, authority, op, is_key_txn) else {
                 return Ok(());
             };
+            let Some(right) = self.missing_as_consumer(&root, (session, authority), op, right)
+            else {
+                return Ok(());
+            };
+
             let index = match &rejected {
                 None => index,
                 // Report the znode that the client really wants rather than its parent. That names
@@ -96,7 +102,11 @@ impl NodeAccess<'_> {
             Ok(())
         })?;
 
-        if let Some(RejectedOp { path, right, index, .. }) = rejected {
+        if let Some(RejectedOp { path, right, index, is_parent }) = rejected {
+            // A grant on a shared folder such as `/services` would reveal all the other services.
+            let name = root.access().granted_name_below(authority, &path);
+            let name = name.filter(|_| is_parent && right == Right::Follow);
+            let path = name.map_or(path, str::to_owned);
             return Err(self.reject_not_permitted(
                 (session, authority),
                 ("write", &path),
@@ -120,6 +130,53 @@ impl NodeAccess<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Reconsiders an `op` for which the client lacks `right`, because `Follow` is enough for the
+    /// writes of a consumer. Returns the least right that is still missing, if any.
+    fn missing_as_consumer(
+        self,
+        root: &Tree,
+        (session, authority): Actor<'_>,
+        op: &Op,
+        right: Right,
+    ) -> Option<Right> {
+        let access = root.access();
+        let follows = |path: &ZnodePath| access.may(authority, path.as_str(), Right::Follow);
+        let is_entry = |path: &ZnodePath| root.ephemeral_right(path.as_str()) == Right::Follow;
+
+        match op {
+            Op::Create { parent, name, acl, mode, .. } => {
+                let number = if mode.is_sequential() { "0" } else { "" };
+                let Ok(path) = parent.child(&format!("{name}{number}")) else { return Some(right) };
+                if !root.is_consumer_znode(&path, acl, *mode) {
+                    return Some(right);
+                }
+
+                if mode.is_ephemeral() {
+                    (!follows(&path)).then_some(Right::Follow)
+                } else if !creates_parent(op) {
+                    Some(right)
+                } else if access.may_traverse(authority, path.as_str(), Right::Follow) {
+                    let has_view = self.node.inner.cluster.membership.shows_to_curator();
+                    root.disturbs_curator(&path, has_view).then_some(right)
+                } else {
+                    Some(Right::Follow)
+                }
+            }
+            Op::SetOwn { path, .. } | Op::DeleteOwn { path } if is_entry(path) => {
+                (!follows(path)).then_some(Right::Follow)
+            }
+            Op::SetData { path, .. } | Op::Delete { path, .. } if is_entry(path) => {
+                // A consumer that cleans up after an expiry must learn that its entry is gone.
+                let is_own = match root.get(path.as_str()) {
+                    Some(znode) => znode.ephemeral_owner() == Some(session),
+                    None => matches!(op, Op::Delete { .. }),
+                };
+                (!is_own || !follows(path)).then_some(right)
+            }
+            _ => Some(right),
+        }
     }
 
     /// Checks that a client may perform the reads of an etcd transaction. Subscription policies
@@ -223,6 +280,10 @@ impl NodeAccess<'_> {
         action: AuditedAction<'_>,
         reason: &str,
     ) {
+        if is_trial(actor.1) {
+            return;
+        }
+
         let at_ms = self.node.wall_ms();
         let journal = &self.node.inner.applier.journal;
         self.node.inner.access.refusals.record(client_address(actor.1), reason, at_ms);
@@ -335,6 +396,13 @@ fn missing_permission(
             right: Right::Operate,
             is_met: access.may_below(authority, top.as_str(), Right::Operate),
         },
+        // A consumer may restore a missing folder, but must not use up its sequence numbers.
+        Op::RaiseCounter { path, .. }
+            if root.get(path.as_str()).is_none() && root.is_service_folder(path) =>
+        {
+            let is_met = access.may_traverse(authority, path.as_str(), Right::Register);
+            RequiredPermission { path: path.to_string(), right: Right::Register, is_met }
+        }
         Op::RaiseZxid { .. } => need("/", Right::Operate),
         Op::Deregister { candidates } => {
             let mut needs = candidates.iter().map(|(path, _)| ephemeral_need(path.as_str()));
@@ -371,27 +439,6 @@ fn is_dubbo_rule(root: &Tree, path: &str) -> bool {
     let parent = path.rsplit_once('/').map_or("", |(parent, _)| parent);
     let list = root.layouts().list_at(parent);
     list.is_some_and(|list| matches!(list.category, Category::Configurator | Category::Router))
-}
-
-/// If `pattern` names one service, and a client may steer all of its current instances, returns the
-/// patterns of the lists that the client may steer.
-///
-/// Such a client may remove the service's overrides, whether they were stored by name or by path.
-fn steered_lists(root: &Tree, authority: &[AclId], pattern: &Pattern) -> Option<Vec<Pattern>> {
-    let services = pattern.services()?;
-    let namespace = services.namespace.as_deref()?;
-    let native = native_directory(namespace, services.name.as_deref()?, "providers").ok();
-
-    let mut steered = Vec::new();
-    for list in root.instance_lists_of(services).into_iter().chain(&native) {
-        let children: Pattern = format!("{list}/*").parse().ok()?;
-        if root.access().covers(authority, &children, Right::Steer) {
-            steered.push(children);
-        } else if root.holds_instances(list) {
-            return None;
-        }
-    }
-    (!steered.is_empty()).then_some(steered)
 }
 
 /// Returns whether `tombstone` blocks just the etcd key at `key`, and a grant on the name of its
@@ -457,17 +504,16 @@ fn system_znode_permission(
 
     let mut right = Right::Operate;
     if let Some((kind, name)) = policy::parse_path(path) {
-        if kind == Kind::Overrides {
-            right = Right::Steer;
-        }
+        right = Right::for_policy(kind);
         let current = root.policies().get(kind, name).map(|policy| &policy.pattern);
-        let by_path = current
-            .filter(|pattern| right == Right::Steer && !access.covers(authority, pattern, right))
-            .and_then(|pattern| steered_lists(root, authority, pattern));
-        let current = by_path.unwrap_or_else(|| current.into_iter().cloned().collect());
-
         let proposed = data.and_then(|data| Policy::parse(kind, data).ok());
-        patterns.extend(current.into_iter().chain(proposed.map(|policy| policy.pattern)));
+
+        let unmanaged = current.filter(|pattern| !root.manages_policy(authority, kind, pattern));
+        patterns
+            .extend(unmanaged.cloned().into_iter().chain(proposed.map(|policy| policy.pattern)));
+        if current.is_some() && patterns.is_empty() {
+            return Some(RequiredPermission { path: path.to_owned(), right, is_met: true });
+        }
     }
     if let Some(first) = patterns.first().cloned() {
         let is_covered = |pattern: &Pattern| access.covers(authority, pattern, right);

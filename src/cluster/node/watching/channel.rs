@@ -242,12 +242,13 @@ impl Channel {
         }
     }
 
-    fn submit_translated(&mut self, op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
+    fn submit_translated(&mut self, mut op: Box<Op>) -> Result<(), (Error, Box<Op>)> {
         let actor = (self.session, &self.authority[..]);
         let admitted = self.node.admit_writes().and_then(|()| self.node.access().admit(actor, &op));
         if let Err(err) = admitted {
             return Err((err, op));
         }
+        self.node.local().adopt_consumer_directories(&self.authority, &mut op);
 
         // Lend the identities to the transaction rather than cloning them. They are put back below.
         let mut request = Txn::new(self.session, std::mem::take(&mut self.authority), *op);

@@ -12,7 +12,7 @@
 //! owner, a dead instance looks deleted: it is not listed, cannot be read, and triggers watches as
 //! a deletion would. Its path remains taken until its session ends or the same instance registers
 //! again. Sequential znodes are never hidden, because locks and elections rely on their order.
-//! Providers in the textbook layout are also hidden while an operator takes them out of service
+//! Textbook and Curator providers are also hidden while an operator takes them out of service
 //! (see [`textbook`]).
 //!
 //! Policies of the kind `curator` turn the Curator view on and off. The `by_default` parameters
@@ -84,6 +84,25 @@ pub struct ClientEvent<'a> {
 impl Tree {
     /// Returns whether the Curator view is enabled for the service at the path `service`.
     fn has_curator_view(&self, service: &str, by_default: bool) -> bool {
+        self.has_curator_view_if(service, by_default, || self.has_generated_directories(service))
+    }
+
+    /// Returns whether `service` has no directories yet, and clients would see one that roost adds.
+    pub(in crate::tree) fn would_show_first_directory(
+        &self,
+        service: &str,
+        by_default: bool,
+    ) -> bool {
+        self.directories(service).iter().all(Option::is_none)
+            && !self.has_curator_view_if(service, by_default, || true)
+    }
+
+    fn has_curator_view_if(
+        &self,
+        service: &str,
+        by_default: bool,
+        has_generated_directories: impl FnOnce() -> bool,
+    ) -> bool {
         if !self.has(Feature::CuratorView) {
             return false;
         }
@@ -94,7 +113,7 @@ impl Tree {
         match self.policies().effective(Kind::Curator, service) {
             Some((_, policy)) => policy.mode == Mode::Enforce,
             None if self.mode().is_strict() => {
-                self.settings.has_strict_curator_view && self.has_generated_directories(service)
+                self.settings.has_strict_curator_view && has_generated_directories()
             }
             None => by_default,
         }
@@ -224,7 +243,7 @@ impl Tree {
                 if let Some(providers) = providers {
                     view.hidden.extend(self.superseded_providers(providers));
                 }
-                Ok(view)
+                Ok(self.hide_unlisted_providers(view, path, session))
             }
 
             Ok(znode) => match self.data_with_check_status(path, znode) {
@@ -299,15 +318,15 @@ impl Tree {
         superseded
     }
 
-    /// If `view` shows a `list` in the textbook layout, hides the providers that an operator has
-    /// taken out of service.
+    /// Hides the textbook and plain Curator providers of `list` that an operator has taken out of
+    /// service.
     fn hide_unlisted_providers<'a>(
         &'a self,
         mut view: ClientView<'a>,
         list: &str,
         session: SessionId,
     ) -> ClientView<'a> {
-        if !self.has_effects() || !self.layouts().is_steerable_textbook_list(list) {
+        if view.znode.num_children() == 0 || !self.has_unlisted_children(list) {
             return view;
         }
 

@@ -12,6 +12,10 @@ impl Tree {
     /// For a registration, the suggested grant covers the whole service, because the next instance
     /// will have another name.
     pub fn denial_message(&self, authority: &[AclId], path: &str, right: Right) -> String {
+        // On the whole service, this right would let a consumer remove the providers.
+        if let Some(list) = self.consumer_list(path).filter(|_| right == Right::Register) {
+            return self.access().denial_message_with_scope(authority, path, right, list);
+        }
         if self.is_granted_by_name(path, right) {
             return self.service_denial_message(authority, path, right);
         }
@@ -73,6 +77,8 @@ mod tests {
             ("/services/services/3f2a", Right::Register, "service:services"),
             ("/services/web", Right::Register, "service:web"),
             ("/dubbo/a.Pay/providers/url", Right::Register, "service:a.Pay"),
+            ("/services/web/consumers/a", Right::Follow, "service:web"),
+            ("/services/web/consumers/a", Right::Register, "/services/web/consumers/**"),
             ("/etcd/service/shop/=1", Right::Register, "etcd:service/shop/**"),
             ("/etcd/^/cfg/=a", Right::Write, "etcd:/cfg/a"),
             ("/consul/kv/app/**", Right::Write, "consul:app/**"),

@@ -2,9 +2,11 @@
 
 pub(super) mod acl_table;
 pub(super) mod changes;
+mod consumers;
 mod denial;
 pub(super) mod lifted;
 mod named_keys;
 pub(super) mod past;
+mod policy_managers;
 pub(super) mod records;
 pub(super) mod visibility;

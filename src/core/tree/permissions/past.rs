@@ -76,10 +76,30 @@ impl Tree {
     /// allow the read, and so must the znode's access control list at the time, its current one,
     /// and those of its ancestors.
     pub fn may_read_past(&self, value: PastValue<'_>, authority: &[AclId]) -> bool {
-        let PastValue { path, acl, zxid } = value;
-
         // A key that is a registration now may have held anything, so a name does not cover it.
-        let is_granted = |path: &str| self.access().may(authority, path, Right::Read);
+        self.permits_past(value, authority, &|path| self.access().may(authority, path, Right::Read))
+    }
+
+    /// Like [`Tree::may_read_past`], for a deleted value that consists of `data`. Those who manage
+    /// a policy may read its former versions too.
+    pub fn may_read_deleted(
+        &self,
+        value: PastValue<'_>,
+        data: Option<&[u8]>,
+        authority: &[AclId],
+    ) -> bool {
+        self.may_read_past(value, authority)
+            || (self.manages_past_policy(authority, value, data)
+                && self.permits_past(value, authority, &|_| true))
+    }
+
+    fn permits_past(
+        &self,
+        value: PastValue<'_>,
+        authority: &[AclId],
+        is_granted: &dyn Fn(&str) -> bool,
+    ) -> bool {
+        let PastValue { path, acl, zxid } = value;
         let list = path.parent_str().filter(|parent| self.layouts().list_at(parent).is_some());
 
         permits(acl, authority, Perms::READ)

@@ -74,7 +74,7 @@ fn list_deletions(
 
     let includes_path = |deletion: &node::Deletion| {
         let mut inside = deletion.values().filter(|(znode, _)| below.contains(znode.path.as_str()));
-        inside.any(|(_, value)| tree.may_read_past(value, authority))
+        inside.any(|(znode, value)| tree.may_read_deleted(value, znode.data.as_deref(), authority))
     };
 
     let mut deletions: Vec<Deletion> = Vec::new();
@@ -116,7 +116,7 @@ fn hides_something(
     root: &ZnodePath,
 ) -> bool {
     let mut inside = deletion.values().filter(|(znode, _)| root.contains(znode.path.as_str()));
-    inside.any(|(_, value)| !tree.may_read_past(value, authority))
+    inside.any(|(znode, value)| !tree.may_read_deleted(value, znode.data.as_deref(), authority))
         || deletion.forgotten_znodes().any(|znode| root.contains(znode.path.as_str()))
 }
 
@@ -127,7 +127,9 @@ fn describe(
     authority: &[AclId],
     deletion: &node::Deletion,
 ) -> Option<Deletion> {
-    let visible = deletion.values().filter(|(_, value)| tree.may_read_past(*value, authority));
+    let visible = deletion
+        .values()
+        .filter(|(znode, value)| tree.may_read_deleted(*value, znode.data.as_deref(), authority));
     let visible: Vec<&DeletedZnode> = visible.map(|(znode, _)| znode).collect();
     if visible.is_empty() {
         return None;

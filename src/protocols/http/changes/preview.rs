@@ -4,13 +4,12 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 
 use roost_cluster::node::Node;
-use roost_core::access::Right;
 use roost_core::api::{AclRule, Emptied};
 use roost_core::policy::{self, Kind, Mode};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, Data, Op, ZnodePath};
 
-use super::undo::undo_ops;
+use super::undo::{check_may_undo, undo_ops};
 use crate::http::dto::acl_from_rules;
 use crate::http::policies::instances_rejected_by;
 use crate::http::policies::policy_trial::ReadableTree;
@@ -48,7 +47,7 @@ impl PreviewBody {
             (None, None, None, None, Some(policy)) => policy_removal_ops(tree, &policy)?,
             (None, None, None, Some(zxid), None) => {
                 // An undo skips the znodes that the caller may not write, instead of failing.
-                node.access().permit_anywhere(&caller.authority, Right::Register)?;
+                check_may_undo(node, caller)?;
                 return Ok(undo_ops(node, caller, tree, zxid));
             }
             _ => {

@@ -60,7 +60,7 @@ pub(crate) async fn undo(
     BodyRequest { server, caller, body }: BodyRequest<UndoBody>,
 ) -> HttpResult {
     let node = server.node();
-    node.access().permit_anywhere(&caller.authority, Right::Register)?;
+    check_may_undo(node, &caller)?;
     if let Some(zxid) = body.deletion {
         // The client may just have made the deletion through another node.
         if node.local().zxid().0 < zxid {
@@ -90,6 +90,15 @@ pub(crate) async fn undo(
     let undone = admin::restore(node, &caller, request).await?;
     let respond = if dry_run { answer::ok } else { retries::stored };
     respond(Zxid(undone.zxid), &undone)
+}
+
+/// Fails unless the caller may make some change that an undo can revert. `Steer` is enough for
+/// overrides, but does not include `Register`.
+pub(super) fn check_may_undo(node: &Node, caller: &Caller) -> Result<(), ServiceError> {
+    if !node.local().access().may_anywhere(&caller.authority, Right::Steer) {
+        node.access().permit_anywhere(&caller.authority, Right::Register)?;
+    }
+    Ok(())
 }
 
 /// Builds the request that restores what the transaction `zxid` deleted, and reverts the values
@@ -133,8 +142,9 @@ fn from_deletion(
     let deletion = node.monitoring().deletion(zxid).ok_or_else(unknown)?;
 
     let tree = node.local();
-    let hidden =
-        deletion.values().filter(|(_, value)| !tree.may_read_past(*value, &caller.authority));
+    let hidden = deletion.values().filter(|(znode, value)| {
+        !tree.may_read_deleted(*value, znode.data.as_deref(), &caller.authority)
+    });
     let hidden: Vec<&DeletedZnode> = hidden.map(|(znode, _)| znode).collect();
     let forgotten: Vec<DeletedZnode> = deletion.forgotten_znodes().collect();
     let unavailable = || hidden.iter().copied().chain(&forgotten);
@@ -209,7 +219,7 @@ fn from_backup(
         znodes.into_iter().enumerate().map(parse).collect::<Result<_, _>>()?;
 
     // Restoring into a session needs `operate`: nothing proves that the session owned this
-    // instance, and admission rules are not applied.
+    // instance.
     for znode in znodes.iter().filter(|znode| !znode.session.is_none()) {
         let path = znode.path.as_str();
         node.access().permit_at(caller.session, &caller.authority, path, Right::Operate)?;

@@ -8,7 +8,9 @@ pub(crate) mod overrides;
 pub(crate) mod policy_trial;
 pub(crate) mod protection;
 pub(crate) mod service_override;
+pub(crate) mod unmatched;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
@@ -18,13 +20,16 @@ use utoipa::{IntoParams, ToSchema};
 use roost_cluster::blocking::work_on;
 use roost_core::access::Right;
 use roost_core::api::{Done, HarmedService, PolicySet};
+use roost_core::checkup::shell_word;
 use roost_core::identity::{address_identity, client_display_name, superuser};
 use roost_core::limits::{POLICY_TEST_ZNODES_MAX, TTL_MS_MAX};
 use roost_core::policy::{self, FieldError, Kind, Mode, Policy, PolicySpec, WriteRequest};
-use roost_core::registry::{self, LayoutKind, TEXTBOOK_LAYOUT};
+use roost_core::registry::{self, LayoutKind, ServicePattern, TEXTBOOK_LAYOUT};
 use roost_core::sites;
 use roost_core::tree::{Lifetime, Tree, Znode};
-use roost_core::types::{AclId, Code, CreateMode, Data, Error, Op, ZnodePath, display_path};
+use roost_core::types::{
+    AclId, Code, CreateMode, Data, Error, Feature, Op, ZnodePath, display_path,
+};
 
 use super::request::{fields, read};
 use super::{
@@ -136,7 +141,12 @@ pub(crate) async fn get_policy(
     let zxid = view.tree.zxid();
 
     let entry = policy_entry(&view.tree, &caller.authority, kind, &name).ok_or_else(|| {
-        let err = read::get_readable(&view, &policy::policy_path(kind, &name), &caller).err();
+        // Those who manage such policies would also learn that one is missing by removing it.
+        let path = policy::policy_path(kind, &name);
+        let is_known_missing = view.tree.get(&path).is_none()
+            && view.tree.access().may_anywhere(&caller.authority, Right::for_policy(kind));
+
+        let err = read::get_readable(&view, &path, &caller).err().filter(|_| !is_known_missing);
         let err = err.unwrap_or_else(|| ServiceError::from_code(Code::NoNode).with_zxid(zxid));
         err.with_message_for(Code::NoNode, || no_such_policy(kind, &name))
     })?;
@@ -225,6 +235,7 @@ pub(super) fn preview_effect(
 
     effect.warnings.extend(sites::policy_mistakes(&tree, policy, authority));
     if drafts.len() == 1 {
+        effect.warnings.extend(unmatched::policy_warnings(&tree, authority, &drafts[0]));
         effect.warnings.extend(partial_pattern_warning(&tree, authority, policy));
     }
 
@@ -248,6 +259,30 @@ fn partial_pattern_warning(tree: &Tree, authority: &[AclId], policy: &Policy) ->
         policy.pattern,
         display_path(list.path.as_str()),
         list.service
+    ))
+}
+
+/// Returns a warning if `drafts` replace a stored policy that has another effect.
+pub(super) fn replacement_warning(
+    tree: &Tree,
+    authority: &[AclId],
+    kind: Kind,
+    drafts: &[PolicyDraft],
+) -> Option<String> {
+    let PolicyDraft { name, policy: new, .. } = drafts.first()?;
+    let path = policy::policy_path(kind, name);
+    let old =
+        tree.policies().get(kind, name).filter(|_| tree.readable(&path, authority).is_ok())?;
+    if old.pattern == new.pattern && old.mode == new.mode && old.terms == new.terms {
+        return None;
+    }
+
+    Some(format!(
+        "this replaces the {} policy {name} on {}, set by {}: to get it back, run `roost undo {}`",
+        kind.name(),
+        old.pattern,
+        old.set_by.escape_debug(),
+        shell_word(&path)
     ))
 }
 
@@ -338,7 +373,8 @@ fn preview_override_effect(
              instances' paths";
         effect.warnings.push(warning.to_owned());
     }
-    if let Some(path) = paths.iter().find(|path| has_fixed_format(&tree, path) && may_name(path)) {
+    let is_fixed = |path: &ZnodePath| has_fixed_format(&tree, path, drafts);
+    if let Some(path) = paths.iter().find(|path| is_fixed(path) && may_name(path)) {
         effect.warnings.push(format!(
             "the override cannot change {path}, because its layout has no status, weight or \
                  labels: use `roost deregister` instead"
@@ -362,8 +398,9 @@ fn preview_override_effect(
     effect
 }
 
-/// Returns whether the instance at `path` uses a format that cannot express an override.
-fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
+/// Returns whether the instance at `path` uses a format that cannot express the override in
+/// `drafts`.
+fn has_fixed_format(tree: &Tree, path: &ZnodePath, drafts: &[PolicyDraft]) -> bool {
     if tree.is_textbook_provider(path) {
         return false;
     }
@@ -371,8 +408,17 @@ fn has_fixed_format(tree: &Tree, path: &ZnodePath) -> bool {
     let Some((list, _)) = tree.layouts().entry_at(path) else { return false };
     let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
     registry::parse_instance(&list, path.name(), data).is_ok_and(|instance| {
-        matches!(&*instance.layout, "curator" | "motan" | "kratos" | "serverset" | TEXTBOOK_LAYOUT)
+        match &*instance.layout {
+            "curator" => !(tree.has(Feature::CuratorDrains) && drafts.iter().any(switches_traffic)),
+            layout => matches!(layout, "motan" | "kratos" | "serverset" | TEXTBOOK_LAYOUT),
+        }
     })
+}
+
+/// Returns whether `draft` is an override that turns traffic on or off, rather than shifting it.
+fn switches_traffic(draft: &PolicyDraft) -> bool {
+    let PolicySpec::Overrides(overrides) = &draft.policy.terms else { return false };
+    overrides.status.is_some() || overrides.stops_traffic()
 }
 
 /// Returns the instances that a new admission policy would prevent from registering again. The
@@ -386,14 +432,40 @@ pub(super) fn instances_rejected_by(
     let mut policies = tree.policies().clone();
     policies.set(Kind::Admission, name, policy.clone());
 
-    let subtree = tree.pattern_candidates(&policy.pattern).take(POLICY_TEST_ZNODES_MAX);
-    let rejected = subtree.filter(|(path, znode)| {
+    // An administrator must hear of the harm even if another policy hides the service.
+    let sees_all = admin::may_know_all_services(tree, readable.authority);
+    let rejected = admission_subjects(tree, policy).into_iter().filter(|path| {
         let path = path.as_str();
-        policy.pattern.matches_in(tree.layouts(), path)
-            && readable.may_read(path)
-            && is_newly_denied(tree, &policies, path, znode)
+        (sees_all || readable.may_read(path))
+            && tree.get(path).is_some_and(|znode| is_newly_denied(tree, &policies, path, znode))
     });
-    rejected.map(|(path, _)| path.clone()).collect()
+    rejected.cloned().collect()
+}
+
+/// Returns the znodes to which the `register` rules of an admission policy may apply.
+fn admission_subjects<'a>(tree: &'a Tree, policy: &'a Policy) -> BTreeSet<&'a ZnodePath> {
+    let pattern = &policy.pattern;
+    let Some(services) = pattern.services() else {
+        let paths = tree.pattern_candidates(pattern).take(POLICY_TEST_ZNODES_MAX);
+        return paths.map(|(path, _)| path).filter(|path| pattern.matches(path.as_str())).collect();
+    };
+
+    let entries = |services: &ServicePattern| -> Vec<&'a ZnodePath> {
+        let lists = tree.instance_lists_in_any_case(services).into_iter();
+        let lists = lists.filter_map(|list| tree.get(list.as_str()));
+        lists.flat_map(|list| list.children()).take(POLICY_TEST_ZNODES_MAX).collect()
+    };
+    let mut subjects = BTreeSet::from_iter(entries(services));
+
+    // A Eureka instance of any application can have the name as a VIP address.
+    if let Some(name) = services.name.as_deref().map(str::to_lowercase) {
+        let others = entries(&ServicePattern { name: None, ..services.clone() });
+        subjects.extend(others.into_iter().filter(|path| {
+            let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+            String::from_utf8_lossy(data.unwrap_or_default()).to_lowercase().contains(&name)
+        }));
+    }
+    subjects
 }
 
 /// Returns whether `new_policies` deny the registration at `path`, while the tree's current
@@ -550,8 +622,12 @@ pub(crate) async fn set_policy(
         server.node().access().permit(caller.session, &caller.authority, &set)?;
         paths.push(path);
     }
-    let effect =
+
+    // The warnings must reflect what the client has just written through another node.
+    let latest = server.latest().await?.tree;
+    let mut effect =
         work_on(POLICY_TEST_ZNODES_MAX, || preview_effect(&server, &caller.authority, &drafts));
+    effect.warnings.extend(replacement_warning(&latest, &caller.authority, kind, &drafts));
 
     let plan = |tree: &Tree| {
         let mut ops = Vec::new();
@@ -596,8 +672,7 @@ async fn check_missing_policy(
         return Ok(());
     }
 
-    let right = if kind == Kind::Overrides { Right::Steer } else { Right::Operate };
-    server.node().access().permit_anywhere(&caller.authority, right)?;
+    server.node().access().permit_anywhere(&caller.authority, Right::for_policy(kind))?;
     Err(ServiceError::with_message(Code::NoNode, no_such_policy(kind, name)).with_zxid(tree.zxid()))
 }
 

@@ -8,7 +8,7 @@ use roost_cluster::node::Node;
 use roost_core::access::{BlockTarget, Right};
 use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
 use roost_core::checkup::{format_command, format_option, shell_quote};
-use roost_core::policy::Kind;
+use roost_core::policy::{Kind, Pattern};
 use roost_core::types::{NodeId, ZnodePath, display_path, map_of};
 
 use super::condition::Fleet;
@@ -17,7 +17,8 @@ use crate::services::admin;
 
 /// The labels of locations whose instances can be taken out of service together.
 const LOCATION_LABELS: [&str; 3] = ["zone", "region", "rack"];
-const EVERYWHERE: &str = "/**";
+/// The patterns of an override for all services, widest first.
+const EVERYWHERE: [&str; 3] = ["/**", "service/*:*", "service:*"];
 
 /// How long a suggested override takes a location out of service, in seconds.
 const OVERRIDE_TTL_S: u64 = 3_600;
@@ -238,9 +239,15 @@ impl Fleet<'_> {
             return None;
         }
 
+        let may_steer = |text: &&str| {
+            let access = self.tree.access();
+            text.parse::<Pattern>().is_ok_and(|it| access.covers(self.authority, &it, Right::Steer))
+        };
+        let pattern = EVERYWHERE.into_iter().find(may_steer).unwrap_or(EVERYWHERE[0]);
+
         let name = format!("out-{label}-{value}").replace(|c: char| !c.is_alphanumeric(), "-");
         let policy = json!({
-            "pattern": EVERYWHERE, "selector": {label: value}, "status": "out_of_service", "ttl_s": OVERRIDE_TTL_S,
+            "pattern": pattern, "selector": {label: value}, "status": "out_of_service", "ttl_s": OVERRIDE_TTL_S,
         });
         let selector = shell_quote(&format!("{label}={value}"));
         Some(IncidentAction {
@@ -250,12 +257,12 @@ impl Fleet<'_> {
                  an hour"
                     .to_owned(),
             command: format!(
-                "roost override set {name} --pattern '/**' --selector {selector} --status \
+                "roost override set {name} --pattern '{pattern}' --selector {selector} --status \
                      out_of_service --ttl 1h --reason 'ongoing incident'"
             ),
             requests: vec![request("PUT", &policy_url(Kind::Overrides, &name), Some(policy))],
             right: Right::Steer.to_string(),
-            at: vec![EVERYWHERE.to_owned()],
+            at: vec![pattern.to_owned()],
         })
     }
 
@@ -284,7 +291,7 @@ impl Fleet<'_> {
     /// built in.
     pub(crate) fn remove_policy_action(&self, kind: Kind, name: &str) -> Option<IncidentAction> {
         let policy = self.tree.policies().get(kind, name).filter(|policy| !policy.is_built_in)?;
-        let right = if kind == Kind::Overrides { Right::Steer } else { Right::Operate };
+        let right = Right::for_policy(kind);
         let (noun, command) = match kind {
             Kind::Overrides => ("override".to_owned(), "override rm".to_owned()),
             kind => (format!("{} policy", kind.name()), format!("policy rm {}", kind.name())),

@@ -564,7 +564,7 @@ export const text = {
     who: 'Changed by',
     everyone: 'anyone',
     none: 'No changes yet.',
-    hiddenPolicies: 'Changes to policies and drains are hidden. To see them, you need the “read” permission on /roost/**.',
+    hiddenPolicies: 'Changes to drains, and to policies that you may not remove, are hidden. To see them, you need the “read” permission on /roost/**.',
     hiddenAccess: 'Only administrators can see changes to users, permissions and authentication settings.',
     noneFound: 'No changes match the filter.',
     because: (reason) => `“${isolated(reason)}”`,
