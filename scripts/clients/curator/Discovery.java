@@ -1,7 +1,10 @@
+import com.fasterxml.jackson.databind.ObjectMapper;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
+import java.util.Collection;
+import java.util.List;
 import java.util.Map;
 import java.util.Set;
 import java.util.stream.Collectors;
@@ -13,6 +16,7 @@ import org.apache.curator.x.discovery.ServiceDiscovery;
 import org.apache.curator.x.discovery.ServiceDiscoveryBuilder;
 import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.curator.x.discovery.ServiceProvider;
+import org.apache.curator.x.discovery.details.JsonInstanceSerializer;
 
 /** Curator's service discovery, which Spring Cloud and others build on. */
 final class Discovery {
@@ -22,6 +26,8 @@ final class Discovery {
         if (!System.getenv("ROOST_HTTP").isEmpty()) {
             tests.put("instances of Curator and of HTTP are one service, Curator first", suite -> together(suite, true));
             tests.put("instances of Curator and of HTTP are one service, HTTP first", suite -> together(suite, false));
+            tests.put("drains and overrides reach every consumer under /services", suite -> steer(suite, "/services"));
+            tests.put("drains and overrides reach every consumer under another path", suite -> steer(suite, "/own"));
         }
     }
 
@@ -118,6 +124,83 @@ final class Discovery {
         Suite.same(1, discovery.queryForInstances("web").size());
     }
 
+    /** Reads instances like the versions before `enabled`, which reject every field that they do not know. */
+    private static final class OldSerializer extends JsonInstanceSerializer<String> {
+        OldSerializer() {
+            super(String.class);
+        }
+
+        @Override
+        public ServiceInstance<String> deserialize(byte[] bytes) throws Exception {
+            Class<?> oldFormat = Class.forName("org.apache.curator.x.discovery.details.OldServiceInstance");
+            new ObjectMapper().readValue(bytes, oldFormat);
+            return super.deserialize(bytes);
+        }
+    }
+
+    /** The three ways in which an application finds instances. */
+    private record Consumer(
+            ServiceDiscovery<String> discovery, ServiceCache<String> cache, ServiceProvider<String> provider) {
+        static Consumer start(Suite suite, ServiceDiscoveryBuilder<String> builder) throws Exception {
+            ServiceDiscovery<String> discovery = suite.closing(builder.build());
+            discovery.start();
+            ServiceCache<String> cache = suite.closing(discovery.serviceCacheBuilder().name("web").build());
+            cache.start();
+            ServiceProvider<String> provider = suite.closing(discovery.serviceProviderBuilder().serviceName("web").build());
+            provider.start();
+            return new Consumer(discovery, cache, provider);
+        }
+
+        void await(String... expected) throws Exception {
+            Set<String> wanted = Set.of(expected);
+            Suite.await("the cache has " + wanted, () -> ids(cache).equals(wanted));
+            Suite.await("the provider has " + wanted, () -> ids(provider.getAllInstances()).equals(wanted));
+            Suite.same(wanted, ids(discovery.queryForInstances("web")));
+        }
+    }
+
+    private static ServiceDiscoveryBuilder<String> builderAt(Suite suite, String base) throws Exception {
+        CuratorFramework client =
+                CuratorFrameworkFactory.newClient(Suite.ALL, Suite.SESSION_MS, Suite.PATIENCE_MS, new RetryForever(20));
+        suite.closing(client).start();
+        return ServiceDiscoveryBuilder.builder(String.class).client(client).basePath(base);
+    }
+
+    private static void steer(Suite suite, String folder) throws Exception {
+        String base = "/ns/" + suite.root + folder;
+        ServiceDiscovery<String> owner = suite.closing(builderAt(suite, base).build());
+        owner.start();
+        owner.registerService(instance("one", 8001));
+        owner.registerService(instance("two", 8002));
+
+        List<Consumer> consumers = List.of(
+                Consumer.start(suite, builderAt(suite, base)),
+                Consumer.start(suite, builderAt(suite, base).serializer(new OldSerializer())));
+        awaitAll(consumers, "one", "two");
+
+        String override = "/v1/policies/overrides/" + suite.root;
+        String terms = "{\"pattern\":\"%s/web/one\",\"status\":\"out_of_service\",\"reason\":\"a test\"}";
+        http("PUT", override, null, terms.formatted(base));
+        awaitAll(consumers, "two");
+
+        owner.updateService(instance("one", 9001));
+        Suite.that(!owner.queryForInstance("web", "one").isEnabled(), "the override outlasts an update");
+        http("DELETE", override, null, null);
+        awaitAll(consumers, "one", "two");
+
+        http("POST", "/v1/drain", null, "{\"instance\":\"%s/web/two\",\"deadline_ms\":600000}".formatted(base));
+        awaitAll(consumers, "one");
+        owner.unregisterService(instance("two", 8002));
+        owner.registerService(instance("three", 8002));
+        awaitAll(consumers, "one", "three");
+    }
+
+    private static void awaitAll(List<Consumer> consumers, String... expected) throws Exception {
+        for (Consumer consumer : consumers) {
+            consumer.await(expected);
+        }
+    }
+
     private static String http(String method, String path, String token, String body) throws Exception {
         URI uri = URI.create("http://" + System.getenv("ROOST_HTTP").split(",")[0] + path);
         HttpRequest.BodyPublisher content =
@@ -138,6 +221,10 @@ final class Discovery {
     }
 
     private static Set<String> ids(ServiceCache<String> cache) {
-        return cache.getInstances().stream().map(ServiceInstance::getId).collect(Collectors.toSet());
+        return ids(cache.getInstances());
+    }
+
+    private static Set<String> ids(Collection<ServiceInstance<String>> instances) {
+        return instances.stream().map(ServiceInstance::getId).collect(Collectors.toSet());
     }
 }

@@ -188,8 +188,13 @@ impl DesiredState {
         self.configurators.add(tree, path, claimed, overrides, *by, is_drain);
 
         let json = if tree.keeps_own_data(path) { tree.translated(path) } else { json_of(znode) };
-        if let Some(values) = json.and_then(|json| overrides.patch_for(&json)) {
+        let Some(json) = json else { return };
+        if let Some(values) = overrides.patch_for(&json) {
             self.patches.entry((*path).clone()).or_default().add(by.0, values);
+        } else if (overrides.status.is_some() || overrides.weight.is_some())
+            && tree.is_plain_curator(path.as_str(), &json)
+        {
+            self.patches.entry((*path).clone()).or_default().add_for_curator(by.0, overrides);
         }
     }
 

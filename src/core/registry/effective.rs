@@ -30,9 +30,9 @@ pub struct EffectiveInstance {
     pub checked: Option<CheckedService>,
 }
 
-/// The JSON pointers to the status in a registration's data, in the native layout and in Spring
-/// Cloud's.
-const STATUS_POINTERS: [&str; 2] = ["/status", "/payload/metadata/instance_status"];
+/// The JSON pointers to the status in a registration's data, in the native layout, in Spring
+/// Cloud's and in plain Curator's.
+const STATUS_POINTERS: [&str; 3] = ["/status", "/payload/metadata/instance_status", "/enabled"];
 
 /// Computes the instance that clients see.
 ///

@@ -164,7 +164,7 @@ impl<'a> LocalList<'a> {
 
         for (_, overrides) in self.tree.selecting_overrides(entry, EntryRole::Instance) {
             if instance.layout == DUBBO_APPLICATION
-                || can_override(&self.list, entry.data, &overrides)
+                || can_override(self.tree, &self.list, entry.path, entry.data, &overrides)
             {
                 instance.weight = overrides.weight.unwrap_or(instance.weight);
                 instance.metadata.extend(overrides.labels);
@@ -176,9 +176,16 @@ impl<'a> LocalList<'a> {
     }
 }
 
-/// Returns whether a registration with `data` in `list` can express `overrides`.
-pub(super) fn can_override(list: &List<'_>, data: Option<&[u8]>, overrides: &Overrides) -> bool {
-    let has_fields = |json: Value| overrides.patch_for(&json).is_some();
+/// Returns whether a registration with `data` at `path` in `list` can express `overrides`.
+pub(super) fn can_override(
+    tree: &Tree,
+    list: &List<'_>,
+    path: &str,
+    data: Option<&[u8]>,
+    overrides: &Overrides,
+) -> bool {
+    let has_fields =
+        |json: Value| overrides.patch_for(&json).is_some() || tree.is_plain_curator(path, &json);
     list.layout.has_rules()
         || matches!(list.layout, LayoutKind::Roost | LayoutKind::Etcd)
         || serde_json::from_slice(data.unwrap_or_default()).is_ok_and(has_fields)

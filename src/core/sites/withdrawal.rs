@@ -172,5 +172,7 @@ fn ignored_queries<'a>(
 fn can_withdraw(tree: &Tree, path: &ZnodePath) -> bool {
     let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
     let entry = tree.layouts().entry_at(path);
-    entry.is_some_and(|(list, _)| can_override(&list, data, &Overrides::evacuating()))
+    entry.is_some_and(|(list, _)| {
+        can_override(tree, &list, path.as_str(), data, &Overrides::evacuating())
+    })
 }

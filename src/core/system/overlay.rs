@@ -85,7 +85,7 @@ impl EffectRecord {
         let data = Data::new(&Effect::Patched(patched.clone()).to_data());
         let mut record = EffectRecord { patched, data };
 
-        // An operator sets only strings and integers, but the owner's values can be any JSON.
+        // An operator sets only simple values, but the owner's values can be any JSON.
         if let Some(own_text) = &mut own.text {
             let mut text = record.text();
             for pointer in record.patched.before.keys() {
@@ -99,7 +99,8 @@ impl EffectRecord {
 
     /// Returns the patch that has led to this record.
     pub(crate) fn patch(&self) -> OverridePatch {
-        OverridePatch { values: self.patched.shown.clone(), by: self.patched.by.clone() }
+        let Patched { shown, by, .. } = &self.patched;
+        OverridePatch { values: shown.clone(), by: by.clone(), ..OverridePatch::default() }
     }
 
     fn text(&self) -> JsonText {
@@ -113,13 +114,43 @@ pub(crate) struct OverridePatch {
     values: BTreeMap<String, Value>,
     /// The name of the override behind each value.
     by: BTreeMap<String, String>,
+    /// For plain Curator: the override that decides the status, and whether that status is `up`.
+    status_by: Option<(String, bool)>,
+    /// For plain Curator: the override that decides the weight, if that weight is 0.
+    zero_weight_by: Option<String>,
 }
 
 impl OverridePatch {
+    /// The pointer to the only field of a plain Curator instance that affects its traffic.
+    pub(crate) const ENABLED: &'static str = "/enabled";
+
     /// Adds the values of the override `name`, which takes precedence over those added earlier.
     pub(crate) fn add(&mut self, name: &str, values: BTreeMap<String, Value>) {
         self.by.extend(values.keys().map(|pointer| (pointer.clone(), name.to_owned())));
         self.values.extend(values);
+    }
+
+    /// Like [`OverridePatch::add`], for a plain Curator instance.
+    pub(crate) fn add_for_curator(&mut self, name: &str, overrides: &Overrides) {
+        if let Some(status) = &overrides.status {
+            self.status_by = Some((name.to_owned(), status == "up"));
+        }
+        if let Some(weight) = overrides.weight {
+            self.zero_weight_by = (weight == 0).then(|| name.to_owned());
+        }
+    }
+
+    /// Turns the status and the weight of the plain Curator instance `json` into `enabled`.
+    fn resolve_enabled(&mut self, json: &Value) {
+        let (name, is_enabled) = match (self.status_by.take(), self.zero_weight_by.take()) {
+            (Some((name, false)), _) | (_, Some(name)) => (name, false),
+            // A visible instance never gains the field, because old consumers would reject it.
+            (Some((name, true)), None) if json.pointer(Self::ENABLED).is_some() => (name, true),
+            _ => return,
+        };
+
+        self.values.insert(Self::ENABLED.to_owned(), Value::Bool(is_enabled));
+        self.by.insert(Self::ENABLED.to_owned(), name);
     }
 
     /// Combines named overrides, in ascending order of precedence, for the registration `json`.
@@ -132,7 +163,8 @@ impl OverridePatch {
     }
 
     /// Applies the patch to the JSON that an instance has registered.
-    pub(crate) fn apply(self, mut json: InstanceJson) -> Overlay {
+    pub(crate) fn apply(mut self, mut json: InstanceJson) -> Overlay {
+        self.resolve_enabled(json.value());
         if self.values.is_empty() {
             return Overlay { json, record: None };
         }

@@ -96,7 +96,7 @@ impl Event {
 
     /// Returns what the event means to a client that lists the children of the znode's parent.
     ///
-    /// That differs from the event's own kind only for a provider in the textbook layout. Hiding it
+    /// That differs from the event's own kind only for a textbook or Curator provider. Hiding it
     /// looks like a deletion, and showing it again like a creation. The result is `None` while it
     /// stays hidden.
     pub fn kind_in_listing(&self) -> Option<EventKind> {

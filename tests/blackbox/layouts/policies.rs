@@ -12,9 +12,7 @@ const NO_SESSION: Exception = Exception {
 };
 
 pub(super) const FIXED_FORMAT: Exception = Exception {
-    applies: |row| {
-        matches!(row.way(), Way::Curator | Way::Motan | Way::Kratos | Way::Serverset | Way::Custom)
-    },
+    applies: |row| matches!(row.way(), Way::Motan | Way::Kratos | Way::Serverset | Way::Custom),
     reason: "the format has no status",
 };
 

@@ -9,7 +9,8 @@
 //! - A ZooKeeper client does not see a dead instance. The stat of its parent changes as if the
 //!   child had been deleted or created.
 //! - A provider in the textbook layout is hidden from its list while a drain or an override takes
-//!   it out of service. It gets both of these records. See [`super::textbook`].
+//!   it out of service. It gets both of these records. See [`super::textbook`]. The same goes
+//!   for [plain Curator](super::plain_curator).
 
 use std::sync::Arc;
 
@@ -39,7 +40,10 @@ impl Tree {
             let is_hidden = event.key_transition().after.is_hidden();
             let path = if is_below_keys(event.path.as_str()) {
                 (has_records || is_hidden).then(|| event.path.clone())
-            } else if is_hidden || (has_records && self.is_textbook_provider(&event.path)) {
+            } else if is_hidden
+                || (has_records && self.is_textbook_provider(&event.path))
+                || (event.kind == EventKind::Created && self.is_disabled_curator(&event.path))
+            {
                 Some(event.path.clone())
             } else if event.path.parent_str() == Some(EFFECTS) {
                 Effect::target_path(&event.path)
@@ -77,14 +81,16 @@ impl Tree {
             || shown.get("/weight").is_some_and(|weight| *weight == 0)
     }
 
-    /// Hides or unhides the key or textbook provider at `path` to match the state of its instance.
+    /// Hides or unhides the key or provider at `path` to match the state of its instance.
     fn update_key_visibility(&mut self, path: &ZnodePath) {
         let Some(znode) = self.get(path.as_str()) else { return };
         let is_key = path.key().is_some();
         let is_unavailable = if is_key {
             self.health(path, znode.czxid).0 == Health::Gone || self.is_key_taken_out(path)
+        } else if self.is_textbook_provider(path) {
+            self.is_key_taken_out(path)
         } else {
-            self.is_textbook_provider(path) && self.is_key_taken_out(path)
+            self.is_disabled_curator(path)
         };
 
         let mut state = znode.key_state();

@@ -11,6 +11,7 @@ mod instances;
 mod mirrors;
 pub(super) mod overriding;
 pub(super) mod patterns;
+mod plain_curator;
 mod protect;
 mod registered;
 pub(super) mod services;

@@ -192,8 +192,14 @@ impl Tree {
         };
 
         let overrides = self.overrides_for(incarnation, &entry);
-        let overlay = OverridePatch::combine(&overrides, own.value()).apply(own.clone());
+        let mut patch = OverridePatch::combine(&overrides, own.value());
+        if !overrides.is_empty() && self.is_plain_curator(entry.path, own.value()) {
+            for (name, terms) in &overrides {
+                patch.add_for_curator(name, terms);
+            }
+        }
 
+        let overlay = patch.apply(own.clone());
         if can_store(incarnation.path, &overlay) {
             overlay
         } else {

@@ -17,9 +17,9 @@ use serde_json::{Value, json};
 
 use crate::policy::{Kind, Mode, Overrides, PolicySpec};
 use crate::registry::{Layouts, has_sequence_number};
-use crate::system::{EVACUATION_OVERRIDE, InstanceJson, Overlay, OverridePatch};
+use crate::system::{EFFECTS, EVACUATION_OVERRIDE, Effect, InstanceJson, Overlay, OverridePatch};
 use crate::tree::{ClientEvent, Tree, Znode};
-use crate::types::{Event, EventKind, Feature, SessionId, Stat, ZnodePath};
+use crate::types::{Event, EventKind, Feature, SessionId, Stat, ZnodePath, escape_name};
 
 impl Tree {
     /// Returns whether overrides leave the data of the registration at `path` as it is, so that
@@ -98,11 +98,27 @@ impl Tree {
     /// does not count those that are [unlisted](Tree::is_unlisted_for) for `session`.
     pub fn stat_in_listing(&self, path: &ZnodePath, znode: &Znode, session: SessionId) -> Stat {
         let mut stat = znode.stat();
-        if stat.num_children > 0 && self.layouts().is_textbook_list(path.as_str()) {
+        if stat.num_children > 0 && self.has_unlisted_children(path.as_str()) {
             let listed = znode.children().filter(|child| !self.is_unlisted_for(child, session));
             stat.num_children = listed.count() as u32;
         }
         stat
+    }
+
+    /// Returns whether any child of `list` is unlisted. Each of those has an effect record, so this
+    /// takes O(effects under `list`), however many children there are.
+    pub(super) fn has_unlisted_children(&self, list: &str) -> bool {
+        let Some(records) = self.has_effects().then(|| self.get(EFFECTS)).flatten() else {
+            return false;
+        };
+
+        let prefix = format!("{EFFECTS}/{}%2F", escape_name(list.trim_end_matches('/')));
+        records
+            .children_after(&prefix)
+            .take_while(|record| record.as_str().starts_with(&prefix))
+            .filter(|record| !record.as_str()[prefix.len()..].contains("%2F"))
+            .filter_map(Effect::target_path)
+            .any(|child| self.is_unlisted(&child))
     }
 
     /// Like [`Tree::is_unlisted_for`], for a client without a session.

@@ -324,13 +324,9 @@ impl Loader {
             // A key's state directly follows its znode, which is therefore still the innermost open
             // one.
             Record::KeyState(state) => {
-                // A provider in the textbook layout is hidden in the same way as a key.
-                let may_be_hidden = |path: &ZnodePath| {
-                    path.key().is_some()
-                        || path.parent_str().is_some_and(|list| list.ends_with("/provider"))
-                };
-                let last = self.open.last_mut().filter(|open| may_be_hidden(&open.path));
-                let last = last.ok_or("the state of a key does not follow a key")?;
+                // Providers are hidden in the same way as keys, and Curator's can be at any path.
+                let last =
+                    self.open.last_mut().ok_or("the state of a key does not follow a key")?;
                 last.znode.key_state = Some(Arc::new(state));
             }
             Record::End { digest, znodes, sessions } => {

@@ -328,7 +328,7 @@ pub(crate) struct ChildrenParams {
     /// Include each child's data.
     #[serde(default)]
     values: bool,
-    /// Include each child's metadata. This also includes the providers in the textbook layout that
+    /// Include each child's metadata. This also includes the textbook and Curator providers that
     /// are hidden because they are out of service.
     #[serde(default)]
     stats: bool,
@@ -402,11 +402,10 @@ pub(crate) async fn get_children(
     let after = after.as_ref().map_or("", ZnodePath::as_str);
 
     // Tools that walk the tree ask for stats, and must find every znode.
-    let is_complete = params.stats || !view.tree.layouts().is_textbook_list(path.as_str());
     let listed = znode
         .children_after(after)
         .filter(|child| !view.tree.hides_record(child.as_str(), &caller.authority))
-        .filter(|child| is_complete || !view.tree.is_unlisted_for(child, caller.session));
+        .filter(|child| params.stats || !view.tree.is_unlisted_for(child, caller.session));
 
     let (children, more) = read::collect_page(listed, limit, |child| {
         // A child that the caller may not read is still listed, but without its data and stat.
@@ -420,7 +419,7 @@ pub(crate) async fn get_children(
 
     let zxid = view.tree.zxid();
     let next = children.last().filter(|_| more).map(|child| child.name);
-    let stat = if is_complete {
+    let stat = if params.stats {
         znode.stat()
     } else {
         view.tree.stat_in_listing(&path, znode, caller.session)
