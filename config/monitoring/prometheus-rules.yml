@@ -291,7 +291,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} instances of {{ $labels.service }} expired and have not returned"
-          description: "Check the hosts of these instances for the cause. The alert resolves an hour after the last instance expired."
+          description: "Check the hosts of these instances for the cause. The alert resolves when the service is back at its size, or an hour after the last instance expired."
           console: *console
       - alert: RoostSiteUnreachable
         expr: max by (job, cluster_id, site_name) (roost_site_reachable * on (job, instance) group_left (cluster_id) roost_cluster_info) == 0

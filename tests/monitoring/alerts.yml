@@ -368,7 +368,7 @@ tests:
           - exp_labels: {severity: warning, job: roost, cluster_id: one, service: web}
             exp_annotations:
               summary: 2 instances of web expired and have not returned
-              description: Check the hosts of these instances for the cause. The alert resolves an hour after the last instance expired.
+              description: Check the hosts of these instances for the cause. The alert resolves when the service is back at its size, or an hour after the last instance expired.
               console: http://a/ui/overview?incident=web
   - name: somebody has taken a service out of traffic, and the probes of another one fail
     interval: 15s

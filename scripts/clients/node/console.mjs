@@ -308,7 +308,7 @@ const tests = {
   async 'silent instances that removal protection keeps are confirmed as dead together'() {
     const policy = { pattern: '/services/silent/providers', min_keep: 2, reason: 'test' };
     await ask('PUT', '/v1/policies/removal/silent', policy);
-    for (const host of ['10.0.1.1', '10.0.1.2', '10.0.1.3']) await lose('silent', host);
+    await Promise.all(['10.0.1.1', '10.0.1.2', '10.0.1.3'].map((host) => lose('silent', host)));
     await visit('ui/service?name=silent', async (page) => {
       await page.getByText('2 of 3 instances are receiving traffic (1 lost, 2 suspect)').waitFor();
       await page.getByLabel('Select all').check();
@@ -940,6 +940,10 @@ const tests = {
           await page.reload();
           await row(page, '10.0.0.1').getByRole('checkbox').check();
           assert.ok(await drain.isEnabled());
+          await ask('PUT', '/v1/policies/overrides/slow', { service: 'shop', ip: '10.0.0.1', labels: { slow: 'yes' }, reason: 'it is slow' }, admin);
+          await page.locator('.reason', { hasText: 'it is slow' }).getByRole('button', { name: 'Remove override…' }).click();
+          await page.locator('#action input[name=reason]').fill('it is fast again');
+          await submit(page.locator('#action'), 'Remove override');
           await page.getByRole('link', { name: 'Changes', exact: true }).click();
           await page.getByText('Only administrators can see changes to users').waitFor();
           await page.goBack();

@@ -101,12 +101,13 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
 
     // The nodes report each list, and a service can have several.
-    let mut by_service: BTreeMap<_, LostProviders> = BTreeMap::new();
+    let mut by_service: BTreeMap<_, (LostProviders, u64)> = BTreeMap::new();
     for (path, in_list) in lost {
         if ZnodePath::parse(path).is_ok_and(|path| cluster.is_visible(&path))
             && let Some(list) = cluster.tree.layouts().list_at(path)
         {
-            let total = by_service.entry((list.namespace, list.service)).or_default();
+            let (total, private) = by_service.entry((list.namespace, list.service)).or_default();
+            *private += cluster.tree.count_private_entries(path);
             total.providers += in_list.providers;
             total.last_ms = total.last_ms.max(in_list.last_ms);
         }
@@ -114,8 +115,11 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
 
     let mut emptied = BTreeMap::new();
     let mut degraded = BTreeMap::new();
-    for ((namespace, service), LostProviders { providers, last_ms }) in by_service {
-        let remaining = cluster.tree.count_instances(namespace, &service);
+    for ((namespace, service), (LostProviders { providers, last_ms }, private)) in by_service {
+        let remaining = match cluster.tree.count_instances(namespace, &service) {
+            0 => private,
+            count => count,
+        };
         let when = format_time_ago(cluster.now_ms, last_ms);
         let name = full_name(namespace, &service);
         let description =

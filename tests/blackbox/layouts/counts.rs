@@ -94,7 +94,8 @@ async fn an_instance_and_its_loss_are_counted_alike_in_every_layout() {
             row.instance.timeout_ms = EXPIRING_SESSION_MS;
         }
         map_rows(&crashed, async |row| {
-            for instance in row.instances() {
+            // A neighbor that came much later would count as a replacement.
+            for instance in row.neighbor.iter().chain([&row.instance]) {
                 table.register(instance, None).await.unwrap();
             }
         })
@@ -182,7 +183,12 @@ async fn only_instances_are_counted_and_each_service_is_reported_once() {
     for (service, standing, samples, findings) in [
         ("web", json!(["down", 0, 1, 1]), "lost 1, left 0", &["no_providers", "unparsable"][..]),
         ("typo", json!(["empty", 0, 0, 1]), "", &["unparsable"]),
-        ("private", json!(["empty", 0, 0, 1]), "", &["unparsable"]),
+        (
+            "private",
+            json!(["degraded", 0, 1, 1]),
+            "lost 1, left 1",
+            &["lost_providers", "unparsable"],
+        ),
         ("vanished", json!(["down", 0, 1, 0]), "lost 1, left 0", &["no_providers"]),
         ("locked", json!(["ok", 1, 0, 0]), "", &[]),
     ] {

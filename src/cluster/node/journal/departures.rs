@@ -196,7 +196,7 @@ pub struct ServiceLoss {
 impl Journal {
     /// Returns the departures after the newest gap, newest first. An instance that left before a
     /// gap may have returned in it.
-    fn departures_after_gap(&self) -> Vec<Arc<Departure>> {
+    pub(super) fn departures_after_gap(&self) -> Vec<Arc<Departure>> {
         let records = self.records.lock();
 
         // Include what is left of a transaction whose first departures have been evicted.
@@ -242,12 +242,17 @@ impl NodeMonitoring<'_> {
         RETENTION_IF_EMPTY_MS
     }
 
-    /// Returns how many providers have expired and are still missing, keyed by the path of their
-    /// service's list.
+    /// Returns how many providers have expired, and have neither returned nor been replaced, keyed
+    /// by the path of their service's list.
     pub fn lost_providers(self) -> BTreeMap<String, LostProviders> {
         let mut departures = self.departures();
         let tree = self.node.local();
-        departures.retain(|it| it.what == Happened::Expired && it.is_lost_instance(&tree));
+        let settled = self.settled_losses(&tree);
+        departures.retain(|it| {
+            it.what == Happened::Expired
+                && !settled.contains(&it.path)
+                && it.is_lost_instance(&tree)
+        });
         count_expired_by_list(&departures)
     }
 

@@ -9,6 +9,7 @@
 //! | `member_lines` | the audit lines for changes to the cluster's members |
 //! | `history`, `totals` | the changes to services in the last hour, and their counts for the last week |
 //! | `departures` | instances that are no longer registered |
+//! | `replacements` | which lost instances have been replaced by others |
 //! | `deletions` | what clients have deleted in the last few hours, so that it can be restored |
 //! | `edits` | the recent versions of values, with their authors |
 //! | `purge` | drops the deletions and edits that were purged, or that a policy forbids keeping |
@@ -38,6 +39,7 @@ mod pages;
 pub(super) mod persistence;
 mod purge;
 mod recent_lines;
+mod replacements;
 mod ring;
 pub(super) mod sharing;
 #[cfg(any(test, feature = "testing"))]

@@ -9,6 +9,9 @@ use crate::registry::{
 use crate::tree::Tree;
 use crate::types::ZnodePath;
 
+/// The number of entries in each list that decide whether a service has a private format.
+const FORMAT_SAMPLE_SIZE: usize = 16;
+
 impl Tree {
     /// Returns whether the consumers of a service get any instance. Takes O(unparsable and dead
     /// entries).
@@ -24,16 +27,38 @@ impl Tree {
 
     /// Returns whether a service has lost an instance, now that the entry at `path` is gone.
     ///
-    /// An entry that cannot be parsed may have been an instance in a private format. roost cannot
-    /// tell how many of those remain, so such an entry counts only when no entry is left at all.
+    /// An entry that cannot be parsed counts as an instance in a private format, unless the service
+    /// has entries that can be parsed.
     pub fn is_lost_instance(&self, path: &ZnodePath, data: Option<&[u8]>) -> bool {
         let Some((list, _)) = self.layouts().entry_at(path) else { return false };
 
         match self.parse_entry(&list, path, data) {
             Ok(_) => true,
             Err(EntryError::Contender | EntryError::Misnamed) => false,
-            Err(_) => self.occupied_lists(list.namespace, &list.service).is_empty(),
+            Err(_) => !self.occupied_lists(list.namespace, &list.service).into_iter().any(|list| {
+                self.entries_in(list).take(FORMAT_SAMPLE_SIZE).any(|entry| entry.is_ok())
+            }),
         }
+    }
+
+    /// Returns whether `data` at `path` may be an instance in a format that roost cannot parse.
+    pub fn is_private_entry(&self, path: &ZnodePath, data: Option<&[u8]>) -> bool {
+        let Some((list, _)) = self.layouts().entry_at(path) else { return false };
+
+        self.parse_entry(&list, path, data)
+            .is_err_and(|err| !matches!(err, EntryError::Contender | EntryError::Misnamed))
+    }
+
+    /// Returns how many [private entries](Tree::is_private_entry) of `list` belong to a session.
+    /// The others are more likely settings than instances.
+    pub fn count_private_entries(&self, list: &str) -> u64 {
+        let children = self.get(list).into_iter().flat_map(|znode| znode.children());
+        let private = children.filter(|path| {
+            self.get(path.as_str()).is_some_and(|znode| {
+                znode.ephemeral_owner().is_some() && self.is_private_entry(path, znode.bytes())
+            })
+        });
+        private.count() as u64
     }
 
     /// Iterates over the live registrations of a service, including those of the Dubbo applications
@@ -64,6 +89,11 @@ impl Tree {
     }
 
     fn instances_in(&self, list: &ZnodePath) -> impl Iterator<Item = Instance> {
+        self.entries_in(list).flatten()
+    }
+
+    /// Parses the live entries of `list`.
+    fn entries_in(&self, list: &ZnodePath) -> impl Iterator<Item = Result<Instance, EntryError>> {
         let children = self.get(list.as_str()).into_iter().flat_map(|znode| znode.children());
         children.filter_map(move |path| {
             let (list, _) = self.layouts().entry_at(path)?;
@@ -73,7 +103,7 @@ impl Tree {
             {
                 return None;
             }
-            self.parse_entry(&list, path, znode.bytes()).ok()
+            Some(self.parse_entry(&list, path, znode.bytes()))
         })
     }
 

@@ -88,7 +88,7 @@ pub(crate) struct ServiceStanding<'a> {
     failed: u64,
     /// The number of instances that are in service, but have a check that reports a warning.
     warning: u64,
-    /// The number of instances that expired in the last hour and have not returned. If the service
+    /// The number of instances that expired in the last hour and were not replaced. If the service
     /// has no instances, the period is one day.
     lost: u64,
     /// When the last lost instance expired, in ms since the Unix epoch.
@@ -166,7 +166,7 @@ pub(crate) async fn get_overview(
         let overviews = &server.0.overviews;
         let fleet = if params.empty {
             let departures = server.node().monitoring().departures();
-            Fleet::with_subset(&departures, tree, &caller.authority, overviews, None)
+            Fleet::with_subset(server.node(), &departures, tree, &caller.authority, overviews, None)
         } else {
             Fleet::new(server.node(), tree, &caller.authority, overviews)
         };

@@ -135,8 +135,14 @@ pub(crate) async fn list_services(
         // Compute the conditions of only the services on this page.
         let names: Vec<&str> = found.iter().map(|found| found.name).collect();
         let scope = Some((selection.namespace.as_str(), &names[..]));
-        let fleet =
-            Fleet::with_subset(&departures, tree, &caller.authority, &server.0.overviews, scope);
+        let fleet = Fleet::with_subset(
+            server.node(),
+            &departures,
+            tree,
+            &caller.authority,
+            &server.0.overviews,
+            scope,
+        );
         let evaluated: BTreeMap<&str, _> =
             map_of(fleet.services.iter().map(|service| (&*service.name, service)));
 

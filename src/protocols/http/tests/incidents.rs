@@ -51,8 +51,8 @@ async fn no_traffic_finding(api: &TestApi) -> String {
 #[tokio::test]
 async fn the_loss_of_a_host_is_one_incident_and_its_instances_stay_listed() {
     let api = TestApi::new().await;
-    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.1")]).await;
     register(&api, 40_000, &[("web", "10.0.4.1")]).await;
+    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.1")]).await;
     let is_gone = || api.node.monitoring().departures().len() == 2;
     advance_until(&api.node, "the host is gone", is_gone).await;
 
@@ -98,6 +98,26 @@ async fn the_loss_of_a_host_is_one_incident_and_its_instances_stay_listed() {
     register(&api, 40_000, &[("db", "10.0.3.1"), ("web", "10.0.3.1")]).await;
     assert_eq!(service_conditions(&api).await, owned_pairs(&[("db", "ok"), ("web", "ok")]));
     assert_eq!(api.get("/v1/incidents").await.json()["incidents"], json!([]));
+}
+
+#[tokio::test]
+async fn a_service_that_is_back_at_its_size_is_healthy_and_keeps_the_departure() {
+    let api = TestApi::new().await;
+    register(&api, 40_000, &[("web", "10.0.0.1")]).await;
+    register(&api, 4_000, &[("web", "10.0.0.2")]).await;
+    let is_gone = || api.node.monitoring().departures().len() == 1;
+    advance_until(&api.node, "an instance is gone", is_gone).await;
+
+    assert_eq!(api.post("/v1/znodes/services/web/config", "no instance").await.status, 201);
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "degraded")]));
+    assert!(api.get("/metrics").await.text().contains("roost_service_providers_lost{"));
+
+    register(&api, 40_000, &[("web", "10.0.0.3")]).await;
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "ok")]));
+    assert_eq!(api.get("/v1/incidents").await.json()["incidents"], json!([]));
+    assert!(!api.get("/metrics").await.text().contains("roost_service_providers_lost{"));
+    assert!(!api.get("/v1/cluster/checkup").await.text().contains("lost_providers"));
+    assert_eq!(api.get("/v1/departures").await.json()["departures"][0]["host"], "10.0.0.2");
 }
 
 #[tokio::test]
@@ -194,8 +214,8 @@ async fn a_service_is_down_since_it_lost_its_last_instance_and_that_incident_com
 #[tokio::test]
 async fn an_incident_reports_shared_labels_and_the_prior_change() {
     let api = TestApi::new().await;
-    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
     register(&api, 40_000, &[("db", "10.0.4.1"), ("web", "10.0.4.2")]).await;
+    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
 
     // The later policy targets another zone, so it must not be blamed.
     let policy =
@@ -231,8 +251,8 @@ async fn an_incident_reports_shared_labels_and_the_prior_change() {
 #[tokio::test]
 async fn advice_for_an_outage_starts_with_acknowledging_and_ends_with_retiring() {
     let api = TestApi::new().await;
-    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
     register(&api, 40_000, &[("web", "10.0.4.2")]).await;
+    register(&api, 4_000, &[("db", "10.0.3.1"), ("web", "10.0.3.2")]).await;
 
     // Reverting a prior change is suggested too, and must also come before retiring.
     let policy =
@@ -446,8 +466,8 @@ async fn an_operator_cannot_resolve_an_incident_that_is_known_to_be_ongoing() {
 #[tokio::test]
 async fn a_warning_that_grows_into_an_outage_is_sent_again_as_critical() {
     let api = TestApi::new().await;
-    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     register(&api, 30_000, &[("db", "10.0.3.2")]).await;
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
     let receiver = Arc::new(Receiver::default());
 
     let severities = receiver.scan(&api, &mut Reporter::default(), 7).await;

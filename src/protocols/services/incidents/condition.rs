@@ -24,12 +24,14 @@ pub(crate) struct ServiceCondition<'a> {
     pub(crate) condition: Condition,
     /// The number of instances that consumers get, in all layouts.
     pub(crate) providers: u64,
+    /// The number of remaining instances in a private format. Only counted once one is lost.
+    private: u64,
     pub(crate) consumers: u64,
     pub(crate) layouts: BTreeSet<&'a str>,
     /// The number of unresponsive instances that are held by removal protection.
     pub(crate) suspect: u64,
     pub(crate) unhealthy: u64,
-    /// The number of instances that have expired and not come back, or whose providers are dead.
+    /// The number of instances that have expired or died, and have not been replaced.
     pub(crate) lost: u64,
     /// When the last of the lost instances stopped responding, in ms since the Unix epoch.
     pub(crate) lost_at_ms: Option<u64>,
@@ -68,6 +70,11 @@ impl ServiceCondition<'_> {
         self.overview.as_ref().map_or(0, |overview| overview.unparsable)
     }
 
+    /// Returns the number of instances that are left after the losses, in whatever format.
+    pub(super) fn remaining_count(&self) -> u64 {
+        self.providers + self.private
+    }
+
     pub(crate) fn problem_count(&self) -> u64 {
         self.lost + self.suspect + self.unhealthy + self.failed_count() + self.warning_count()
     }
@@ -99,7 +106,7 @@ impl ServiceCondition<'_> {
 
     /// Derives `condition` and `since_ms` from the counts.
     fn evaluate(&mut self) {
-        self.condition = match self.providers {
+        self.condition = match self.remaining_count() {
             0 if self.lost + self.removed == 0 => Condition::Empty,
             0 => Condition::Down,
             _ if self.has_no_healthy_instance() => Condition::Down,
@@ -173,12 +180,13 @@ impl<'a> Fleet<'a> {
         let mut services: Vec<NamedLists<'a>> = tree.services().occupied().chain(vacated).collect();
         services.sort_by_key(|(namespace, name, _)| (*namespace, *name));
         services.dedup_by_key(|(namespace, name, _)| (*namespace, *name));
-        Fleet::evaluate(&departures, tree, authority, overviews, services, true)
+        Fleet::evaluate(node, &departures, tree, authority, overviews, services, true)
     }
 
     /// Evaluates the services in `subset`, given as a namespace and names, or all services if it is
     /// `None`. Runs in O(those services + problems + instances of changed services).
     pub(crate) fn with_subset(
+        node: &Node,
         departures: &[Arc<Departure>],
         tree: &'a Tree,
         authority: &'a [AclId],
@@ -192,11 +200,12 @@ impl<'a> Fleet<'a> {
                 names.iter().map(|name| (namespace, *name, index.lists(namespace, name))).collect()
             }
         };
-        Fleet::evaluate(departures, tree, authority, overviews, services, subset.is_none())
+        Fleet::evaluate(node, departures, tree, authority, overviews, services, subset.is_none())
     }
 
     /// Evaluates `services`. If `has_all` is set, they stand for the whole site.
     fn evaluate(
+        node: &Node,
         departures: &[Arc<Departure>],
         tree: &'a Tree,
         authority: &'a [AclId],
@@ -218,8 +227,11 @@ impl<'a> Fleet<'a> {
             fleet.add_service((namespace, name), service_lists, &reader, &mut lists);
         }
 
+        let settled = node.monitoring().settled_losses(tree);
         fleet.add_departures(departures, &mut lists, has_all);
         fleet.add_registered(&lists);
+        fleet.problems.retain(|problem| !settled.contains(&problem.path));
+        fleet.count_private_instances();
 
         // Add up the problems of each service.
         for InstanceProblem { cause, at_ms, service, is_registered, .. } in &fleet.problems {
@@ -250,6 +262,24 @@ impl<'a> Fleet<'a> {
             service.evaluate();
         }
         fleet
+    }
+
+    /// Counts what is left of the services that have lost an instance in a private format.
+    fn count_private_instances(&mut self) {
+        let mut counted = BTreeSet::new();
+        for InstanceProblem { cause, service, path, data, is_registered, .. } in &self.problems {
+            let service = &mut self.services[*service];
+            let list = path.parent_str().unwrap_or_default();
+
+            if matches!(cause, Cause::Died | Cause::Silent)
+                && !*is_registered
+                && service.providers == 0
+                && self.tree.is_private_entry(path, data.as_deref())
+                && counted.insert(list)
+            {
+                service.private += self.tree.count_private_entries(list);
+            }
+        }
     }
 
     /// Adds a service if the client may see it, and maps each of its readable instance lists to the
@@ -327,6 +357,14 @@ impl<'a> Fleet<'a> {
             let is_routine = cause == Cause::Left
                 && known.is_some_and(|service| self.services[service].providers > 0);
             if is_routine || !departure.is_lost_instance(self.tree) {
+                continue;
+            }
+
+            // A deliberate departure only matters if no instance is left, in a private format too.
+            if departure.what != Happened::Expired
+                && known.is_some_and(|service| self.services[service].unparsable_count() > 0)
+                && self.tree.is_private_entry(&departure.path, departure.data.as_deref())
+            {
                 continue;
             }
 

@@ -43,7 +43,7 @@ pub(crate) fn find_losses_and_outages(
 
     // The fleet's counts are cached, so a scrape does not parse large services again.
     let counts: BTreeMap<(&str, &str), u64> =
-        map_of(fleet.services.iter().map(|it| ((&*it.namespace, &*it.name), it.providers)));
+        map_of(fleet.services.iter().map(|it| ((&*it.namespace, &*it.name), it.remaining_count())));
     let losses = node.monitoring().losing_services_with(authority, |namespace, name| {
         let cached = counts.get(&(namespace, name)).copied();
         cached.unwrap_or_else(|| tree.count_instances(namespace, name))

@@ -35,10 +35,9 @@ const sorted = (providers) =>
     .map(({ one }) => one);
 
 /** Returns the number of instances by state. The lost ones count, too: else a service that has lost some looks whole. */
-function counts(providers, gone) {
+function counts(providers, lost) {
   const counted = (is) => providers.filter(is).length;
   const isWell = ({ health }) => !['suspect', 'unhealthy'].includes(health);
-  const lost = gone.filter(({ what }) => ENDS[what] === 'bad').length;
   return {
     all: providers.length + lost,
     called: counted(isCalled),
@@ -322,9 +321,19 @@ export const service = {
       const { suspects } = isSuspect ? await read('/v1/protection') : { suspects: [] };
       return new Map(suspects.map((one) => [one.session, one]));
     };
+    let departed;
+    // Only the overview knows which losses have been replaced. It covers all services, so a service without losses skips it.
+    const lost = async () => {
+      const [service, departures] = (await Promise.all([latest, departed])).map((value) => ({ value }));
+      if (!gone({ service, departures }).some(({ what }) => ENDS[what] === 'bad')) return 0;
+
+      const { services } = await read('/v1/overview', { text: name, troubled: true });
+      return services.find((one) => one.name === name && one.namespace === (ns ?? ''))?.lost ?? 0;
+    };
     return {
       service: ask,
-      departures: () => get('/v1/departures', { service: name, namespace: ns }),
+      departures: () => (departed = get('/v1/departures', { service: name, namespace: ns })),
+      lost,
       history: () => get('/v1/history', { service: name, namespace: ns }),
       subscribers: atMostEvery(1_000, () => read(`${url}/subscribers`, { namespace: ns })),
       suspects,
@@ -345,7 +354,7 @@ export const service = {
       history: () => historyView(data, params),
       json: () => html`<pre class="code" tabindex="0">${JSON.stringify(found, null, 2).slice(0, JSON_MAX)}</pre>`,
     };
-    const counted = found && counts(found.providers, gone(data));
+    const counted = found && counts(found.providers, data.lost?.value ?? 0);
     const lead = () => html`
       ${found ? stateBar(counted) : nothing}
       <p class="lead">
