@@ -166,7 +166,8 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
         .members
         .iter()
         .map(|status| fetch_node_status(context, &status.member, time_until(deadline)));
-    let digests: Vec<Result<NodeStatus, Error>> = join_all(requests).await;
+    let mut digests: Vec<Result<NodeStatus, Error>> = join_all(requests).await;
+    let is_relayed = add_relayed_statuses(context, &cluster, &mut digests, deadline).await;
 
     let nodes: Vec<_> = cluster
         .members
@@ -195,10 +196,40 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
         if let Some(mode) = cluster.mode {
             text = text.replacen('\n', &format!(", {mode} mode\n"), 1);
         }
+        if is_relayed {
+            text += "not every HTTP address responds from here, so the cluster relayed the nodes' reports\n";
+        }
         text
     })?;
 
     no_writes_reason.map_or(Ok(()), |reason| Err(CliError::NoWrites(reason)))
+}
+
+/// Behind a load balancer, asks the cluster for the `statuses` of the members that this command
+/// cannot reach. Returns whether it has added any.
+async fn add_relayed_statuses(
+    context: &Context,
+    cluster: &Cluster,
+    statuses: &mut [Result<NodeStatus, Error>],
+    deadline: Instant,
+) -> bool {
+    // If the node that has just responded also does so at its own address, so should the others.
+    if statuses.is_empty() || statuses.iter().flatten().any(|it| it.state.node == cluster.node) {
+        return false;
+    }
+
+    let client = context.client.with_timeout(time_until(deadline));
+    let Ok(response) = client.ask::<Value>("/v1/cluster/nodes", &[]).await else { return false };
+
+    let mut has_added = false;
+    for (member, status) in cluster.members.iter().zip(statuses).filter(|(_, it)| it.is_err()) {
+        let entry = items(&response["nodes"]).find(|entry| entry["node"] == member.member.node);
+        if let Some(Ok(relayed)) = entry.map(|it| serde_json::from_value(it["status"].clone())) {
+            *status = Ok(relayed);
+            has_added = true;
+        }
+    }
+    has_added
 }
 
 /// Prints whether each node can be restarted now. Fails if one of them cannot.

@@ -7,7 +7,8 @@ use roost::client::ReadOptions;
 use roost::client::model::{Mode, MultiOp, Payload};
 use roost_net::testing::sample_or_full;
 use serde_json::Value;
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncWriteExt, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
 
 use crate::harness::{Cluster, Node, Ports, Process, ROOST, Shell, create_log, eventually, roost};
 
@@ -394,5 +395,44 @@ async fn the_search_of_the_manual_answers_everyday_questions_with_its_first_resu
         let found = roost("", &["manual", question]).await.out;
         let command = format!("  roost manual {section}");
         assert_eq!(found.lines().nth(2), Some(command.as_str()), "{question}\n{found}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_status_shows_nodes_that_only_a_load_balancer_can_reach() {
+    let mut cluster = Cluster::start_stable(3).await;
+    let leader = cluster.leader().await;
+    let shell = Shell { endpoints: cluster.nodes[leader].endpoint() };
+
+    // Each new address works only while the cluster checks it. Afterwards, the endpoint plays the
+    // part of the balancer.
+    let spare_ports = Ports::reserve();
+    for (index, node) in (0..).zip(&cluster.nodes) {
+        let address = format!("127.0.0.1:{}", spare_ports.get(index));
+        let listener = TcpListener::bind(&address).await.unwrap();
+        let line = format!("address --node {} --http {address}", node.id);
+        tokio::select! {
+            _ = shell.ok(&line) => {}
+            () = forward(listener, node.http) => {}
+        }
+    }
+
+    let down = (leader + 1) % 3;
+    cluster.nodes[down].kill9();
+
+    // A busy node can miss the short time limit for its report.
+    eventually("exactly the running nodes have a digest", async || {
+        let status = shell.json("status").await;
+        let is_known = |index: usize| status["nodes"][index]["digest"].is_string();
+        (0..3).all(|index| is_known(index) == (index != down)).then_some(())
+    })
+    .await;
+}
+
+/// Passes the connections of `listener` on to `port`.
+async fn forward(listener: TcpListener, port: u16) {
+    while let Ok((mut client, _)) = listener.accept().await {
+        let mut node = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        tokio::spawn(async move { copy_bidirectional(&mut client, &mut node).await });
     }
 }

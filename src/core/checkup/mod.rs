@@ -25,6 +25,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::api::NodeStatus;
 use crate::tree::Tree;
 use crate::types::{AclId, BrokenLink, NodeId, ZnodePath};
 
@@ -80,6 +81,8 @@ pub struct Facts {
     pub link_round_trips_ms: BTreeMap<NodeId, u64>,
     /// The members that the node cannot reach directly.
     pub broken_links: Vec<BrokenLink>,
+    /// The node's state and readiness. Not reported by versions before 0.11.0.
+    pub status: Option<NodeStatus>,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was

@@ -424,7 +424,7 @@ pub(super) fn check_login(request: &ConsulRequest) -> Result<(), ConsulError> {
 }
 
 /// Adds up to 1/16 of jitter to `wait_ms`, so that clients do not all return simultaneously. Even
-/// the maximum wait then stays below a minute, after which proxies close idle requests.
+/// the maximum wait then stays below 50 s, after which some proxies close idle requests.
 pub(super) fn add_jitter_ms(wait_ms: u64, random: u64) -> u64 {
     wait_ms + random % (wait_ms / 16 + 1)
 }
@@ -497,7 +497,7 @@ mod tests {
     #[test]
     fn blocking_query_returns_before_proxies_time_out() {
         for random in 0..10_000 {
-            assert!((50_000..58_000).contains(&add_jitter_ms(POLL_ANSWERED_MS_MAX, random)));
+            assert!((45_000..48_000).contains(&add_jitter_ms(POLL_ANSWERED_MS_MAX, random)));
             assert!((1_000..1_100).contains(&add_jitter_ms(1_000, random)));
         }
     }

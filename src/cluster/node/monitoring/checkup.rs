@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::join_all;
 
+use roost_core::api::{DigestAnswer, NodeStatus};
 use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
     adapt_to_kubernetes, check_curator_view, check_heavy_clients, examine, round_trip_ms_max,
@@ -178,6 +179,25 @@ impl<'a> NodeMonitoring<'a> {
         }
     }
 
+    /// Returns this node's state and readiness, without the addresses of its listeners.
+    pub fn own_status(self) -> NodeStatus {
+        let node = self.node;
+
+        // Read the index before the tree, so that it is never newer than the state.
+        let applied = node.applied();
+        let tree = node.local();
+        let digest = tree.digest().to_string();
+        let state = DigestAnswer { zxid: tree.zxid().0, digest, applied, node: node.id() };
+
+        let mut status = NodeStatus::new(state, self.stalled_percent());
+        status.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
+        status.stuck = node.stuck().map(|stuck| stuck.to_string());
+        status.broken_links = node.cluster().broken_links();
+        status.is_full = node.is_full();
+        status.blocks = tree.access().blocks().iter().count() as u64;
+        status
+    }
+
     fn local_facts(self) -> Facts {
         let ProcessInfo { settings, gauges, certificate, .. } =
             &self.node.inner.monitoring.surroundings;
@@ -211,6 +231,7 @@ impl<'a> NodeMonitoring<'a> {
             round_trips_ms: BTreeMap::new(),
             link_round_trips_ms: map_of(round_trips_ms.filter_map(|(to, ms)| Some((to, ms?)))),
             broken_links: self.node.cluster().broken_links(),
+            status: Some(self.own_status()),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! endpoints for monitoring.
 
 pub(crate) mod access;
+pub(crate) mod access_trial;
 pub(crate) mod backup;
 pub(crate) mod operation;
 
@@ -13,6 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 use roost_cluster::node::{Addresses, MemberChange, UNASSIGNED_ID};
 use roost_core::api::{
     Checkup, Cluster, DiscoveredNodes, Done, HeaviestClients, Member, MemberStatus, NewAddresses,
+    NodeStatus,
 };
 use roost_core::checkup::{LinkReports, between_running_nodes, describe_link};
 use roost_core::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX};
@@ -321,6 +323,9 @@ pub(crate) struct NodeMetrics {
     /// For each running member that the node cannot reach directly, a sentence that names the cause
     /// and the detour.
     broken_links: Vec<String>,
+    /// What the node reports at `GET /v1/digest`, except for `serves`. Null if the node does not
+    /// respond, or runs a version before 0.11.0.
+    status: Option<NodeStatus>,
     /// Whether the node can safely be restarted now.
     restart: NodeRestart,
 }
@@ -440,6 +445,7 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
                 let counts = facts.gauges.iter().filter(|(name, _)| is_connection_gauge(name));
                 body.restart.clients = Some(counts.map(|(_, count)| count).sum::<f64>() as u64);
                 body.stuck = facts.stuck;
+                body.status = facts.status;
                 body.version = Some(facts.version);
                 body.clock_ahead_ms = Some(ahead_ms);
                 body.stalled_percent = Some(facts.stalled_percent);

@@ -4,8 +4,8 @@ use serde_json::json;
 use utoipa::{IntoParams, ToSchema};
 
 use roost_core::access::Right;
-use roost_core::api::{DigestAnswer, NodeStatus, Sites};
-use roost_core::types::{AclId, Error, map_of};
+use roost_core::api::{NodeStatus, Sites};
+use roost_core::types::{AclId, Error, Zxid, map_of};
 
 use super::format_cluster_id;
 use crate::http::console::is_browser;
@@ -16,23 +16,10 @@ use crate::http::{Caller, HttpResult, HttpServer, PathParam, QueryRequest, Servi
 #[utoipa::path(get, path = "/v1/digest", tag = "cluster",
     responses((status = 200, description = "The digest", body = NodeStatus)))]
 pub(crate) async fn get_digest(server: HttpServer) -> HttpResult {
-    let node = server.node();
-    // Read the index before the tree, so that it is never newer than the state.
-    let applied = node.applied();
-    let tree = node.local();
-    let zxid = tree.zxid();
-
-    let state =
-        DigestAnswer { zxid: zxid.0, digest: tree.digest().to_string(), applied, node: node.id() };
-    let mut body = NodeStatus::new(state, node.monitoring().stalled_percent());
+    let mut body = server.node().monitoring().own_status();
     let addresses = server.0.extras.addresses.iter();
     body.serves = map_of(addresses.map(|(name, addr)| ((*name).to_owned(), addr.to_string())));
-    body.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
-    body.stuck = node.stuck().map(|stuck| stuck.to_string());
-    body.broken_links = node.cluster().broken_links();
-    body.is_full = node.is_full();
-    body.blocks = node.local().access().blocks().iter().count() as u64;
-    answer::ok(zxid, &body)
+    answer::ok(Zxid(body.state.zxid), &body)
 }
 
 #[derive(Debug, Serialize, ToSchema)]
