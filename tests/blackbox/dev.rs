@@ -26,9 +26,13 @@ struct Dev {
 impl Dev {
     /// Starts `roost dev`, and returns once it reports that it is ready.
     async fn start(ports: &Ports, dir: &Path, args: &[&str]) -> Dev {
+        Dev::start_binary(Path::new(ROOST), ports, dir, args).await
+    }
+
+    async fn start_binary(binary: &Path, ports: &Ports, dir: &Path, args: &[&str]) -> Dev {
         let log = create_log(dir, "dev.log");
         let base = ports.get(0).to_string();
-        let mut command = Command::new(ROOST);
+        let mut command = Command::new(binary);
         command.args(["--json", "dev", "--base-port", &base]).args(args);
         // Redirect temporary files, so that the test can find all of them.
         command.current_dir(dir).env("TMPDIR", dir.join("tmp"));
@@ -210,4 +214,28 @@ async fn a_dev_cluster_keeps_its_state_restarts_its_nodes_and_stops_them_when_it
     // The removed node is started too, and exits when it learns that it was removed.
     eventually("the removed node exits", async || is_stopped(&dev).await).await;
     dev.interrupt(Signal::SIGINT).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg(target_os = "linux")]
+async fn a_dev_cluster_restarts_a_node_after_its_binary_has_been_rebuilt() {
+    let ports = Ports::reserve();
+    let dir = tempfile::tempdir().unwrap();
+
+    // A file that this process had written could still be open in a child, and then not be run.
+    let binary = dir.path().join("roost");
+    assert!(Command::new("cp").arg(ROOST).arg(&binary).status().unwrap().success());
+    let mut dev = Dev::start_binary(&binary, &ports, dir.path(), &[]).await;
+    fs::remove_file(&binary).unwrap();
+    std::os::unix::fs::symlink(ROOST, &binary).unwrap();
+
+    let pid_file = dir.path().join("data/dev/2/pid");
+    let read_pid = || fs::read_to_string(&pid_file).ok()?.trim().parse::<u32>().ok();
+    let killed = read_pid().unwrap();
+    send(killed, Signal::SIGKILL);
+    eventually("the node has a new process", async || read_pid().filter(|pid| *pid != killed))
+        .await;
+
+    dev.process.signal(Signal::SIGINT);
+    assert_eq!(dev.process.wait_for_exit().await.code(), Some(0));
 }

@@ -152,11 +152,15 @@ pub(super) async fn execute(args: DevArgs, global: &GlobalArgs) -> Result<(), Cl
         ports::check(nodes)?;
     }
 
+    // Look this up now, because the path is no longer known once a build replaces the file.
+    let program = std::env::current_exe().map_err(path_error("the roost binary"))?;
+
     let phase = Phase::default();
     let mut supervisors = JoinSet::new();
     for nodes in &clusters {
         for node in nodes {
-            supervisors.spawn(boxed(supervise(node.clone(), nodes.clone(), phase.clone())));
+            let supervisor = supervise(program.clone(), node.clone(), nodes.clone(), phase.clone());
+            supervisors.spawn(boxed(supervisor));
         }
     }
 
@@ -519,12 +523,12 @@ async fn is_removed(node: &DevNode, nodes: &[DevNode]) -> bool {
 /// stays stopped.
 ///
 /// Only returns early if the node keeps crashing before the cluster has become ready.
-async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
+async fn supervise(program: PathBuf, node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     let id = node.id();
     let mut crashes = 0;
     while !phase.stop.is_cancelled() {
         let started = Instant::now();
-        let reason = match spawn_node(&node) {
+        let reason = match spawn_node(&program, &node) {
             Err(err) => format!("failed to start: {err}"),
             Ok((mut child, stdin)) => {
                 let _pid_file = child.id().map(|pid| PidFile::create(&node.dir, pid));
@@ -561,9 +565,9 @@ async fn supervise(node: DevNode, nodes: Vec<DevNode>, phase: Phase) {
     }
 }
 
-fn spawn_node(node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
+fn spawn_node(program: &Path, node: &DevNode) -> std::io::Result<(Child, ChildStdin)> {
     let log: File = OpenOptions::new().create(true).append(true).open(node.log_file())?;
-    let mut child = Command::new(std::env::current_exe()?)
+    let mut child = Command::new(program)
         .arg("serve")
         .arg("--config")
         .arg(node.config_file())
