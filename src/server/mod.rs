@@ -11,6 +11,7 @@ mod settings;
 mod signals;
 mod sites;
 mod supervisor;
+mod thread_limit;
 mod webhook;
 
 use std::io::{self, IsTerminal};
@@ -163,6 +164,8 @@ pub async fn run_once(
     // tasks queue up, and consensus must not wait behind them.
     let pools = PoolSizes::current();
     let threads = Threads::new("node", pools.node_threads).map_err(|err| err.to_string())?;
+    thread_limit::check().map_err(|err| err.to_string())?;
+
     let listen_net = net.clone();
     let address = peer_addr.clone();
     let acceptor = run_on(&threads, async move { listen_net.listen(&address).await })

@@ -52,8 +52,9 @@ async fn a_node_that_cannot_start_its_threads_says_so() {
         chown(path, Some(user), None).unwrap();
     }
 
-    // These limits hit the client threads, the log, the consensus thread and the storage.
-    for limit in 1..=5 {
+    // These limits hit the client threads, the log, the consensus thread, the storage and the
+    // audit log.
+    for limit in 1..=13 {
         let mut command = Command::new("prlimit");
         command.uid(user).arg(format!("--nproc={limit}")).arg(&binary);
         command.args(["serve", "--config", &config, "--threads=2"]);
