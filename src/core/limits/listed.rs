@@ -324,6 +324,12 @@ limits! { LOAD
     /// Maximum memory for the bodies of all in-flight HTTP requests on one node, in bytes.
     /// Additional requests are rejected with 429.
     pub const HTTP_BODIES_BYTES_MAX: usize = 256 << 20;
+    /// Maximum memory for executing large multis and parsing large JSON bodies on one node, over
+    /// all protocols, in bytes. Additional requests wait, and a larger one runs on its own.
+    pub const LARGE_REQUESTS_BYTES_MAX: usize = 256 << 20;
+    /// How long a large request waits for that memory, in ms. It is then rejected with 429, or its
+    /// ZooKeeper connection is closed.
+    pub const LARGE_REQUEST_WAIT_MS_MAX: u64 = 30_000;
     /// Maximum number of HTTP connections on one node, including streams. Further connections can
     /// only use the reserve (`RESERVED_CONNECTIONS_MAX`).
     pub const HTTP_CONNECTIONS_MAX: usize = 131_072;

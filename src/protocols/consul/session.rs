@@ -19,7 +19,7 @@ use super::request::ConsulRequest;
 use super::response::{ConsulError, json as json_response};
 use super::session_checks::{resolve_ties, take_check_ids, take_node_checks};
 use super::store::{self, QueryResult};
-use super::write::{RawBody, parse_json};
+use super::write::RawBody;
 use crate::services::{ServiceError, write};
 
 const LOCK_DELAY_DEFAULT_NS: u64 = 15_000_000_000;
@@ -31,7 +31,7 @@ pub(super) async fn create(
     request: ConsulRequest,
     body: RawBody<CONSUL_BODY_BYTES_MAX>,
 ) -> Result<Response, ConsulError> {
-    let body = if body.bytes.is_empty() { Value::Null } else { parse_json(&body.bytes)? };
+    let body = if body.bytes.is_empty() { Value::Null } else { body.json(&request.server).await? };
     let (mut settings, service_checks) = parse_settings(body)
         .map_err(|reason| ConsulError::bad_request(format!("Invalid session: {reason}")))?;
 

@@ -19,7 +19,7 @@ use super::limits::CONSUL_TXN_BYTES_MAX;
 use super::request::ConsulRequest;
 use super::response::{ConsulError, json as json_response};
 use super::store;
-use super::write::{RawBody, parse_json};
+use super::write::RawBody;
 use crate::http_server::build_response;
 use crate::services::ServiceError;
 
@@ -32,9 +32,10 @@ pub(super) async fn run(
     request: ConsulRequest,
     body: RawBody<CONSUL_TXN_BYTES_MAX>,
 ) -> Result<Response, ConsulError> {
+    let json = body.json(&request.server).await?;
     let mut operations = Vec::new();
     let mut errors = Vec::new();
-    for (index, parsed) in parse_operations(parse_json(&body.bytes)?)?.into_iter().enumerate() {
+    for (index, parsed) in parse_operations(json)?.into_iter().enumerate() {
         match parsed {
             Ok(operation) => operations.push(operation),
             Err(reason) => errors.push(json!({ "OpIndex": index, "What": reason })),

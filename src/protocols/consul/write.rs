@@ -59,6 +59,14 @@ impl<const BYTES_MAX: usize> FromRequest<Arc<ConsulServer>> for RawBody<BYTES_MA
     }
 }
 
+impl<const BYTES_MAX: usize> RawBody<BYTES_MAX> {
+    /// Parses the body as JSON, once there is memory for that.
+    pub(super) async fn json(&self, server: &ConsulServer) -> Result<Value, ConsulError> {
+        self.budget.reserve_json(&server.node, &self.bytes).await?;
+        parse_json(&self.bytes)
+    }
+}
+
 /// A JSON request body. It counts against the memory limit for bodies until it is dropped.
 pub(super) struct JsonBody {
     pub(super) body: Value,
@@ -73,12 +81,13 @@ impl FromRequest<Arc<ConsulServer>> for JsonBody {
         server: &Arc<ConsulServer>,
     ) -> Result<JsonBody, ConsulError> {
         let raw = RawBody::<CONSUL_BODY_BYTES_MAX>::from_request(request, server).await?;
-        Ok(JsonBody { body: parse_json(&raw.bytes)?, _budget: raw.budget })
+        let body = raw.json(server).await?;
+        Ok(JsonBody { body, _budget: raw.budget })
     }
 }
 
 /// Parses a request body as JSON. The error says where the syntax is wrong.
-pub(super) fn parse_json(body: &[u8]) -> Result<Value, ConsulError> {
+fn parse_json(body: &[u8]) -> Result<Value, ConsulError> {
     // Invalid UTF-16 is left for the JSON parser to reject.
     let decoded = strip_bom(body);
     let json = decoded.as_deref().unwrap_or(body);

@@ -31,7 +31,9 @@ use super::messages::{EtcdMessage, TxnRequest};
 use super::tokens::TokenUse;
 use super::{EtcdServer, gateway, size};
 use crate::http_server::grpc::{self, Code, Messages, Status};
-use crate::http_server::{self, PollOnWake, Presence, build_response, check_client, read_body};
+use crate::http_server::{
+    self, BodyBudget, PollOnWake, Presence, build_response, check_client, read_body,
+};
 use crate::services::{Caller, Login};
 
 /// The metadata with which a client requires a leader, in gRPC and in JSON requests.
@@ -199,11 +201,16 @@ async fn read_json(
 ) -> Result<Vec<Bytes>, Status> {
     let (parts, body) = request.into_parts();
     check_client(&parts).map_err(service_error_status)?;
-    let request = Request::from_parts(parts, body);
+    let mut request = Request::from_parts(parts, body);
+    let budget = BodyBudget::new(request.extensions().get());
+    request.extensions_mut().insert(budget.clone());
 
     let label = "the request body";
     let body = read_body(request, &server.0.bodies, label, ETCD_BODY_BYTES_MAX).await;
-    let messages = gateway::from_json(fields(), &body.map_err(service_error_status)?);
+    let body = body.map_err(service_error_status)?;
+    budget.reserve_json(&server.0.node, &body).await.map_err(service_error_status)?;
+
+    let messages = gateway::from_json(fields(), &body);
     let messages = messages.map_err(|reason| Status::new(Code::InvalidArgument, reason))?;
     Ok(messages.into_iter().map(Bytes::from).collect())
 }

@@ -104,6 +104,7 @@ pub(super) async fn register(
     request.extensions_mut().insert(budget.clone());
     let label = "the registration size in bytes";
     let body = read_body(request, &server.bodies, label, EUREKA_BODY_BYTES_MAX).await?;
+    budget.reserve_json(&server.node, &body).await?;
 
     let fields = parse_instance(&body).map_err(ServiceError::bad_request)?;
     let (mut registration, timeout_ms) =

@@ -8,12 +8,15 @@ use axum::extract::Request;
 use bytes::BytesMut;
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
+use tokio::sync::OwnedSemaphorePermit;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
+use roost_cluster::node::Node;
 use roost_core::identity::Peer;
 use roost_core::limits::{BODY_BYTES_DRAINED_MAX, HTTP_BODY_MS_MAX};
 use roost_core::types::Error;
 
+use super::reserve_json_memory;
 use crate::services::ServiceError;
 
 /// The retry delay in ms for a request whose body does not fit in the memory budget.
@@ -24,21 +27,27 @@ const RETRY_AFTER_MS: u64 = 100;
 #[derive(Clone)]
 pub(crate) struct BodyBudget {
     site: ClientNetwork,
-    permit: Arc<Mutex<Option<Permit>>>,
+    reserved: Arc<Mutex<ReservedMemory>>,
+}
+
+#[derive(Default)]
+struct ReservedMemory {
+    received: Option<Permit>,
+    parsed: Option<OwnedSemaphorePermit>,
 }
 
 impl BodyBudget {
     /// Creates an empty share for a request from `peer`.
     pub(crate) fn new(peer: Option<&Peer>) -> BodyBudget {
         let site = Peer::client_network(peer);
-        BodyBudget { site, permit: Arc::default() }
+        BodyBudget { site, reserved: Arc::default() }
     }
 
     /// Reserves `bytes` more from `pool`. Fails with `TooLarge` if the request could never fit, and
     /// with `Busy` if it does not fit now.
     pub(crate) fn reserve(&self, pool: &FairLimit, bytes: usize) -> Result<(), ServiceError> {
-        let mut taken = self.permit.lock();
-        let taken = taken.get_or_insert_with(|| pool.empty_permit(self.site));
+        let mut reserved = self.reserved.lock();
+        let taken = reserved.received.get_or_insert_with(|| pool.empty_permit(self.site));
 
         let what = "the memory for request bodies";
         let limit = pool.share_max();
@@ -51,9 +60,16 @@ impl BodyBudget {
         }
     }
 
+    /// Waits for the memory to parse the body `json`, and to execute it.
+    pub(crate) async fn reserve_json(&self, node: &Node, json: &[u8]) -> Result<(), ServiceError> {
+        let permit = reserve_json_memory(node, json).await?;
+        self.reserved.lock().parsed = permit;
+        Ok(())
+    }
+
     /// Releases everything that was reserved.
     fn release(&self) {
-        drop(self.permit.lock().take());
+        *self.reserved.lock() = ReservedMemory::default();
     }
 }
 

@@ -41,6 +41,7 @@ mod h2_assumptions;
 mod handler;
 mod http2;
 mod joined_body;
+mod json_memory;
 mod list_gate;
 mod node;
 mod pacing;
@@ -66,6 +67,7 @@ pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use joined_body::joined_body;
+pub(crate) use json_memory::{VALUE_BYTES, estimate_memory, reserve_json_memory};
 pub(crate) use list_gate::ListGate;
 pub(crate) use node::{check_readiness, client_network, wait_for_failover, with_limits};
 pub(crate) use parameters::parameters;
@@ -75,7 +77,7 @@ pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
 pub(crate) use serve::{BusyStatus, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
 pub(crate) use turns::{
-    BUILD_MEMORY_FACTOR, admit, admit_read, build_response, reserve_read_memory,
+    BUILD_MEMORY_FACTOR, admit, admit_read, build_response, hold_unread, reserve_read_memory,
     reserve_response_memory, work_for,
 };
 pub(crate) use wake::PollOnWake;

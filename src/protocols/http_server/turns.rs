@@ -113,7 +113,11 @@ pub(crate) fn reserve_read_memory(node: &Node, bytes: usize) -> Result<MemoryCha
 
 /// Counts `bytes` among the unread responses of `site`. A response that exceeds the address's whole
 /// share must still be possible, but only on its own.
-fn hold_unread(node: &Node, site: ClientNetwork, bytes: usize) -> Result<Permit, ServiceError> {
+pub(crate) fn hold_unread(
+    node: &Node,
+    site: ClientNetwork,
+    bytes: usize,
+) -> Result<Permit, ServiceError> {
     let reason = "this node is holding too many unread responses, in total or for your address: \
                   retry, or use another node";
     let unread = node.sessions().unread_responses();

@@ -10,11 +10,6 @@ use roost_core::types::PathError;
 
 pub(super) type Parameters = Map<String, Value>;
 
-/// The estimated memory of a parsed JSON object.
-const OBJECT_BYTES: usize = 640;
-/// The estimated memory of a value in an object or array, apart from its text.
-pub(super) const VALUE_BYTES: usize = 160;
-
 /// An invalid request parameter. The message names the parameter.
 #[derive(Debug, PartialEq)]
 pub(super) struct ParameterError(pub(super) String);
@@ -54,35 +49,5 @@ where
             Ok(value) => Ok(Some(value)),
             Err(err) => Err(ParameterError(format!("{name} is {text:?}: {err}"))),
         },
-    }
-}
-
-/// Returns an upper bound on the memory that `json` takes once it is parsed, in bytes.
-pub(super) fn estimate_memory(json: &[u8]) -> usize {
-    let mut bytes = json.len();
-    let mut in_string = false;
-    let mut rest = json.iter();
-    while let Some(byte) = rest.next() {
-        match byte {
-            b'"' => in_string = !in_string,
-            // Skip the escaped character.
-            b'\\' => drop(rest.next()),
-            b'{' if !in_string => bytes += OBJECT_BYTES,
-            b'[' | b',' if !in_string => bytes += VALUE_BYTES,
-            _ => {}
-        }
-    }
-    bytes
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn objects_take_more_memory_than_strings() {
-        assert_eq!(estimate_memory(br#""{{,,[[\"{{""#), 12);
-        let objects = serde_json::to_vec(&vec![serde_json::json!({"": 0}); 1_000]).unwrap();
-        assert!(estimate_memory(&objects) > 700_000);
     }
 }

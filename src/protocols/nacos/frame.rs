@@ -8,7 +8,8 @@ use prost::Message;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit, Permit};
 
-use super::fields::{Parameters, estimate_memory};
+use super::fields::Parameters;
+use crate::http_server::estimate_memory;
 use crate::http_server::grpc::Parts;
 
 /// The maximum size of a message's headers. It is also the size above which parsed fields count

@@ -16,7 +16,7 @@ use roost_cluster::node::PollingApi;
 use roost_core::identity::{Credentials, Peer};
 use roost_core::types::{Code, Error};
 
-use super::fields::{Parameters, VALUE_BYTES, estimate_memory, string_param, string_param_or};
+use super::fields::{Parameters, string_param, string_param_or};
 use super::instance::{InstanceParams, beat_interval_ms};
 use super::limits::NACOS_BODY_BYTES_MAX;
 use super::list::{HTTP_CACHE_MS, ListFilter, ServiceSummary};
@@ -26,8 +26,8 @@ use super::writes::{
 };
 use super::{NacosServer, REQUEST_TIMEOUT, increment, namespaces};
 use crate::http_server::{
-    BodyBudget, admit, authorization, build_response, check_client, read_body, with_limits,
-    work_for,
+    BodyBudget, VALUE_BYTES, admit, authorization, build_response, check_client, estimate_memory,
+    read_body, with_limits, work_for,
 };
 use crate::services::error::ErrorCause::{Failed, Rejected};
 use crate::services::{self, Caller, ServiceError};

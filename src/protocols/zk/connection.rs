@@ -478,6 +478,7 @@ impl ClientSocket {
     ) -> Result<(), &'static str> {
         while state.accepts_requests() {
             let length = match split_frame(&self.input, frame_bytes_max) {
+                Ok(Some(body)) if !state.admit_frame(body) => break,
                 Ok(Some(body)) => {
                     state.handle_frame(body, now_us)?;
                     4 + body.len()

@@ -8,9 +8,11 @@
 //! | `flows`, `write_window` | make the clients that write the most wait for the others |
 //! | `shares` | divides the connections and the memory for unread responses |
 //! | `read_memory` | limits the memory for parsed instances and responses |
+//! | `request_memory` | limits the memory for large requests while they run |
 
 pub(super) mod flows;
 pub(super) mod read_memory;
+mod request_memory;
 pub(super) mod request_meter;
 pub(super) mod schedule;
 mod shares;
@@ -22,6 +24,7 @@ pub(super) struct FairnessState {
     pub(super) turns: turns::TurnQueue,
     pub(super) usage: usage::UsageTable,
     shares: shares::ClientShares,
+    request_memory: request_memory::RequestMemory,
 }
 
 impl FairnessState {
@@ -30,6 +33,7 @@ impl FairnessState {
             turns: turns::TurnQueue::new(),
             usage: usage::UsageTable::default(),
             shares: shares::ClientShares::default(),
+            request_memory: request_memory::RequestMemory::new(),
         }
     }
 }

@@ -35,7 +35,7 @@ use crate::http::request::extract::{header, parse_body, parse_query};
 use crate::http::request::fields::{self, FieldError};
 use crate::http::watch::events::{EventSource, stream_events, write_event};
 use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceError};
-use crate::http_server::{Presence, SocketHandle};
+use crate::http_server::{Presence, SocketHandle, reserve_json_memory};
 use crate::services::auth::Token;
 use crate::services::registration::{
     IncarnationAt, NewRegistration, owner_of, register_in_session, unchanged_incarnation,
@@ -87,8 +87,10 @@ pub(crate) async fn register_live(
     (mut caller, run_id): (Caller, RunId),
     RawData(body): RawData,
 ) -> HttpResult {
-    let (registration, timeout_ms) =
-        parse_request(parse_query(&uri, Ok)?, &body, &headers, &caller)?;
+    let (registration, timeout_ms) = {
+        let _memory = reserve_json_memory(server.node(), &body).await?;
+        parse_request(parse_query(&uri, Ok)?, &body, &headers, &caller)?
+    };
     check_fields(&server, &registration).await?;
     let registration = run_id.add_to(url.apply_to(registration)?);
     let entry = NewRegistration::for_provider(server.node(), registration).await?;

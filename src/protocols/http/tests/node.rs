@@ -269,3 +269,24 @@ async fn the_only_voter_refuses_its_own_restart() {
     assert_eq!(response.status, 409);
     assert!(response.json()["message"].as_str().unwrap().contains("0 of 1 voters would remain"));
 }
+
+#[tokio::test]
+async fn a_large_multi_waits_for_memory_and_is_not_applied_without_room_for_its_response() {
+    let api = TestApi::new().await;
+    let multi = |count| json!({"ops": vec![json!({"op": "set", "path": "/"}); count]}).to_string();
+    let version = || api.node.local().get("/").unwrap().stat().version;
+
+    // Writes are applied in order, so the small multi can only win if the large one waits.
+    let others = api.node.sessions().try_reserve_request_memory(usize::MAX).unwrap();
+    let mut large = Box::pin(api.post("/v1/multi", multi(200)));
+    assert!(futures::poll!(&mut large).is_pending());
+    assert_eq!(api.post("/v1/multi", multi(1)).await.status, 200);
+    assert_eq!(version(), 1);
+
+    drop(others);
+    assert_eq!(large.await.status, 200);
+
+    let _unread = api.node.sessions().unread_responses().all_but(0);
+    assert_eq!(api.post("/v1/multi", multi(200)).await.status, 429);
+    assert_eq!(version(), 201);
+}

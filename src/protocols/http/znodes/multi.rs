@@ -7,7 +7,13 @@ use roost_core::types::{Op, Reply, ZnodePath};
 
 use crate::http::dto::{CreateOptions, acl_from_rules, decode_data};
 use crate::http::{BodyRequest, HttpResult, ServiceError, answer};
+use crate::http_server::hold_unread;
 use crate::services::write;
+
+/// The usual length of a result with a stat, apart from its path, in bytes.
+const RESULT_BYTES: usize = 256;
+/// A response of up to this many bytes needs no reservation.
+const SMALL_RESPONSE_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Debug, Deserialize, ToSchema)]
 #[schema(as = Multi)]
@@ -132,6 +138,15 @@ impl TryFrom<AnyOp> for OpBody {
 }
 
 impl OpBody {
+    /// Estimates the length of this op's result in the response.
+    fn result_bytes(&self) -> usize {
+        match self {
+            OpBody::Create { path, .. } => RESULT_BYTES + path.len(),
+            OpBody::Set { .. } => RESULT_BYTES,
+            OpBody::Delete { .. } | OpBody::Check { .. } => "{},".len(),
+        }
+    }
+
     fn into_op(self, has_session: bool) -> Result<Op, ServiceError> {
         Ok(match self {
             OpBody::Create { path, data, encoding, mode, sequential, ttl_ms, acl } => {
@@ -178,6 +193,12 @@ pub(crate) async fn multi(
         )));
     }
 
+    // A 429 invites a retry, so a response that does not fit must be refused before the write.
+    let response_bytes: usize = body.ops.iter().map(OpBody::result_bytes).sum();
+    let _unread = (response_bytes > SMALL_RESPONSE_BYTES_MAX)
+        .then(|| hold_unread(server.node(), caller.client_network(), response_bytes))
+        .transpose()?;
+
     let has_session = !caller.session.is_none();
     let ops = body.ops.into_iter().enumerate();
     let ops = ops.map(|(index, op)| op.into_op(has_session).map_err(|err| err.with_index(index)));
@@ -186,6 +207,7 @@ pub(crate) async fn multi(
     match write::submit(server.node(), caller, op).await? {
         (Reply::Multi(replies), zxid) => {
             let results = replies.iter().map(to_multi_result).collect();
+            drop(replies);
             answer::ok(zxid, &MultiDone { results, zxid: zxid.0 })
         }
         (_, zxid) => Err(write::idempotency_key_mismatch(zxid)),
