@@ -158,7 +158,7 @@ impl Runner<'_> {
 }
 
 async fn wait_for_streams(node: &Node, count: u64) {
-    let expected = format!("roost_subscriptions {count}");
+    let expected = format!("roost_subscriptions {count}.0");
     eventually(&expected, async || {
         let page = reqwest::get(node.url("/metrics")).await.unwrap().text().await.unwrap();
         page.lines().any(|line| line == expected).then_some(())
