@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::Read;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
@@ -9,13 +10,15 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use roost_client::client::model::{
-    Access, AccessClient, AccessClients, CreateToken, SetGrant, SetLogins, SetUser, TestAccess,
+    Access, AccessClient, AccessClients, CreateToken, SetGrant, SetLogins, SetUser,
 };
 use roost_net::text;
 
 use super::block::{self, BlockArgs};
 use super::confirm::{self, Reminder};
-use super::output::{CliError, format_time, path_error, table_with_heading};
+use super::output::{
+    CliError, escape_controls, format_time, items, path_error, table_with_heading,
+};
 use super::path_style::table_with_keys;
 use super::{Context, explain, parse, warn_password_whitespace};
 
@@ -143,7 +146,9 @@ pub enum AccessCommand {
     },
     /// List the blocked clients.
     Blocks,
-    /// Check whether an identity has a permission, and show the grant that allows it.
+    /// Check whether a client's request would be allowed, and show what decides that.
+    ///
+    /// The request is checked against grants, admission policies, access control lists and blocks.
     Test {
         /// Identity to check: user:NAME, group:NAME, x509:SUBJECT or anyone.
         who: String,
@@ -151,6 +156,12 @@ pub enum AccessCommand {
         permission: String,
         /// Path to check, a service such as service:web, or a key such as consul:app/port.
         path: String,
+        /// Address of the client. Defaults to your own.
+        #[arg(long, value_name = "IP")]
+        from: Option<IpAddr>,
+        /// Data to register or write. Defaults to an instance at the client's address.
+        #[arg(long)]
+        data: Option<String>,
     },
 }
 
@@ -272,7 +283,13 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
 
             let name = name.unwrap_or_else(|| default_name(&permission, &pattern, &to));
             let grant = SetGrant { may: permission, pattern, to, reason: why.reason };
-            let response = client.set_grant(&name, &grant).await?;
+            let response = client.set_grant_with_warnings(&name, &grant).await?;
+            if !output.json {
+                for warning in items(&response["warnings"]).filter_map(Value::as_str) {
+                    eprintln!("roost: warning: {}", escape_controls(warning));
+                }
+            }
+
             reminder.print(&undo_grant(before.as_ref(), &name));
             output.result(&response, || format!("{name}\n"))
         }
@@ -298,25 +315,37 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             output.result(&done, String::new)
         }
         AccessCommand::Blocks => block::list(context).await,
-        AccessCommand::Test { who, permission, path } => {
-            let request =
-                TestAccess { who: who.clone(), may: permission.clone(), path: path.clone() };
-            let verdict = client.test_access(&request).await?;
+        AccessCommand::Test { who, permission, path, from, data } => {
+            // Earlier versions do not know the optional fields, so only send those that are set.
+            let mut request = json!({ "who": who, "may": permission, "path": path });
+            if let Some(address) = from {
+                request["address"] = json!(address);
+            }
+            if let Some(data) = data {
+                request["data"] = json!(data);
+            }
+
+            let verdict = client.explain_access(&request).await?;
             output.result(&verdict, || {
-                let mut text = match &verdict.grant {
-                    Some(grant) => {
-                        format!("yes: the grant {grant} allows {who} to {permission} {path}\n")
-                    }
-                    None => format!("no: no grant allows {who} to {permission} {path}\n"),
-                };
-                if !verdict.logins_required {
-                    text += "Authentication is not required, so everyone has full access: see `roost \
-                         access require`\n";
-                }
-                text
+                format_verdict(&verdict, &format!("{who} to {permission} {path}"))
             })
         }
     }
+}
+
+/// Formats the result of `roost access test`. `action` says who wants to do what.
+fn format_verdict(verdict: &Value, action: &str) -> String {
+    let mut text = match (verdict["grant"].as_str(), verdict["reason"].as_str()) {
+        (Some(grant), _) => format!("yes: the grant {grant} allows {action}\n"),
+        (None, Some(reason)) => format!("no: {}\n", escape_controls(reason)),
+        (None, None) => format!("no: no grant allows {action}\n"),
+    };
+
+    if verdict["logins_required"] == false {
+        text += "Authentication is not required, so everyone has every permission: see `roost \
+                 access require`\n";
+    }
+    text
 }
 
 /// The advice for clients that still use the old password.

@@ -289,7 +289,10 @@ impl Shell {
     /// Runs a command that must succeed, and returns its stdout.
     pub(crate) async fn ok(&self, line: &str) -> String {
         let output = self.run(line).await;
-        assert!(output.code == 0 && output.err.is_empty(), "{line}: {output:?}");
+
+        // Tests grant permissions before they create what the grants are for.
+        let is_quiet = output.err.lines().all(|warning| warning.contains("\" matches no "));
+        assert!(output.code == 0 && is_quiet, "{line}: {output:?}");
         output.out
     }
 

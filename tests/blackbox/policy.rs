@@ -20,12 +20,36 @@ async fn policies_are_set_tested_read_and_removed_from_the_command_line() {
     assert!(all.iter().all(|policy| policy["built_in"] == true), "something is left: {listed}");
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_command_line_explains_a_misspelt_grant_and_a_denial() {
+    let cluster = Cluster::start(1).await;
+    let shell = Shell { endpoints: cluster.endpoints() };
+    shell.ok(r#"create -p /services/orders/providers/a '{"host":"127.0.0.1","port":1}'"#).await;
+
+    let granted = shell.run("access grant register service:ORDERS --to anyone --name all").await;
+    assert_eq!((granted.code, granted.out.as_str()), (0, "all\n"));
+    assert!(granted.err.contains("did you mean service:orders?"), "{granted:?}");
+    shell.ok("access grant register service:orders --to anyone --name all").await;
+
+    let policy = r#"'{"pattern":"service:ORDERS","allow":[{"who":["192.0.2.0/24"]}]}'"#;
+    let set = format!("policy set admission owner {policy} --reason r --require-force");
+    shell.fails(1, &set, &["orders would lose a"]).await;
+    shell.ok(&format!("{set} --force")).await;
+
+    for (from, verdict) in
+        [("", "no: the policy owner"), ("--from 192.0.2.1", "yes: the grant all")]
+    {
+        let output = shell.ok(&format!("access test anyone register service:orders {from}")).await;
+        assert!(output.starts_with(verdict), "{output}");
+    }
+}
+
 async fn check_set_and_remove(cluster: &Cluster, shell: &Shell) {
     assert_eq!(
         shell
             .ok(&format!("policy set disconnect web {POLICY_JSON} --reason 'it restarts often'"))
             .await,
-        ""
+        "warning: \"/services/web/providers/*\" matches no path yet\n"
     );
 
     let table = shell.ok("policy ls disconnect").await;

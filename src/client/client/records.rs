@@ -58,6 +58,15 @@ impl Client {
         self.put_record(format!("/v1/access/grants/{}", encode_element(name)), grant).await
     }
 
+    /// Like [`Client::set_grant`], but returns raw JSON, which includes any `warnings`.
+    pub async fn set_grant_with_warnings(
+        &self,
+        name: &str,
+        grant: &SetGrant,
+    ) -> Result<Value, Error> {
+        self.put_record(format!("/v1/access/grants/{}", encode_element(name)), grant).await
+    }
+
     /// Revokes a grant. Fails with `no_node` if the grant does not exist.
     pub async fn remove_grant(&self, name: &str, reason: Option<&str>) -> Result<Done, Error> {
         self.remove(format!("/v1/access/grants/{}", encode_element(name)), reason).await
@@ -83,6 +92,12 @@ impl Client {
 
     /// Checks whether an identity is allowed to perform an action.
     pub async fn test_access(&self, request: &TestAccess) -> Result<AccessTested, Error> {
+        self.send(&Call::new(Method::POST, "/v1/access/test", RetryPolicy::Read).json(request))
+            .await
+    }
+
+    /// Like [`Client::test_access`], but with raw JSON, which includes the `reason` for a denial.
+    pub async fn explain_access(&self, request: &Value) -> Result<Value, Error> {
         self.send(&Call::new(Method::POST, "/v1/access/test", RetryPolicy::Read).json(request))
             .await
     }

@@ -296,11 +296,12 @@ impl Policies {
         // The readers of a service ask for the entries of its lists. Whether any other read of etcd
         // keys reveals a registration is for `Tree::subscribe_denial` to decide.
         if reach == Reach::Entries || !is_etcd_path(path) {
-            found.policies.extend(services.find(&self.layouts, path));
+            found.policies.extend(services.find_ignoring_case(&self.layouts, path));
         }
         if reach == Reach::Subtree {
             found.policies.extend(services.iter().filter(|(_, policy)| {
-                policy.pattern.services().is_some_and(|named| self.layouts.leads_to(named, path))
+                let named = policy.pattern.services();
+                named.is_some_and(|named| self.layouts.leads_to_in_any_case(named, path))
             }));
         }
     }

@@ -7,7 +7,7 @@ use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 use roost_core::access::Right;
 
 use super::changes::{audit, deletions, edits, preview, undo};
-use super::cluster::{access, backup, operation};
+use super::cluster::{access, access_trial, backup, operation};
 use super::incidents::{history, overview};
 use super::policies::{blocks, mode, overrides, policy_trial, protection};
 use super::request::front::{Gate, RouteState, fallback, front};
@@ -141,7 +141,7 @@ fn declare(server: Option<&HttpServer>) -> (Router<HttpServer>, OpenApi) {
             true,
             ADMINISTRATORS,
         )
-        .for_operators(routes!(access::test_access), false, ADMINISTRATORS)
+        .for_operators(routes!(access_trial::test_access), false, ADMINISTRATORS)
         .namespaced(routes!(live::register_live), false)
         .namespaced(routes!(watch::subscribe_service), false)
         .unlimited(routes!(watch::watch, stream::watch_services))

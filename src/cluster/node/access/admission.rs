@@ -6,16 +6,17 @@
 
 use std::sync::atomic::Ordering;
 
-use roost_core::access;
-use roost_core::identity::{client_address, is_super};
+use roost_core::access::{self, Right};
+use roost_core::identity::{client_address, is_super, permits};
 use roost_core::policy::{self, Denial, Kind, Policy, Reach, WriteRequest};
 use roost_core::sites;
 use roost_core::system::{DRAINS, LOSSES, SITES, SUSPECTS, copy_site, tombstone_scope};
 use roost_core::tree::{Lifetime, Tree, is_health_path};
-use roost_core::types::{AclId, Error, Feature, KeyRange, Op, Requirement, SessionId};
+use roost_core::types::{AclId, Error, Feature, KeyRange, Op, Perms, Requirement, SessionId};
 use roost_core::watch::{WatchKind, WatchMode};
 
 use super::consul::consul_writes;
+use super::intent::{is_restore, is_trial};
 use super::keys::{TxnAccesses, check_new_directories, enclosing_path};
 use super::{Actor, AuditedAction};
 use crate::node::NodeAccess;
@@ -67,7 +68,11 @@ impl NodeAccess<'_> {
     /// several writes calls this for the later ones, so that it does not stop halfway.
     pub fn check_in_advance(self, authority: &[AclId], op: &Op) -> Result<(), Error> {
         self.permit(SessionId::NONE, authority, op)?;
+        self.check_policies(authority, op)
+    }
 
+    /// Like [`NodeAccess::check_in_advance`], for a caller that checks the permissions itself.
+    pub fn check_policies(self, authority: &[AclId], op: &Op) -> Result<(), Error> {
         // A denial in `observe` mode is recorded when the op is submitted.
         let root = self.node.local();
         check_each(&root, op, |op, multi_index| {
@@ -133,6 +138,15 @@ impl NodeAccess<'_> {
         denial: Denial,
         multi_index: Option<u32>,
     ) -> Result<(), Error> {
+        if is_trial(who.1) {
+            let Denial { rule, why, is_enforced } = denial;
+            return if is_enforced {
+                Err(Error::Forbidden { rule, why, multi_index })
+            } else {
+                Ok(())
+            };
+        }
+
         let applier = &self.node.inner.applier;
         let now_ms = self.node.wall_ms();
         applier.journal.record_denial((root.zxid(), now_ms), who, (op, path), &denial);
@@ -150,8 +164,7 @@ impl NodeAccess<'_> {
             return Ok(());
         }
 
-        // `rule` is either `policy` or `policy/rule-id`.
-        let name = rule.split('/').next().unwrap_or_default();
+        let name = policy_name(&rule);
         let author = root.policies().get(Kind::Admission, name).map_or("", |policy| &policy.set_by);
         let cause = format!("admission policy {name}, set by {author}: {why}");
         self.node.inner.access.refusals.record(client_address(who.1), &cause, now_ms);
@@ -283,5 +296,35 @@ fn find_denial(
     }
 
     let proposed = WriteRequest { path: &path, data, is_ephemeral, authority };
-    Ok(policy::write_denial(root.policies(), &proposed).map(|denial| (path, denial)))
+    let denial = if is_restore(authority) {
+        restore_denial(root, &proposed)
+    } else {
+        policy::write_denial(root.policies(), &proposed)
+    };
+    Ok(denial.map(|denial| (path, denial)))
+}
+
+/// Like [`policy::write_denial`], without the policies that the client may remove.
+fn restore_denial(root: &Tree, proposed: &WriteRequest<'_>) -> Option<Denial> {
+    let authority = proposed.authority;
+    let folder = root.get(&policy::kind_path(Kind::Admission));
+    let may_remove = |policy: &Policy| {
+        root.access().covers(authority, &policy.pattern, Right::Operate)
+            && folder.is_some_and(|folder| permits(folder.acl(), authority, Perms::DELETE))
+    };
+
+    let mut binding = root.policies().clone();
+    loop {
+        let denial = policy::write_denial(&binding, proposed)?;
+        let name = policy_name(&denial.rule);
+        if !binding.get(Kind::Admission, name).is_some_and(may_remove) {
+            return Some(denial);
+        }
+        binding.remove(Kind::Admission, name);
+    }
+}
+
+/// Returns the name of the policy in `rule`, which is either `policy` or `policy/rule-id`.
+fn policy_name(rule: &str) -> &str {
+    rule.split('/').next().unwrap_or_default()
 }

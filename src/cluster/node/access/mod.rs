@@ -6,6 +6,7 @@
 //! | `founder` | creates the first administrator of a new cluster from the configuration |
 //! | `permit` | decides which permission an op or a subscription requires |
 //! | `admission` | checks a request against permissions and policies before it reaches the log |
+//! | `intent` | marks a request as a trial or a restore |
 //! | `blocks` | tells the protocols which clients an operator has blocked |
 //! | `keys` | breaks an etcd transaction into parts that `permit` and `admission` can check |
 //! | `anonymous_clients`, `rejections` | track unauthenticated and recently rejected clients |
@@ -15,6 +16,7 @@ pub(crate) mod anonymous_clients;
 pub(crate) mod blocks;
 mod consul;
 pub(crate) mod founder;
+pub(crate) mod intent;
 mod keys;
 pub(crate) mod login;
 pub(crate) mod permit;

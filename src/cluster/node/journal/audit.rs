@@ -36,6 +36,7 @@ use super::change::{AppliedChange, Author, author_from_data, is_audited_system_z
 use super::member_lines::{is_member_record, member_line};
 use super::recent_lines::LineSource;
 use crate::node::NodeAccess;
+use crate::node::access::intent::is_intent;
 use crate::node::access::{Actor, AuditedAction};
 
 /// The `op` of the line that marks a snapshot install.
@@ -489,6 +490,7 @@ pub(crate) fn identity_names(authority: &[AclId]) -> Vec<String> {
         request_reason(std::slice::from_ref(*id)).is_none()
             && **id != on_behalf()
             && !is_member_record(id)
+            && !is_intent(id)
             && Guard::from_entry(id).is_none()
     };
     authority.iter().filter(is_identity).take(AUDIT_WHO_MAX).map(name).collect()

@@ -37,6 +37,45 @@ impl Tree {
         lists
     }
 
+    /// Like [`Tree::instance_lists_of`], but ignores the case of the name, as admission policies
+    /// do.
+    pub fn instance_lists_in_any_case(&self, services: &ServicePattern) -> Vec<&ZnodePath> {
+        let Some(name) = services.name.as_deref() else { return self.instance_lists_of(services) };
+
+        let mut lists: Vec<&ZnodePath> = Vec::new();
+        if let Some(namespace) = services.namespace.as_deref() {
+            for spelling in self.spellings(namespace, name) {
+                lists.extend(self.services().lists(namespace, &spelling).iter());
+            }
+        } else {
+            let name = name.to_lowercase();
+            let all = self.services().occupied();
+            let selected = all.filter(|(_, other, _)| other.to_lowercase() == name);
+            lists.extend(selected.flat_map(|(_, _, lists)| lists.iter()));
+        }
+
+        lists.retain(|path| self.is_list_of_instances(path));
+        lists
+    }
+
+    /// Returns the variants of `name` in upper and lower case with which a service's name starts.
+    /// They are extended letter by letter, so that the cost does not depend on other services.
+    fn spellings(&self, namespace: &str, name: &str) -> BTreeSet<String> {
+        let mut prefixes = BTreeSet::from([String::new()]);
+        for letter in name.chars() {
+            let mut longer = BTreeSet::new();
+            for prefix in &prefixes {
+                longer.insert(format!("{prefix}{letter}"));
+                longer.insert(format!("{prefix}{}", letter.to_lowercase()));
+                longer.insert(format!("{prefix}{}", letter.to_uppercase()));
+            }
+
+            longer.retain(|prefix| self.services().named(namespace, prefix, "").next().is_some());
+            prefixes = longer;
+        }
+        prefixes
+    }
+
     fn is_list_of_instances(&self, path: &ZnodePath) -> bool {
         self.layouts().list_at(path.as_str()).is_some_and(|list| list.category.is_instances())
     }

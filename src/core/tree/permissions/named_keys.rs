@@ -122,7 +122,7 @@ impl Tree {
             lists.push(path);
         } else if reach == Reach::Subtree {
             let denied = policy::services_denied_to(&self.policies, authority);
-            let all = denied.iter().flat_map(|services| self.instance_lists_of(services));
+            let all = denied.iter().flat_map(|services| self.instance_lists_in_any_case(services));
             let revealed = all.filter(|list| list.self_and_ancestors().any(|above| above == path));
             lists.extend(revealed.filter(|list| is_read(list)).map(|list| list.as_str()));
         }

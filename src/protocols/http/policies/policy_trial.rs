@@ -24,7 +24,7 @@ use roost_core::types::{AclId, CreateMode, Data, Feature, Op, SessionId, Txn, Zn
 
 use super::override_trial::{OverrideChange, preview_override};
 use super::protection::ProtectedService;
-use super::{PolicyDraft, prepare_drafts, preview_effect};
+use super::{PolicyDraft, prepare_drafts, preview_effect, replacement_warning};
 use crate::http::{BodyRequest, HttpResult, HttpServer, ServiceError, answer, watch};
 
 #[derive(Debug, Deserialize, ToSchema)]
@@ -147,11 +147,15 @@ pub(crate) async fn test_policy(
         Some(fields) => prepare_drafts(&server, &caller, (kind, name), fields).await?,
         None => Vec::new(),
     };
-    let mut result =
-        work_on(POLICY_TEST_ZNODES_MAX, || preview_effect(&server, &caller.authority, &drafts));
 
     let view = server.latest().await?;
     let tree = &view.tree;
+    let mut result =
+        work_on(POLICY_TEST_ZNODES_MAX, || preview_effect(&server, &caller.authority, &drafts));
+    if body.name.is_some() {
+        result.warnings.extend(replacement_warning(tree, &caller.authority, kind, &drafts));
+    }
+
     let readable = ReadableTree { tree, authority: &caller.authority };
     let mut policies: Policies = tree.policies().clone();
 
@@ -355,7 +359,8 @@ struct PatternMatches {
 /// Of a service that is named, those are the instances or their lists, depending on the `kind`.
 fn find_matches(readable: &ReadableTree<'_>, kind: Kind, pattern: &Pattern) -> PatternMatches {
     let tree = readable.tree;
-    let mut paths = tree.pattern_candidates(pattern);
+    let patterns = spellings(tree, kind, pattern);
+    let mut paths = tree.pattern_roots(&patterns).into_iter().flat_map(|root| tree.subtree(root));
     let mut count = 0;
     let mut examples = Vec::new();
 
@@ -368,7 +373,7 @@ fn find_matches(readable: &ReadableTree<'_>, kind: Kind, pattern: &Pattern) -> P
 
         let path = path.to_string();
         if !is_subject
-            || !pattern.matches_in(tree.layouts(), &path)
+            || !patterns.iter().any(|pattern| pattern.matches_in(tree.layouts(), &path))
             || !readable.may_see_name(&path)
         {
             continue;
@@ -379,6 +384,17 @@ fn find_matches(readable: &ReadableTree<'_>, kind: Kind, pattern: &Pattern) -> P
         }
     }
     PatternMatches { count, is_truncated: paths.next().is_some(), examples }
+}
+
+/// Returns `pattern` and, for an admission policy, the services whose names differ only in case.
+fn spellings(tree: &Tree, kind: Kind, pattern: &Pattern) -> Vec<Pattern> {
+    let named = pattern.services().filter(|it| kind == Kind::Admission && it.name.is_some());
+    let paths = named.into_iter().flat_map(|services| tree.instance_lists_in_any_case(services));
+
+    let others = paths.filter(|path| !pattern.matches_in(tree.layouts(), path.as_str()));
+    let lists = others.filter_map(|path| tree.layouts().list_at(path.as_str()));
+    let patterns = lists.filter_map(|list| Pattern::for_service(list.namespace, &list.service));
+    patterns.chain([pattern.clone()]).collect()
 }
 
 /// Returns a copy of `tree` in which the policy is set. A policy in `observe` mode is enforced in

@@ -166,6 +166,30 @@ fn a_subscription_rule_covers_only_the_keys_that_reveal_instances() {
     }
 }
 
+#[test]
+fn a_subscription_rule_ignores_the_case_of_its_name_but_a_grant_does_not() {
+    let mut tree = secured("service:WEB");
+    let terms = r#""allow":[{"what":"subscribe","who":["group:web"]}]"#;
+    set_policy(&mut tree, "admission/web", "service:WEB", terms);
+    set_policy(&mut tree, "admission/set", "service:PROD/PAY", terms);
+    store(&mut tree, "/etcd/service/wEb/=a", ENDPOINT);
+    store(&mut tree, "/etcd/service/webs/=a", ENDPOINT);
+
+    for (path, is_restricted) in [
+        ("/services/web/providers", true),
+        ("/dubbo/Web", true),
+        ("/serverset/prod", true),
+        ("/etcd/service", true),
+        ("/etcd/service/webs", false),
+        ("/dubbo/webs", false),
+        ("/ns/web", false),
+    ] {
+        let denial = tree.subscribe_denial(path, Reach::Subtree, &user("bob"));
+        assert_eq!(denial.is_some(), is_restricted, "{path}");
+    }
+    assert!(!tree.may(&user("ann"), "/services/web/providers", Right::Read));
+}
+
 /// Version 0.9.0 cannot parse these records, and so ignores them.
 #[test]
 fn names_and_groups_have_no_effect_before_their_feature_level() {

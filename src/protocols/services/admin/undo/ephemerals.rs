@@ -265,8 +265,8 @@ impl Restorer<'_> {
         let tree = self.node.local();
         let mut ops = create_ops(&tree, znodes, &self.counters);
 
-        // `reason_to_deny` has already checked the caller. Act as the registry, because otherwise
-        // only the owner could create these znodes.
+        // `reason_to_deny` and `select_admitted` have already checked the caller. Act as the
+        // registry, because otherwise only the owner could create these znodes.
         let mut authority = self.caller.authority.clone();
         authority.push(on_behalf());
 

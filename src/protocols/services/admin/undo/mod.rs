@@ -5,12 +5,14 @@
 //! |---|---|
 //! | `plan` | decides what changes, for whole keys |
 //! | `overwrites` | looks up the values that a transaction overwrote |
+//! | `admission` | leaves out what the admission policies deny |
 //! | `counters` | prevents sequence numbers from being reused |
 //! | `ephemerals` | decides which ephemeral znodes go back to their sessions |
 //! | `transactions` | turns a plan into as few transactions as possible |
 //!
 //! A restore must not weaken a lock. Everything that is not restored is reported.
 
+mod admission;
 mod counters;
 mod ephemerals;
 mod overwrites;
@@ -19,7 +21,7 @@ mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use roost_cluster::node::{Consistency, DeletedZnode, Deletion, Node};
+use roost_cluster::node::{Consistency, DeletedZnode, Deletion, Node, restore_intent};
 use roost_core::access::Right;
 use roost_core::api::{NotRestored, Undone};
 use roost_core::policy;
@@ -186,9 +188,11 @@ pub(crate) async fn restore(
     let undone = request.deletion.as_ref().map_or(u64::MAX, Deletion::zxid);
     let later = history.iter().take_while(|deletion| deletion.zxid() > undone).count();
 
+    let mut caller = caller.clone();
+    caller.authority.push(restore_intent());
     let mut restorer = Restorer {
         node,
-        caller: caller.clone(),
+        caller,
         deletion: request.deletion.as_ref(),
         later_deletions: &history[..later],
         counters: Counters::new(request.counters.clone(), &request.znodes, &history),
@@ -339,6 +343,7 @@ impl Restorer<'_> {
         }
 
         self.select_ephemerals(&tree, &mut plan.creations);
+        self.select_admitted(&tree, &mut plan);
         let folders = self.select_counters(&tree, &mut plan.creations);
         plan.drop_empty_key_folders();
         plan.keep_later_restrictions(&tree, self.later_deletions);
@@ -347,7 +352,9 @@ impl Restorer<'_> {
         let (writes, ephemerals) = group_writes(plan, &folders);
         let txns = writes.to_txns(&tree, authority, &self.counters, request.dry_run)?;
         for txn in &txns {
-            self.node.access().permit(*session, authority, &Op::Multi(txn.ops.clone()))?;
+            let op = Op::Multi(txn.ops.clone());
+            self.node.access().permit(*session, authority, &op)?;
+            self.node.access().check_policies(authority, &op)?;
         }
         Ok((txns, ephemerals))
     }
