@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Measures how often a ZooKeeper client reads stale data at a follower, and what fresh data costs.
 
-    scripts/bench/fresh_reads.py --binary NEW --release OLD [--publish]
+    scripts/bench/fresh_reads.py --binary NEW [--release OLD] [--publish]
 
 Compares roost, roost with zk.linearizable_reads, an earlier release and ZooKeeper. Each has three
 servers on this machine, and they take turns. Takes under two minutes. Requires an otherwise idle
@@ -118,9 +118,10 @@ def measure(args: argparse.Namespace, scratch: pathlib.Path) -> dict[str, list[R
     systems = {
         "roost": Servers("roost", args.binary, scratch, within),
         "roost, linearizable reads": Servers("roost", args.binary, scratch, within, ["--linearizable-reads"]),
-        read_version(args.release): Servers("roost", args.release, scratch, within),
         zookeeper: Servers("zookeeper", args.binary, scratch, within),
     }
+    if args.release:
+        systems[read_version(args.release)] = Servers("roost", args.release, scratch, within)
 
     rounds: dict[str, list[Round]] = {name: [] for name in systems}
     with contextlib.ExitStack() as running:
@@ -145,7 +146,7 @@ def format_cell(label: str, rounds: list[Round]) -> str:
 def publish(args: argparse.Namespace, rounds: dict[str, list[Round]], table: Table) -> None:
     setup = {
         "binary": programs.describe_binary(args.binary),
-        "release": programs.describe_binary(args.release),
+        "release": args.release and programs.describe_binary(args.release),
         "machine": programs.describe_machine(),
         "jvm_warm_up_s": args.warm_up,
     }
@@ -158,7 +159,7 @@ def publish(args: argparse.Namespace, rounds: dict[str, list[Round]], table: Tab
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--binary", type=pathlib.Path, required=True, help="an optimized build of roost")
-    parser.add_argument("--release", type=pathlib.Path, required=True, help="a release, built with the same profile")
+    parser.add_argument("--release", type=pathlib.Path, help="a release, built with the same profile")
     parser.add_argument("--rounds", type=int, default=3, help="each takes about 22 s (default: 3)")
     parser.add_argument("--warm-up", type=int, default=30, metavar="SECONDS", help="ZooKeeper's warm-up (default: 30)")
     parser.add_argument("--dir", help="where the servers' files go: its disk is what is measured")
