@@ -180,6 +180,7 @@ async fn only_instances_are_counted_and_each_service_is_reported_once() {
     assert_eq!(reports.samples("both"), "lost 2, left 1");
     assert_eq!(fields_of(&reports.services, "both", &["providers"]), json!([1]));
 
+    // The losses form one incident, whose finding is named after its worst service.
     for (service, standing, samples, findings) in [
         ("web", json!(["down", 0, 1, 1]), "lost 1, left 0", &["no_providers", "unparsable"][..]),
         ("typo", json!(["empty", 0, 0, 1]), "", &["unparsable"]),
@@ -187,7 +188,7 @@ async fn only_instances_are_counted_and_each_service_is_reported_once() {
             "private",
             json!(["degraded", 0, 1, 1]),
             "lost 1, left 1",
-            &["lost_providers", "unparsable"],
+            &["no_providers", "unparsable"],
         ),
         ("vanished", json!(["down", 0, 1, 0]), "lost 1, left 0", &["no_providers"]),
         ("locked", json!(["ok", 1, 0, 0]), "", &[]),
