@@ -148,6 +148,9 @@ fn describe_change(line: &AuditLine) -> String {
         "create" => "set",
         "set" | "set_acl" => "changed",
         "expire" => "had set the expiry of",
+        "purge" => "purged the history of",
+        "set_mode" => return "changed the mode".to_owned(),
+        "raise_zxid" => return "raised the zxid".to_owned(),
         _ => "removed",
     };
 
