@@ -84,8 +84,8 @@ fn node_address(instance: &Instance, checked: &CheckedService) -> Option<IpAddr>
     bare_host(copy["node"]["address"].as_str()?).parse().ok()
 }
 
-/// Looks up the first of `candidates` that exists and that the client may subscribe to. Fails if
-/// the node has no memory to load it.
+/// Looks up the first of `candidates` that exists and that the client may subscribe to. Services
+/// without instances come last. Fails if the node has no memory to load one.
 pub(super) async fn find(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
@@ -94,24 +94,31 @@ pub(super) async fn find(
     candidates: Vec<ServiceQuery>,
 ) -> Result<Lookup, ServiceError> {
     let namespace = scope.namespace.as_str();
-    for candidate in &candidates {
-        let service = (scope, candidate.service.as_str());
-        if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await? {
-            return Ok(lookup);
-        }
-    }
 
-    // DNS names are case-insensitive, but registry names are not, so try the other spellings.
-    for candidate in &candidates {
-        // Lowercase names are the most common but sort last, so iterate in reverse.
-        let names = catalogue.find_ignoring_case_in(authority, namespace, &candidate.service);
-        for name in names.into_iter().rev() {
-            let service = (scope, &*name);
-            if let Some(lookup) = find_exact(catalogue, tree, authority, service, candidate).await?
-            {
-                return Ok(lookup);
+    // Any consumer can create a service's folders, so they must not hide another one's instances.
+    let mut empty_service = None;
+    for is_exact in [true, false] {
+        for candidate in &candidates {
+            // DNS names are case-insensitive, but registry names are not.
+            let names = if is_exact {
+                vec![Arc::from(candidate.service.as_str())]
+            } else {
+                catalogue.find_ignoring_case_in(authority, namespace, &candidate.service)
+            };
+
+            // Lowercase names are the most common but sort last, so iterate in reverse.
+            for name in names.into_iter().rev() {
+                match find_exact(catalogue, tree, authority, (scope, &*name), candidate).await? {
+                    Some((lookup, false)) => empty_service = empty_service.or(Some(lookup)),
+                    Some((Lookup::NotFound, _)) if empty_service.is_some() => {}
+                    Some((lookup, true)) => return Ok(lookup),
+                    None => {}
+                }
             }
         }
+    }
+    if let Some(lookup) = empty_service {
+        return Ok(lookup);
     }
 
     // Resolvers that use QNAME minimization query a name's suffixes first, and stop at NXDOMAIN.
@@ -126,15 +133,16 @@ pub(super) async fn find(
     Ok(if candidates.first().is_some_and(is_suffix) { Lookup::Parent } else { Lookup::NotFound })
 }
 
-/// Looks up the service called exactly `name`, and applies the tag of `query`. Returns `None` if
-/// the service does not exist or the client may not subscribe to it.
+/// Looks up the service called exactly `name`, and applies the tag of `query`. Returns the result,
+/// and whether the service has any instances. Returns `None` if the service does not exist or the
+/// client may not subscribe to it.
 async fn find_exact(
     catalogue: &Catalogue<Targets>,
     tree: &Tree,
     authority: &[AclId],
     (scope, name): (&SiteScope, &str),
     query: &ServiceQuery,
-) -> Result<Option<Lookup>, ServiceError> {
+) -> Result<Option<(Lookup, bool)>, ServiceError> {
     let namespace = scope.namespace.as_str();
     if ServiceView::for_subscriber(tree, authority, Selection::new(namespace, name)).is_err() {
         return Ok(None);
@@ -153,13 +161,15 @@ async fn find_exact(
     } else {
         service.response(routable_targets).await
     };
-    let Some(tag) = &query.tag else { return Ok(Some(Lookup::Service(targets))) };
+    let has_instances = service.instances().next().is_some();
+    let Some(tag) = &query.tag else { return Ok(Some((Lookup::Service(targets), has_instances))) };
 
     let has_tag =
         |target: &&DnsTarget| target.tags.iter().any(|other| other.eq_ignore_ascii_case(tag));
     let tagged: Arc<[DnsTarget]> = targets.iter().filter(has_tag).cloned().collect();
     // A tag without instances is treated like an unknown service.
-    Ok(Some(if tagged.is_empty() { Lookup::NotFound } else { Lookup::Service(tagged) }))
+    let lookup = if tagged.is_empty() { Lookup::NotFound } else { Lookup::Service(tagged) };
+    Ok(Some((lookup, has_instances)))
 }
 
 /// Returns the targets of the instances that should receive traffic.

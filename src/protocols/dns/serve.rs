@@ -320,6 +320,7 @@ mod tests {
 
     use roost_cluster::node::{Node, testing};
     use roost_core::registry::CheckedService;
+    use roost_core::types::SessionId;
 
     use super::*;
     use crate::dns::Section;
@@ -364,6 +365,30 @@ mod tests {
             let records = response.answers.iter().chain(&response.additionals);
             let data: Vec<String> = records.map(|record| record.data.to_string()).collect();
             assert_eq!(data.join(" "), expected, "{service} {kind}");
+        }
+        node.stop().await;
+    }
+
+    #[tokio::test]
+    async fn a_service_without_instances_does_not_hide_another_spelling() {
+        let (mut tree, session) = testing::with_session();
+        let data = json!({"host": "10.0.0.5", "port": 80}).to_string();
+        testing::put(&mut tree, session, "/services/Orders/providers/a", &data);
+        for folder in ["/services/orders/providers", "/services/idle/providers"] {
+            testing::put(&mut tree, SessionId::NONE, folder, "");
+        }
+
+        let node = Node::with_tree(tree).await;
+        let server = DnsServer::new(node.clone(), Section::default(), "dc1".to_owned());
+        for (service, records) in [("orders", 1), ("ORDERS", 1), ("idle", 0)] {
+            let mut request = Message::query();
+            let name = Name::from_ascii(format!("{service}.service.consul.")).unwrap();
+            request.add_query(Query::query(name, RecordType::A));
+
+            let query = request.to_vec().unwrap();
+            let response = server.handle_query(&query, [10, 0, 0, 7].into(), Transport::Udp).await;
+            let response = Message::from_vec(&response.unwrap()).unwrap();
+            assert_eq!(response.answers.len(), records, "{service}");
         }
         node.stop().await;
     }
