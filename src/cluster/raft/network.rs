@@ -166,6 +166,9 @@ impl Link {
         rpc: AppendEntriesRequest<TypeConfig>,
         interval: Duration,
     ) -> Rpc<AppendResult<TypeConfig>> {
+        // On a slow link, a heartbeat follows the previous response immediately. Let openraft
+        // record that response first, or the age in this one would be too high by a round trip.
+        tokio::task::yield_now().await;
         self.check_not_quiet()?;
 
         // A repeat has no age, because its commit index is outdated and must not make the
