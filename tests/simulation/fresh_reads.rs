@@ -43,8 +43,12 @@ fn the_clients_of_a_follower_do_not_wait_for_its_disk() {
 
 #[test]
 fn the_commit_leaves_the_leader_before_the_reply() {
-    for seed in sample(1..=4) {
+    for seed in sample(1..=6) {
         let (mut world, [leader, followers @ ..]) = start_cluster(seed);
+
+        // Keep the two acknowledgements apart. Unlike real sockets, the simulated network wakes a
+        // connection from outside the runtime, and such a task waits behind all others.
+        world.stall_disk(followers[seed as usize % 2], 1_000);
 
         let links = world.links.clone();
         world.run_on(leader, |node| async move {
