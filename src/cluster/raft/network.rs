@@ -171,10 +171,6 @@ impl Link {
         tokio::task::yield_now().await;
         self.check_not_quiet()?;
 
-        // On a slow link, this heartbeat directly follows the response to the previous one. Let
-        // Raft count that response first, or the age would be a whole round trip too high.
-        tokio::task::yield_now().await;
-
         // A repeat has no age, because its commit index is outdated and must not make the
         // follower's state look fresh.
         let repeat: AppendMessage = (None, rpc.clone());
