@@ -5,6 +5,7 @@ any failure they register again, and that needs a login.
 """
 
 import asyncio
+import asyncio.sslproto
 import base64
 import contextlib
 import json
@@ -104,6 +105,14 @@ async def time_until_registered(providers: list[Provider]) -> float:
     return NEVER
 
 
+async def record_pauses(pauses_s: list[float]) -> None:
+    """The providers share one thread. If the machine starves it, the nodes are right to expire them."""
+    while True:
+        due = time.monotonic() + 0.1
+        await asyncio.sleep(0.1)
+        pauses_s.append(time.monotonic() - due)
+
+
 async def restart_under_providers(cluster: prepared.PreparedCluster, logins: list[str]) -> list[Row]:
     tls = ssl.create_default_context(cafile=cluster.env["ROOST_CA"])
     providers: list[Provider] = []
@@ -121,6 +130,9 @@ async def restart_under_providers(cluster: prepared.PreparedCluster, logins: lis
 
     tokens = {provider.token for provider in providers}
     cluster.restart()
+
+    pauses_s = [0.0]
+    tasks.append(asyncio.create_task(record_pauses(pauses_s)))
     seconds = await time_until_registered(providers)
     for task in tasks:
         task.cancel()
@@ -130,6 +142,7 @@ async def restart_under_providers(cluster: prepared.PreparedCluster, logins: lis
     return [
         rows.duration(f"All {len(providers):,} providers are back", seconds, is_required=True),
         Row("Sessions lost", lost, f"{lost} of {len(providers)}", has_failed=lost > 0),
+        rows.remark("Longest pause of the providers themselves", f"{max(pauses_s):.1f} s"),
     ]
 
 
@@ -138,6 +151,9 @@ def restart(setup: Setup, *, are_passwords_chosen: bool) -> list[Row]:
     network.create([])
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+
+    # By default, asyncio clears 256 KiB for every TLS connection.
+    asyncio.sslproto.SSLProtocol.max_size = 4096
 
     count = SERVICES_OPTIMIZED if is_optimized(setup.binary) else SERVICES_UNOPTIMIZED
     with prepared.start(setup.binary, network.SCRATCH) as cluster:
