@@ -106,6 +106,8 @@ class ChildrenWatch extends Watch {
     if (this.hasState && !this.isCurrent) await this.waitForState();
 
     const cursor = { pending: difference(new Map(), this.children), skippedFrom: undefined };
+    // The first loop moves the watch to a feed of its own.
+    if (!this.cursors.size) this.suspend();
     this.cursors.add(cursor);
     try {
       await this.waitForState();

@@ -5,6 +5,9 @@
 // one resumes from the lowest position, and each watch skips the changes that it already has.
 //
 // A node refuses the whole stream if one path is denied. The feed then splits in halves, until that path is alone.
+//
+// A watch that needs every change has a feed to itself. A node may replace the changes of a whole stream with a snapshot: when
+// the permissions of one path change, or when the stream resumes and one path keeps no history.
 
 import { RoostError, isRefusal } from "./errors.js";
 import { Subscription } from "./subscription.js";
@@ -32,7 +35,7 @@ export class Feed extends Subscription {
   #isNew = true;
   #isCurrent = false;
   #isRefused = false;
-  /** False if a proxy has refused a longer URL. */
+  /** False if its watch needs every change, or if a proxy has refused a longer URL. */
   #mayGrow = true;
   #failedAttempts = 0;
 
@@ -60,7 +63,10 @@ export class Feed extends Subscription {
     const allowsStale = watch.allowsStale && !watch.hasState;
     const key = JSON.stringify(watch.settings);
     const isSuitable = feed => feed.#isNew && feed.#allowsStale === allowsStale && feed.#hasRoom(key, [watch.target]);
-    ([...feeds].find(isSuitable) ?? new Feed(watch.settings, allowsStale)).#add([watch]);
+
+    const feed = (!watch.needsEveryChange && [...feeds].find(isSuitable)) || new Feed(watch.settings, allowsStale);
+    feed.#mayGrow = !watch.needsEveryChange;
+    feed.#add([watch]);
   }
 
   get #all() {

@@ -103,7 +103,7 @@ export class Watch {
 
     // The application is likely to discard the object now. If it does not, its next call asks again.
     const refusal = this.#refusal;
-    if (!this.#users) this.#suspend();
+    if (!this.#users) this.suspend();
     throw refusal;
   }
 
@@ -117,10 +117,11 @@ export class Watch {
 
   /** The last loop suspends the watch until its next use, because the garbage collector may take a long time. */
   endLoop() {
-    if (--this.#users === 0) this.#suspend();
+    if (--this.#users === 0) this.suspend();
   }
 
-  #suspend() {
+  /** Leaves the feed. The next use starts from a new snapshot. */
+  suspend() {
     this.feed?.remove(this);
     this.position = this.#refusal = undefined;
     this.isCurrent = false;
@@ -145,7 +146,7 @@ export class Watch {
   close() {
     this.isClosed = true;
     this.#stopListening();
-    this.#suspend();
+    this.suspend();
     this.endRefresh();
   }
 }

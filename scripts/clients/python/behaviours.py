@@ -133,6 +133,25 @@ class Subscriptions(ProgramTest):
             wait_for(lambda: program.do("next_state", of="barrier") == {"a": ""}, "the state in another loop")
 
     @in_both_languages
+    def test_a_loop_misses_no_change_because_of_other_subscriptions(self):
+        # Without a history, a stream that restarts cannot catch up.
+        policy = json.dumps({"pattern": f"{self.path}/**", "keep": False})
+        command = ["roost", "policy", "set", "history", self.path[1:], policy, "--reason", "a test"]
+        subprocess.run(command, stdin=subprocess.DEVNULL, check=True, capture_output=True)
+
+        program = self.launch()
+        child = f"{self.path}/jobs/a"
+        program.do("create", path=child)
+        program.do("follow", name="other", kind="value", path=f"{self.path}/other")
+        program.do("follow", name="jobs", kind="children", path=f"{self.path}/jobs")
+        self.assertEqual(program.do("next_event", of="jobs"), f"created {child}")
+
+        for number in range(10):
+            program.do("follow", name=str(number), kind="value", path=f"{self.path}/{number}")
+            roost.Client().multi([{"op": "set", "path": child}] * 2)
+            self.assertEqual([program.do("next_event", of="jobs") for _ in range(2)], [f"changed {child}"] * 2)
+
+    @in_both_languages
     def test_closing_a_client_ends_what_it_has_started(self):
         link = self.serve(CountingLink())
         program = self.launch(link.endpoint)

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
+from ._feed import isolate
 from ._settings import Settings
 from ._target import Kind, Target, znode_target
 from ._tree import Znode, parse_znode, quote_path
@@ -50,8 +51,6 @@ class _Cursor:
 
 
 class _ChildrenWatch(Watch):
-    needs_every_change = True
-
     def __init__(self, target: Target, settings: Settings, allows_stale: bool) -> None:
         super().__init__(target, settings, allows_stale)
         self.children: dict[str, Znode] = {}
@@ -104,6 +103,7 @@ class _ChildrenWatch(Watch):
             cursor.pending.extend(_difference({}, self.children))
             self._cursors.append(cursor)
         try:
+            isolate(self)
             yield cursor
         finally:
             self._cursors.remove(cursor)
@@ -172,7 +172,7 @@ class FollowedChildren(Followed[_ChildrenWatch]):
     def __iter__(self) -> Iterator[ChildChange]:
         watch = self._watch
         # A loop in a forked process must not start with the parent's state.
-        if watch.has_state:
+        if watch.awaits_refresh:
             watch.wait_for_state(FIRST_STATE_S)
 
         with watch.cursor() as cursor:
@@ -181,7 +181,7 @@ class FollowedChildren(Followed[_ChildrenWatch]):
 
     async def __aiter__(self) -> AsyncIterator[ChildChange]:
         watch = self._watch
-        if watch.has_state:
+        if watch.awaits_refresh:
             await watch.wait_for_state_async(FIRST_STATE_S)
 
         with watch.cursor() as cursor:

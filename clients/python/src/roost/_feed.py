@@ -5,6 +5,9 @@ start on a feed of their own, where they cannot hold up the others. Once they ha
 feed. That one resumes from the lowest position, and each watch skips the changes that it already has.
 
 A node refuses the whole stream if one path is denied. The feed then splits in halves, until that path is alone.
+
+A watch that needs every change has a feed to itself. A node may replace the changes of a whole stream with a snapshot:
+when the permissions of one path change, or when the stream resumes and one path keeps no history.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ if TYPE_CHECKING:
 # A feed restarts for watches that come and go at most this often, in seconds.
 RESTART_S = 0.1
 
-# The lock guards this list, and which feed each watch belongs to. Only a feed's own thread takes watches from it.
+# The lock guards this list, and which feed each watch belongs to.
 _feeds: list[Feed] = []
 _feeds_lock = threading.RLock()
 
@@ -45,16 +48,19 @@ class Feed(Subscription):
         self._is_new = True
         self._is_current = False
         self._is_refused = False
-        # False if a proxy has refused a longer URL.
+        # False if its watch needs every change, or if a proxy has refused a longer URL.
         self._may_grow = True
 
         # The watches in the current request, and how far its response has got.
         self._asked: dict[Target, list[Watch]] = {}
         self._position: int | None = None
 
+    def _owns(self, watch: Watch) -> bool:
+        return watch.feed is self and not watch.is_closed
+
     def _all(self) -> list[Watch]:
         with _feeds_lock:
-            return [watch for watches in self._watches.values() for watch in watches if not watch.is_closed]
+            return [watch for watches in self._watches.values() for watch in watches if self._owns(watch)]
 
     def _add(self, watches: Iterable[Watch]) -> None:
         for watch in watches:
@@ -82,7 +88,7 @@ class Feed(Subscription):
 
     def _is_interrupted(self) -> bool:
         # A watch that joins meanwhile waits for the next request.
-        return all(watch.is_closed for watches in self._asked.values() for watch in watches)
+        return not any(self._owns(watch) for watches in self._asked.values() for watch in watches)
 
     def _accepts_stale(self) -> bool:
         return self._allows_stale and self._is_new
@@ -118,8 +124,9 @@ class Feed(Subscription):
 
     def _save_position(self) -> None:
         if self._position is not None:
-            for watch in self._served():
-                watch.position = max(watch.position or 0, self._position)
+            with _feeds_lock:
+                for watch in self._served():
+                    watch.position = max(watch.position or 0, self._position)
 
     def _take(self, event: str, data: Any) -> None:
         if event == "stale" and not self._is_fallback:
@@ -130,8 +137,10 @@ class Feed(Subscription):
         elif event == "snapshot":
             for watches, state in zip(self._asked.values(), data["watches"]):
                 for watch in watches:
-                    watch.position = data["zxid"]
-                    watch.replace(state["znodes"])
+                    with watch.changed:
+                        if self._owns(watch):
+                            watch.position = data["zxid"]
+                            watch.replace(state["znodes"])
         elif event == "message":
             value = data["holder"] and (data["holder"]["value"] or {}) if "holder" in data else data["value"]
             for watch in self._served():
@@ -149,8 +158,9 @@ class Feed(Subscription):
 
         for target, part in parts.items():
             for watch in self._asked[target]:
-                if zxid > (watch.position or 0):
-                    watch.apply(part)
+                with watch.changed:
+                    if self._owns(watch) and zxid > (watch.position or 0):
+                        watch.apply(part)
 
     def _reached(self, position: int) -> None:
         is_first = self._position is None
@@ -195,8 +205,9 @@ class Feed(Subscription):
         )
 
     def _forget_position(self) -> None:
-        for watch in self._all():
-            watch.position = None
+        with _feeds_lock:
+            for watch in self._all():
+                watch.position = None
 
     def _lost(self) -> None:
         with _feeds_lock:
@@ -237,18 +248,21 @@ class Feed(Subscription):
             feed._is_new = self._is_new
             feed._is_refused = True
             feed._may_grow = may_grow
-            feed._launch(watch for group in half for watch in group)
+            feed._launch(watch for group in half for watch in group if self._owns(watch))
         self._keep_only([])
 
 
 def _start(watch: Watch) -> None:
     # A stale state could be older than the one that the watch already has.
     allows_stale = watch.allows_stale and not watch.has_state
-    for feed in _feeds:
+    for feed in [] if watch.needs_every_change else _feeds:
         is_suitable = feed._is_new and feed._allows_stale == allows_stale
         if is_suitable and feed._has_room(watch.settings, [watch.target]):
             return feed._add([watch])
-    Feed(watch.settings, allows_stale)._launch([watch])
+
+    feed = Feed(watch.settings, allows_stale)
+    feed._may_grow = not watch.needs_every_change
+    feed._launch([watch])
 
 
 def subscribe(watch: Watch) -> None:
@@ -256,6 +270,21 @@ def subscribe(watch: Watch) -> None:
     with _feeds_lock:
         if watch.feed is None and not watch.is_closed:
             _start(watch)
+
+
+def isolate(watch: Watch) -> None:
+    """Restarts a watch on a feed of its own, unless it has one."""
+    with _feeds_lock, watch.changed:
+        if watch.needs_every_change or watch.is_closed:
+            return
+        watch.needs_every_change = True
+        watch.awaits_refresh = watch.has_state
+        watch.position = None
+
+        shared = watch.feed
+        _start(watch)
+        if shared is not None:
+            shared.outdate()
 
 
 def _reset_in_child() -> None:

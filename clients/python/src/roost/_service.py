@@ -171,6 +171,8 @@ class Service:
         self._wait(CALL_S)
         cursor = _Cursor(self)
         while not cursor.is_closed():
+            if self._awaits_refresh:
+                self._wait(CALL_S)
             with self._lock:
                 has_moved = self._lock.wait_for(cursor.advance, GUARD_CHECK_S)
             if has_moved and not cursor.is_closed():
@@ -181,6 +183,8 @@ class Service:
         await in_thread(self._wait, CALL_S)
         cursor = _Cursor(self)
         while not cursor.is_closed():
+            if self._awaits_refresh:
+                await in_thread(self._wait, CALL_S)
             if await self._lock.wait_for_async(cursor.advance, GUARD_CHECK_S) and not cursor.is_closed():
                 yield cursor.providers
 

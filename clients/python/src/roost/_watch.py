@@ -44,7 +44,7 @@ class Watch:
         # A zxid up to which the state is complete. The feed may be further.
         self.position: int | None = None
         self.is_current = False
-        self._awaits_refresh = self.has_state
+        self.awaits_refresh = self.has_state
         self._refusal: RoostError | None = None
 
     def replace(self, znodes: list[Any]) -> None:
@@ -69,11 +69,11 @@ class Watch:
 
     def end_refresh(self) -> None:
         with self.changed:
-            self._awaits_refresh = False
+            self.awaits_refresh = False
             self.changed.notify_all()
 
     def _is_settled(self) -> bool:
-        return (self.has_state and not self._awaits_refresh) or self._refusal is not None or self.is_closed
+        return (self.has_state and not self.awaits_refresh) or self._refusal is not None or self.is_closed
 
     def _failure(self) -> Exception:
         if (refusal := self._refusal) is not None:
@@ -97,14 +97,14 @@ class Watch:
             self.end_refresh()
 
     def wait_for_state(self, timeout: float) -> None:
-        if not self.has_state or self._awaits_refresh:
+        if not self.has_state or self.awaits_refresh:
             timeout = self._begin_wait(timeout)
             with self.changed:
                 self.changed.wait_for(self._is_settled, timeout)
             self._end_wait(timeout)
 
     async def wait_for_state_async(self, timeout: float) -> None:
-        if not self.has_state or self._awaits_refresh:
+        if not self.has_state or self.awaits_refresh:
             await self.changed.wait_for_async(self._is_settled, self._begin_wait(timeout))
             self._end_wait(timeout)
 
@@ -157,6 +157,8 @@ class Followed(Generic[W]):
     @property
     def stale(self) -> bool:
         """Whether no node currently confirms the state. The last one stays available meanwhile."""
+        if self._watch.awaits_refresh:
+            subscribe(self._watch)
         return self._watch.is_closed or not self._watch.is_current
 
     def close(self) -> None:
