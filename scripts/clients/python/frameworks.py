@@ -6,11 +6,11 @@ Runs all frameworks without arguments."""
 
 import contextlib
 import http.client
+import itertools
 import os
 import pathlib
 import re
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -19,6 +19,7 @@ import unittest
 
 import roost
 
+from dev_cluster import Ports
 from suite import PATIENCE_S, main, wait_for
 
 CLIENTS = pathlib.Path(__file__).parents[3] / "clients"
@@ -65,10 +66,9 @@ FRAMEWORKS = {
 }
 
 
-def free_port():
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return probe.getsockname()[1]
+# The system could give an ephemeral port to another connection while its server is down.
+RESERVED = Ports()
+PORTS = itertools.count(RESERVED.base)
 
 
 class Program:
@@ -76,7 +76,7 @@ class Program:
 
     def __init__(self, framework, service, stack, *arguments):
         files, command = FRAMEWORKS[framework]
-        self.port, self.service = free_port(), service
+        self.port, self.service = next(PORTS), service
         # Programs for node find their packages above their directory.
         self.dir = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory(dir=os.environ.get("ROOST_PROGRAMS"))))
         for name, text in files.items():
