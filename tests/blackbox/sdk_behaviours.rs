@@ -147,8 +147,11 @@ impl Runner<'_> {
         let path = format!("{root}{relative}");
         let source = match kind {
             "value" => Source::Value(registry.follow(ValueSource::Znode(path)).into()),
-            "tree" => Source::Children(registry.follow_tree(&path).into(), String::new()),
-            _ => Source::Children(registry.follow_children(&path).into(), format!("{relative}/")),
+            "tree" => Source::Children(registry.follow_tree(&path).shared().into(), String::new()),
+            _ => Source::Children(
+                registry.follow_children(&path).shared().into(),
+                format!("{relative}/"),
+            ),
         };
 
         let mut follower = Follower { source, state: Value::Null, events: VecDeque::new() };

@@ -16,8 +16,8 @@ async fn a_follower_whose_queue_overflows_still_gets_each_change_once() {
     let cluster = Cluster::start(1).await;
     let registry = Registry::at(&cluster.endpoints()).unwrap();
     Shell { endpoints: cluster.endpoints() }.ok("create -p /a/b first").await;
-    let mut slow = registry.follow_children("/a");
-    let mut quick = registry.follow_children("/a");
+    let mut slow = registry.follow_children("/a").shared();
+    let mut quick = registry.follow_children("/a").shared();
     assert_eq!(slow.next().await.unwrap(), quick.next().await.unwrap());
 
     let mut history = Vec::new();
@@ -32,6 +32,29 @@ async fn a_follower_whose_queue_overflows_still_gets_each_change_once() {
     registry.tree().delete("/a/b", None).await.unwrap();
     let last = timeout(WAIT_TIMEOUT, slow.next()).await.unwrap().unwrap();
     assert!(matches!(last[..], [ChildChange::Deleted(_)]), "{last:?}");
+}
+
+#[tokio::test]
+async fn a_folder_without_history_loses_no_change_while_other_followers_come_and_go() {
+    let cluster = Cluster::start(1).await;
+    let registry = Registry::at(&cluster.endpoints()).unwrap();
+    let shell = Shell { endpoints: cluster.endpoints() };
+    shell.ok(r#"policy set history none '{"pattern":"/a/**","keep":false}' --reason test"#).await;
+    shell.ok("create -p /a/b first").await;
+
+    let mut other = registry.follow(ValueSource::Znode("/other".into()));
+    other.next().await.unwrap();
+    let mut folder = registry.follow_children("/a");
+    folder.next().await.unwrap();
+
+    for value in 0..20 {
+        registry.tree().set("/a/b", vec![value], None).await.unwrap();
+        registry.follow(ValueSource::Znode("/third".into())).next().await.unwrap();
+    }
+    for value in 0..20 {
+        timeout(WAIT_TIMEOUT, folder.next()).await.unwrap().unwrap();
+        assert_eq!(folder.children()["b"].data, [value]);
+    }
 }
 
 #[tokio::test]

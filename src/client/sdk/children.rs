@@ -59,6 +59,14 @@ impl FollowedChildren {
         FollowedChildren { follower, known, has_started: false }
     }
 
+    /// Shares a connection with the registry's other followed paths. Call it before the first
+    /// [`next`](Self::next). Where a `history` policy keeps no past values, several changes may
+    /// then arrive as one difference.
+    pub fn shared(mut self) -> FollowedChildren {
+        self.follower.may_share = true;
+        self
+    }
+
     /// Lets the subscription start without a quorum, from the newest state that a node has.
     pub fn allow_stale(mut self) -> FollowedChildren {
         self.follower.allows_stale = true;

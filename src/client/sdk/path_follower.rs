@@ -1,15 +1,18 @@
-//! Follows one path: catches up with a request of its own, and then joins a shared stream.
+//! Follows one path, on a stream of its own or on a shared one.
+//!
+//! A shared stream resumes whenever its followers change, and a `history` policy can forbid the
+//! replay of what it has missed. A follower that needs every single change therefore cannot share.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backoff::Backoff;
 use super::registry::Registry;
 use super::shared_watch::WatchShare;
-use crate::client::model::{Change, Snapshot};
-use crate::client::{Error, PollResponse, WatchFilter, WatchKind, WatchPosition};
+use crate::client::model::{Change, Snapshot, WatchEvent};
+use crate::client::{Error, PollResponse, Watch, WatchFilter, WatchKind, WatchPosition};
 
 /// How long a follower waits for others to catch up, before it uses another connection.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -27,6 +30,7 @@ enum FollowerPhase {
     Starting,
     CatchingUp { since: WatchPosition, not_before: Instant },
     Sharing(WatchShare),
+    Alone(Box<Watch>),
 }
 
 #[derive(Debug)]
@@ -37,6 +41,8 @@ pub(super) struct PathFollower {
     /// What remains of the latest response, whose size the node limits.
     ready: VecDeque<PathUpdate>,
     backoff: Backoff,
+    has_started: bool,
+    pub(super) may_share: bool,
     pub(super) allows_stale: bool,
     /// Whether the latest response came from a node without a quorum.
     pub(super) is_stale: bool,
@@ -50,6 +56,8 @@ impl PathFollower {
             phase: FollowerPhase::Starting,
             ready: VecDeque::new(),
             backoff: Backoff::up_to(RETRY_DELAY_MAX),
+            has_started: false,
+            may_share: kind == WatchKind::Data,
             allows_stale: false,
             is_stale: false,
         }
@@ -58,16 +66,49 @@ impl PathFollower {
     /// Waits for the next update. The first one is a snapshot, after which this only fails if the
     /// cluster rejects the subscription. Cancel safe.
     pub(super) async fn next(&mut self) -> Result<PathUpdate, Error> {
+        if self.has_started {
+            return self.receive().await;
+        }
+
+        let allows_stale = self.allows_stale;
+        let client = self.registry.client();
+        let filter = self.filter.clone();
+        let from_newest_node =
+            async { client.wait_for_outage().await.catch_up(&filter, None, false).await };
+        let first = tokio::select! {
+            update = self.receive() => update.map_err(advise_allow_stale)?,
+            response = from_newest_node, if allows_stale => {
+                self.accept(response?);
+                self.receive().await?
+            }
+        };
+
+        self.has_started = true;
+        Ok(first)
+    }
+
+    async fn receive(&mut self) -> Result<PathUpdate, Error> {
         loop {
             if let Some(update) = self.ready.pop_front() {
                 return Ok(update);
             }
 
             match &mut self.phase {
-                FollowerPhase::Starting => {
-                    let response = self.start().await?;
+                FollowerPhase::Starting if self.may_share => {
+                    let response = self.catch_up(None).await?;
                     self.accept(response);
                 }
+                FollowerPhase::Starting => {
+                    self.registry.learn_members().await;
+                    self.watch_alone(None, None);
+                }
+                FollowerPhase::Alone(watch) => match watch.next().await {
+                    Ok(WatchEvent::Snapshot(state)) => return Ok(PathUpdate::Snapshot(state)),
+                    Ok(WatchEvent::Change(change)) => return Ok(PathUpdate::Change(change)),
+                    Ok(_) => self.backoff.succeeded(),
+                    Err(error) if !self.has_started || is_rejection(&error) => return Err(error),
+                    Err(_) => sleep(self.backoff.failed(rand::random())).await,
+                },
                 FollowerPhase::CatchingUp { since, not_before } => {
                     let since = since.clone();
                     sleep_until(*not_before).await;
@@ -92,15 +133,10 @@ impl PathFollower {
         }
     }
 
-    async fn start(&self) -> Result<PollResponse, Error> {
-        let from_newest_node = async {
-            let newest = self.registry.client().wait_for_outage().await;
-            newest.catch_up(&self.filter, None, false).await
-        };
-        tokio::select! {
-            outcome = self.catch_up(None) => outcome.map_err(advise_allow_stale),
-            outcome = from_newest_node, if self.allows_stale => outcome,
-        }
+    fn watch_alone(&mut self, since: Option<u64>, cluster: Option<String>) {
+        // The snapshot of a node without a quorum could undo changes that were already returned.
+        let watch = self.registry.tree().watch(std::slice::from_ref(&self.filter), since);
+        self.phase = FollowerPhase::Alone(Box::new(watch.with_cluster(cluster).requiring_quorum()));
     }
 
     async fn catch_up(&self, since: Option<&WatchPosition>) -> Result<PollResponse, Error> {
@@ -121,6 +157,8 @@ impl PathFollower {
         let since = WatchPosition { cluster, zxid };
         if stale {
             self.schedule_catch_up(since);
+        } else if !self.may_share {
+            self.watch_alone(Some(zxid), since.cluster);
         } else {
             let share = WatchShare::join(&self.registry, &self.filter, &since);
             self.phase = FollowerPhase::Sharing(share);
