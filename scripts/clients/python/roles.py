@@ -141,6 +141,21 @@ class Limits(RolesTest):
         role.fails(f"override set harm --service {service} --weight 0 --ttl 1h --reason test --force")
         self.assertEqual(self.admin.statuses(service), ["up"])
 
+    def test_a_consumer_cannot_use_up_the_quota_of_the_providers(self) -> None:
+        self.admin.ok("access grant follow service:small --to user:shop")
+        admin, client = self.kazoo(self.admin), self.kazoo(self.consumer)
+        client.ensure_path("/service/small/consumer")
+
+        def set_quota(path: str, znodes: int) -> None:
+            limits = f"count=-1,bytes=-1=;byteHardLimit=-1;countHardLimit={znodes}".encode()
+            admin.create(f"/zookeeper/quota{path}/zookeeper_limits", limits, makepath=True)
+            admin.create(f"/zookeeper/quota{path}/zookeeper_stats")
+
+        set_quota("/service/small", 20)
+        self.assertRaises(NoAuthError, client.create, "/service/small/consumer/shop", ephemeral=True)
+        set_quota("/service/small/consumer", 5)
+        client.create("/service/small/consumer/shop", ephemeral=True)
+
     def test_a_consumer_adds_no_instance_and_locks_nobody_out(self) -> None:
         # Without an admission policy, the grant alone has to prevent all of this.
         self.admin.ok("access grant follow service:open --to user:shop")

@@ -39,6 +39,12 @@ impl NacosRequest<'_> {
         let exists = id == DEFAULT || may_create && tree.get(path.as_str()).is_some();
 
         if !exists {
+            // The write itself would also be allowed to a consumer, as the folder of a service.
+            if !may_create {
+                let session = self.caller.session;
+                node.access().permit_at(session, authority, path.as_str(), Right::Register)?;
+            }
+
             let data = Some(Data::new(b""));
             let plan =
                 |tree: &Tree| Ok(tree.create_ops(&path, data.clone(), CreateMode::Persistent));

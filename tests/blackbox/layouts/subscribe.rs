@@ -12,9 +12,7 @@ use super::ways::Way;
 use crate::harness::{Process, WAIT_TIMEOUT, create_log};
 
 const CANNOT_DRAIN: Exception = Exception {
-    applies: |row| {
-        matches!(row.way(), Way::Curator | Way::Motan | Way::Kratos | Way::Serverset | Way::Custom)
-    },
+    applies: |row| matches!(row.way(), Way::Motan | Way::Kratos | Way::Serverset | Way::Custom),
     reason: "the format cannot tell its own clients about a drain",
 };
 

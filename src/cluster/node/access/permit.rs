@@ -145,11 +145,24 @@ impl NodeAccess<'_> {
         let follows = |path: &ZnodePath| access.may(authority, path.as_str(), Right::Follow);
         let is_entry = |path: &ZnodePath| root.ephemeral_right(path.as_str()) == Right::Follow;
 
+        // Entries could use up a hard quota that the providers need, unless their list has its own.
+        let has_hard_quota = |path: &str| {
+            let quota = ZnodePath::parse(path).ok().and_then(|path| root.quota(&path));
+            quota.is_some_and(|it| it.limits.znodes_hard.or(it.limits.bytes_hard).is_some())
+        };
+        let shares_quota = |entry: &ZnodePath| {
+            entry.self_and_ancestors().any(has_hard_quota)
+                && !entry.parent_str().is_some_and(has_hard_quota)
+        };
+
         match op {
+            Op::SetOwn { path, .. } | Op::SetData { path, .. } if shares_quota(path) => Some(right),
             Op::Create { parent, name, acl, mode, .. } => {
                 let number = if mode.is_sequential() { "0" } else { "" };
                 let Ok(path) = parent.child(&format!("{name}{number}")) else { return Some(right) };
-                if !root.is_consumer_znode(&path, acl, *mode) {
+                if !root.is_consumer_znode(&path, acl, *mode)
+                    || mode.is_ephemeral() && shares_quota(&path)
+                {
                     return Some(right);
                 }
 

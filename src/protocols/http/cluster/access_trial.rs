@@ -116,7 +116,7 @@ fn authority_of(who: &Grantee, address: IpAddr) -> Vec<AclId> {
 }
 
 /// The name of the grant that a request relies on, and the result of its checks.
-type Verdict<'a> = (Option<&'a str>, Result<(), ServiceError>);
+type TrialOutcome<'a> = (Option<&'a str>, Result<(), ServiceError>);
 
 /// A request of an imagined client.
 struct Trial<'a> {
@@ -144,7 +144,7 @@ impl<'a> Trial<'a> {
         Ok(())
     }
 
-    fn on_services(&self, pattern: &Pattern) -> Verdict<'a> {
+    fn on_services(&self, pattern: &Pattern) -> TrialOutcome<'a> {
         let access = self.tree.access();
         let grant = access.find_covering_grant(&self.who, pattern, self.right);
 
@@ -189,7 +189,7 @@ impl<'a> Trial<'a> {
         ServiceView::new(self.tree, &self.authority, selection).map(drop)
     }
 
-    fn on_path(&self, path: &ZnodePath) -> Verdict<'a> {
+    fn on_path(&self, path: &ZnodePath) -> TrialOutcome<'a> {
         let checked = match self.right {
             Right::Read | Right::Follow => self.check_read(path.as_str()),
             Right::Register | Right::Write => self.check_write(path),
