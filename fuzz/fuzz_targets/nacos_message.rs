@@ -11,12 +11,16 @@ mod fair_limit;
 mod fields;
 #[path = "../../src/protocols/nacos/frame.rs"]
 mod frame;
+#[path = "../../src/protocols/http_server/json_memory.rs"]
+mod json_memory;
 #[path = "../../src/protocols/http_server/frame.rs"]
 mod parts;
 #[path = "../../src/protocols/nacos/frame/testing.rs"]
 mod testing;
 
 mod http_server {
+    pub(crate) use crate::json_memory::estimate_memory;
+
     pub(crate) mod grpc {
         pub(crate) use crate::parts::Parts;
     }

@@ -15,12 +15,32 @@ use roost_cluster::node::Node;
 use roost_core::identity::Peer;
 use roost_core::limits::{BODY_BYTES_DRAINED_MAX, HTTP_BODY_MS_MAX};
 use roost_core::types::Error;
+use roost_net::text::strip_bom;
 
-use super::reserve_json_memory;
+use super::estimate_memory;
 use crate::services::ServiceError;
 
 /// The retry delay in ms for a request whose body does not fit in the memory budget.
 const RETRY_AFTER_MS: u64 = 100;
+
+/// A body that grows by no more than this many bytes needs no reservation, so that registrations
+/// and heartbeats never wait behind a large request.
+const FREE_BYTES_MAX: usize = 64 << 10;
+
+/// Waits for the memory to parse the request body `json`. Keep the permit until the response has
+/// been built: the ops, events and results of a multi take the place of its parsed objects.
+pub(crate) async fn reserve_json_memory(
+    node: &Node,
+    json: &[u8],
+) -> Result<Option<OwnedSemaphorePermit>, ServiceError> {
+    let bytes = estimate_memory(strip_bom(json).as_deref().unwrap_or(json));
+    if bytes <= json.len() + FREE_BYTES_MAX {
+        return Ok(None);
+    }
+
+    // Box the future, so that requests that do not wait stay small.
+    Ok(Some(Box::pin(node.sessions().reserve_request_memory(bytes)).await?))
+}
 
 /// One request's share of the memory budget for bodies. It is released when the last clone is
 /// dropped. A protocol adds it to the request as an extension, and drops it once it has responded.

@@ -62,12 +62,14 @@ mod wake;
 
 pub(crate) use authorization::{authorization, check_client};
 pub(crate) use blocked::check_unblocked;
-pub(crate) use body::{BODY_TIMED_OUT, BodyBudget, BodyError, read_body, try_read_body};
+pub(crate) use body::{
+    BODY_TIMED_OUT, BodyBudget, BodyError, read_body, reserve_json_memory, try_read_body,
+};
 pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};
 pub(crate) use joined_body::joined_body;
-pub(crate) use json_memory::{VALUE_BYTES, estimate_memory, reserve_json_memory};
+pub(crate) use json_memory::{VALUE_BYTES, estimate_memory};
 pub(crate) use list_gate::ListGate;
 pub(crate) use node::{check_readiness, client_network, wait_for_failover, with_limits};
 pub(crate) use parameters::parameters;
