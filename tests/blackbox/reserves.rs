@@ -40,19 +40,26 @@ pub(crate) fn http_client(address: IpAddr) -> Client {
     Client::builder().no_proxy().local_address(address).build().unwrap()
 }
 
+async fn connect_from(address: IpAddr, port: u16) -> TcpStream {
+    let socket = TcpSocket::new_v4().unwrap();
+
+    // A bound port cannot be shared between destinations. Once half of all ports are taken, Linux
+    // searches for so long that the node closes a leak's first connections as idle.
+    if address != Ipv4Addr::LOCALHOST {
+        socket.bind(SocketAddr::new(address, 0)).unwrap();
+    }
+    socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.unwrap()
+}
+
 /// Opens a ZooKeeper session from `address`. Returns `None` if the node closes the connection.
 pub(crate) async fn open_session(address: IpAddr, port: u16) -> Option<Connection> {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::new(address, 0)).unwrap();
-    let stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.unwrap();
+    let stream = connect_from(address, port).await;
     Connection::open(Box::new(stream), &ConnectRequest::new(SESSION_TIMEOUT_MS)).await.ok()
 }
 
 /// Opens a connection to the HTTP API from `address`. Returns `None` unless it serves a client.
 pub(crate) async fn keep_connection(address: IpAddr, port: u16) -> Option<TcpStream> {
-    let socket = TcpSocket::new_v4().unwrap();
-    socket.bind(SocketAddr::new(address, 0)).unwrap();
-    let mut stream = socket.connect((Ipv4Addr::LOCALHOST, port).into()).await.unwrap();
+    let mut stream = connect_from(address, port).await;
     stream.write_all(b"GET /v1/znodes/zookeeper HTTP/1.1\r\nhost: localhost\r\n\r\n").await.ok()?;
 
     let mut status = [0; 12];
