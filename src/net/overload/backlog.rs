@@ -1,24 +1,30 @@
 //! The order in which accepted connections are served: urgent requests before the others, and the
-//! newest of each kind first.
+//! newest of the others first.
 //!
 //! A heartbeat or a deregistration often arrives on a connection of its own. It is cheap, and its
 //! timeout does more harm than that of a new client, which only tries again.
+//!
+//! Such requests are taken from both ends of their queue in turn. The newest has the most time left.
+//! But when a node is slow, most new ones are copies of requests that it is already working on, and
+//! those must not bury a client that has no other way in.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::task::{Context, Poll, Waker};
 
+use futures::FutureExt;
 use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
+use tokio::task::coop::unconstrained;
 
 use super::has_left;
 
 /// How much of a request is examined, in bytes. This covers a TLS ClientHello with a post-quantum
 /// key share.
 const PEEKED_BYTES: usize = 2_048;
-/// How many connections are checked for their first bytes each time that one is served. tokio lets
-/// a task read from 128 sockets before it has to yield.
-const CHECKED_MAX: usize = 64;
+/// How many connections are checked for their first bytes each time that one is served. This keeps
+/// up with the 128 that tokio lets the acceptor take before it has to yield.
+const CHECKED_MAX: usize = 256;
 /// After this many urgent or final connections, an ordinary one is served, so that none starves.
 const URGENT_IN_A_ROW_MAX: usize = 16;
 
@@ -40,7 +46,7 @@ pub(super) type Classifier = Box<dyn Fn(&[u8]) -> RequestPriority + Send + Sync>
 /// A connection, its client's address and its permit.
 type Accepted<P> = (TcpStream, SocketAddr, P);
 
-/// The connections that wait to be served. The next one of each queue is at its back.
+/// The connections that wait to be served. The newest one of each queue is at its back.
 pub(super) struct Backlog<P> {
     pub(super) classify: Option<Classifier>,
     urgent: VecDeque<Accepted<P>>,
@@ -72,6 +78,11 @@ impl<P> Backlog<P> {
         }
     }
 
+    /// Returns whether an urgent or a final request is known to be waiting.
+    pub(super) fn has_urgent(&self) -> bool {
+        !self.urgent.is_empty() || !self.final_requests.is_empty()
+    }
+
     /// Removes the connection to serve next.
     pub(super) fn pop(&mut self) -> Option<(Accepted<P>, RequestPriority)> {
         // A single connection needs no order, which saves an idle node a system call.
@@ -80,11 +91,14 @@ impl<P> Backlog<P> {
         }
 
         if self.urgent_in_a_row < URGENT_IN_A_ROW_MAX || self.ordinary.is_empty() {
+            let takes_newest = self.urgent_in_a_row.is_multiple_of(2);
+            let take = if takes_newest { VecDeque::pop_back } else { VecDeque::pop_front };
             self.urgent_in_a_row += 1;
-            if let Some(next) = self.urgent.pop_back() {
+
+            if let Some(next) = take(&mut self.urgent) {
                 return Some((next, RequestPriority::Urgent));
             }
-            if let Some(next) = self.final_requests.pop_back() {
+            if let Some(next) = take(&mut self.final_requests) {
                 return Some((next, RequestPriority::Final));
             }
         }
@@ -120,14 +134,18 @@ impl<P> Backlog<P> {
     /// queue. The others are checked again after the rest. A silent one costs no system call.
     fn sort_some(&mut self) {
         let Some(classify) = &self.classify else { return };
-        let context = &mut Context::from_waker(Waker::noop());
         let mut bytes = [0; PEEKED_BYTES];
 
-        for accepted in self.unsorted.split_off(self.unsorted.len().saturating_sub(CHECKED_MAX)) {
+        for _ in 0..self.unsorted.len().min(CHECKED_MAX) {
+            let Some(accepted) = self.unsorted.pop_front() else { break };
             let mut peeked = ReadBuf::new(&mut bytes);
-            match accepted.0.poll_peek(context, &mut peeked) {
-                Poll::Pending => self.unsorted.push_front(accepted),
-                Poll::Ready(_) => match classify(peeked.filled()) {
+
+            // In a flood, accepting has used up the task's cooperative budget, and tokio would
+            // report every connection as silent.
+            let peek = poll_fn(|context| accepted.0.poll_peek(context, &mut peeked));
+            match unconstrained(peek).now_or_never() {
+                None => self.unsorted.push_back(accepted),
+                Some(_) => match classify(peeked.filled()) {
                     RequestPriority::Ordinary => self.ordinary.push_back(accepted),
                     RequestPriority::Urgent => self.urgent.push_back(accepted),
                     RequestPriority::Final => self.final_requests.push_back(accepted),
@@ -142,33 +160,56 @@ mod tests {
     use std::io::Write;
 
     use tokio::net::TcpListener;
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
 
     use super::*;
 
-    #[tokio::test]
-    async fn urgent_requests_go_first_without_starving_the_others() {
+    /// Queues a connection for each of `requests`, and returns them in the order of service.
+    async fn serve(requests: &[&'static str]) -> Vec<&'static str> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut backlog = Backlog::new(Some(Box::new(|bytes: &[u8]| match bytes {
-            b"urgent" => RequestPriority::Urgent,
-            b"final" => RequestPriority::Final,
+            [b'u', ..] => RequestPriority::Urgent,
+            [b'f', ..] => RequestPriority::Final,
             _ => RequestPriority::Ordinary,
         })));
 
         let mut clients = Vec::new();
-        for request in
-            ["urgent"; URGENT_IN_A_ROW_MAX + 1].into_iter().chain(["final", "old", "new", ""])
-        {
+        for request in requests {
             let mut client = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
             let (stream, peer) = listener.accept().await.unwrap();
             if !request.is_empty() {
                 client.write_all(request.as_bytes()).unwrap();
                 stream.readable().await.unwrap();
             }
-            backlog.push((stream, peer, request));
+            backlog.push((stream, peer, *request));
             clients.push(client);
         }
 
-        let served = Vec::from_iter(std::iter::from_fn(|| Some(backlog.pop()?.0.2)));
+        // This is the state in which a flood of connections leaves the acceptor's task.
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        Vec::from_iter(std::iter::from_fn(|| Some(backlog.pop()?.0.2)))
+    }
+
+    #[tokio::test]
+    async fn urgent_requests_go_first_without_starving_the_others() {
+        let mut requests = vec!["urgent"; URGENT_IN_A_ROW_MAX + 1];
+        requests.extend(["final", "old", "new", ""]);
+
+        let served = serve(&requests).await;
         assert_eq!(served[URGENT_IN_A_ROW_MAX..], ["new", "urgent", "final", "old", ""]);
+    }
+
+    #[tokio::test]
+    async fn a_flood_does_not_bury_an_earlier_heartbeat_or_deregistration() {
+        for early in ["urgent and early", "final and early"] {
+            for flood in [&early[..1], "ordinary", ""] {
+                let mut requests = vec![early];
+                requests.extend([flood; 80]);
+
+                assert!(serve(&requests).await[..2].contains(&early), "{early} before {flood:?}");
+            }
+        }
     }
 }

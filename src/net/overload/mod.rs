@@ -27,9 +27,9 @@
 //!   rejects all others until the gates have capacity again. Rejected clients retry or go to
 //!   another node.
 //! - HTTP ports accept every client, because they also serve operators, probes and established
-//!   sessions. [`NewestFirst`] queues their connections and releases one, or a batch on a gRPC
-//!   port, each time the other tasks have had a chance to run. It drops connections whose client
-//!   has left, which costs the node almost nothing, and lets urgent requests go first.
+//!   sessions. [`NewestFirst`] queues their connections and releases a few each time the other
+//!   tasks have had a chance to run. It drops connections whose client has left, which costs the
+//!   node almost nothing, and lets urgent requests go first.
 //! - On HTTP ports, clients that request a session wait at the gate. The newest goes first, because
 //!   it has the most time left. A client that has waited too long is told to retry when about half
 //!   of the waiting clients will have been served. Any earlier, and the node would just reject it
@@ -204,6 +204,13 @@ impl Gate {
 
         let _waiter = QueuedClient { gate: self, place };
         receiver.await.expect("the gate keeps the sender until it is this one's turn")
+    }
+
+    /// Returns a turn even if the limit has been reached, for a client that later ones must not
+    /// overtake. It counts like any other, so the acceptor lets fewer clients in.
+    pub(crate) fn urgent_turn(&self) -> Turn {
+        self.0.queue.lock().running += 1;
+        self.give_turn(self.0.clock.now_ms())
     }
 
     /// Waits up to [`ARRIVAL_MS_MAX`] for a turn. On timeout, returns the delay in ms after which
