@@ -289,6 +289,14 @@ impl Pacer {
         self.counted += count as u64;
         self.window_ms
     }
+
+    /// Widens the window to its maximum if the current period has as many messages as a whole second
+    /// may. This is for a load that is known to last, where a gradual rise would waste CPU time.
+    pub fn expect_lasting_load(&mut self) {
+        if !self.is_forced && self.counted >= PACING_MESSAGES_PER_S {
+            self.window_ms = PACING_WINDOW_MS_MAX;
+        }
+    }
 }
 
 /// Measures a rate in events per second.
@@ -464,6 +472,20 @@ mod tests {
         assert_eq!(pacer.record(2 * PACING_PERIOD_MS, 0), 0);
         pacer.record(2 * PACING_PERIOD_MS, 2 * LOAD + 1);
         assert_eq!(pacer.record(4 * PACING_PERIOD_MS, 0), PACING_WINDOW_MS_STEP);
+    }
+
+    #[test]
+    fn a_lasting_load_gets_the_widest_window_at_once_if_it_is_heavy() {
+        for (forced_ms, count, expected_ms) in [
+            (None, 10 * LOAD - 1, 0),
+            (None, 10 * LOAD, PACING_WINDOW_MS_MAX),
+            (Some(250), 10 * LOAD, 250),
+        ] {
+            let mut pacer = Pacer::new(forced_ms);
+            pacer.record(0, count);
+            pacer.expect_lasting_load();
+            assert_eq!(pacer.record(1, 0), expected_ms);
+        }
     }
 
     #[test]

@@ -453,6 +453,10 @@ impl Applier {
     }
 }
 
+/// A log entry that opens or closes this many sessions is part of a mass deployment. No port has a
+/// backlog when one begins, because providers stop over their established connections.
+const MASS_TURNOVER_SESSIONS: usize = 32;
+
 /// Returns the op and reply that may affect a session: the first pair of a multi, or else the
 /// transaction itself.
 fn session_part<'a>(op: &'a Op, reply: &'a Reply) -> (&'a Op, &'a Reply) {
@@ -567,8 +571,13 @@ impl ApplySink for Applier {
                 subscribers.clock_offset.observe(now_ms, tree.cluster_ms());
             }
 
-            subscribers.has_turnover = !session_changes.is_empty() || now < self.storm_until.load();
+            let is_storm = now < self.storm_until.load();
+            subscribers.has_turnover = is_storm || !session_changes.is_empty();
             self.publish(subscribers, index, now_ms, tree, changes);
+            if is_storm || session_changes.len() >= MASS_TURNOVER_SESSIONS {
+                subscribers.pacer.expect_lasting_load();
+            }
+
             for (op, reply) in &session_changes {
                 subscribers.channels.on_session_change(op, reply);
             }
