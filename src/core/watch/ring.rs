@@ -16,6 +16,9 @@ use crate::types::{Event, Stat, Zxid};
 #[derive(Debug)]
 pub struct Ring {
     changes: VecDeque<Arc<Change>>,
+    /// The zxids of `changes`. A search of the changes themselves would miss the CPU's cache at each
+    /// step.
+    zxids: VecDeque<Zxid>,
     bytes: usize,
     floor: Zxid,
     last: Zxid,
@@ -33,6 +36,7 @@ impl Ring {
     pub(super) fn new(floor: Zxid, txns_max: usize, bytes_max: usize) -> Ring {
         Ring {
             changes: VecDeque::new(),
+            zxids: VecDeque::new(),
             bytes: 0,
             floor,
             last: floor,
@@ -76,23 +80,14 @@ impl Ring {
         if zxid < self.floor {
             return None;
         }
-        let start = self.changes.partition_point(|change| change.zxid() <= zxid);
+        let start = self.zxids.partition_point(|other| *other <= zxid);
         Some(self.changes.range(start..))
     }
 
     /// Returns the change for `zxid`, or `None` if that transaction had no events or has been
     /// evicted. Takes O(log changes).
     pub fn get(&self, zxid: Zxid) -> Option<&Arc<Change>> {
-        // In a burst, nearly every transaction has events, so the distance from the newest one
-        // gives the index. A search would miss the CPU's cache at each step.
-        let distance = self.changes.back()?.zxid().0.checked_sub(zxid.0)?;
-        let guess = usize::try_from(distance).ok().and_then(|n| self.changes.iter().nth_back(n));
-        if guess.is_some_and(|change| change.zxid() == zxid) {
-            return guess;
-        }
-
-        let index = self.changes.binary_search_by_key(&zxid, |change| change.zxid()).ok()?;
-        self.changes.get(index)
+        self.changes.get(self.zxids.binary_search(&zxid).ok()?)
     }
 
     /// Returns the newest change if it exceeds the size limit on its own. The ring holds such a
@@ -111,6 +106,7 @@ impl Ring {
 
     fn evict_oldest(&mut self) -> Option<Arc<Change>> {
         let oldest = self.changes.pop_front()?;
+        self.zxids.pop_front();
         self.bytes -= oldest.bytes();
         self.floor = oldest.zxid();
         self.is_full = true;
@@ -127,6 +123,7 @@ impl Ring {
     pub(super) fn push(&mut self, change: Arc<Change>) {
         self.advance(change.zxid());
         self.bytes += change.bytes();
+        self.zxids.push_back(change.zxid());
         self.changes.push_back(change);
 
         while self.changes.len() > 1
@@ -161,6 +158,7 @@ impl Ring {
                 return;
             }
             self.bytes = bytes;
+            self.zxids.push_front(change.zxid());
             self.changes.push_front(Arc::new(change));
         }
     }

@@ -139,7 +139,7 @@ fn authenticate_owner(
 /// Returns whether a client is renewing or closing a session whose token it holds. As in ZooKeeper,
 /// that needs no credentials, so a provider stays registered while its password is rotated, and can
 /// always deregister.
-fn is_session_upkeep(method: &Method, path: &str, headers: &HeaderMap) -> bool {
+pub(super) fn is_session_upkeep(method: &Method, path: &str, headers: &HeaderMap) -> bool {
     [Method::PUT, Method::DELETE].contains(method)
         && path.starts_with(SESSIONS_PREFIX)
         && headers.contains_key(SESSION)

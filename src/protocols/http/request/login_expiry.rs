@@ -22,11 +22,11 @@ use futures::StreamExt;
 use roost_cluster::node::{ClientStream, Node};
 use roost_core::types::{AclId, Code, Error};
 
-use super::front::{Gate, RouteState};
+use super::front::{Gate, RouteState, is_session_upkeep};
 use crate::http::ServiceError;
 use crate::http::watch::events::EVENT_STREAM;
 use crate::http::watch::staleness::asks_for_stale;
-use crate::http_server::authorization;
+use crate::http_server::{PollOnWake, authorization};
 use crate::services::auth::{Identified, Login};
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
@@ -54,6 +54,7 @@ pub(crate) async fn run(front: &RouteState, request: Request, next: Next) -> Res
         return response;
     }
     let isolated = Box::pin(async move { wait_for_failover(&node, accepts_stale).await });
+    let isolated = PollOnWake::new(isolated);
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(isolated)))
 }
 
@@ -82,6 +83,11 @@ struct LoginExpiry {
 
 impl LoginExpiry {
     fn from_request(front: &RouteState, request: &Request) -> Option<LoginExpiry> {
+        // A heartbeat needs no credentials, and is by far the most frequent request.
+        if is_session_upkeep(request.method(), request.uri().path(), request.headers()) {
+            return None;
+        }
+
         let node = front.server.node().clone();
         let identified: &Identified = request.extensions().get()?;
         let authority = identified.0.clone().ok()?;

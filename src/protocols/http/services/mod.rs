@@ -20,6 +20,7 @@ pub(crate) mod stream;
 pub(crate) mod stream_events;
 pub(crate) mod subscribers;
 pub(crate) mod versions;
+mod visibility_cache;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;

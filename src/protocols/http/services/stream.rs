@@ -13,11 +13,12 @@ use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::registry::{Layouts, List, health_record_target, native_directory};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid, hash};
+use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::Message;
 
 use super::receipts::ReceiptId;
 use super::stream_events::{EncodedEvent, ServiceEvent};
+use super::visibility_cache::VisibilityCache;
 use crate::http::long_reads::PendingResponse;
 use crate::http::watch::events::{EventSource, append_fmt, write_progress, write_reset};
 use crate::http::watch::staleness::Staleness;
@@ -129,6 +130,7 @@ pub(crate) async fn watch_services(
         uses_custom_layout: false,
         permissions: None,
         permitted_at: None,
+        visibility: VisibilityCache::default(),
         unsent: None,
         changed: BTreeMap::new(),
     };
@@ -154,6 +156,7 @@ struct ServicesStream {
     permissions: Option<StreamPermissions>,
     /// The state in which the client's grants were last found to cover all `native_lists`.
     permitted_at: Option<Zxid>,
+    visibility: VisibilityCache,
 
     /// The initial events that remain to be sent, at the start or after a reset.
     unsent: Option<PendingResponse<PendingServices>>,
@@ -331,6 +334,7 @@ impl ServicesStream {
         self.uses_custom_layout |=
             self.services.iter().any(|(selection, _)| selection.has_custom_layout(&tree));
         self.changed.clear();
+        self.visibility.clear();
 
         // After a reset or a change of permissions, send full lists instead of deltas.
         let mut access = Vec::with_capacity(self.services.len());
@@ -372,24 +376,15 @@ impl ServicesStream {
             return false;
         }
         self.layouts = tree.layouts().clone();
+        self.visibility.clear();
         self.uses_custom_layout
             || self.services.iter().any(|(selection, _)| selection.has_custom_layout(tree))
     }
 
-    /// Returns the next event about the service with `index`. `previous` is another event for the
-    /// same `tree`, if there is one.
-    fn event(
-        &self,
-        index: usize,
-        tree: Arc<Tree>,
-        to: Zxid,
-        previous: Option<&ServiceEvent>,
-    ) -> ServiceEvent {
+    /// Returns the next event about the service with `index`.
+    fn event(&mut self, index: usize, tree: Arc<Tree>, to: Zxid) -> ServiceEvent {
         let (selection, since) = self.services[index].clone();
-        let visibility = match previous {
-            Some(event) if event.selection.namespace == selection.namespace => event.visibility,
-            _ => hash(&tree.visibility(&self.authority, &selection.namespace)),
-        };
+        let visibility = self.visibility.get(&tree, &self.authority, &selection.namespace);
         ServiceEvent { tree, authority: self.authority.clone(), visibility, selection, since, to }
     }
 
@@ -415,7 +410,7 @@ impl ServicesStream {
         }
 
         let after_id = out.len();
-        let event = self.event(index, tree, zxid, None);
+        let event = self.event(index, tree, zxid);
         let position = event.write_first(&self.server, past.as_deref(), out).await;
 
         // Without an event, drop the ID line. The batch must still end with an ID.
@@ -490,10 +485,9 @@ impl ServicesStream {
         out: &mut Vec<u8>,
     ) -> Result<(), ServiceError> {
         let mut events = Vec::new();
-        let mut previous = None;
         for (index, changes) in std::mem::take(&mut self.changed) {
             let to = changes.last().map_or(upto, |change| change.zxid);
-            let event = self.event(index, tree.clone(), to, previous.as_ref());
+            let event = self.event(index, tree.clone(), to);
             if event.since.is_none() {
                 // The client has been told that it may not read this service.
                 continue;
@@ -502,7 +496,6 @@ impl ServicesStream {
             let EncodedEvent { text, position } = event.for_changes(&self.server, changes).await?;
             self.services[index].1 = position;
             events.push(text);
-            previous = Some(event);
         }
 
         events.retain(|event| !event.is_empty());

@@ -11,7 +11,7 @@ use axum::response::Response;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use serde::Serialize;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use roost_cluster::node::ResetReason;
@@ -120,21 +120,22 @@ fn event_stream(
     keep_alive: Duration,
     stop: CancellationToken,
 ) -> Response {
-    // `select_all` polls `notices` only after it was woken. Otherwise every event would take the
-    // lock of a signal that all streams share.
-    let notices = stream::select_all([notices]);
+    // `select_all` polls these only after it was woken. Otherwise every event would take the locks
+    // of two signals that all streams share.
+    let notices = stream::select_all([notices.take_until(Box::pin(stop.cancelled_owned()))]);
 
-    let state = (preamble, chunks, notices, stop, true);
+    // Postponing a timer is much cheaper than starting a new one.
+    let idle_timer = Box::pin(sleep(keep_alive));
+
+    let state = (preamble, chunks, notices, idle_timer, true);
     let chunks = stream::unfold(state, move |state| async move {
-        let (mut out, mut chunks, mut notices, stop, at_boundary) = state;
-        let idle_timer = sleep(keep_alive);
-        tokio::pin!(idle_timer);
+        let (mut out, mut chunks, mut notices, mut idle_timer, at_boundary) = state;
+        idle_timer.as_mut().reset(Instant::now() + keep_alive);
 
         // Never stop, or send a notice or a keep-alive, in the middle of an event.
         while out.is_empty() {
             out = tokio::select! {
                 biased;
-                () = stop.cancelled(), if at_boundary => return None,
                 notice = notices.next(), if at_boundary => notice?,
                 chunk = chunks.next() => chunk?,
                 () = &mut idle_timer, if at_boundary => KEEP_ALIVE.to_vec(),
@@ -142,7 +143,7 @@ fn event_stream(
         }
 
         let at_boundary = out.ends_with(b"\n\n");
-        let state = (Vec::new(), chunks, notices, stop, at_boundary);
+        let state = (Vec::new(), chunks, notices, idle_timer, at_boundary);
         Some((Ok::<_, Infallible>(Bytes::from(out)), state))
     });
 
