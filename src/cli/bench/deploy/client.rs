@@ -143,7 +143,7 @@ pub(super) struct ProviderControl {
     /// Cancelled when the provider has registered for the first time.
     pub(super) registered: CancellationToken,
     started_at: Instant,
-    /// When the provider sent the last request that is known to have renewed its session.
+    /// When the provider was registered, or sent the last heartbeat that has been acknowledged.
     renewed_at: Mutex<Instant>,
     session_timeout: Duration,
     progress: Arc<DeployProgress>,
@@ -168,6 +168,7 @@ impl ProviderControl {
         if !self.registered.is_cancelled() {
             self.progress.record_latency(ClientActivity::Registration, self.started_at.elapsed());
             self.registered.cancel();
+            *self.renewed_at.lock() = Instant::now();
         }
         self.progress.record_live(self.instance);
     }

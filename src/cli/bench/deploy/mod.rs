@@ -20,6 +20,7 @@ mod lists;
 mod logins;
 mod plan;
 mod progress;
+mod threads;
 mod zookeeper;
 
 use std::sync::Arc;
@@ -40,6 +41,7 @@ use self::lists::ConsumerLists;
 use self::logins::BenchLogin;
 use self::plan::{BenchInstance, BenchService, Release};
 use self::progress::DeployProgress;
+use self::threads::ClientThreads;
 use super::args::{DeployArgs, DeployProtocol};
 use super::connection::BenchHost;
 use super::report::format_counts;
@@ -90,7 +92,9 @@ pub(super) async fn run(
     });
 
     run.progress.begin_phase(Release::INITIAL);
-    let clients = spawn_clients(&run);
+    let threads = ClientThreads::start()
+        .map_err(|err| local(format!("cannot start the clients' threads: {err}")))?;
+    let clients = spawn_clients(&run, &threads);
     measure("start", &run, output).await?;
 
     let mut input = BufReader::new(stdin());
@@ -171,7 +175,7 @@ async fn measure(phase: &'static str, run: &DeployRun, output: Output) -> Result
     )))
 }
 
-fn spawn_clients(run: &Arc<DeployRun>) -> Vec<JoinHandle<()>> {
+fn spawn_clients(run: &Arc<DeployRun>, threads: &ClientThreads) -> Vec<JoinHandle<()>> {
     let args = &run.args;
     let services = plan::services(args.providers, args.service_size);
     let mut tasks = Vec::new();
@@ -180,13 +184,13 @@ fn spawn_clients(run: &Arc<DeployRun>) -> Vec<JoinHandle<()>> {
         let batch_size = (service.size * args.batch_percent).div_ceil(100);
         let batch = Arc::new(Semaphore::new(batch_size as usize));
         for slot in service.slots() {
-            tasks.push(spawn(run_slot(run.clone(), *service, slot, batch.clone())));
+            tasks.push(threads.spawn(slot, run_slot(run.clone(), *service, slot, batch.clone())));
         }
     }
 
     for number in 0..args.consumers {
         let watched = plan::subscriptions(&services, number, args.subscriptions);
-        tasks.push(spawn(run_consumer(run.clone(), number, watched)));
+        tasks.push(threads.spawn(number, run_consumer(run.clone(), number, watched)));
     }
     tasks
 }

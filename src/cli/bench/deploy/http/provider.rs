@@ -3,11 +3,13 @@
 //!
 //! Version 0.9.0 registers again whenever a heartbeat fails.
 
+use std::future::poll_fn;
 use std::pin::pin;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::FutureExt;
 use hyper::header::ACCEPT;
 use hyper::http::request::Builder;
 use hyper::{Method, Request};
@@ -103,12 +105,14 @@ pub(in crate::cli::bench::deploy) async fn provide(client: DeployClient, control
     };
 
     // The heartbeats continue during the drain. One that is in flight after that passes its
-    // connection on to the deregistration.
-    let stop = pin!(provider.stop());
-    let heartbeats = pin!(provider.stay_registered());
-    if let Either::Right(((), stop)) = select(stop, heartbeats).await {
-        stop.await;
-    }
+    // connection on to the deregistration, which must not wait for all other clients' tasks to use it.
+    let mut stop = pin!(provider.stop());
+    let mut heartbeats = pin!(provider.stay_registered().fuse());
+    poll_fn(|context| match stop.poll_unpin(context) {
+        Poll::Pending if heartbeats.poll_unpin(context).is_ready() => stop.poll_unpin(context),
+        result => result,
+    })
+    .await;
 }
 
 struct HttpProvider<'a> {
