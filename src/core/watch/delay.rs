@@ -290,8 +290,9 @@ impl Pacer {
         self.window_ms
     }
 
-    /// Widens the window to its maximum if the current period has as many messages as a whole second
-    /// may. This is for a load that is known to last, where a gradual rise would waste CPU time.
+    /// Widens the window to its maximum if the current period has as many messages as a whole
+    /// second may. This is for a load that is known to last, where a gradual rise would waste CPU
+    /// time.
     pub fn expect_lasting_load(&mut self) {
         if !self.is_forced && self.counted >= PACING_MESSAGES_PER_S {
             self.window_ms = PACING_WINDOW_MS_MAX;

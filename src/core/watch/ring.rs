@@ -16,8 +16,8 @@ use crate::types::{Event, Stat, Zxid};
 #[derive(Debug)]
 pub struct Ring {
     changes: VecDeque<Arc<Change>>,
-    /// The zxids of `changes`. A search of the changes themselves would miss the CPU's cache at each
-    /// step.
+    /// The zxids of `changes`. A search of the changes themselves would miss the CPU's cache at
+    /// each step.
     zxids: VecDeque<Zxid>,
     bytes: usize,
     floor: Zxid,

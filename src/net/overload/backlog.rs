@@ -4,9 +4,9 @@
 //! A heartbeat or a deregistration often arrives on a connection of its own. It is cheap, and its
 //! timeout does more harm than that of a new client, which only tries again.
 //!
-//! Such requests are taken from both ends of their queue in turn. The newest has the most time left.
-//! But when a node is slow, most new ones are copies of requests that it is already working on, and
-//! those must not bury a client that has no other way in.
+//! Such requests are taken from both ends of their queue in turn. The newest has the most time
+//! left. But when a node is slow, most new ones are copies of requests that it is already working
+//! on, and those must not bury a client that has no other way in.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -78,9 +78,11 @@ impl<P> Backlog<P> {
         }
     }
 
-    /// Returns whether an urgent or a final request is known to be waiting.
-    pub(super) fn has_urgent(&self) -> bool {
-        !self.urgent.is_empty() || !self.final_requests.is_empty()
+    /// Returns whether the next connection continues a batch of urgent or final requests. A batch
+    /// has at most [`URGENT_IN_A_ROW_MAX`] of them.
+    pub(super) fn continues_urgent_batch(&self) -> bool {
+        let has_more = !self.urgent.is_empty() || !self.final_requests.is_empty();
+        has_more && !self.urgent_in_a_row.is_multiple_of(URGENT_IN_A_ROW_MAX)
     }
 
     /// Removes the connection to serve next.

@@ -27,9 +27,9 @@
 //!   rejects all others until the gates have capacity again. Rejected clients retry or go to
 //!   another node.
 //! - HTTP ports accept every client, because they also serve operators, probes and established
-//!   sessions. [`NewestFirst`] queues their connections and releases a few each time the other
-//!   tasks have had a chance to run. It drops connections whose client has left, which costs the
-//!   node almost nothing, and lets urgent requests go first.
+//!   sessions. [`NewestFirst`] queues their connections and releases one, or a batch on a gRPC
+//!   port, each time the other tasks have had a chance to run. It drops connections whose client
+//!   has left, which costs the node almost nothing, and lets urgent requests go first, in batches.
 //! - On HTTP ports, clients that request a session wait at the gate. The newest goes first, because
 //!   it has the most time left. A client that has waited too long is told to retry when about half
 //!   of the waiting clients will have been served. Any earlier, and the node would just reject it

@@ -23,8 +23,6 @@ const ABANDONED_AFTER_MS: u64 = 1_000;
 /// How many connections of a backlog are returned before other tasks get to run. With one at a
 /// time, each would cost a poll of the I/O driver, and wait for the heartbeats of other clients.
 const BATCH_MAX: usize = 16;
-/// The runtime counts as saturated if its global queue has this many tasks.
-const SATURATED_TASKS: usize = 256;
 /// About how many tasks a busy worker thread polls before it resumes one that has yielded. This is
 /// tokio's default `event_interval`.
 const POLLS_PER_YIELD: usize = 61;
@@ -40,10 +38,9 @@ pub struct NewestFirst<P = ()> {
     waiting: Backlog<P>,
     /// When the current backlog started.
     since_ms: Option<u64>,
-    /// How many more connections belong to the current batch.
-    batch_left: usize,
-    /// Whether each batch waits for all tasks that are ready.
-    waits_for_tasks: bool,
+    /// How many more connections may be returned without yielding. `None` if they are returned one
+    /// at a time.
+    batch_left: Option<usize>,
 }
 
 impl NewestFirst {
@@ -57,22 +54,14 @@ impl NewestFirst {
     ) -> NewestFirst {
         let acceptor = Acceptor::new(clock.clone(), listener, Vec::new(), queue_max);
         let (waiting, since_ms) = (Backlog::new(None), None);
-        NewestFirst {
-            clock,
-            acceptor,
-            gate,
-            waiting,
-            since_ms,
-            batch_left: 0,
-            waits_for_tasks: false,
-        }
+        NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: None }
     }
 
-    /// Makes each batch of connections wait for the work of all established clients. This makes a
+    /// Returns connections in batches, which wait for the work of established clients. This makes a
     /// storm of long-lived connections cheaper. It does not suit ports on which a probe or a
     /// heartbeat opens a connection of its own, because a busy node would delay those.
     pub fn in_batches(self) -> NewestFirst {
-        NewestFirst { waits_for_tasks: true, ..self }
+        NewestFirst { batch_left: Some(0), ..self }
     }
 
     /// Makes a new acceptor order its backlog by what `classify` says about the first bytes.
@@ -85,17 +74,9 @@ impl NewestFirst {
 
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
-        let NewestFirst { clock, acceptor, gate, waiting, waits_for_tasks, .. } = self;
+        let NewestFirst { clock, acceptor, gate, waiting, batch_left, .. } = self;
         let waiting = Backlog::new(waiting.classify);
-        NewestFirst {
-            clock,
-            acceptor,
-            gate,
-            waiting,
-            since_ms: None,
-            batch_left: 0,
-            waits_for_tasks,
-        }
+        NewestFirst { clock, acceptor, gate, waiting, since_ms: None, batch_left }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -119,10 +100,23 @@ impl<P> NewestFirst<P> {
             if self.waiting.is_empty() {
                 let first = self.acceptor.next(protocol).await;
                 self.enqueue(first, &admit);
-                self.batch_left = 0;
+                self.batch_left = self.batch_left.map(|_| 0);
             }
 
-            self.pace().await;
+            // Let the tasks of earlier clients run first. This paces new clients to the rate at
+            // which they are served, so each one finds a short queue. A gate only learns of a
+            // client when its task runs, so a batch could exceed the gate's capacity.
+            //
+            // Urgent requests go in batches anyway. On a saturated node, only a few per second
+            // would get in, and a stopping provider would give up before its turn.
+            let is_paced = self.batch_left.is_none() || self.gate.is_some();
+            if self.batch_left == Some(0) {
+                yield_to_queued_tasks().await;
+                self.batch_left = Some(BATCH_MAX);
+            } else if is_paced && !self.waiting.continues_urgent_batch() {
+                yield_now().await;
+            }
+            self.batch_left = self.batch_left.map(|left| left - 1);
 
             while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
                 self.enqueue(accepted, &admit);
@@ -137,35 +131,6 @@ impl<P> NewestFirst<P> {
                 return next;
             }
         }
-    }
-
-    /// Lets the tasks of earlier clients run before the next connection, unless it can share their
-    /// batch. This paces new clients to the rate at which they are served, so each one finds a short
-    /// queue.
-    async fn pace(&mut self) {
-        if self.batch_left == 0 {
-            if self.waits_for_tasks {
-                yield_to_queued_tasks().await;
-            } else {
-                yield_now().await;
-            }
-            self.batch_left = BATCH_MAX;
-        } else if self.is_one_at_a_time() {
-            yield_now().await;
-        }
-        self.batch_left -= 1;
-    }
-
-    fn is_one_at_a_time(&self) -> bool {
-        if self.waits_for_tasks {
-            // A gate only learns of a client when its task runs.
-            return self.gate.is_some();
-        }
-
-        // New clients would overtake the queued tasks. Urgent requests may: at a few connections
-        // per second, a stopping provider would give up before its turn.
-        !self.waiting.has_urgent()
-            && Handle::current().metrics().global_queue_depth() >= SATURATED_TASKS
     }
 
     fn enqueue(
@@ -337,43 +302,34 @@ mod tests {
         other.abort();
     }
 
-    /// Returns how often the acceptor yields for one batch of requests while `tasks` are queued.
-    async fn count_yields(priority: RequestPriority, tasks: usize) -> usize {
-        let (acceptor, address) = acceptor(None).await;
-        let mut acceptor = acceptor.by_priority(move |_| priority);
-        let mut clients = [0; BATCH_MAX].map(|_| Client::connect(address).unwrap());
-        for client in &mut clients {
-            std::io::Write::write_all(client, b"request").unwrap();
-            let accepted = acceptor.acceptor.next("test").await;
-            accepted.0.readable().await.unwrap();
-            acceptor.enqueue(accepted, |_, _| Some(()));
-        }
+    #[tokio::test]
+    async fn only_urgent_requests_share_a_round_of_the_other_tasks() {
+        const CLIENTS: usize = 32;
 
-        // These stay queued, because this task does not really give up its thread.
-        for _ in 0..tasks {
-            tokio::spawn(async {});
-        }
-
-        let mut yields = 0;
-        for _ in 0..BATCH_MAX {
-            let mut next = Box::pin(acceptor.next("test"));
-            while next.as_mut().now_or_never().is_none() {
-                yields += 1;
-            }
-        }
-        yields
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn a_saturated_runtime_slows_down_only_ordinary_requests() {
-        for (priority, tasks, expected) in [
-            (RequestPriority::Ordinary, 0, 1),
-            (RequestPriority::Ordinary, 4 * SATURATED_TASKS, BATCH_MAX),
-            (RequestPriority::Urgent, 4 * SATURATED_TASKS, 1),
-            (RequestPriority::Final, 4 * SATURATED_TASKS, 1),
+        for (priority, expected_yields) in [
+            (RequestPriority::Ordinary, CLIENTS),
+            (RequestPriority::Urgent, 2),
+            (RequestPriority::Final, 2),
         ] {
-            let yields = tokio::spawn(count_yields(priority, tasks)).await.unwrap();
-            assert_eq!(yields, expected, "{priority:?} behind {tasks} tasks");
+            let (acceptor, address) = acceptor(None).await;
+            let mut acceptor = acceptor.by_priority(move |_| priority);
+            let mut clients = [0; CLIENTS].map(|_| Client::connect(address).unwrap());
+            for client in &mut clients {
+                std::io::Write::write_all(client, b"request").unwrap();
+                let accepted = acceptor.acceptor.next("test").await;
+                accepted.0.readable().await.unwrap();
+                acceptor.enqueue(accepted, |_, _| Some(()));
+            }
+
+            let mut yields = 0;
+            for _ in 0..CLIENTS {
+                let mut next = Box::pin(acceptor.next("test"));
+                while futures::poll!(next.as_mut()).is_pending() {
+                    yields += 1;
+                    yield_now().await;
+                }
+            }
+            assert_eq!(yields, expected_yields, "{priority:?}");
         }
     }
 

@@ -1,8 +1,8 @@
 //! The threads that run the clients, strictly in the order in which they become ready.
 //!
-//! A real client has a process of its own, so other clients cannot starve it. tokio's multi-threaded
-//! scheduler lets new tasks overtake a backlog, which can keep a provider from sending its heartbeat
-//! for longer than its session lasts. The servers would be blamed for that.
+//! A real client has a process of its own, so other clients cannot starve it. tokio's
+//! multi-threaded scheduler lets new tasks overtake a backlog, which can keep a provider from
+//! sending its heartbeat for longer than its session lasts. The servers would be blamed for that.
 
 use std::{io, thread};
 

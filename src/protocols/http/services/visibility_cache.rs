@@ -1,5 +1,6 @@
-//! Remembers what the client of a [stream](super::stream) can see, which decides with whom it shares
-//! its events. Evaluating its grants for each event would cost as much as encoding the event.
+//! Remembers what the client of a [stream](super::stream) can see, which decides with whom it
+//! shares its events. Evaluating its grants for each event would cost as much as encoding the
+//! event.
 
 use std::collections::BTreeSet;
 

@@ -105,7 +105,8 @@ pub(in crate::cli::bench::deploy) async fn provide(client: DeployClient, control
     };
 
     // The heartbeats continue during the drain. One that is in flight after that passes its
-    // connection on to the deregistration, which must not wait for all other clients' tasks to use it.
+    // connection on to the deregistration, which must not wait for all other clients' tasks to use
+    // it.
     let mut stop = pin!(provider.stop());
     let mut heartbeats = pin!(provider.stay_registered().fuse());
     poll_fn(|context| match stop.poll_unpin(context) {
