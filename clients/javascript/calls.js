@@ -348,6 +348,7 @@ class Call {
     const { onUnfinished } = this.#options;
     if (onUnfinished && this.#open.length) onUnfinished(this.#open.shift().connection);
     for (const { connection, sentAt } of this.#open) {
+      if (connection === this.#options.firstRoute) connection.sendWithoutWaiting();
       if (now() >= sentAt + STAGGER_MS_MIN) recordFailure(connection.node);
     }
 

@@ -118,6 +118,20 @@ export class Connection {
     return JSON.parse(text || "{}");
   }
 
+  /**
+   * Sends a deregistration that still waits for a heartbeat's response behind that heartbeat. The provider is about to exit,
+   * and would otherwise stay listed. Only `close` may follow.
+   */
+  sendWithoutWaiting() {
+    const request = this.#request;
+    const isVerified = !this.socket?.encrypted || this.socket.authorized;
+    if (request?.method !== "DELETE" || request.socket || !this.isEstablished || !this.isOpen || !isVerified) return;
+
+    // An agent never pipelines its requests.
+    const fields = Object.entries(request.getHeaders()).map(([name, value]) => `${name}: ${value}\r\n`);
+    this.socket.write(`DELETE ${request.path} HTTP/1.1\r\n${fields.join("")}\r\n`, "latin1");
+  }
+
   close() {
     abandonRequest(this.#request);
     this.#agent?.destroy();

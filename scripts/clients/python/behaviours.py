@@ -267,6 +267,26 @@ class Connections(ProgramTest):
         wait_for(lambda: served == ["POST", "PUT", "DELETE"], "the deregistration")
 
     @in_both_languages
+    def test_a_deregistration_is_sent_even_if_the_heartbeat_gets_no_response(self):
+        heartbeats = []
+        pipelined = []
+
+        def respond(request):
+            if request.path.endswith("/live"):
+                return accept_registration(request, 2000)
+            heartbeats.append(request)
+            pipelined.append(request.rfile.read().decode())
+
+        program = self.launch(self.serve_one_connection(respond).endpoint)
+        program.do("register", name=self.path[1:])
+        wait_for(lambda: heartbeats, "the heartbeat")
+        program.do("close")
+
+        wait_for(lambda: pipelined, "the end of the connection")
+        self.assertRegex(pipelined[0], r"(?s)^DELETE /v1/sessions/.*\r\n\r\n$")
+        self.assertIn(heartbeats[0].headers["Roost-Session"], pipelined[0])
+
+    @in_both_languages
     def test_a_provider_registers_again_only_when_its_session_has_expired(self):
         def reject(request):
             request.reply(503, {"code": "no_leader"})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import ssl
 from collections.abc import Callable, Mapping, Sequence
@@ -96,6 +97,20 @@ class Attempt:
             self._predecessor.close()
         if self.connection is not None:
             self.connection.close()
+
+    def send_without_waiting(self) -> None:
+        """Sends a deregistration that still waits for a heartbeat's response behind that heartbeat.
+
+        The provider is about to exit, and would otherwise stay listed. Only `close` may follow.
+        """
+        if self._request.method != "DELETE" or self._predecessor is None or self.connection is not None:
+            return
+
+        # A connection counts as free until its first request, which includes its handshake.
+        connection = self._predecessor.connection
+        if connection is not None and connection.is_established and not connection.is_free:
+            with contextlib.suppress(OSError, RoostError):  # The session expires.
+                connection.socket.send(self._encode(connection, {**self._registry.login(), **self._request.headers}))
 
     def _run(self, avoided: Sequence[Node]) -> SocketSteps[None]:
         request = self._request

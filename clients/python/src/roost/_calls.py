@@ -277,6 +277,7 @@ class Call:
 
         while self._open:
             attempt = self._open.pop()
+            attempt.send_without_waiting()
             attempt.close()
             if now() >= min(attempt.started_at + STAGGER_S_MIN, self._deadline):
                 _failures.record(attempt.node)
