@@ -119,7 +119,7 @@ export class Connection {
   }
 
   /**
-   * Sends a deregistration that still waits for a heartbeat's response behind that heartbeat. The provider is about to exit,
+   * If a deregistration is waiting for a heartbeat's response, sends it now. The provider is about to exit,
    * and would otherwise stay listed. Only `close` may follow.
    */
   sendWithoutWaiting() {

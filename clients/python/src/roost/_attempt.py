@@ -99,14 +99,14 @@ class Attempt:
             self.connection.close()
 
     def send_without_waiting(self) -> None:
-        """Sends a deregistration that still waits for a heartbeat's response behind that heartbeat.
+        """If this is a deregistration that is waiting for a heartbeat's response, sends it on that connection now.
 
         The provider is about to exit, and would otherwise stay listed. Only `close` may follow.
         """
         if self._request.method != "DELETE" or self._predecessor is None or self.connection is not None:
             return
 
-        # A connection counts as free until its first request, which includes its handshake.
+        # A connection is only busy once it has sent a request, so its TLS handshake is complete.
         connection = self._predecessor.connection
         if connection is not None and connection.is_established and not connection.is_free:
             with contextlib.suppress(OSError, RoostError):  # The session expires.
