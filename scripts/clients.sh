@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours applications chaos)
 fi
 
 work=$target/clients
@@ -141,6 +141,13 @@ suite() {
         install_roost_clients && cp "$here/node/chaos-writer.mjs" examples/shards.mjs "$work/roost/" &&
             ROOST_CHAOS=$1 PYTHONPATH=$here/python "$python" -m chaos
         ;;
+    # The Spring, Dubbo and Go examples through deployments and faults. ROOST_WEEK=--help lists the options.
+    applications | applications:long)
+        local options
+        read -ra options <<<"${ROOST_WEEK:-}"
+        [ "$1" = applications ] || options+=(--long)
+        PYTHONPATH=$here/python:$here "$python" -m applications "${options[@]}"
+        ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.
@@ -218,6 +225,7 @@ suite() {
 # room for compiling the crate, which is the longest of all on a busy machine.
 limit_s=600
 [[ " ${suites[*]} " != *" chaos:long "* ]] || limit_s=1800
+[[ " ${suites[*]} " != *" applications:long "* ]] || limit_s=7200
 export -f suite java_class_path newer install_roost_clients rust_clients
 export here work python
 # For the clients and the command of this project.
