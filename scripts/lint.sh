@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the Python, JavaScript and shell files, except the older ones in scripts/lint/exempt.txt.
+# Lints the Python, JavaScript, Java and shell files, except the older ones in scripts/lint/exempt.txt.
 # Python files outside the tests are also type-checked. Clippy covers the Rust code.
 #
 #     scripts/lint.sh
@@ -41,6 +41,7 @@ status=0
 files_with py | xargs --no-run-if-empty "$tools/venv/bin/ruff" check --no-cache --line-length 120 || status=1
 files_with 'js|mjs|cjs' | xargs --no-run-if-empty "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.mjs" || status=1
 files_with sh | xargs --no-run-if-empty shellcheck || status=1
+scripts/lint/java.sh || status=1
 
 # Tests need no type annotations. As a namespace package, examples/grpc would hide the real grpc.
 files_with py | sed -E '\,^(scripts/clients/|scripts/bench/test_|tests/),d' |

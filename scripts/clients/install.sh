@@ -20,6 +20,7 @@ have() {
     command -v "$1" >/dev/null
 }
 have javac || packages+=(default-jdk-headless)
+have mvn || packages+=(maven)
 have node || packages+=(nodejs)
 [ -n "${CHROMIUM:-}" ] || packages+=(chromium-headless-shell)
 have npm || packages+=(npm)
