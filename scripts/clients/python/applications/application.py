@@ -18,6 +18,8 @@ class Application:
     health_path = ""
     # The manual's pause after a drain, and before the next one.
     pause_s = 2.0
+    # Whether one provider is drained while the nodes restart, which makes it reconnect and register again.
+    is_drained_during_restart = False
     # Matches the log lines that report a problem.
     complaint = re.compile(r"\b(WARN|WARNING|ERROR|FATAL)\b")
 

@@ -23,6 +23,7 @@ class Deployment:
         self.running: dict[int, Process] = {}
         # All processes, including those that have ended.
         self.processes: list[Process] = []
+        self._first_drained_call = 0
 
     def start(self) -> None:
         """The consumer starts first, and has to find the providers after it has seen that there are none."""
@@ -44,16 +45,25 @@ class Deployment:
         self.wait_until_all_are_called()
 
     def drain(self) -> None:
-        port = self.ports[1]
-        self._drain_and_pause(port, "--deadline 10m")
+        self.begin_drain()
+        self.end_drain()
 
+    def begin_drain(self) -> None:
+        self._drain_and_pause(self.ports[1], "--deadline 10m")
+        self._first_drained_call = self.load.next_call()
+
+    def end_drain(self) -> None:
+        """Checks that the drain has held since `begin_drain`, and that the provider gets calls again afterwards."""
+        port = self.ports[1]
         first = self.load.next_call()
         self.wait_for(lambda: len(self.load.replies) >= first + CONCLUSIVE_CALLS, "calls after the drain")
-        late = sum(reply.is_from(port) for reply in self.load.replies[first:])
+        late = sum(reply.is_from(port) for reply in self.load.replies[self._first_drained_call :])
+        was_up = port in self.ports_up()
 
         self.application.drain(port, "--end")
         self.wait_until_all_are_called()
         assert late == 0, f"{late} calls reached the drained provider"
+        assert not was_up, "the drained provider was listed as up"
 
     def deploy(self) -> None:
         """A rolling deployment as in docs/TRAFFIC.md. The short week restarts only one of the providers."""

@@ -98,8 +98,10 @@ class Week:
             list(pool.map(lambda observer: function(observer, *arguments), self.observers))
 
     def _recover(self, observer: Observer, fault: str) -> None:
+        deployment = observer.deployment
+        is_drained = fault == "restart" and observer.application.is_drained_during_restart
         note = ", unhealthy during the fault" if observer in self._unhealthy else ""
-        observer.run(fault, observer.deployment.wait_until_all_are_called, note)
+        observer.run(fault, deployment.end_drain if is_drained else deployment.wait_until_all_are_called, note)
 
     def _operate(self, observer: Observer, steps: Sequence[str]) -> None:
         for step in steps:
@@ -117,7 +119,12 @@ class Week:
         self._for_each(self._note_health)
         self.cluster.start(leader)
 
+    def _drain_before_restart(self, observer: Observer) -> None:
+        if observer.application.is_drained_during_restart and not observer.is_broken:
+            observer.deployment.begin_drain()
+
     def restart(self) -> None:
+        self._for_each(self._drain_before_restart)
         for node in NODES:
             self.cluster.stop(node)
             self.cluster.start(node)
