@@ -148,6 +148,8 @@ suite() {
         [ "$1" = applications ] || options+=(--long)
         PYTHONPATH=$here/python:$here "$python" -m applications "${options[@]}"
         ;;
+    # The same examples and Python call each other.
+    applications:crossed) PYTHONPATH=$here/python:$here "$python" -m applications.crossed ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.

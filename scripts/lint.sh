@@ -42,6 +42,7 @@ files_with py | xargs --no-run-if-empty "$tools/venv/bin/ruff" check --no-cache 
 files_with 'js|mjs|cjs' | xargs --no-run-if-empty "$tools/node_modules/.bin/eslint" --config "$tools/eslint.config.mjs" || status=1
 files_with sh | xargs --no-run-if-empty shellcheck || status=1
 scripts/lint/java.sh || status=1
+scripts/lint/go.sh || status=1
 
 # Tests need no type annotations. As a namespace package, examples/grpc would hide the real grpc.
 files_with py | sed -E '\,^(scripts/clients/|scripts/bench/test_|tests/),d' |

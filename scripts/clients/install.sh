@@ -63,7 +63,8 @@ if [ "${programs[*]}" != "$(cat "$work/go/programs" 2>/dev/null)" ]; then
 fi
 
 # Programs in Go with the libraries of etcd, Consul and gRPC.
-go/build.sh "$work/go-programs" || echo "clients: the programs in Go are not built: the suites etcd and manual will fail" >&2
+PATH=$work/go/bin:$PATH go/build.sh "$work/go-programs" ||
+    echo "clients: the Go programs are not built: the suites etcd, consul, rolling and applications will fail" >&2
 
 if ! cmp -s python/requirements.txt "$work/venv/requirements.txt"; then
     rm -rf "$work/venv"

@@ -371,39 +371,16 @@ class Replayed(ConsulTest):
         self.assertEqual(service["TaggedAddresses"], registration["TaggedAddresses"])
         self.assertEqual(service["Tags"], ["version=v1"])
 
-    def test_the_client_for_go_registers_with_a_check_by_grpc_and_reads_the_agent(self):
-        service_id = f"{self.service}-go"
-        self.ids.append(service_id)
-        # Nothing listens there, so it never gets traffic.
-        with http.server.HTTPServer(("127.0.0.1", 0), Health) as free:
-            port = free.server_port
-        registration = {
-            "ID": service_id,
-            "Name": self.service,
-            "Tags": ["v2"],
-            "Port": port,
-            "Weights": {"Passing": 3, "Warning": 1},
-            "Check": {
-                "Interval": "1s",
-                "Timeout": "1s",
-                "GRPC": f"127.0.0.1:{port}/shop.Orders",
-                "SuccessBeforePassing": 1,
-                "FailuresBeforeCritical": 2,
-                "DeregisterCriticalServiceAfter": "1m0s",
-            },
-            "Checks": None,
-        }
-        self.put("/v1/agent/service/register?replace-existing-checks=true", registration)
-        status, _, text = ask(2, "GET", f"/v1/agent/health/service/id/{service_id}")
-        self.assertEqual((status, json.loads(text)["AggregatedStatus"]), (503, "critical"))
-        status, headers, text = ask(3, "GET", f"/v1/agent/service/{service_id}")
-        self.assertEqual((status, json.loads(text)["ContentHash"]), (200, headers["X-Consul-ContentHash"]))
-        begun = time.monotonic()
-        ask(3, "GET", f"/v1/agent/service/{service_id}?hash={headers['X-Consul-ContentHash']}&wait=1s")
-        self.assertGreater(time.monotonic() - begun, 0.9, "nothing has changed")
-        status, headers, text = ask(1, "GET", f"/v1/health/service/{self.service}?tag=v2&stale=")
-        self.assertEqual(json.loads(text)[0]["Service"]["Weights"], registration["Weights"])
-        self.assertTrue(headers["X-Consul-LastContact"].isdigit())
+
+class GoClient(ConsulTest):
+    def test_it_registers_with_a_grpc_check_and_reads_the_agent(self):
+        self.ids.append(self.service)
+        program = pathlib.Path(os.environ["work"], "go-programs/consul-agent")
+        environment = os.environ | {"CONSUL_HTTP_ADDR": ADDRESSES[0]}
+        seen = json.loads(subprocess.check_output([program, self.service], env=environment, timeout=PATIENCE_S))
+
+        weights = {"Passing": 3, "Warning": 1}
+        self.assertEqual(seen, {"before serving": "critical", "weights": weights, "same hash": True, "has blocked": True})
 
 
 if __name__ == "__main__":

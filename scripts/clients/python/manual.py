@@ -21,8 +21,6 @@ PROGRAMS = dict(re.findall(r"^\*\*(\w+)\*\*.*?^```\w+\n(.*?)^```", PAGE.read_tex
 # Those of `roost dev`, which the page names.
 PLACES = {f"127.0.0.1:{8081 + n}": HTTP_ADDRESSES[n % len(HTTP_ADDRESSES)] for n in range(3)}
 PLACES["127.0.0.1:8091"] = ADDRESSES[0]
-# Where scripts/clients/go/build.sh puts the programs in Go whose libraries are there only while it compiles them.
-COMPILED = pathlib.Path(os.environ["work"], "go-programs")
 
 
 @contextlib.contextmanager
@@ -74,30 +72,6 @@ class Manual(unittest.TestCase):
 
     def test_javascript(self):
         self.shows("JavaScript", ["node"], ".mjs", "127.0.0.1:9001")
-
-    def test_go(self):
-        go = pathlib.Path(os.environ["work"], "go/bin/go")
-        with source("Go", ".go") as file, tempfile.TemporaryDirectory() as built:
-            program = pathlib.Path(built, "program")
-            subprocess.run([go, "build", "-o", program, file], check=True)
-            self.prints('"providers":[{"id":"127.0.0.1:9001"', program)
-
-    @unittest.skipUnless((COMPILED / "Consul").exists(), "Debian's archive no longer has Consul's client")
-    def test_consul(self):
-        address = os.environ["ROOST_CONSUL"].split(",")[0]
-        self.prints(" 127.0.0.1 9001", COMPILED / "Consul", CONSUL_HTTP_ADDR=address)
-
-    def test_etcd(self):
-        self.prints("{127.0.0.1:9001 ", COMPILED / "etcd", os.environ["ROOST_ETCD"].split(",")[0])
-
-    def test_grpc(self):
-        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-        server = subprocess.Popen([sys.executable, HERE / "grpc_server.py", "shop"], **pipes)
-        self.addCleanup(server.communicate)
-        with registered("shop", server.stdout.readline().strip()), tempfile.NamedTemporaryFile("w") as file:
-            address = os.environ["ROOST_XDS"].split(",")[0]
-            subprocess.run(["roost", "xds", "bootstrap", f"http://{address}"], check=True, stdout=file, timeout=PATIENCE_S)
-            self.prints(":SERVING <nil>", COMPILED / "gRPC", GRPC_XDS_BOOTSTRAP=file.name)
 
     def test_shell(self):
         self.shows("Shell", ["bash"], ".sh", "127.0.0.1:9001")

@@ -64,7 +64,9 @@ class Cluster:
 
         if not self.is_secured:
             text = re.sub(r"(?m)^(tls|certificate|key|ca|administrator) = .*", "", text)
-        return text
+
+        # Consul's health checks may target a loopback address only if its network is listed.
+        return text + '[probe]\nnetworks = ["127.0.0.0/8"]\n'
 
     def _port(self, listener: str, node: int) -> int:
         return self._ports.base + 10 * LISTENERS.index(listener) + node
