@@ -1,4 +1,4 @@
-// Stops calls and their requests.
+// Stops calls.
 
 /** @type {WeakMap<AbortSignal, Set<(reason: unknown) => void>>} */
 const listeners = new WeakMap();
@@ -28,20 +28,4 @@ export function onAbort(signals, listener) {
       if (!listeners.get(signal).size) signal.removeEventListener("abort", notify);
     }
   };
-}
-
-/**
- * Ends a request. If it is a keyed write without a response, its connection is reset. After a normal close, the kernel
- * would keep retransmitting the write, and deliver it when a partition heals.
- *
- * @param {import("node:http").ClientRequest | undefined} request
- */
-export function abandonRequest(request) {
-  const socket = request?.socket;
-  if (socket?.writable && !socket.connecting && !request.res && request.hasHeader("Idempotency-Key")) {
-    // This is what `socket.resetAndDestroy` does, but that method rejects TLS sockets.
-    const tcp = socket.encrypted ? socket._handle?._parent : socket._handle;
-    if (tcp?.reset) tcp.close = tcp.reset;
-  }
-  request?.destroy();
 }

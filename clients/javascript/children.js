@@ -107,8 +107,7 @@ class ChildrenWatch extends Watch {
 
     const cursor = { pending: difference(new Map(), this.children), skippedFrom: undefined };
     // The first loop moves the watch to a feed of its own.
-    if (!this.cursors.size) this.suspend();
-    this.cursors.add(cursor);
+    if (this.cursors.add(cursor).size === 1) this.restart();
     try {
       await this.waitForState();
       while (!this.isClosed) {

@@ -1,14 +1,19 @@
 // A connection to one node. It does not keep the process alive once it is established.
+//
+// The agent and its sockets may not be ours: global-agent replaces the agent, and nock and Bun emulate the socket. A request
+// therefore carries all its options, and does not depend on the events of an emulated socket.
 
-import dns from "node:dns";
 import http from "node:http";
 import https from "node:https";
+import net from "node:net";
+import tls from "node:tls";
 
-import { abandonRequest } from "./cancellation.js";
 import { explain, login, tlsFiles } from "./credentials.js";
 import { ERROR_TYPES, RoostError } from "./errors.js";
+import { lookUp } from "./lookup.js";
 
-// How long a TCP connection may take. The kernel's own retries become too rare to notice that a partition has healed.
+// How long a TCP connection may take once its address is known. The kernel's own retries become too rare to notice that a
+// partition has healed.
 const CONNECT_MS = 3_000;
 // A node cannot see the request of a queued TLS connection. If the handshake offers this protocol, which no server ever
 // selects, the node serves the connection before those of new clients.
@@ -70,18 +75,39 @@ function refusalOf(endpoint, { statusCode, statusMessage, headers }, text) {
   return error;
 }
 
+/** @type {(socket: net.Socket) => boolean} */
+const isEmulated = socket => socket.constructor !== net.Socket && socket.constructor !== tls.TLSSocket;
+
+/**
+ * Calls `action` just before a socket sends what is written to it.
+ *
+ * @type {(socket: net.Socket, action: () => void) => void}
+ */
+function whenReady(socket, action) {
+  const isReady = socket.encrypted ? socket.authorized || socket.authorizationError : !socket.connecting;
+  if (isReady || isEmulated(socket)) action();
+  else socket.prependOnceListener(socket.encrypted ? "secureConnect" : "connect", action);
+}
+
 /** It is opened by its first request. Each further one is sent as soon as the previous response is complete. */
 export class Connection {
-  /** @type {import("node:net").Socket | undefined} */
+  /** @type {net.Socket | undefined} */
   socket;
+  /** @type {string | undefined} */
+  localAddress;
   isEstablished = false;
+  #isClosed = false;
   #avoided;
+
+  /** @type {https.RequestOptions | undefined} The agent, and the settings for TLS. */
+  #options;
   /** The contents of the files for TLS. */
   #files = "";
-  /** @type {http.Agent | undefined} */
-  #agent;
-  /** @type {http.ClientRequest | undefined} */
-  #request;
+  /** @type {Set<net.Socket>} The TCP sockets below TLS. */
+  #tcpSockets = new Set();
+  /** @type {Set<http.ClientRequest>} The requests in progress. Only a deregistration ever waits behind another one. */
+  #requests = new Set();
+  #hasUnansweredWrite = false;
 
   /**
    * @param {Node} node
@@ -93,7 +119,7 @@ export class Connection {
   }
 
   get isOpen() {
-    return Boolean(this.socket?.writable);
+    return !this.#isClosed && Boolean(this.socket?.writable);
   }
 
   /**
@@ -106,6 +132,7 @@ export class Connection {
     const response = await this.#send(registry, request).catch(error => {
       throw explain(error, this.node.endpoint, registry.settings);
     });
+    this.#hasUnansweredWrite = false;
     registry.seenZxid = response.headers["roost-zxid"] ?? registry.seenZxid;
     response.setEncoding("utf8");
 
@@ -123,7 +150,7 @@ export class Connection {
    * and would otherwise stay listed. Only `close` may follow.
    */
   sendWithoutWaiting() {
-    const request = this.#request;
+    const request = [...this.#requests].at(-1);
     const isVerified = !this.socket?.encrypted || this.socket.authorized;
     if (request?.method !== "DELETE" || request.socket || !this.isEstablished || !this.isOpen || !isVerified) return;
 
@@ -133,8 +160,15 @@ export class Connection {
   }
 
   close() {
-    abandonRequest(this.#request);
-    this.#agent?.destroy();
+    // After a normal close, the kernel would keep retransmitting the write, and deliver it when a partition heals.
+    if (this.#hasUnansweredWrite && this.isOpen && !isEmulated(this.socket)) {
+      for (const tcp of this.socket.encrypted ? this.#tcpSockets : [this.socket]) tcp.resetAndDestroy();
+    }
+
+    this.#isClosed = true;
+    for (const request of this.#requests) request.destroy();
+    this.#options?.agent.destroy();
+    for (const tcp of this.#tcpSockets) tcp.destroy();
   }
 
   /** @type {(registry: Registry, request: Request) => Promise<http.IncomingMessage>} */
@@ -142,33 +176,39 @@ export class Connection {
     return new Promise((resolve, reject) => {
       const { protocol, origin, pathname } = registry.urls.get(this.node.endpoint);
       const transport = protocol === "https:" ? https : http;
-      this.#agent ??= this.#newAgent(registry, transport, url.startsWith("/v1/sessions/"));
+      this.#options ??= this.#newOptions(registry, transport, url.startsWith("/v1/sessions/"));
 
-      const options = { method, headers: { ...headers, ...login(registry.settings) }, agent: this.#agent };
+      const options = { ...this.#options, method, headers: { ...headers, ...login(registry.settings) }, lookup: this.#lookup };
       const request = transport.request(origin + pathname.replace(/\/$/, "") + url, options, resolve).on("error", reject);
-      this.#request = request;
+      this.#requests.add(request);
+      request.once("response", response => response.once("end", () => this.#requests.delete(request)));
 
-      const send = socket => {
-        if (statesAddresses && socket.localAddress && socket.remoteAddress) {
+      const onReady = socket => {
+        if (!this.#isClosed) beforeSending?.();
+        if (this.#isClosed) return;
+        this.#hasUnansweredWrite = request.hasHeader("Idempotency-Key");
+        if (!statesAddresses) return;
+
+        if (socket.localAddress && socket.remoteAddress) {
           request.setHeader("Roost-Local-Address", socket.localAddress);
           request.setHeader("Roost-Remote-Address", socket.remoteAddress);
         }
-        if (!request.destroyed) beforeSending?.();
-        if (!request.destroyed) request.end(body);
+        request.end(body);
       };
-      request.on("socket", socket => {
+      request.once("socket", socket => {
         socket.unref();
-        if (socket === this.socket) return send(socket);
-        this.#adopt(registry, socket);
-        socket.once(socket.encrypted ? "secureConnect" : "connect", () => send(socket));
+        if (socket !== this.socket) this.#adopt(registry, request, socket);
+        whenReady(socket, () => onReady(socket));
       });
+      if (!statesAddresses) request.end(body);
     });
   }
 
-  /** @type {(registry: Registry, transport: typeof http | typeof https, isUrgent: boolean) => http.Agent} */
-  #newAgent(registry, transport, isUrgent) {
-    const options = { keepAlive: true, maxSockets: 1, lookup: this.#lookup };
-    if (transport === http) return new http.Agent(options);
+  /** @type {(registry: Registry, transport: typeof http | typeof https, isUrgent: boolean) => https.RequestOptions} */
+  #newOptions(registry, transport, isUrgent) {
+    const agent = new transport.Agent({ keepAlive: true, maxSockets: 1 });
+    if (transport === http) return { agent };
+    agent.createConnection = this.#connectWithTls;
 
     // The last session can be resumed once, at any node of the cluster, as long as the files are the same.
     const files = tlsFiles(registry.settings);
@@ -177,42 +217,86 @@ export class Connection {
     registry.tlsSession = undefined;
 
     const ALPNProtocols = isUrgent ? ["http/1.1", URGENT_PROTOCOL] : ["http/1.1"];
-    return new https.Agent({ ...options, ...files, session, ALPNProtocols, maxCachedSessions: 0 });
+    return { agent, ...files, session, ALPNProtocols };
   }
 
-  /** @type {(registry: Registry, socket: import("node:net").Socket) => void} */
-  #adopt(registry, socket) {
-    const { endpoint } = this.node;
-    this.socket = socket;
+  /**
+   * Opens the TCP socket separately, because a TLS socket cannot be reset.
+   *
+   * @type {(options: tls.ConnectionOptions, done: (error: Error | null, socket?: net.Socket) => void) => net.Socket | void}
+   */
+  #connectWithTls = (options, done) => {
+    // nock passes a request through to the socket that this function returns.
+    if (this.socket && isEmulated(this.socket)) return tls.connect(options);
+    if (this.#isClosed) return done(new Error("the connection is closed"));
 
-    const timer = setTimeout(() => socket.destroy(new ConnectTimeout(`cannot connect to ${endpoint}`)), CONNECT_MS).unref();
-    socket.once("close", () => clearTimeout(timer));
-    socket.once("connect", () => {
-      clearTimeout(timer);
+    const tcp = net.connect(options).on("error", done);
+    this.#tcpSockets.add(tcp);
+    tcp.once("close", () => this.#tcpSockets.delete(tcp));
+    this.#limitConnecting(tcp, options.host);
+
+    // TLS cannot start while Node.js may still move on to another address of the name.
+    tcp.once("connect", () => {
+      try {
+        done(null, tls.connect({ ...options, socket: tcp }));
+      } catch (error) {
+        tcp.destroy(error);
+      }
+    });
+  };
+
+  /** @type {(socket: net.Socket, host: string) => void} */
+  #limitConnecting(socket, host) {
+    const startTimer = () => {
+      const fail = () => socket.destroy(new ConnectTimeout(`cannot connect to ${this.node.endpoint}`));
+      const timer = setTimeout(fail, CONNECT_MS).unref();
+      for (const event of ["connect", "close"]) socket.once(event, () => clearTimeout(timer));
+    };
+
+    if (net.isIP(host)) startTimer();
+    else socket.once("lookup", startTimer);
+  }
+
+  /** @type {(registry: Registry, request: http.ClientRequest, socket: net.Socket) => void} */
+  #adopt(registry, request, socket) {
+    this.socket = socket;
+    const onConnect = () => {
       this.isEstablished = true;
-      this.node = { endpoint, address: socket.remoteAddress };
+      this.node = { endpoint: this.node.endpoint, address: socket.remoteAddress };
+      // Bun has no remote address, and makes up the local one.
+      this.localAddress = socket.remoteAddress && socket.localAddress;
       // For each address of a name that it tries, Node.js replaces what `unref` has marked.
       socket.unref();
-    });
+    };
 
+    if (socket.connecting) socket.once("connect", onConnect);
+    else onConnect();
+    if (isEmulated(socket) || socket.authorized) return;
+
+    if (socket.connecting) this.#limitConnecting(socket, request.host);
+    if (!socket.encrypted) return;
     socket.on("session", session => {
       // A resumed session does not count, or else nobody would ever check the server's certificate again.
       if (socket.authorized && !socket.isSessionReused()) registry.tlsSession = { files: this.#files, session };
     });
   }
 
-  /** @type {import("node:net").LookupFunction} */
+  /** @type {net.LookupFunction} */
   #lookup = (name, options, done) => {
-    const rank = ({ address }) => {
-      if (address === this.node.address) return -2;
-      return this.#avoided.findLastIndex(node => node.endpoint === this.node.endpoint && node.address === address);
-    };
+    const { endpoint, address } = this.node;
+    const rank = entry => this.#avoided.findLastIndex(node => node.endpoint === endpoint && node.address === entry.address);
 
-    dns.lookup(name, { ...options, all: true }, (error, found) => {
+    const finish = (error, found) => {
+      // Bun would still send a request that has been destroyed.
+      if (this.#isClosed) return;
       if (error) return done(error);
+
       const sorted = found.toSorted((a, b) => rank(a) - rank(b));
       if (options.all) done(null, sorted);
       else done(null, sorted[0].address, sorted[0].family);
-    });
+    };
+
+    if (address) process.nextTick(finish, null, [{ address, family: net.isIP(address) }]);
+    else lookUp(name, options, finish);
   };
 }

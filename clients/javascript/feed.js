@@ -85,7 +85,11 @@ export class Feed extends Subscription {
     this.launch();
   }
 
-  /** @param {Watch} watch */
+  /**
+   * The watch's path stays in the request until the next connection, so that the other watches are not interrupted.
+   *
+   * @param {Watch} watch
+   */
   remove(watch) {
     const { target } = watch;
     watch.feed = undefined;
@@ -98,8 +102,6 @@ export class Feed extends Subscription {
     if (!this.#watches.size) {
       feeds.delete(this);
       this.stop();
-    } else if (this.#asked.has(target)) {
-      this.outdate();
     }
   }
 

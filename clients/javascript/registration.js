@@ -105,7 +105,7 @@ export class Registration extends Stream {
     try {
       const reply = await this.call("POST", this.path, options);
       const { connection } = reply;
-      const address = connection.socket.localAddress;
+      const address = connection.localAddress;
       const registered = await this.awaitRegistered(reply);
       this.registry.release(connection);
       this.noteRegistered(registered, address);

@@ -30,6 +30,8 @@ export class EndOfStream extends Error {}
 export class Stream {
   /** How long a response is read even if the request is outdated, so that frequent changes cannot starve the stream. */
   hold = 0;
+  /** The node of the last response, unless something has failed since. Returning to it needs no name server. */
+  node;
 
   constructor(path, silence, settings) {
     this.registry = new Registry(settings, { isSticky: true });
@@ -50,6 +52,7 @@ export class Stream {
   /** Called when an attempt has failed or is silent. Returns whether to end the call. */
   noteProblem(error) {
     this.problem = error;
+    this.node = undefined;
     this.lost();
     return false;
   }
@@ -136,6 +139,7 @@ export class Stream {
   async recover(error) {
     if (this.isOutdated && !(error instanceof RoostError)) return this.pause(GATHER_MS);
 
+    this.node = undefined;
     this.lost();
     if (error instanceof Unavailable) return this.pause(GATHER_MS);
     this.problem = error;

@@ -46,6 +46,7 @@ export class Subscription extends Stream {
   async serve() {
     const reply = await this.#open();
     const { headers } = reply.body;
+    this.node = reply.connection.node;
 
     // A zxid means nothing in another cluster, whose nodes send whole states instead. If this connection breaks before they
     // have arrived, the next one must ask for them again.
@@ -70,7 +71,7 @@ export class Subscription extends Stream {
 
   async #open() {
     this.isFallback = false;
-    let reply = await this.#ask();
+    let reply = await this.#ask(this.node);
     if (reply) return reply;
 
     // That node may be the only one that is cut off.

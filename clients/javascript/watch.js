@@ -12,6 +12,12 @@ const FIRST_STATE_MS = 10_000;
 const REFRESH_MS = 5_000;
 // A loop that waits for the next change sets a timer of this length, which keeps the process alive.
 const LOOP_TIMER_MS = 3_600_000;
+// How many watches that only loops have used stay subscribed after those loops. Most of them have been discarded, but the
+// garbage collector may take a long time, and each can hold a connection.
+const IDLE_WATCHES_MAX = 8;
+
+/** @type {Set<Watch>} Those watches, with the oldest first. */
+const idleWatches = new Set();
 
 /**
  * `allowsStale` is undefined if the application has no such choice. `closed` is the signal of the client.
@@ -42,6 +48,7 @@ export class Watch {
   #changed = promise();
   /** How many loops and calls are using the watch. */
   #users = 0;
+  #isKept = false;
 
   /**
    * @param {string} target
@@ -111,17 +118,37 @@ export class Watch {
     return isSettledWithin(this.#changed, Math.min(timeout, LOOP_TIMER_MS));
   }
 
-  beginLoop() {
-    this.#users++;
+  /** Notes that the application reads the state outside of loops, so that it has to stay up to date. */
+  keep() {
+    this.#isKept = true;
+    idleWatches.delete(this);
   }
 
-  /** The last loop suspends the watch until its next use, because the garbage collector may take a long time. */
+  beginLoop() {
+    this.#users++;
+    idleWatches.delete(this);
+  }
+
   endLoop() {
-    if (--this.#users === 0) this.suspend();
+    if (--this.#users > 0 || this.isClosed) return;
+    if (!this.hasState) return this.suspend();
+    if (!this.#isKept) idleWatches.add(this);
+
+    const [oldest] = idleWatches;
+    if (idleWatches.size > IDLE_WATCHES_MAX) oldest.suspend();
+  }
+
+  /** Starts from a new snapshot, on another feed at the same node. */
+  restart() {
+    const node = this.feed?.node;
+    this.suspend();
+    this.subscribe();
+    if (this.feed) this.feed.node = node;
   }
 
   /** Leaves the feed. The next use starts from a new snapshot. */
   suspend() {
+    idleWatches.delete(this);
     this.feed?.remove(this);
     this.position = this.#refusal = undefined;
     this.isCurrent = false;
@@ -175,6 +202,7 @@ export class Followed {
    * @param {number} [timeout]
    */
   async get(timeout) {
+    this.#watch.keep();
     await this.#watch.waitForState(timeout);
     return this.#watch.state;
   }

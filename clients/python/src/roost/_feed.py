@@ -29,7 +29,8 @@ if TYPE_CHECKING:
 # A feed restarts for watches that come and go at most this often, in seconds.
 RESTART_S = 0.1
 
-# The lock guards this list, and which feed each watch belongs to.
+# The lock guards this list, and which feed each watch belongs to. It excludes no greenlet if gevent patches the
+# process later, as under gunicorn. Its holder must therefore not start a thread, log, or do anything else that waits.
 _feeds: list[Feed] = []
 _feeds_lock = threading.RLock()
 
@@ -44,6 +45,8 @@ class Feed(Subscription):
         self._allows_stale = allows_stale
         self._watches: dict[Target, list[Watch]] = {}
         self._url_bytes = 0
+        # Whether some of those watches have left.
+        self._has_departures = False
         # Whether the feed has had no state yet, whether a node confirms it, and whether one of its paths may be denied.
         self._is_new = True
         self._is_current = False
@@ -54,6 +57,8 @@ class Feed(Subscription):
         # The watches in the current request, and how far its response has got.
         self._asked: dict[Target, list[Watch]] = {}
         self._position: int | None = None
+        # Those of them that still need the response.
+        self._readers: set[Watch] = set()
 
     def _owns(self, watch: Watch) -> bool:
         return watch.feed is self and not watch.is_closed
@@ -72,15 +77,21 @@ class Feed(Subscription):
     def _keep_only(self, watches: list[Watch]) -> None:
         self._watches = {}
         self._url_bytes = 0
+        self._has_departures = False
         self._add(watches)
         if not watches:
             _feeds.remove(self)
             self._stop(0)
 
-    def _launch(self, watches: Iterable[Watch]) -> None:
-        self._add(watches)
-        _feeds.append(self)
-        self._start_thread()
+    def release(self, watch: Watch) -> None:
+        """Notes that a watch has left. Its path stays in the request for as long as others read the response.
+
+        This takes no lock, because the garbage collector can call it anywhere.
+        """
+        self._has_departures = True
+        self._readers.discard(watch)
+        if not self._readers:
+            self.outdate()
 
     def _has_room(self, settings: Settings, targets: Collection[Target]) -> bool:
         is_open = self._may_grow and not self._is_refused and self._registry.settings == settings
@@ -88,7 +99,7 @@ class Feed(Subscription):
 
     def _is_interrupted(self) -> bool:
         # A watch that joins meanwhile waits for the next request.
-        return not any(self._owns(watch) for watches in self._asked.values() for watch in watches)
+        return not self._readers
 
     def _accepts_stale(self) -> bool:
         return self._allows_stale and self._is_new
@@ -98,6 +109,9 @@ class Feed(Subscription):
             watches = self._all()
             self._keep_only(watches)
             self._asked = {target: group.copy() for target, group in self._watches.items()}
+            self._readers = set(watches)
+            # A watch can close at any time, and may have left the previous set.
+            self._readers.difference_update([watch for watch in watches if watch.is_closed])
         if not watches:
             raise RoostError("cancelled", "all watches are closed")
 
@@ -120,7 +134,7 @@ class Feed(Subscription):
             self._save_position()
 
     def _served(self) -> list[Watch]:
-        return [watch for watches in self._asked.values() for watch in watches if watch.feed is self]
+        return [watch for watches in self._asked.values() for watch in watches if self._owns(watch)]
 
     def _save_position(self) -> None:
         if self._position is not None:
@@ -174,19 +188,21 @@ class Feed(Subscription):
             self._is_current = not self._is_fallback
             for watch in self._served():
                 watch.confirm(self._is_current)
-            self._regroup()
+            late = [_assign(watch) for watch in self._all() if watch.position is None]
+            self._merge()
+        _start(late)
 
         if self._is_fallback:
             raise RoostError("stale", "the node has no quorum", is_temporary=True)
 
-    def _regroup(self) -> None:
-        """Starts the watches that came too late for the snapshot, and moves the others to another feed if possible."""
-        watches = self._all()
-        started = [watch for watch in watches if watch.position is not None]
-        for watch in watches:
-            if watch.position is None:
-                _start(watch)
+    def _merge(self) -> None:
+        """Moves the watches to another feed if possible."""
+        # The paths of closed watches must not count as taken room.
+        for feed in _feeds:
+            if feed._has_departures and (watches := feed._all()):
+                feed._keep_only(watches)
 
+        started = self._all()
         targets = {watch.target for watch in started}
         other = next((feed for feed in _feeds if started and feed._can_take_over(self, targets)), None)
         if other is not None:
@@ -221,7 +237,8 @@ class Feed(Subscription):
 
     def _should_split(self, error: Exception) -> bool:
         # Wrong credentials and certificates affect all paths alike.
-        return len(self._watches) > 1 and is_refusal(error) and error_status(error) not in (0, 401)
+        is_shared = len(self._watches) > 1 or len(self._asked) > 1
+        return is_shared and is_refusal(error) and error_status(error) not in (0, 401)
 
     def _note_problem(self, error: Exception) -> None:
         super()._note_problem(error)
@@ -231,15 +248,17 @@ class Feed(Subscription):
 
     def _refused(self, error: RoostError) -> None:
         with _feeds_lock:
-            if self._should_split(error):
-                return self._split(may_grow=error.code != "refused")
-
-            # The feed keeps trying, because a permission may be granted again.
+            halves = self._split(may_grow=error.code != "refused") if self._should_split(error) else []
+            # Unless it has split, the feed keeps trying, because a permission may be granted again.
             self._is_refused = True
-            for watch in self._all():
-                watch.refuse(error)
+            refused = self._all()
 
-    def _split(self, may_grow: bool) -> None:
+        _start(halves)
+        for watch in refused:
+            watch.refuse(error)
+
+    def _split(self, may_grow: bool) -> list[Feed]:
+        halves = []
         groups = list(self._watches.values())
         middle = len(groups) // 2
         for half in groups[:middle], groups[middle:]:
@@ -248,28 +267,44 @@ class Feed(Subscription):
             feed._is_new = self._is_new
             feed._is_refused = True
             feed._may_grow = may_grow
-            feed._launch(watch for group in half for watch in group if self._owns(watch))
+            feed._add(watch for group in half for watch in group if self._owns(watch))
+            halves.append(feed)
+
+        _feeds.extend(halves)
         self._keep_only([])
+        return halves
 
 
-def _start(watch: Watch) -> None:
+def _start(feeds: Iterable[Feed]) -> None:
+    """Starts the feeds that are not running yet. The caller must not hold the lock."""
+    for feed in feeds:
+        feed._start_thread()
+
+
+def _assign(watch: Watch) -> Feed:
+    """Adds a watch to a feed that has no state yet, and returns that feed for the caller to start."""
     # A stale state could be older than the one that the watch already has.
     allows_stale = watch.allows_stale and not watch.has_state
     for feed in [] if watch.needs_every_change else _feeds:
         is_suitable = feed._is_new and feed._allows_stale == allows_stale
         if is_suitable and feed._has_room(watch.settings, [watch.target]):
-            return feed._add([watch])
+            feed._add([watch])
+            return feed
 
     feed = Feed(watch.settings, allows_stale)
     feed._may_grow = not watch.needs_every_change
-    feed._launch([watch])
+    feed._add([watch])
+    _feeds.append(feed)
+    return feed
 
 
 def subscribe(watch: Watch) -> None:
     """Gives a watch a feed, unless it has one."""
     with _feeds_lock:
-        if watch.feed is None and not watch.is_closed:
-            _start(watch)
+        if watch.feed is not None or watch.is_closed:
+            return
+        feed = _assign(watch)
+    _start([feed])
 
 
 def isolate(watch: Watch) -> None:
@@ -282,9 +317,11 @@ def isolate(watch: Watch) -> None:
         watch.position = None
 
         shared = watch.feed
-        _start(watch)
+        feed = _assign(watch)
         if shared is not None:
-            shared.outdate()
+            feed._node = shared._node
+            shared.release(watch)
+    _start([feed])
 
 
 def _reset_in_child() -> None:

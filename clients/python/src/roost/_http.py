@@ -6,6 +6,7 @@ the end of a connection for the end of those headers.
 
 from __future__ import annotations
 
+import _socket
 import contextlib
 import errno
 import os
@@ -180,7 +181,13 @@ def shut_down(connection: socket.socket) -> None:
     """Interrupts the thread that uses a socket."""
     with contextlib.suppress(OSError):  # It may have ended by itself.
         # A TLS socket's own method turns off encryption first, so that thread could still send plain text.
-        socket.socket.shutdown(connection, socket.SHUT_RDWR)
+        # gevent and eventlet replace `socket.socket` with wrappers, of which only gevent's is a base of TLS sockets.
+        if isinstance(connection, _socket.socket):
+            _socket.socket.shutdown(connection, socket.SHUT_RDWR)
+        elif isinstance(connection, ssl.SSLSocket):
+            socket.socket.shutdown(connection, socket.SHUT_RDWR)
+        else:
+            connection.shutdown(socket.SHUT_RDWR)
 
 
 _connections: weakref.WeakSet[Connection] = weakref.WeakSet()

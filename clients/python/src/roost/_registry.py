@@ -41,6 +41,8 @@ class Endpoint:
         self.prefix = url.path.rstrip("/")
         host = f"[{self.host}]" if ":" in self.host else self.host
         self.authority = host if self.port == 80 else f"{host}:{self.port}"
+        # The attempts that wait for the name's addresses, each with a list that takes the outcome.
+        self._waiting: dict[Waker, list[list[str] | OSError]] = {}
 
     def resolve(self) -> SocketSteps[list[str]]:
         """Returns the IP addresses. A name needs a thread, because the system's resolver blocks."""
@@ -48,27 +50,37 @@ class Endpoint:
             return [str(ipaddress.ip_address(self.host))]
 
         outcomes: list[list[str] | OSError] = []
-
-        def look_up() -> None:
-            try:
-                entries = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
-                outcomes.append([str(entry[4][0]) for entry in entries])
-            except OSError as error:
-                outcomes.append(error)
-            waker.wake()
-
         with contextlib.closing(Waker()) as waker:
+            self._waiting[waker] = outcomes
             try:
-                threading.Thread(target=look_up, name="roost lookup", daemon=True).start()
-            except RuntimeError:
-                # Python 3.12 starts no threads while the program exits.
-                look_up()
-            while not outcomes:
-                yield waker.interest
+                self._start_lookup()
+                while not outcomes:
+                    yield waker.interest
+            finally:
+                del self._waiting[waker]
 
         if isinstance(outcomes[0], OSError):
             raise outcomes[0]
         return outcomes[0]
+
+    def _start_lookup(self) -> None:
+        try:
+            threading.Thread(target=self._look_up, name="roost lookup", daemon=True).start()
+        except RuntimeError:
+            # Python 3.12 starts no threads while the program exits.
+            self._look_up()
+
+    def _look_up(self) -> None:
+        """Serves all waiting attempts. If the name server is slow, the one that has asked may have been replaced."""
+        outcome: list[str] | OSError
+        try:
+            outcome = [str(entry[4][0]) for entry in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)]
+        except OSError as error:
+            outcome = error
+
+        for waker, outcomes in self._waiting.copy().items():
+            outcomes.append(outcome)
+            waker.wake()
 
 
 def _close_all(connections: list[Connection]) -> None:

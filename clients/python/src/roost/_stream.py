@@ -51,6 +51,9 @@ class Stream:
         """Notes that nothing runs: at first, and after a fork, which copies neither the thread nor the state of its locks."""
         self._lock = threading.RLock()
         self._thread: Optional[threading.Thread] = None
+        self._is_starting = False
+        # The node of the last response, unless something has failed since. Returning to it needs no name server.
+        self._node: Optional[_failures.Node] = None
         self._socket: Optional[socket.socket] = None
         self._closed, self._wake = threading.Event(), threading.Event()
         self._problem: Optional[Exception] = None
@@ -73,6 +76,7 @@ class Stream:
         """Called when an attempt has failed or is silent. Raising an error ends the call."""
         self._problem = error
         log.info("%s: trying again after: %s", self._path, error)
+        self._node = None
         self._lost()
 
     @contextlib.contextmanager
@@ -139,6 +143,7 @@ class Stream:
         if error_code(error) == "cancelled" or self._is_outdated and isinstance(error, (OSError, EOFError)):
             return self._pause(GATHER_S)
 
+        self._node = None
         self._lost()
         if isinstance(error, Unavailable):
             return
@@ -173,9 +178,15 @@ class Stream:
         """Called when a connection has ended, or could not be opened."""
 
     def _start_thread(self) -> None:
+        # Other greenlets run while a thread starts, and a lock from before gevent's patching does not exclude them.
         with self._lock:
-            if self._thread is None or not self._thread.is_alive():
+            if self._is_starting or self._thread is not None and self._thread.is_alive():
+                return
+            self._is_starting = True
+            try:
                 self._thread = start_thread(f"roost {self._path}", self._run)
+            finally:
+                self._is_starting = False
 
     def _send_again(self) -> None:
         """Sends the request again at once, because its fields have changed."""

@@ -43,6 +43,7 @@ class Subscription(Stream):
 
     def _serve(self) -> None:
         response = self._open()
+        self._node = response.connection.node
         self._failed_attempts = 0
 
         with self._reading(response):
@@ -66,7 +67,7 @@ class Subscription(Stream):
 
     def _open(self) -> Response:
         self._is_fallback = False
-        if response := self._ask(None):
+        if response := self._ask(self._node):
             return response
 
         # That node may be the only one that is cut off.

@@ -33,11 +33,12 @@ def context(settings: Settings) -> ssl.SSLContext:
 
     # Loading is expensive, so clients with other endpoints or passwords share the result.
     files = Settings((), None, None, settings.ca, settings.cert, settings.key, settings.is_from_environment)
-    return _load(files, tuple(versions))
+    # gevent and eventlet replace the class, and a context from before that no longer works.
+    return _load(files, (*versions, ssl.SSLContext))
 
 
 @functools.lru_cache(maxsize=4)
-def _load(settings: Settings, _versions: tuple[float, ...]) -> ssl.SSLContext:
+def _load(settings: Settings, _versions: tuple[object, ...]) -> ssl.SSLContext:
     loaded = _trust(settings)
     if settings.cert:
         try:

@@ -124,7 +124,7 @@ class Watch:
         """Makes the feed drop this watch. This takes no lock, because the garbage collector can call it anywhere."""
         was_closed, self.is_closed = self.is_closed, True
         if self.feed is not None and not was_closed:
-            self.feed.outdate()
+            self.feed.release(self)
 
     def close(self) -> None:
         self.abandon()
