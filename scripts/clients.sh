@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours applications chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments released-tests applications chaos)
 fi
 
 work=$target/clients
@@ -117,6 +117,13 @@ suite() {
     calls) install_roost_clients && cp "$here/node/calls.mjs" "$work/roost/" && "$python" "$here/python/calls.py" ;;
     # clients/behaviours.json, and the libraries' connections, forks and client certificates.
     behaviours) install_roost_clients && cp "$here/node/behaviours.mjs" "$work/roost/" && "$python" "$here/python/behaviours.py" ;;
+    # The libraries under gevent, eventlet, nock, Bun and global-agent, and with name servers that are down.
+    environments) install_roost_clients && cp "$here/node/behaviours.mjs" "$work/roost/" && "$python" "$here/python/environments.py" ;;
+    # The current libraries with the tests of the latest release, or of another one (released-tests:COMMIT).
+    released-tests*)
+        install_roost_clients &&
+            ROOST_CLASS_PATH=$(java_class_path) "$python" "$here/python/released_tests.py" $(cut -s -d : -f 2 <<<"$1")
+        ;;
     # Locks of the libraries and of `roost lock` under faults, and followed values.
     locks) install_roost_clients && ROOST_CLASS_PATH=$(java_class_path) "$python" "$here/python/locks.py" ;;
     roost-javascript)

@@ -30,9 +30,10 @@ const steps = {
 
   async follow({ name, kind, path, timeout = PATIENCE_MS / 1_000, allow_stale: allowStale }) {
     followed[name] = client[METHODS[kind]](path, { allowStale });
-    await followed[name].get(timeout * 1_000);
+    if (timeout) await followed[name].get(timeout * 1_000);
   },
 
+  get: ({ of }) => followed[of].get(),
   unfollow: ({ of }) => followed[of].close(),
   stale: ({ of }) => followed[of].stale,
 

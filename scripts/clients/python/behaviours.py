@@ -46,6 +46,9 @@ class CountingLink(Link):
     def streams(self):
         return [request for request in self.open.copy().values() if request.startswith(b"GET /v1/watch")]
 
+    def wait_for_shared_stream(self, paths):
+        wait_for(lambda: [request.count(b"watch=") for request in self.streams()] == [paths], "one shared stream")
+
 
 class Program:
     def __init__(self, process):
@@ -120,17 +123,55 @@ class Table(ProgramTest):
 
 class Subscriptions(ProgramTest):
     @in_both_languages
-    def test_an_abandoned_loop_holds_no_connection(self):
+    def test_abandoned_loops_do_not_pile_up_connections(self):
         link = self.serve(CountingLink())
         program = self.launch(link.endpoint)
-        program.do("follow", name="barrier", kind="children", path=self.path)
-        self.assertEqual(program.do("next_state", of="barrier"), {})
-        program.do("discard", of="barrier")
-        wait_for(lambda: not link.open, "the end of the connection")
+        for number in range(12):
+            program.do("follow", name=str(number), kind="holder", path=f"{self.path}/{number}", timeout=None)
+            self.assertIsNone(program.do("next_state", of=str(number)))
+            program.do("discard", of=str(number))
 
+        # JavaScript cannot tell whether the program still has the objects, and keeps the latest ones subscribed.
+        wait_for(lambda: len(link.open) == (8 if self.language == "js" else 0), "the end of the connections")
         if self.language == "js":
-            program.do("create", path=f"{self.path}/a")
-            wait_for(lambda: program.do("next_state", of="barrier") == {"a": ""}, "the state in another loop")
+            program.do("lock", path=f"{self.path}/0")
+            wait_for(lambda: program.do("next_state", of="0") is not None, "the state in another loop")
+
+    def test_a_javascript_value_stays_current_after_its_loop(self):
+        self.language = "js"
+        link = self.serve(CountingLink())
+        program = self.launch(link.endpoint)
+        path = roost.Client().create(f"/{uuid.uuid4().hex}", "old")
+
+        # Only the first value is read before its loop.
+        for name in "first", *"0123456789", "last":
+            program.do("follow", name=name, kind="value", path=path, timeout=PATIENCE_S if name == "first" else None)
+            program.do("next_state", of=name)
+            program.do("discard", of=name)
+
+        # A subscription that had been suspended could not start again now.
+        program.do("follow", name="witness", kind="value", path=f"{path}-witness")
+        link.wait_for_shared_stream(2)
+        link.verify_request = lambda *_: False
+        roost.Client().set(path, "new")
+
+        for name in "first", "last":
+            wait_for(lambda name=name: program.do("get", of=name) == "new", "the change")
+
+    @in_both_languages
+    def test_closing_a_subscription_leaves_the_shared_stream_open(self):
+        link = self.serve(CountingLink())
+        program = self.launch(link.endpoint)
+        path = roost.Client().create(self.path)
+        program.do("follow", name="kept", kind="value", path=path)
+        program.do("follow", name="closed", kind="value", path=f"{path}-closed")
+        link.wait_for_shared_stream(2)
+
+        program.do("unfollow", of="closed")
+        for text in map(str, range(100)):
+            program.do("set", path=path, data=text)
+            wait_for(lambda text=text: program.do("next_state", of="kept") == text, "the change")
+        link.wait_for_shared_stream(2)
 
     @in_both_languages
     def test_a_loop_misses_no_change_because_of_other_subscriptions(self):

@@ -36,7 +36,8 @@ class Steps:
     def follow(self, name, kind, path, timeout=PATIENCE_S, **options):
         follow = self.client.follow if kind == "value" else getattr(self.client, f"follow_{kind}")
         self.followed[name] = follow(path, **options)
-        self.followed[name].get(timeout)
+        if timeout:
+            self.followed[name].get(timeout)
 
     def unfollow(self, of):
         self.followed[of].close()
