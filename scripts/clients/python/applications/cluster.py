@@ -142,7 +142,8 @@ class Cluster:
         return json.loads(self.roost(f"--json service get {service}", check=False) or "{}").get("providers", [])
 
     def leader(self) -> int:
-        return eventually(lambda: json.loads(self.roost("--json status", check=False) or "{}").get("leader"), "a leader")
+        healthy = re.compile(r"accepts writes.*?leader (\d)")
+        return int(eventually(lambda: healthy.match(self.roost("status", check=False)), "a leader")[1])
 
     def start(self, *nodes: int, check: str = "/readyz") -> None:
         for node in nodes:

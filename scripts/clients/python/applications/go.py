@@ -11,10 +11,11 @@ PROGRAMS = WORK / "go-programs"
 
 
 class GoApplication(Application):
+    is_drained_during_restart = True
     example: str
     # What the example and its library log when they lose a node.
     reconnect_complaint: str
-    complaint = re.compile(r'\b(WARN|WARNING|ERROR|FATAL|warning|panic)\b|"level":"(warn|error)"')
+    complaint = re.compile(r'\b(WARN|WARNING|ERROR|FATAL|warning|panic|cannot)\b|"level":"(warn|error)"')
 
     def __init__(self, cluster: Cluster) -> None:
         name = f"go-{self.example}"
@@ -39,18 +40,17 @@ class GoApplication(Application):
         return self.command("consumer", port, self.settings(self.consumer_login))
 
     def expected_complaints(self) -> Mapping[str, str]:
-        # A busy machine can cause an election in any step.
-        return {"*": self.reconnect_complaint}
+        return {"leader": self.reconnect_complaint}
 
 
 class Http(GoApplication):
     example = "http"
-    reconnect_complaint = "NONE"
+    reconnect_complaint = r"trying the next node (?!.*error=.4\d\d)"
 
 
 class Etcd(GoApplication):
     example = "etcd"
-    reconnect_complaint = "NONE"
+    reconnect_complaint = r"Unavailable|etcdserver: (no leader|request timed out|server stopped)|context (deadline|canceled)"
 
     def consumer_grant(self) -> str:
         return f"follow etcd:service/{self.service}/**"
@@ -62,7 +62,7 @@ class Etcd(GoApplication):
 
 class Consul(GoApplication):
     example = "consul"
-    reconnect_complaint = "NONE"
+    reconnect_complaint = r"has failed.*(response code: 5\d\d|EOF|timeout|connection|broken pipe)"
 
     def settings(self, login: str) -> dict[str, object]:
         secured = {"CONSUL_CACERT": self.cluster.ca, "CONSUL_HTTP_TOKEN": login} if login else {}
@@ -71,7 +71,7 @@ class Consul(GoApplication):
 
 class Xds(GoApplication):
     example = "xds"
-    reconnect_complaint = "NONE"
+    reconnect_complaint = "cannot keep the command registered"
 
     def provider(self, port: int) -> Command:
         server = super().provider(port)

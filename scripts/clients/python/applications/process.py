@@ -1,7 +1,9 @@
 """Processes with a log file, and waiting for them."""
 
+import contextlib
 import os
 import pathlib
+import signal
 import socket
 import subprocess
 import time
@@ -74,5 +76,13 @@ class Process(subprocess.Popen):
         self.wait(PATIENCE_S)
 
     def crash(self) -> None:
+        """Kills the process and its children, such as the command of `roost run`."""
+        if self.poll() is not None:
+            return
+
+        children = subprocess.run(["pgrep", "--parent", str(self.pid)], capture_output=True, check=False).stdout
         self.kill()
+        for child in children.split():
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(child), signal.SIGKILL)
         self.wait()

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
+from .application import Application
 from .cluster import NODES, Cluster
 from .deployment import Deployment
 from .process import eventually
@@ -18,7 +19,7 @@ OPERATIONS = ("features", "override", "drain", "deploy", "kill")
 STEPS_WITH_FAILURES = ("start", "kill")
 
 LONG_OUTAGE_S = 60
-# Longer than the leases and TTL checks of the Go examples.
+# Long enough for the remaining node to send its clients away.
 SHORT_OUTAGE_S = 15
 
 
@@ -65,12 +66,9 @@ class Observer:
         return [f"{name}: {line}" for name, line in lines if self.application.complaint.search(line)]
 
     def _is_expected(self, step: str, line: str) -> bool:
-        # A client can report a fault long after it, when a timeout or a backoff ends.
-        order = ("*", "start", *FAULTS, *OPERATIONS)
-        earlier_faults = [fault for fault in FAULTS if order.index(fault) < order.index(step)]
-
+        # A client can report a fault long after it, and a busy machine can cause an election in any step.
         patterns = self.application.expected_complaints()
-        return any(re.search(patterns[key], line) for key in ("*", step, *earlier_faults) if key in patterns)
+        return any(re.search(patterns[key], line) for key in ("*", step, *FAULTS) if key in patterns)
 
 
 class Week:
@@ -104,8 +102,10 @@ class Week:
         observer.run(fault, deployment.end_drain if is_drained else deployment.wait_until_all_are_called, note)
 
     def _operate(self, observer: Observer, steps: Sequence[str]) -> None:
+        has_features = type(observer.application).check_features is not Application.check_features
         for step in steps:
-            observer.run(step, getattr(observer.deployment, step))
+            if step != "features" or has_features:
+                observer.run(step, getattr(observer.deployment, step))
         observer.deployment.stop()
 
     def _note_health(self, observer: Observer) -> None:
