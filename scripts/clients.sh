@@ -233,6 +233,7 @@ suite() {
 # A suite that hangs is ended, and counts as one failure: each of its own tests is bounded already. The limit leaves
 # room for compiling the crate, which is the longest of all on a busy machine.
 limit_s=600
+[[ " ${suites[*]} " != *" released-tests:"* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" chaos:long "* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" applications:long "* ]] || limit_s=7200
 export -f suite java_class_path newer install_roost_clients rust_clients

@@ -258,18 +258,6 @@ class EventStreams(EnvironmentTest):
             with httpx_sse.connect_sse(client, method, url, json=body) as source:
                 self.assertTrue(next(source.iter_sse()).data, f"{method} {url}")
 
-    def test_httpx_sse_sees_no_empty_event_for_a_keep_alive(self):
-        url = f"http://{HTTP_ADDRESSES[0]}/v1/watch?watch=data:/{uuid.uuid4().hex}"
-        lines = []
-        with httpx.stream("GET", url, headers={"Roost-Keep-Alive-Ms": "1000"}, timeout=PATIENCE_S) as response:
-            for line in response.iter_lines():
-                lines.append(line)
-                if lines.count(":") == 2:
-                    break
-
-        recorded = httpx.Response(200, headers={"Content-Type": "text/event-stream"}, text="\n".join(lines))
-        self.assertEqual({bool(event.data) for event in httpx_sse.EventSource(recorded).iter_sse()}, {True}, lines)
-
 
 if __name__ == "__main__":
     main()

@@ -1,13 +1,11 @@
 """Runs a release's tests of the Python and JavaScript libraries against the current libraries.
 
-The tests come from the Git history: from the commit in the argument, or else from the latest release. They mostly
-wait, and some of them stop nodes, so they run in parallel lanes that each have their own cluster.
+The tests come from the Git history. By default, they are those of the latest release, and a suite that has not changed
+since then is left out, because it also runs under its own name. With a commit as the argument, all its suites run.
 """
 
 import ast
-import concurrent.futures
 import json
-import math
 import os
 import pathlib
 import re
@@ -15,16 +13,29 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import time
-
-from suite import wait_for
 
 ROOT = pathlib.Path(__file__).parents[3]
 CHECKOUT = os.environ.get("ROOST_CHECKOUT", ROOT)
 
-JAVASCRIPT_TESTS = "roost-client.mjs"
-# The lanes take about equally long.
-LANES = [["roost_client.py"], [JAVASCRIPT_TESTS, "calls.py"], ["locks.py", "behaviours.py"], ["tree.py"]]
+# Each suite, and the files with its programs and cases. The paths are relative to scripts/clients.
+SUITES = {
+    "python/roost_client.py": [],
+    "node/roost-client.mjs": [],
+    "python/locks.py": ["../../docs/LOCKS.md"],
+    "python/tree.py": ["node/tree.mjs", "../../docs/TEXTBOOK.md"],
+    "python/calls.py": [
+        "python/calls_program.py",
+        "node/calls.mjs",
+        "../../examples/shards.py",
+        "../../examples/shards.mjs",
+    ],
+    "python/behaviours.py": [
+        "python/behaviours_program.py",
+        "python/fork_program.py",
+        "node/behaviours.mjs",
+        "../../clients/behaviours.json",
+    ],
+}
 
 # A test is left out if its source matches one of these.
 EXCLUDED = [
@@ -68,50 +79,44 @@ def javascript_command(file):
     return ["node", file]
 
 
-def run_file(folder, cluster, name):
-    """Returns how many tests of a file have passed and failed."""
-    if name == JAVASCRIPT_TESTS:
-        command = javascript_command(folder / "roost" / name)
-    else:
-        command = python_command(folder / "scripts/clients/python" / name)
+def read_code(root, name):
+    """Returns a file's text or, for a page of the manual, its code samples."""
+    file = root / "scripts/clients" / name
+    text = file.read_text() if file.exists() else ""
+    return text.split("```")[1::2] if file.suffix == ".md" else text
 
-    wrapper = ["bash", "-c", '. "$0" && ROOST_ENDPOINTS=$ROOST_HTTP exec "$@" 2>&1', cluster / "env"]
+
+def run_suite(folder, name):
+    """Returns how many tests have passed and failed."""
+    file = folder / "scripts/clients" / name
+    command = python_command(file) if file.suffix == ".py" else javascript_command(folder / "roost" / file.name)
     environment = {**os.environ, "work": str(folder), "ROOST_CASES": str(folder / "clients/cases.json")}
-    log = cluster / f"{name}.log"
-    started_at = time.monotonic()
-    with log.open("w") as output:
-        subprocess.run([*wrapper, *command], cwd=folder / "roost", env=environment, stdout=output, check=False)
 
-    text = log.read_text(errors="replace")
-    counts = re.search(r"^(\d+) passed, (\d+) failed$", text, re.MULTILINE)
-    passed, failed = map(int, counts.groups()) if counts else (0, 1)
-    if failed:
-        # scripts/clients.sh would take that line for the total if another lane hangs.
-        print(text.replace(counts[0], "") if counts else text)
-    print(f"{name}: {passed} passed and {failed} failed in {time.monotonic() - started_at:.0f} s", flush=True)
-    return passed, failed
+    with subprocess.Popen(command, cwd=folder / "roost", env=environment, stdout=subprocess.PIPE, text=True) as process:
+        for line in process.stdout:
+            if counts := re.fullmatch(r"(\d+) passed, (\d+) failed\n", line):
+                print(f"{name}: {line}", end="", flush=True)
+                return int(counts[1]), int(counts[2])
+            print(line, end="", flush=True)
+
+    print(f"FAILED {name} has ended early")
+    return 0, 1
 
 
-def run_lane(folder, names):
-    cluster = pathlib.Path(tempfile.mkdtemp(dir=folder))
-    command = [sys.executable, ROOT / "scripts/clients/ensemble.py", "roost", "--binary", shutil.which("roost")]
-
-    # The cluster stops at the end of its stdin.
-    with subprocess.Popen([*command, "--dir", cluster], stdin=subprocess.PIPE) as ensemble:
-        wait_for(lambda: (cluster / "env").exists() or ensemble.poll() is not None, "the cluster", math.inf)
-        return [run_file(folder, cluster, name) for name in names]
-
-
-def main():
+def main(commit=None):
     latest = (ROOT / "tests/released/versions.txt").read_text().splitlines()[-1].split()[1]
-    with tempfile.TemporaryDirectory() as name, concurrent.futures.ThreadPoolExecutor(len(LANES)) as pool:
-        folder = pathlib.Path(name)
-        extract(sys.argv[1] if sys.argv[1:] else latest, folder)
+    counts = [(0, 0)]
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = pathlib.Path(temporary)
+        extract(commit or latest, folder)
 
-        # An older release has fewer files.
-        present = {file.name for file in folder.glob("scripts/clients/*/*")}
-        lanes = [pool.submit(run_lane, folder, [name for name in lane if name in present]) for lane in LANES]
-        counts = [pair for lane in lanes for pair in lane.result()]
+        for name, files in SUITES.items():
+            if not read_code(folder, name):
+                print(f"{name} is newer than the release")
+            elif not commit and all(read_code(folder, file) == read_code(ROOT, file) for file in [name, *files]):
+                print(f"{name} has not changed since the release")
+            else:
+                counts.append(run_suite(folder, name))
 
     passed, failed = map(sum, zip(*counts))
     print(f"{passed} passed, {failed} failed")
@@ -119,4 +124,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    main(*sys.argv[1:])
