@@ -8,7 +8,7 @@
 #     scripts/chart-test.sh run COMMAND...  a command such as `bash`, with helm and kubectl set up
 #
 # Released charts and binaries come from the Git history. In a copy of the sources, ROOST_CHECKOUT must name a clone.
-# ROOST_0_7, ROOST_0_8, ROOST_0_9 and ROOST_LATEST can name existing binaries of releases. Set the first three to nothing if
+# ROOST_0_7 to ROOST_0_10 and ROOST_LATEST can name existing binaries of releases. Set the numbered ones to nothing if
 # no scenario needs them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -31,8 +31,9 @@ if [ $# -gt 0 ] && [ "$1" != run ]; then
     ROOST_0_7=${ROOST_0_7-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1a5b38c)}
     ROOST_0_8=${ROOST_0_8-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 3a080c1)}
     ROOST_0_9=${ROOST_0_9-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1331344)}
+    ROOST_0_10=${ROOST_0_10-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 295d881)}
 fi
-export ROOST ROOST_RELEASED ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_LATEST ROOST_CHECKOUT KUBERNETES_TOOLS
+export ROOST ROOST_RELEASED ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_0_10 ROOST_LATEST ROOST_CHECKOUT KUBERNETES_TOOLS
 
 # The test has its own network, and all its processes, mounts and files disappear when it exits.
 exec unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B -u tests/kubernetes/main.py "$@"

@@ -12,7 +12,7 @@ use roost_net::testing::sample_or_full;
 use serde_json::{Value, json};
 
 use crate::etcd::Etcd;
-use crate::harness::{Node, Ports, Process, ROOST, Shell, eventually, roost};
+use crate::harness::{Node, Ports, Process, ROOST, Shell, eventually, roost, roost_with};
 use crate::versions::Release;
 
 const SECRET: &str = "a secret of the compatibility check";
@@ -477,6 +477,58 @@ async fn a_grant_and_a_policy_of_a_release_still_cover_the_service_that_they_nam
 
     let register = r#"create -p /services/billing/providers/a '{"host":"127.0.0.1","port":1}'"#;
     shell.fails(1, register, &["the policy billing denies"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hidden_curator_instance_of_a_release_returns_when_its_override_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("e4cd17c", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+    let ok = async |line: &str| shell.ok(&format!("--auth super:test {line}")).await;
+    assert_eq!(ok("ls /services/stock").await, "[]\n");
+
+    ok("override rm stock").await;
+    eventually("the instance is listed", async || {
+        (ok("ls /services/stock").await == "[7f3a]\n").then_some(())
+    })
+    .await;
+
+    // Old versions of Curator cannot parse the field that the override had added.
+    let data: Value = serde_json::from_str(&ok("get /services/stock/7f3a").await).unwrap();
+    assert_eq!(data["port"], 9305, "{data}");
+    assert_eq!(data.get("enabled"), None, "{data}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_fenced_write_of_a_release_is_replayed_and_its_old_token_is_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("e4cd17c", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+
+    // The log has a write with this token, followed by the release of the lock.
+    let env = [("ROOST_FENCE", "fence=168:/locks/fenced")];
+    let late = roost_with(&shell.endpoints, &env, &["set", "/fenced", "too late"]).await;
+    assert_eq!(late.code, 76, "{late:?}");
+    assert_eq!(shell.ok("get /fenced").await, "written under a lock\n");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_generated_password_of_a_release_still_logs_its_user_in() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (node, _) = start_with_protocols("e4cd17c", dir.path(), &ports).await;
+    let shell = Shell { endpoints: node.endpoint() };
+
+    let user = fs::read_to_string(file("e4cd17c.user.json")).unwrap();
+    let user: Value = serde_json::from_str(&user).unwrap();
+    let password = text(&user, "password");
+    assert_eq!(shell.json(&format!("--auth bob:{password} whoami")).await["user"], "bob");
+
+    // This cluster does not require authentication, so a wrong password is not an error.
+    let reversed: String = password.chars().rev().collect();
+    assert_eq!(shell.json(&format!("--auth bob:{reversed} whoami")).await["user"], Value::Null);
 }
 
 /// Starts `node` with a wall clock that begins at `time` in UTC.

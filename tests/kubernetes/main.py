@@ -33,6 +33,7 @@ def prepare_files() -> None:
         "0.7.0": "ROOST_0_7",
         "0.8.0": "ROOST_0_8",
         "0.9.0": "ROOST_0_9",
+        "0.10.0": "ROOST_0_10",
         LATEST_VERSION: "ROOST_LATEST",
     }
     for image, variable in variables.items():

@@ -14,6 +14,7 @@ use roost::types::{
     SessionTie, Silence, Txn, TxnTime, ZnodePath,
 };
 use roost_core::overrides;
+use roost_core::tree::Guard;
 
 use super::samples::{CONSUL_NODES, POLICIES, SETTINGS, TIES, Tie, ZNODES};
 
@@ -109,6 +110,12 @@ impl Generator {
     /// Submits `op` as a user who has logged in.
     pub(super) fn submit_as(&mut self, user: &str, op: Op) -> Option<Reply> {
         self.append(Txn::new(SessionId::NONE, vec![AclId::new("sasl", user)], op))
+    }
+
+    /// Submits `op` with a guard and an optional idempotency key. Returns whether it succeeds.
+    pub(super) fn submit_guarded(&mut self, guard: Guard<'_>, key: Option<&str>, op: Op) -> bool {
+        let txn = Txn::new(SessionId::NONE, vec![guard.entry()], op);
+        self.append(Txn { idempotency_key: key.map(str::to_owned), ..txn }).is_some()
     }
 
     pub(super) fn put(&mut self, sample: &Sample) {

@@ -2,7 +2,7 @@
 
 pub(super) const NATIVE: &str =
     r#"{"host":"10.0.0.#","port":80,"weight":100,"metadata":{"zone":"a"},"status":"up"}"#;
-const CURATOR: &str = r#"{"name":"app","id":"i#","address":"10.0.0.#","port":80}"#;
+pub(super) const CURATOR: &str = r#"{"name":"app","id":"i#","address":"10.0.0.#","port":80}"#;
 const SERVERSET: &str = r#"{"serviceEndpoint":{"host":"10.0.0.#","port":80},"status":"ALIVE"}"#;
 const APPLICATION: &str = r#"{"ID":"x","ServiceName":"shop","Host":"10.0.0.#","Port":80}"#;
 pub(super) const POD_COPY: &str =

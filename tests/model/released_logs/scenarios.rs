@@ -10,10 +10,11 @@ use roost::types::{
     ImportChange, KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth,
     Requirement, SessionId, Silence, Zxid, escape_name, parse_acl,
 };
+use roost_core::tree::{Guard, response_suffix};
 
 use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
 use super::samples::{
-    CONSUL_NODES, DUBBO_RULES, NATIVE, POD_COPY, POLICIES, SETTINGS, TIES, ZNODES,
+    CONSUL_NODES, CURATOR, DUBBO_RULES, NATIVE, POD_COPY, POLICIES, SETTINGS, TIES, ZNODES,
 };
 
 /// The number of random steps at each of the earlier levels, and at the level of the log.
@@ -83,6 +84,15 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
             policies_by_name,
             blocks_by_name,
             keys_by_name,
+        ]);
+    }
+    if log.tree.has(Feature::Guards) {
+        scenarios.extend([
+            fenced_writes,
+            planned_writes,
+            stored_responses,
+            steered_curator_instances,
+            recreated_drained_znodes,
         ]);
     }
     for scenario in scenarios {
@@ -157,6 +167,13 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         override_weight(log, "service:old", 3);
     }
 
+    if level == Feature::CuratorDrains.level() {
+        // This drain has no effect until the new level.
+        let sample = Sample::new(("/services/plain/i#", CURATOR), 7);
+        register_in_new_session(log, &sample);
+        log.drain(&sample.path);
+    }
+
     let to = Requirement::for_level(level).unwrap();
     if level >= Feature::Modes.level() && !log.tree.has(Feature::Modes) {
         // This raises the level in the same way, and is the only op that enables the textbook
@@ -164,7 +181,10 @@ fn upgrade_with_keys_to_hide(log: &mut Generator, level: FeatureLevel) {
         log.administer(Op::Initialize { level: to.clone(), mode: ClusterMode::Protective });
     }
     log.administer(Op::RaiseLevel { to, term: 1 });
-    if level == Feature::TextbookDetails.level() || level == Feature::ServiceNames.level() {
+
+    let with_new_effects =
+        [Feature::TextbookDetails, Feature::ServiceNames, Feature::CuratorDrains];
+    if with_new_effects.map(Feature::level).contains(&level) {
         log.act_as_leader();
     }
 }
@@ -724,5 +744,109 @@ fn keys_by_name(log: &mut Generator) {
 
     for (at, _) in records {
         log.delete(at);
+    }
+}
+
+/// Writes under a lock while it is held, after its release, and while a successor holds it.
+fn fenced_writes(log: &mut Generator) {
+    let target = Sample::new(("/fenced", "#"), 1);
+    log.put(&target);
+    let persistent = Guard::Fence { znode: "/fenced", czxid: log.tree.zxid() };
+    assert!(!log.submit_guarded(persistent, None, set_data(&target)));
+
+    let lock = Sample::new(("/fenced/a lock", ""), 1);
+    let holder = register_in_new_session(log, &lock);
+    let fence = Guard::Fence { znode: lock.path.as_str(), czxid: log.tree.zxid() };
+    assert!(log.submit_guarded(fence, Some("held"), set_data(&target)));
+
+    // A retry still gets the result of its original.
+    log.close(holder);
+    assert!(log.submit_guarded(fence, Some("held"), set_data(&target)));
+    assert!(!log.submit_guarded(fence, Some("lost"), set_data(&target)));
+
+    register_in_new_session(log, &lock);
+    assert!(!log.submit_guarded(fence, None, set_data(&target)));
+}
+
+/// Submits each op that has a version, planned before and after its znode was recreated.
+fn planned_writes(log: &mut Generator) {
+    let sample = Sample::new(("/planned", "#"), 1);
+    let acl = parse_acl("world:anyone:cdrwa").unwrap();
+
+    for op in [
+        Op::Delete { path: sample.path.clone(), version: Some(0) },
+        Op::SetData { path: sample.path.clone(), data: None, version: Some(0) },
+        Op::SetAcl { path: sample.path.clone(), acl, aversion: Some(0) },
+        Op::Multi(vec![Op::Check { path: sample.path.clone(), version: Some(0) }]),
+    ] {
+        log.put(&sample);
+        let before = Guard::PlannedAt(log.tree.zxid());
+        log.delete("/planned");
+        log.put(&sample);
+        let after = Guard::PlannedAt(log.tree.zxid());
+
+        assert!(!log.submit_guarded(before, None, op.clone()), "{op:?}");
+        assert!(log.submit_guarded(after, None, op));
+    }
+}
+
+/// Sends a late write of a request, which fails only once the request has stored its response.
+fn stored_responses(log: &mut Generator) {
+    const REQUEST: u64 = 7;
+    let sent_after = Guard::SentAfter(log.tree.zxid());
+    let failing = Op::Delete { path: path("/missing"), version: None };
+
+    for (key, op, succeeds) in [("failed", failing, false), ("answered", Op::NOOP, true)] {
+        let with_response = format!("{key}{}", response_suffix(REQUEST, "done"));
+        assert_eq!(log.submit_guarded(sent_after, Some(&with_response), op), succeeds);
+
+        assert_eq!(log.submit_guarded(sent_after, Some(key), Op::NOOP), succeeds);
+        assert_eq!(log.submit_guarded(Guard::Unanswered(REQUEST), None, Op::NOOP), !succeeds);
+    }
+}
+
+/// Takes plain Curator instances through each combination of a status and a weight. While they are
+/// hidden, they rewrite their data and register in a new session.
+fn steered_curator_instances(log: &mut Generator) {
+    let disabled = CURATOR.replace('}', r#","enabled":false}"#);
+    let dubbo_go = CURATOR.replace('}', r#","payload":{"metadata":{"dubbo.endpoints":"[]"}}}"#);
+
+    for template in [
+        ("/services/app/i#", CURATOR),
+        ("/discovery/app/i#", CURATOR),
+        ("/services/app/i#", disabled.as_str()),
+        ("/services/app/i#", dubbo_go.as_str()),
+    ] {
+        let sample = Sample::new(template, 1);
+        let session = register_in_new_session(log, &sample);
+        for status in ["up", "out_of_service"] {
+            let fields = format!(r#""pattern":"/*/app/*","status":"{status}""#);
+            log.put(&Sample::policy(("overrides/status", &fields), 1));
+            for weight in [0, 5] {
+                override_weight(log, "/*/app/*", weight);
+            }
+        }
+
+        log.submit(session, set_data(&sample));
+        log.close(session);
+
+        let successor = register_in_new_session(log, &sample);
+        remove_overrides(log);
+        log.drain(&sample.path);
+        log.close(successor);
+    }
+}
+
+/// Drains each kind of znode, which its own session then deletes and creates again.
+fn recreated_drained_znodes(log: &mut Generator) {
+    for template in ZNODES {
+        let sample = Sample::new(*template, 4);
+        let session = register_in_new_session(log, &sample);
+        log.drain(&sample.path);
+
+        log.submit(session, Op::Delete { path: sample.path.clone(), version: None });
+        log.register(session, &sample, false);
+        log.act_as_leader();
+        log.close(session);
     }
 }
