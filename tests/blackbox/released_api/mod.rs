@@ -37,3 +37,5 @@ mod v0_8_0;
 mod v0_9_0;
 #[rustfmt::skip]
 mod v0_10_0;
+#[rustfmt::skip]
+mod v0_11_0;
