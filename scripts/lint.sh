@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Lints the Python, JavaScript, Java and shell files, except the older ones in scripts/lint/exempt.txt.
+# Lints the Python, JavaScript, Java, Go and shell files, except the older ones in scripts/lint/exempt.txt.
 # Python files outside the tests are also type-checked. Clippy covers the Rust code.
 #
 #     scripts/lint.sh

@@ -19,7 +19,7 @@ import (
 )
 
 const (
-	ttl            = 10 * time.Second
+	ttl            = 20 * time.Second
 	requestTimeout = 5 * time.Second
 	watchTime      = 30 * time.Second
 )

@@ -12,7 +12,6 @@ import (
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 	clientv3 "go.etcd.io/etcd/client/v3"
-	"go.etcd.io/etcd/client/v3/concurrency"
 	"go.etcd.io/etcd/client/v3/naming/endpoints"
 	"go.etcd.io/etcd/client/v3/naming/resolver"
 	"google.golang.org/grpc"
@@ -22,7 +21,7 @@ import (
 	"example.com/hello/internal/grpcdemo"
 )
 
-const leaseSeconds = 10
+const leaseSeconds = 20
 
 // With ETCD_PREFIX=roost/, a consumer also finds the instances of all other protocols.
 var target = demo.Env("ETCD_PREFIX", "service/") + demo.Service
@@ -60,10 +59,9 @@ func provide(ctx context.Context, listener net.Listener) error {
 	stop := grpcdemo.StartProvider(listener)
 	defer stop()
 
-	// The client gives a lease up if it cannot renew it for a whole TTL, as in a long outage.
 	for ctx.Err() == nil {
 		if err := register(ctx, client, listener.Addr().String()); err != nil {
-			slog.Warn("registering again", "error", err)
+			slog.Warn("the registration has ended", "error", err)
 			demo.Pause(ctx, time.Second)
 		}
 	}
@@ -81,23 +79,39 @@ func register(ctx context.Context, client *clientv3.Client, address string) erro
 	if err != nil {
 		return err
 	}
-	session, err := concurrency.NewSession(client, concurrency.WithLease(lease.ID), concurrency.WithTTL(leaseSeconds))
-	if err != nil {
-		return err
-	}
-	// Revoking the lease after an error would unlist the instance until it has registered again.
-	defer session.Orphan()
-
 	endpoint := endpoints.Endpoint{Addr: address}
 	if err := manager.AddEndpoint(ctx, target+"/"+address, endpoint, clientv3.WithLease(lease.ID)); err != nil {
 		return err
 	}
 
-	select {
-	case <-session.Done():
-		return errors.New("the lease could not be renewed")
-	case <-ctx.Done():
-		return session.Close()
+	if err := keepAlive(ctx, client, lease.ID); ctx.Err() == nil {
+		return err
+	}
+
+	shutdown, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	_, err = client.Revoke(shutdown, lease.ID)
+	return err
+}
+
+// keepAlive renews a lease until it has expired or the context ends.
+func keepAlive(ctx context.Context, client *clientv3.Client, lease clientv3.LeaseID) error {
+	for {
+		renewals, err := client.KeepAlive(ctx, lease)
+		if err != nil {
+			return err
+		}
+		for range renewals {
+		}
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+
+		// The client gives up after one TTL without a response, but a lease outlives an outage of
+		// the cluster. A new lease would count as a restart, and end a drain.
+		if left, err := client.TimeToLive(ctx, lease); err == nil && left.TTL < 0 {
+			return errors.New("the lease has expired")
+		}
 	}
 }
 

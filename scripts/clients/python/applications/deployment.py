@@ -93,6 +93,8 @@ class Deployment:
         self._spawn("provider", port, self.application.provider(port))
 
     def _spawn(self, role: str, port: int, command: Command) -> None:
+        # In production, the nodes do not compete for their CPUs with a dozen JVMs that are starting.
+        command = Command(["nice", "-n", "5", *command.words], command.variables)
         self.running[port] = self.cluster.spawn(f"{self.application.name}-{role}-{port}", command)
         self.processes.append(self.running[port])
 
