@@ -18,6 +18,18 @@ from .process import WORK, Command, Process, accepts_connections, environment_wi
 NODES = (1, 2, 3)
 LISTENERS = ("http", "peer", "zk", "etcd", "consul", "eureka", "nacos", "xds")
 
+ONE_MACHINE = """
+# Consul's health checks may target a loopback address only if its network is listed.
+[probe]
+networks = ["127.0.0.0/8"]
+
+# JVMs that start can stall the nodes for longer than the defaults allow, which would add outages to every step.
+[raft]
+heartbeat_ms = 300
+election_ms_min = 1500
+election_ms_max = 3000
+"""
+
 
 class Cluster:
     def __init__(self, directory: pathlib.Path, cleanup: contextlib.ExitStack, is_secured: bool) -> None:
@@ -64,9 +76,7 @@ class Cluster:
 
         if not self.is_secured:
             text = re.sub(r"(?m)^(tls|certificate|key|ca|administrator) = .*", "", text)
-
-        # Consul's health checks may target a loopback address only if its network is listed.
-        return text + '[probe]\nnetworks = ["127.0.0.0/8"]\n'
+        return text + ONE_MACHINE
 
     def _port(self, listener: str, node: int) -> int:
         return self._ports.base + 10 * LISTENERS.index(listener) + node
