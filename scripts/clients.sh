@@ -157,6 +157,8 @@ suite() {
         ;;
     # The same examples and Python call each other.
     applications:crossed) PYTHONPATH=$here/python:$here "$python" -m applications.crossed ;;
+    # Spring providers move from a real Eureka server to roost and back. This long suite runs only if it is named.
+    applications:migration) PYTHONPATH=$here/python:$here "$python" -m applications.spring_migration ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.
@@ -235,6 +237,7 @@ suite() {
 limit_s=600
 [[ " ${suites[*]} " != *" released-tests:"* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" chaos:long "* ]] || limit_s=1800
+[[ " ${suites[*]} " != *" applications:migration "* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" applications:long "* ]] || limit_s=7200
 export -f suite java_class_path newer install_roost_clients rust_clients
 export here work python

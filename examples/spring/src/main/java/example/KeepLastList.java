@@ -1,0 +1,50 @@
+package example;
+
+import java.util.List;
+import org.springframework.beans.factory.config.BeanPostProcessor;
+import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
+import org.springframework.cloud.client.ServiceInstance;
+import org.springframework.cloud.loadbalancer.annotation.LoadBalancerClients;
+import org.springframework.cloud.loadbalancer.core.DelegatingServiceInstanceListSupplier;
+import org.springframework.cloud.loadbalancer.core.ServiceInstanceListSupplier;
+import org.springframework.context.annotation.Configuration;
+import reactor.core.publisher.Flux;
+
+/**
+ * Keeps calling the last known instances of a service while lookups fail or find none.
+ *
+ * <p>Spring Cloud LoadBalancer turns a failed lookup into an empty list, and caches it. The Eureka
+ * and Nacos clients keep their own lists, so only ZooKeeper and Consul clients need this class.
+ */
+class KeepLastList implements BeanPostProcessor {
+  @Override
+  public Object postProcessAfterInitialization(Object bean, String name) {
+    return bean instanceof ServiceInstanceListSupplier lookup ? new Fallback(lookup) : bean;
+  }
+
+  /** Adds this class to the load balancer of every service that the application calls. */
+  @Configuration
+  @ConditionalOnProperty("keep-last-list")
+  @LoadBalancerClients(defaultConfiguration = KeepLastList.class)
+  static class Activation {}
+
+  private static class Fallback extends DelegatingServiceInstanceListSupplier {
+    private volatile List<ServiceInstance> last = List.of();
+
+    Fallback(ServiceInstanceListSupplier lookup) {
+      super(lookup);
+    }
+
+    @Override
+    public Flux<List<ServiceInstance>> get() {
+      return delegate.get().map(this::orLast);
+    }
+
+    private List<ServiceInstance> orLast(List<ServiceInstance> found) {
+      if (!found.isEmpty()) {
+        last = found;
+      }
+      return last;
+    }
+  }
+}
