@@ -1,0 +1,17 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<beans xmlns="http://www.springframework.org/schema/beans"
+       xmlns:dubbo="http://dubbo.apache.org/schema/dubbo"
+       xmlns:xsi="http://www.w3.org/2001/XMLSchema-instance"
+       xsi:schemaLocation="
+         http://www.springframework.org/schema/beans http://www.springframework.org/schema/beans/spring-beans.xsd
+         http://dubbo.apache.org/schema/dubbo http://dubbo.apache.org/schema/dubbo/dubbo.xsd">
+
+  <bean class="org.springframework.context.support.PropertySourcesPlaceholderConfigurer"/>
+
+  <dubbo:application name="greeter" qos-enable="false"/>
+  <dubbo:registry address="${REGISTRY}"/>
+  <dubbo:protocol name="dubbo" port="${PORT:20880}"/>
+
+  <bean id="implementation" class="com.example.greeter.provider.PortGreeter"/>
+  <dubbo:service interface="com.example.greeter.Greeter" ref="implementation"/>
+</beans>
