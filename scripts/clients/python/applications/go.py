@@ -50,7 +50,10 @@ class Http(GoApplication):
 
 class Etcd(GoApplication):
     example = "etcd"
-    reconnect_complaint = r"Unavailable|etcdserver: (no leader|request timed out|server stopped)|context (deadline|canceled)"
+    reconnect_complaint = (
+        r"^(?!.*watch failed)"
+        r".*(Unavailable|EOF|etcdserver: (no leader|request timed out|server stopped)|context (deadline|canceled))"
+    )
 
     def consumer_grant(self) -> str:
         return f"follow etcd:service/{self.service}/**"
