@@ -42,7 +42,8 @@ EXCLUDED = [
     # Python's private names.
     r"(?<!\bos)\._[a-zA-Z]",
     # JavaScript's inner modules, and properties that roost.d.ts does not declare.
-    r"roost-registry/\w+\.js\b|new Instances|registration\.(address|ask|session|token)|service\.(feed|instances)",
+    r"roost-registry/\w+\.js\b|new Instances",
+    r"registration\.(address|ask|request|session|token)|service\.(feed|instances)",
     # It requires that the end of a loop suspends a value that `get()` has read, which was a bug in 0.11.0.
     "test_an_abandoned_loop_holds_no_connection",
 ]
