@@ -5,6 +5,8 @@ import org.springframework.beans.factory.config.BeanPostProcessor;
 import org.springframework.boot.autoconfigure.condition.ConditionalOnProperty;
 import org.springframework.cloud.client.ServiceInstance;
 import org.springframework.cloud.loadbalancer.annotation.LoadBalancerClients;
+import org.springframework.cloud.loadbalancer.cache.LoadBalancerCacheManager;
+import org.springframework.cloud.loadbalancer.core.CachingServiceInstanceListSupplier;
 import org.springframework.cloud.loadbalancer.core.DelegatingServiceInstanceListSupplier;
 import org.springframework.cloud.loadbalancer.core.ServiceInstanceListSupplier;
 import org.springframework.context.annotation.Configuration;
@@ -13,13 +15,23 @@ import reactor.core.publisher.Flux;
 /**
  * Keeps calling the last known instances of a service while lookups fail or find none.
  *
- * <p>Spring Cloud LoadBalancer turns a failed lookup into an empty list, and caches it. The Eureka
+ * <p>Spring Cloud LoadBalancer turns a failed lookup into an empty list, so calls fail. The Eureka
  * and Nacos clients keep their own lists, so only ZooKeeper and Consul clients need this class.
  */
 class KeepLastList implements BeanPostProcessor {
+  private final LoadBalancerCacheManager caches;
+
+  KeepLastList(LoadBalancerCacheManager caches) {
+    this.caches = caches;
+  }
+
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
-    return bean instanceof ServiceInstanceListSupplier lookup ? new Fallback(lookup) : bean;
+    // The fallback goes behind the cache, so that not every call waits for a lookup to fail.
+    if (bean instanceof CachingServiceInstanceListSupplier cached) {
+      return new CachingServiceInstanceListSupplier(new Fallback(cached.getDelegate()), caches);
+    }
+    return bean;
   }
 
   /** Adds this class to the load balancer of every service that the application calls. */
