@@ -8,6 +8,8 @@ from dataclasses import dataclass
 from suite import PATIENCE_S
 
 CALL_INTERVAL_S = 0.1
+# A JVM logs a stack trace for each call without a provider, which takes CPU time from the providers that are starting.
+STARTING_INTERVAL_S = 1.0
 
 
 @dataclass
@@ -46,8 +48,11 @@ class Load:
         self._thread.start()
 
     def _run(self, port: int, path: str) -> None:
-        while not self._stopped.wait(CALL_INTERVAL_S):
+        interval_s = STARTING_INTERVAL_S
+        while not self._stopped.wait(interval_s):
             self.replies.append(get(port, path))
+            if self.replies[-1].is_ok:
+                interval_s = CALL_INTERVAL_S
 
     def next_call(self) -> int:
         """Returns the index in `replies` of the first call that has certainly not begun yet."""

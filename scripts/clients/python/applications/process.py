@@ -15,7 +15,7 @@ from suite import wait_for
 
 ROOT = pathlib.Path(__file__).resolve().parents[4]
 # Where scripts/clients/install.sh puts the tools.
-WORK = pathlib.Path(os.environ["work"])  # noqa: SIM112 - scripts/clients.sh exports this name
+WORK = pathlib.Path(os.environ["work"])
 # Several JVMs start at once on a small machine, and Eureka's defaults keep a dead instance in use for over two minutes.
 PATIENCE_S = 240
 POLL_INTERVAL_S = 0.2

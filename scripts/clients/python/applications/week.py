@@ -47,6 +47,7 @@ class Observer:
             self.deployment.wait_for(lambda: self.deployment.health().is_ok, "the consumer reports that it is healthy")
         except Exception as error:  # noqa: BLE001 - the other applications continue
             self.is_broken = True
+            self.deployment.stop()
             problems.append(f"{type(error).__name__}: {error}")
 
         replies = self.deployment.load.replies[self._counted :]
