@@ -27,8 +27,10 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first roost version that supports each level, starting with level 1.
-const KNOWN_SINCE: [&str; 10] =
-    ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0"];
+const KNOWN_SINCE: [&str; 11] = [
+    "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0",
+    "0.12.0",
+];
 
 /// The highest feature level that this binary supports.
 pub const FEATURE_LEVEL_MAX: FeatureLevel = KNOWN_SINCE.len() as FeatureLevel;
@@ -240,6 +242,12 @@ table! {
         /// A generated password is stored as a fast hash. Earlier versions can verify it, but would
         /// reject a wrong password so quickly as to reveal that the user exists.
         FastPasswords = 10,
+        /// A drain also applies to a znode that its ZooKeeper session has deleted and created
+        /// again, as Curator does after a reconnect.
+        DrainsAcrossReconnects = 11,
+        /// The tree records when an etcd candidate returns to its key, so that the cleanup after a
+        /// cancelled call is safe however late it is.
+        ClaimedKeys = 11,
     }
 
     /// Returns the feature level that activates the feature.
