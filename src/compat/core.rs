@@ -88,6 +88,9 @@ pub mod identity {
 pub mod limits {
     //! The product's limits, and what happens when each is exceeded.
 
+    /// No longer used. [`OUTBOX_TXNS_MAX`] bounds what each node can queue on the leader.
+    pub const LANE_CHUNKS_MAX: usize = 256;
+
     pub use roost_core::limits::*;
     #[doc(hidden)]
     pub use roost_core::limits::{

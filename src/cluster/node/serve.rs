@@ -7,7 +7,6 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
 
 use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
@@ -20,7 +19,6 @@ use super::journal::sharing;
 use super::membership::{automatic, claim, level, members, newer_members};
 use super::monitoring::{checkup, heaviest};
 use super::sessions::{expiry, liveness, overdue, protection, stalls};
-use super::writing::batcher::Chunk;
 use super::writing::forward;
 use crate::peer::{
     CallKind, CallRejection, Handler, Hello, PeerError, StreamReceiver, StreamSender,
@@ -30,7 +28,6 @@ use crate::raft;
 /// Routes each call or stream from a peer to the part of the node that handles it.
 pub(super) struct PeerDispatcher {
     pub(super) node: Node,
-    pub(super) batcher: mpsc::Sender<Chunk>,
 }
 
 impl PeerDispatcher {
@@ -264,7 +261,6 @@ impl Handler for PeerDispatcher {
             _ => self.require_member(caller).map_err(String::from),
         };
         let from = caller.from;
-        let batcher = self.batcher.clone();
 
         async move {
             let outcome = match (member, kind) {
@@ -272,7 +268,7 @@ impl Handler for PeerDispatcher {
                     // Keep the sender alive. Dropping it would signal to the other node that the
                     // lane is broken.
                     let _open = sender;
-                    forward::receive(&node, from, batcher, receiver).await;
+                    forward::receive(&node, from, receiver).await;
                     Ok(())
                 }
                 (Ok(node), CallKind::Snapshot) => {

@@ -10,14 +10,13 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
-use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use roost_core::codec;
 use roost_core::identity::SuperDigest;
-use roost_core::limits::{LANE_CHUNKS_MAX, LOG_ROOM_BYTES};
+use roost_core::limits::LOG_ROOM_BYTES;
 use roost_core::session::ExpiryQueue;
 use roost_core::tree::Tree;
 use roost_core::types::{NodeId, Requirement};
@@ -244,7 +243,6 @@ impl Node {
         let consensus = starting.await.map_err(|err| err.to_string())?;
         drop(peers.consensus.set(consensus.clone()));
 
-        let (batcher, chunks) = mpsc::channel(LANE_CHUNKS_MAX);
         let (barrier, readers) = Barrier::new();
         let participation = ParticipationState::new(acknowledged, MonotonicTime::now(&clock));
         let start_ms = clock.now_ms().saturating_sub(started_ms);
@@ -293,14 +291,14 @@ impl Node {
         // Start the background tasks.
         capacity::start(&node).await;
         node.spawn(persistence::run(node.clone()));
-        let dispatch = Arc::new(PeerDispatcher { node: node.clone(), batcher: batcher.clone() });
+        let dispatch = Arc::new(PeerDispatcher { node: node.clone() });
         let serving = peer::serve(acceptor, peer_identity, dispatch, stop);
         // The server is not cancelled from outside: it exits once all connections and their
         // requests have finished.
         node.inner.tasks.spawn(node.wrap_essential("the peer server", serving));
-        node.spawn_essential("the batcher", batcher::run(node.clone(), chunks));
+        node.spawn_essential("the batcher", batcher::run(node.clone()));
         node.spawn_essential("the linearizable read task", barrier::run(node.clone(), readers));
-        let forwarding = forward::run(node.clone(), batcher);
+        let forwarding = forward::run(node.clone());
         node.spawn_essential("the write forwarding task", forwarding);
         let check_interval = options.check_interval;
         let empty_ms = options.container_empty_ms;

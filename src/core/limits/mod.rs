@@ -191,12 +191,9 @@ pub const WRITE_WINDOW_MIN: usize = 64;
 /// The work that any client may have on its way through the log, in small writes. Beyond that, it
 /// may have to wait.
 pub const WRITE_SHARE_MIN: usize = 16;
-/// Maximum number of transaction chunks, from all nodes, queued on the leader. When the queue is
-/// full, the leader stops reading from the nodes' streams.
-pub const LANE_CHUNKS_MAX: usize = 256;
-/// How long a chunk may be queued on the leader, in ms. Its node then has to send it again, without
-/// the writes that have been abandoned in the meantime.
-pub const LANE_WAIT_MS_MAX: u64 = 3_000;
+/// How long the leader's queue of writes may stand still, in ms. The nodes then have to send their
+/// writes again, without those that have been abandoned in the meantime.
+pub const LANE_WAIT_MS_MAX: u64 = 8_000;
 /// How long after accepting a write a node still sends it to the leader although its client has
 /// left, in ms. It then sends a no-op instead.
 pub const ABANDONED_WRITE_MS_MAX: u64 = 2_000;
@@ -611,8 +608,9 @@ const _: () = {
     );
     assert!(TXN_BYTES_MAX > BODY_BYTES_MAX, "a body that was accepted must fit into a transaction");
     assert!(
-        ABANDONED_WRITE_MS_MAX + PEER_SILENCE_MS_MAX + LANE_WAIT_MS_MAX <= 10_000,
-        "no write may enter the log more than ten seconds after its client has left"
+        ABANDONED_WRITE_MS_MAX + PEER_SILENCE_MS_MAX <= 10_000
+            && ABANDONED_WRITE_MS_MAX + LANE_WAIT_MS_MAX <= 10_000,
+        "no outage may make a write land more than ten seconds after its client has left"
     );
     assert!(
         PEER_SILENCE_MS_MAX >= 3 * PEER_PING_MS,

@@ -2,9 +2,11 @@
 //!
 //! `writers` has the clients and the invariants, which hold for every kind of fault and for random
 //! sequences of them. `decisions` covers the leader's own writes. The stored results, the log and
-//! the history of watches are so small that they overflow within a second or two.
+//! the history of watches are so small that they overflow within a second or two. `queue` covers
+//! writes that wait on the leader because its disk is slow.
 
 mod decisions;
+mod queue;
 mod writers;
 
 use rand::rngs::StdRng;

@@ -12,14 +12,19 @@
 //! taken from them. Each origin then opens a new lane and resends whatever has not been applied.
 //! The tree ignores anything that a broken lane still has in flight, because it is out of sequence.
 //!
-//! Only an origin knows whether its writes are still wanted. A lane is therefore also broken if one
-//! of its chunks has waited here for too long, or dates from an earlier term.
+//! All lanes feed one queue, in order of arrival. A write that waits there therefore cannot undo
+//! one that was sent later, and a slow disk delays the clients of all nodes alike. That order only
+//! holds within a term, so a chunk from an earlier term breaks its lane. So does an outage in which
+//! the queue stands still, because only an origin knows which of its writes are still wanted.
+//!
+//! The queue never makes a lane wait, since others could then overtake it. It holds one lane for
+//! each origin, which `OUTBOX_TXNS_MAX` and `OUTBOX_BYTES_MAX` bound.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -32,19 +37,36 @@ use roost_core::types::NodeId;
 use crate::node::time::MonotonicTime;
 use crate::node::{Inner, Node};
 
-/// The latest lane of each origin.
+/// The leader's queue, and the lanes that feed it.
 #[derive(Default)]
-pub(crate) struct Lanes(Mutex<BTreeMap<NodeId, CancellationToken>>);
+pub(crate) struct Lanes {
+    /// The latest lane of each origin.
+    latest: Mutex<BTreeMap<NodeId, CancellationToken>>,
+    pending: Mutex<Pending>,
+    grew: Notify,
+}
 
 impl Lanes {
     /// Opens a lane for `origin`, and breaks its previous one. That may still hold writes that the
     /// new lane withdraws, and a mixture of the two could leave a hole in a session's writes.
     pub(crate) fn open(&self, origin: NodeId) -> CancellationToken {
         let lane = CancellationToken::new();
-        if let Some(previous) = self.0.lock().insert(origin, lane.clone()) {
+        if let Some(previous) = self.latest.lock().insert(origin, lane.clone()) {
             previous.cancel();
         }
+        self.pending.lock().discard_broken();
         lane
+    }
+
+    pub(crate) fn push(&self, chunk: Chunk) {
+        self.pending.lock().add(chunk);
+        self.grew.notify_one();
+    }
+
+    fn break_all(&self) {
+        for lane in self.latest.lock().values() {
+            lane.cancel();
+        }
     }
 }
 
@@ -63,41 +85,31 @@ pub(crate) struct Chunk {
     pub(crate) txns: Vec<Bytes>,
 }
 
-/// Batches the incoming chunks and proposes them, until the channel closes.
-pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
-    let Inner { applier, consensus, .. } = &*node.inner;
+/// Batches the incoming chunks and proposes them.
+pub(crate) async fn run(node: Node) {
+    let Inner { applier, consensus, lanes, .. } = &*node.inner;
     let mut in_flight = JoinSet::new();
-    let mut pending = Pending::default();
     let mut typical_txns: usize = 0;
+    let mut proposed_at = MonotonicTime::ZERO;
 
     loop {
-        while pending.has_capacity() {
-            match chunks.try_recv() {
-                Ok(chunk) => pending.add(chunk),
-                Err(_) => break,
-            }
-        }
-
         // While an entry is in flight, wait until the next one is full or about as large as recent
         // ones.
-        let is_ready = match in_flight.len() {
-            0 => !pending.is_empty(),
-            BATCHES_IN_FLIGHT_MAX.. => false,
-            _ => pending.txns >= typical_txns || !pending.has_capacity(),
+        let is_ready = match (in_flight.len(), &*lanes.pending.lock()) {
+            (0, pending) => !pending.is_empty(),
+            (BATCHES_IN_FLIGHT_MAX.., _) => false,
+            (_, pending) => pending.txns >= typical_txns || pending.fills_batch(),
         };
         if !is_ready {
             tokio::select! {
                 biased;
-                chunk = chunks.recv(), if pending.has_capacity() => match chunk {
-                    Some(chunk) => pending.add(chunk),
-                    None => return,
-                },
                 _ = in_flight.join_next(), if !in_flight.is_empty() => {}
+                () = lanes.grew.notified(), if in_flight.len() < BATCHES_IN_FLIGHT_MAX => {}
             }
             continue;
         }
 
-        let (txns, sources) = pending.take_batch();
+        let (txns, sources) = lanes.pending.lock().take_batch();
         if txns.is_empty() {
             continue;
         }
@@ -110,14 +122,17 @@ pub(crate) async fn run(node: Node, mut chunks: mpsc::Receiver<Chunk>) {
         node.inner.capacity.disk.wait_to_append(bytes).await;
 
         let now = node.monotonic_time();
+        if now.ms_since(proposed_at.max(sources[0].received_at)) >= LANE_WAIT_MS_MAX {
+            lanes.break_all();
+            continue;
+        }
+
         let term = node.leadership().term;
-        let is_outdated = |source: &ChunkSource| {
-            source.term != term || now.ms_since(source.received_at) >= LANE_WAIT_MS_MAX
-        };
-        if sources.iter().any(is_outdated) {
+        if sources.iter().any(|source| source.term != term) {
             break_lanes(&sources);
             continue;
         }
+        proposed_at = now;
 
         let encoded = batch::encode(node.batch_time(), &txns);
         applier.counters.proposals.lock().record_size(encoded.len() as u64);
@@ -151,7 +166,7 @@ fn break_lanes(sources: &[ChunkSource]) {
 /// The transactions that have been received but not proposed yet, in order.
 #[derive(Default)]
 struct Pending {
-    chunks: std::collections::VecDeque<Chunk>,
+    chunks: VecDeque<Chunk>,
     txns: usize,
     bytes: usize,
 }
@@ -161,8 +176,14 @@ impl Pending {
         self.chunks.is_empty()
     }
 
-    fn has_capacity(&self) -> bool {
-        self.txns < BATCH_TXNS_MAX && self.bytes < BATCH_BYTES_MAX
+    fn fills_batch(&self) -> bool {
+        self.txns >= BATCH_TXNS_MAX || self.bytes >= BATCH_BYTES_MAX
+    }
+
+    fn discard_broken(&mut self) {
+        for chunk in std::mem::take(self).chunks {
+            self.add(chunk);
+        }
     }
 
     fn add(&mut self, chunk: Chunk) {

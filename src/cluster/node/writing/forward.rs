@@ -5,10 +5,10 @@
 //! a gap in the sequence), sending restarts from the first transaction that this node has not
 //! applied. The tree ignores those that it has already applied.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use tokio::sync::mpsc;
 
 use roost_core::batch;
 use roost_core::limits::{CHUNK_BYTES_MAX, CHUNK_TXNS_MAX, PEER_SILENCE_MS_MAX};
@@ -31,7 +31,7 @@ const UNKNOWN_TXN_DELAY: Duration = Duration::from_secs(1);
 ///
 /// Nothing is sent until the node participates. If its disk had lost the latest incarnation, its
 /// transactions would reuse the sequence numbers of earlier ones.
-pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
+pub(crate) async fn run(node: Node) {
     let Inner { applier, consensus, peers, .. } = &*node.inner;
     let mut leadership = consensus.leadership();
     node.cluster().wait_until_participating().await;
@@ -41,9 +41,7 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
         let sending = async {
             match leader {
                 None => std::future::pending().await,
-                Some(leader) if leader == applier.node => {
-                    send_to_local_batcher(&node, term, &batcher).await
-                }
+                Some(leader) if leader == applier.node => send_to_local_batcher(&node, term).await,
                 Some(leader) => {
                     let round_trips = &node.inner.health.round_trips;
                     round_trips.record_connecting(node.monotonic_time());
@@ -71,11 +69,12 @@ pub(crate) async fn run(node: Node, batcher: mpsc::Sender<Chunk>) {
 }
 
 /// Passes transactions to the local batcher until the lane breaks or there is a gap.
-async fn send_to_local_batcher(node: &Node, term: u64, batcher: &mpsc::Sender<Chunk>) {
+async fn send_to_local_batcher(node: &Node, term: u64) {
     let lane = node.inner.lanes.open(node.id());
     let send = |txns| {
         let source = ChunkSource { lane: lane.clone(), term, received_at: node.monotonic_time() };
-        batcher.send(Chunk { source, txns })
+        node.inner.lanes.push(Chunk { source, txns });
+        std::future::ready(Ok::<(), Infallible>(()))
     };
     send_until(&node.inner.applier, term, lane.cancelled(), send).await;
 }
@@ -146,12 +145,7 @@ async fn next_chunk(applier: &Applier, term: u64) -> Vec<Bytes> {
 /// Transactions that this node cannot decode never enter the log, where they would halt every node
 /// of this version. They stay in the sender's outbox until a node that understands them becomes the
 /// leader.
-pub(crate) async fn receive(
-    node: &Node,
-    origin: NodeId,
-    batcher: mpsc::Sender<Chunk>,
-    mut receiver: StreamReceiver,
-) {
+pub(crate) async fn receive(node: &Node, origin: NodeId, mut receiver: StreamReceiver) {
     let lane = node.inner.lanes.open(origin);
     let feeding = async {
         while let Some(Ok(payload)) = receiver.next().await {
@@ -159,9 +153,7 @@ pub(crate) async fn receive(
             let term = node.leadership().term;
             let source =
                 ChunkSource { lane: lane.clone(), term, received_at: node.monotonic_time() };
-            if batcher.send(Chunk { source, txns }).await.is_err() {
-                return;
-            }
+            node.inner.lanes.push(Chunk { source, txns });
 
             if !is_complete {
                 tracing::warn!(
