@@ -230,7 +230,8 @@ async fn keep_alive(
     // Read the revision first. Otherwise a successful renewal could carry a revision at which the
     // lease has already been revoked.
     let header = client.server.header(node.local().zxid());
-    let is_routine = client.presence.is_renewal_routine(node.now_micros());
+    let timeout_ms = node.local().session(lease).map_or(0, |record| record.timeout_ms());
+    let is_routine = client.presence.is_renewal_routine(lease, timeout_ms, node.now_micros());
     let renewed = renew(node, id, is_routine).await.map_err(|_| EtcdError::Stopped)?;
 
     if renewed.TTL > 0 {

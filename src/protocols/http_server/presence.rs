@@ -20,8 +20,8 @@ struct Usage {
     session: Option<SessionId>,
     /// The times of the first and the last request made with the session, in µs.
     requests_us: Option<(u64, u64)>,
-    /// The time between the last two of those requests, in µs.
-    pause_us: u64,
+    /// The session and the time of the last HTTP heartbeat, in µs.
+    last_heartbeat: Option<(SessionId, u64)>,
 
     /// Whether the connection has served several sessions or very many leases, as a proxy does.
     is_shared: bool,
@@ -45,13 +45,22 @@ struct LeaseUse {
 /// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
 const STREAMED_US: u64 = 1_000_000;
 
-/// A heartbeat counts as routine, that is timer-driven, if it arrives at least this many
-/// microseconds after the previous one on its connection. A client that renews more often may be
-/// waiting for each response before it sends the next request.
+/// A client that sends its heartbeats at shorter intervals than this, in µs, may be waiting for
+/// each response before it sends the next request.
 const ROUTINE_PAUSE_US: u64 = 500_000;
 
 /// A client renews its session at least this many times per timeout.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
+
+/// Returns whether the response to a heartbeat may wait for the node's next regular report.
+/// `pause_us` is the time since any heartbeat on its connection, and `age_us` since one of the same
+/// session.
+///
+/// For a client that renews many sessions in turn, these waits add up. They end once half of the
+/// timeout passes between two heartbeats of a session, so they cannot use up the other half.
+fn is_routine(pause_us: u64, age_us: u64, timeout_ms: u32) -> bool {
+    pause_us >= ROUTINE_PAUSE_US && age_us / 1_000 < u64::from(timeout_ms / 2)
+}
 
 impl Presence {
     /// Records that a request was made with `session`.
@@ -59,14 +68,23 @@ impl Presence {
         let mut usage = self.0.lock();
         usage.is_shared |=
             usage.session.replace(session).is_some_and(|previous| previous != session);
-        let (first_us, last_us) = usage.requests_us.unwrap_or((now_us, now_us));
+        let first_us = usage.requests_us.map_or(now_us, |(first_us, _)| first_us);
         usage.requests_us = Some((first_us, now_us));
-        usage.pause_us = now_us.saturating_sub(last_us);
     }
 
-    /// Returns whether the request that was recorded last is a routine heartbeat, if it is one.
-    pub(crate) fn is_request_routine(&self) -> bool {
-        self.0.lock().pause_us >= ROUTINE_PAUSE_US
+    /// Records an HTTP heartbeat, and returns whether it [is routine](is_routine). It never is on a
+    /// connection that alternates between sessions.
+    pub(crate) fn record_heartbeat(
+        &self,
+        session: SessionId,
+        timeout_ms: u32,
+        now_us: u64,
+    ) -> bool {
+        let previous = self.0.lock().last_heartbeat.replace((session, now_us));
+        previous.is_some_and(|(previous, previous_us)| {
+            let age_us = now_us.saturating_sub(previous_us);
+            previous == session && is_routine(age_us, age_us, timeout_ms)
+        })
     }
 
     /// Records that `session` is tied to a request that stays open on this connection.
@@ -107,9 +125,18 @@ impl Presence {
         }
     }
 
-    /// Returns whether the renewal of a lease that arrives at `now_us` is routine.
-    pub(crate) fn is_renewal_routine(&self, now_us: u64) -> bool {
-        self.0.lock().last_renewal_us.is_some_and(|last_us| now_us >= last_us + ROUTINE_PAUSE_US)
+    /// Returns whether the renewal of `lease` that arrives at `now_us` [is routine](is_routine).
+    pub(crate) fn is_renewal_routine(
+        &self,
+        lease: SessionId,
+        timeout_ms: u32,
+        now_us: u64,
+    ) -> bool {
+        let usage = self.0.lock();
+        usage.last_renewal_us.zip(usage.leases.get(&lease)).is_some_and(|(last_us, lease)| {
+            let age_us = now_us.saturating_sub(lease.last_renewal_us);
+            is_routine(now_us.saturating_sub(last_us), age_us, timeout_ms)
+        })
     }
 
     /// Records the end of a keep-alive stream that was opened at `opened_us`.
@@ -204,14 +231,22 @@ mod tests {
     }
 
     #[test]
-    fn only_a_heartbeat_after_a_pause_is_routine() {
+    fn only_a_punctual_heartbeat_after_a_pause_is_routine() {
         let presence = Presence::default();
-        let are_routine = [9_000, 12_750, 12_751, 16_500].map(|ms| {
-            presence.record_request(SessionId(1), ms * 1_000);
-            presence.is_request_routine()
-        });
-
-        assert_eq!(are_routine, [false, true, false, true]);
+        for (session, at_ms, expected) in [
+            (1, 9_000, false),
+            (1, 12_750, true),
+            (1, 12_751, false),
+            (1, 16_500, true),
+            (1, 21_500, false),
+            (2, 24_000, false),
+        ] {
+            let session = SessionId(session);
+            let now_us = at_ms * 1_000;
+            assert_eq!(presence.record_heartbeat(session, 10_000, now_us), expected, "{at_ms}");
+            assert_eq!(presence.is_renewal_routine(session, 10_000, now_us), expected, "{at_ms}");
+            presence.record_renewal(session, now_us, |_| true);
+        }
     }
 
     #[test]

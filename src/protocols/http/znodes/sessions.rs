@@ -143,8 +143,14 @@ pub(crate) async fn renew_session(
     let session = own_session(&id, &caller)?;
     let misses = validate_misses(params.misses)?;
 
-    let sessions = server.node().sessions();
-    let is_alive = if presence.is_some_and(|presence| presence.is_request_routine()) {
+    let node = server.node();
+    let is_routine = presence.is_some_and(|presence| {
+        let timeout_ms = node.local().session(session).map_or(0, |stored| stored.timeout_ms());
+        presence.record_heartbeat(session, timeout_ms, node.now_micros())
+    });
+
+    let sessions = node.sessions();
+    let is_alive = if is_routine {
         sessions.renew_routinely(session).await?
     } else {
         sessions.renew(session).await?
