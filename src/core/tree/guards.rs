@@ -37,6 +37,15 @@ pub enum Guard<'a> {
     /// znodes has been recreated since, because its version has then started again.
     PlannedAt(Zxid),
 
+    /// No candidate has [returned to this etcd key](Tree::record_claim) after a zxid. Fails with
+    /// `BadVersion`.
+    Unclaimed {
+        /// The path of the key's znode.
+        znode: &'a str,
+        /// The zxid of the caller's own claim.
+        since: Zxid,
+    },
+
     /// The leader of this term has decided on the transaction, which must not enter the log in any
     /// other. Its node enforces that, so this guard never reaches the tree.
     Term(u64),
@@ -62,6 +71,7 @@ impl<'a> Guard<'a> {
             Guard::SentAfter(zxid) => format!("after {}", zxid.0),
             Guard::Unanswered(request) => format!("unanswered {request}"),
             Guard::PlannedAt(zxid) => format!("planned {}", zxid.0),
+            Guard::Unclaimed { znode, since } => format!("unclaimed {} {znode}", since.0),
             Guard::Term(term) => format!("term {term}"),
         };
         AclId { scheme: SCHEME.to_owned(), id }
@@ -88,6 +98,7 @@ impl<'a> Guard<'a> {
             "after" => Some(Guard::SentAfter(Zxid(number))),
             "unanswered" => Some(Guard::Unanswered(number)),
             "planned" => Some(Guard::PlannedAt(Zxid(number))),
+            "unclaimed" => Some(Guard::Unclaimed { znode: words.next()?, since: Zxid(number) }),
             "term" => Some(Guard::Term(number)),
             _ => None,
         }
@@ -113,6 +124,15 @@ impl Tree {
             |guard| matches!(guard, Guard::Unanswered(id) if stored_response(self, id).is_some());
         if self.guards(txn).any(is_answered) {
             return Err(Guard::KEY_FORGOTTEN);
+        }
+
+        for guard in self.guards(txn) {
+            if let Guard::Unclaimed { znode, since } = guard
+                && self.has(Feature::ClaimedKeys)
+                && self.get(znode).is_some_and(|key| key.pzxid() > since)
+            {
+                return Err(Failure { code: Code::BadVersion, multi_index: None });
+            }
         }
 
         for guard in self.guards(txn) {

@@ -12,11 +12,12 @@ use futures::{FutureExt, StreamExt};
 use roost_cluster::node::Consistency;
 use roost_core::types::{
     CompareTarget, Data, KeyCondition, KeyOrder, KeyPage, KeyQuery, KeyRange, KeyReply, KeyRequest,
-    KeyTxn, KeyValue, Op, Relation, SessionId, Zxid,
+    KeyTxn, KeyValue, Relation, SessionId, ZnodePath, Zxid,
 };
 use roost_core::watch::Watched;
 
 use super::calls::{AuthPolicy, EtcdClient, MethodRouter, RequestStream, StreamingCall};
+use super::cancellation::CandidateKey;
 use super::error::{EtcdError, node_error_status, service_error_status};
 use super::events::{DELETE, KeyWatch, WatchUpdate};
 use super::kv::{into_bytes, key_value};
@@ -27,7 +28,6 @@ use super::messages::{
 };
 use super::revision;
 use crate::http_server::grpc::{Code, Status};
-use crate::services::{Caller, write};
 
 /// The TTL of the lease that is granted to a candidate without one, in seconds.
 const DEFAULT_TTL_S: i64 = 60;
@@ -114,7 +114,7 @@ async fn leader(client: EtcdClient, request: LeaderRequest) -> Result<LeaderResp
 }
 
 /// Returns the comparison that `key` has the create revision `revision`.
-fn compare_create_revision(key: Data, revision: i64) -> KeyCondition {
+pub(super) fn compare_create_revision(key: Data, revision: i64) -> KeyCondition {
     let range = KeyRange::single(key);
     KeyCondition { range, relation: Relation::Equal, than: CompareTarget::Created(revision) }
 }
@@ -128,7 +128,7 @@ fn put_op(key: &Data, value: &[u8], lease: SessionId) -> KeyRequest {
     KeyRequest::Put { key, value, lease, wants_former: false }
 }
 
-fn delete_op(key: Data) -> KeyRequest {
+pub(super) fn delete_op(key: Data) -> KeyRequest {
     KeyRequest::Delete { range: KeyRange::single(key), wants_former: false }
 }
 
@@ -178,6 +178,10 @@ async fn wait_for_change(client: &EtcdClient, range: &KeyRange, after: Zxid) -> 
 struct Candidate {
     client: EtcdClient,
     kv: KeyValue,
+    /// The znode that stores the key.
+    path: ZnodePath,
+    /// The transaction in which this call created the key, or returned to it.
+    claimed: Zxid,
     /// Whether to delete the key if the call is cancelled. This is false if an earlier call may
     /// already have won with the same key.
     delete_on_drop: bool,
@@ -221,9 +225,11 @@ impl Candidate {
             otherwise: update.into_iter().chain([read]).collect(),
         };
 
-        let (result, _) = client.write(txn).await?;
+        let (result, claimed) = CandidateKey::new(&client, key.clone()).create(txn).await?;
         let kv = result.replies.into_iter().find_map(first_key).ok_or(EtcdError::LeaseNotFound)?;
-        let mut candidate = Candidate { client, kv, delete_on_drop: result.succeeded };
+        let path = ZnodePath::from_key(&key).map_err(|err| service_error_status(err.into()))?;
+        let mut candidate =
+            Candidate { client, kv, path, claimed, delete_on_drop: result.succeeded };
 
         // Wait for the next older candidate to leave, until there is none.
         loop {
@@ -234,6 +240,9 @@ impl Candidate {
             let (predecessor, zxid) = read_first_key(client, query).await?;
 
             let Some(predecessor) = predecessor else {
+                candidate.claim_again_if_shared().await?;
+                let Candidate { client, kv, .. } = &candidate;
+
                 // Confirm that the key still exists, because its lease may have expired meanwhile.
                 let (current, zxid) =
                     read_first_key(client, KeyQuery::new(KeyRange::single(key))).await?;
@@ -251,33 +260,33 @@ impl Candidate {
             }
         }
     }
+
+    /// Takes the key back if a later call with the same lease has claimed it. If that call was
+    /// cancelled, its cleanup could otherwise release the lock after this one has won.
+    async fn claim_again_if_shared(&mut self) -> Result<(), Status> {
+        let stat = self.client.node().local().get(self.path.as_str()).map(|znode| znode.stat());
+        if stat.is_none_or(|stat| stat.pzxid <= self.claimed) {
+            return Ok(());
+        }
+
+        // Without a value, the put cannot bring back a key that has been deleted in the meantime.
+        let KeyValue { key, lease, .. } = self.kv.clone();
+        let conditions = vec![compare_create_revision(key.clone(), 0)];
+        let put = KeyRequest::Put { key, value: None, lease: Some(lease), wants_former: false };
+        let txn = KeyTxn { conditions, then: vec![put], otherwise: Vec::new() };
+
+        // The other call may have won too, so its client may rely on the key.
+        self.delete_on_drop = false;
+        self.client.write(txn).await.map(drop)
+    }
 }
 
 impl Drop for Candidate {
     fn drop(&mut self) {
-        if !self.delete_on_drop {
-            return;
+        if self.delete_on_drop {
+            let key = CandidateKey::new(&self.client, self.kv.key.clone());
+            tokio::spawn(key.delete(self.kv.created, self.claimed).boxed());
         }
-
-        let node = self.client.node().clone();
-        let key = self.kv.key.clone();
-        let txn = KeyTxn {
-            conditions: vec![compare_create_revision(key.clone(), revision(self.kv.created))],
-            then: vec![delete_op(key)],
-            otherwise: Vec::new(),
-        };
-
-        let authority = self.client.authority.clone();
-        let task = async move {
-            let deletion = write::submit(&node, Caller::new(authority), Op::Keys(txn));
-            if let Err(error) = write::clean_up(deletion).await {
-                tracing::debug!(
-                    ?error,
-                    "cannot delete a candidate's key: it remains until its lease expires"
-                );
-            }
-        };
-        tokio::spawn(task.boxed());
     }
 }
 

@@ -226,7 +226,7 @@ impl EtcdClient {
 }
 
 /// Converts the error for a transaction that is invalid regardless of the state.
-fn invalid_txn_status(err: KeyTxnError) -> Status {
+pub(super) fn invalid_txn_status(err: KeyTxnError) -> Status {
     let etcd_error = match err {
         KeyTxnError::NoKey => EtcdError::EmptyKey,
         KeyTxnError::TooManyRequests => EtcdError::TooManyOps,
@@ -240,7 +240,7 @@ fn invalid_txn_status(err: KeyTxnError) -> Status {
 }
 
 /// Converts the code with which the tree rejected a transaction.
-fn rejected_txn_status(code: Code) -> Status {
+pub(super) fn rejected_txn_status(code: Code) -> Status {
     let etcd_error = match code {
         Code::NoNode => EtcdError::KeyNotFound,
         Code::BadArguments => EtcdError::RequestTooLarge,

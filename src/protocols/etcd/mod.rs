@@ -15,6 +15,7 @@
 //! | `watch` `events` `catch_up` | the Watch service |
 //! | `services` `service_watch` | the services of all protocols, exposed as keys |
 //! | `candidates` | the Lock and Election services |
+//! | `cancellation` | deletes the key of a candidate whose call has ended early |
 //! | `cluster` | members, status and maintenance |
 //! | `health` | health checks |
 //! | `login` `tokens` | authentication, and tokens that stay valid while they are in use |
@@ -31,6 +32,7 @@
 //!   older state than the client has seen.
 
 mod calls;
+mod cancellation;
 mod candidates;
 mod catch_up;
 mod cluster;

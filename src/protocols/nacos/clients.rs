@@ -15,10 +15,10 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use roost_cluster::fair_limit::{ClientNetwork, Permit};
-use roost_cluster::node::OwningConnection;
+use roost_cluster::node::{Consistency, Node, OwningConnection};
 use roost_core::identity::Peer;
 use roost_core::limits::{HTTP2_PING_MS, HTTP2_SILENCE_MS_MAX};
-use roost_core::types::{AclId, Error, ZnodePath};
+use roost_core::types::{AclId, Error, ZnodePath, Zxid};
 
 use super::limits::{NACOS_ENTRIES_HEARD_MAX, NACOS_SERVICES_FOLLOWED_MAX};
 use super::list::{CACHE_MS, ListFilter, ServiceList};
@@ -233,12 +233,8 @@ impl NacosClient {
         node.instances().owners().update(&self.owner, std::iter::empty(), paths.iter());
         let caller = Caller::new(self.authority().to_vec());
         tokio::spawn(async move {
-            // The client may only have moved to another node.
-            let owned = node.instances().owned(paths.clone()).await;
-            paths.retain(|path| !owned.contains(path));
-
-            let removal = services::remove(&node, &caller, &paths);
-            if let Err(error) = services::write::clean_up(removal).await {
+            let attempt = || remove_unless_reconnected(&node, &caller, paths.clone());
+            if let Err(error) = services::write::retry_cleanup(attempt).await {
                 tracing::debug!(?error, "cannot remove the drained instances of a Nacos client");
             }
         });
@@ -382,11 +378,24 @@ fn instance_timeout_ms(version: &str) -> u32 {
     if is_slow { SLOW_TIMEOUT_MS } else { TIMEOUT_MS }
 }
 
+/// Removes those of `paths` that are still drained, unless their client has only moved to another
+/// node.
+async fn remove_unless_reconnected(
+    node: &Node,
+    caller: &Caller,
+    mut paths: Vec<ZnodePath>,
+) -> Result<(), ServiceError> {
+    // Read first, because a node that is cut off would find no owner on the other nodes.
+    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
+    let owned = node.instances().owned(paths.clone()).await;
+    paths.retain(|path| is_drained(&tree, path) && !owned.contains(path));
+
+    services::write::abandon_if_slow(services::remove(node, caller, &paths)).await
+}
+
 #[cfg(test)]
 mod tests {
     use tokio_util::sync::CancellationToken;
-
-    use roost_cluster::node::Node;
 
     use super::*;
     use crate::nacos::NacosServer;

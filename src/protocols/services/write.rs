@@ -10,6 +10,7 @@ use roost_core::access::Right;
 use roost_core::tree::{Tree, Znode, permits};
 use roost_core::types::{Code, Error, Failure, Op, Perms, Reply, Txn, ZnodePath, Zxid};
 
+use crate::services::error::ErrorCause;
 use crate::services::{Caller, ServiceError};
 
 /// The maximum number of attempts when other clients concurrently create or delete the same znodes.
@@ -18,6 +19,8 @@ pub(super) const ATTEMPTS_MAX: usize = 6;
 pub(super) const RETRY_AFTER_MS: u64 = 50;
 /// How long a node waits for the writes that clean up after a client has left.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(3);
+/// The delay before such writes are attempted again.
+const CLEANUP_RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Submits a single op and returns its reply and zxid. Fails if the tree rejects it.
 pub(crate) async fn submit(
@@ -211,9 +214,26 @@ pub(crate) async fn begin_steps(node: &Node, caller: &Caller) -> Result<(), Serv
     Ok(())
 }
 
-/// Runs the `writes` that clean up after a client has left, and abandons them if they are slow. The
-/// client may have returned through another node by then, and they would undo its work.
-pub(crate) async fn clean_up<T>(
+/// Repeats an `attempt` to clean up after a client has left, for as long as the cluster is
+/// unavailable. Nobody else would retry it.
+pub(crate) async fn retry_cleanup<T, F: Future<Output = Result<T, ServiceError>>>(
+    attempt: impl Fn() -> F,
+) -> Result<T, ServiceError> {
+    loop {
+        let outcome = attempt().await;
+        match outcome.as_ref().map_err(|err| &err.details().cause) {
+            Err(ErrorCause::Failed(
+                Error::NoLeader | Error::OutcomeUnknown | Error::Timeout(_) | Error::Busy { .. },
+            )) => {}
+            _ => return outcome,
+        }
+        tokio::time::sleep(CLEANUP_RETRY_DELAY).await;
+    }
+}
+
+/// Runs unguarded `writes` that clean up after a client has left, and abandons them if they are
+/// slow. The client may have returned through another node by then, and they would undo its work.
+pub(crate) async fn abandon_if_slow<T>(
     writes: impl Future<Output = Result<T, ServiceError>>,
 ) -> Result<T, ServiceError> {
     tokio::time::timeout(CLEANUP_TIMEOUT, writes).await.map_err(|_| Error::OutcomeUnknown)?

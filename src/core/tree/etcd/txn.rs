@@ -74,7 +74,35 @@ impl Tree {
         {
             *self = before;
         }
+
+        if result.as_ref().is_ok_and(|reply| !reply.succeeded) {
+            self.record_claim(txn);
+        }
         result.map(Reply::Keys)
+    }
+
+    /// Records that `txn`, whose conditions have failed, has found a leased key that it would
+    /// otherwise have created. That is how a candidate for a lock returns to its place.
+    ///
+    /// etcd clients must not see a change, so the zxid is kept in the znode's `pzxid`. A leased key
+    /// has no children, and thus no other use for that field.
+    pub(in crate::tree) fn record_claim(&mut self, txn: &KeyTxn) {
+        let ([condition], [KeyRequest::Put { key, lease, .. }, ..]) =
+            (&txn.conditions[..], &txn.then[..])
+        else {
+            return;
+        };
+
+        if self.has(Feature::ClaimedKeys)
+            && condition.than == CompareTarget::Created(0)
+            && condition.range.key == *key
+            && let Ok(path) = ZnodePath::from_key(key)
+            && let Some(owner) = self.get(path.as_str()).and_then(|znode| znode.ephemeral_owner())
+            && *lease == Some(owner)
+        {
+            let zxid = self.zxid;
+            self.update(path.as_str(), |key| key.child_state_mut().pzxid = zxid);
+        }
     }
 
     /// Runs an etcd transaction. Its conditions are evaluated against `before`, or against the
