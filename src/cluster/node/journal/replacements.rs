@@ -4,6 +4,9 @@
 //! returns. Each departure therefore leaves a gap in its service, and each registration fills one.
 //! A replacement often registers before its predecessor has expired, so a registration that finds
 //! no gap is kept as a *spare* for one session timeout.
+//!
+//! If a replacement is soon lost itself, the service is in a *crash loop*. All losses of the loop
+//! then count, until a successor has run for twice as long as its predecessor.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,6 +24,8 @@ use crate::node::NodeMonitoring;
 const TOLERANCE_MS: u64 = 2_000;
 /// The time that it takes to notice the loss of an instance without a session, in milliseconds.
 const SESSIONLESS_TIMEOUT_MS: u64 = 60_000;
+/// A replacement that is lost within this many milliseconds is part of a crash loop.
+const CRASH_LOOP_MS: u64 = 300_000;
 /// The number of entries in each list from which a service's session timeout is taken.
 const TIMEOUT_SAMPLE_SIZE: usize = 16;
 
@@ -52,7 +57,8 @@ impl NodeMonitoring<'_> {
         }
         add_routine_steps(&mut services, tree, &departures, &self.history().0);
 
-        let history_from_ms = self.node.wall_ms().saturating_sub(RETENTION_MS);
+        let now_ms = self.node.wall_ms();
+        let history_from_ms = now_ms.saturating_sub(RETENTION_MS);
         let mut settled = BTreeSet::new();
         for ((namespace, name), mut steps) in services {
             steps.sort_by_key(|(at_ms, _)| *at_ms);
@@ -68,7 +74,7 @@ impl NodeMonitoring<'_> {
             }
 
             let forgotten = steps.partition_point(|(at_ms, _)| *at_ms < history_from_ms);
-            settled.extend(find_replaced(&steps[forgotten..], overlap_ms));
+            settled.extend(find_replaced(&steps[forgotten..], overlap_ms, now_ms));
         }
         settled
     }
@@ -174,14 +180,67 @@ fn session_timeout_ms(tree: &Tree, namespace: &str, name: &str) -> u64 {
     timeouts.max().unwrap_or(SESSIONLESS_TIMEOUT_MS).min(RETENTION_MS / 10)
 }
 
-/// Returns the lost instances in `steps` whose gaps have been filled. A successor may register up
-/// to `overlap_ms` before its predecessor is gone.
-fn find_replaced(steps: &[(u64, Step)], overlap_ms: u64) -> Vec<ZnodePath> {
-    let mut replaced = Vec::new();
+/// The place of a lost instance in its service.
+#[derive(Default)]
+struct Gap<'a> {
+    /// That instance, and its predecessors in a crash loop.
+    lost: Vec<&'a ZnodePath>,
+    /// How long a successor has to run before it counts as their replacement.
+    probation_ms: u64,
+}
+
+/// The time of a registration, and its path if the history has it.
+type Arrival<'a> = (u64, Option<&'a ZnodePath>);
+
+/// The gaps that have been filled.
+#[derive(Default)]
+struct Successors<'a> {
+    /// Each gap, with the time at which its successor registered.
+    filled: Vec<(u64, Gap<'a>)>,
+    /// The index in `filled` for each successor.
+    by_path: BTreeMap<&'a ZnodePath, usize>,
+}
+
+impl<'a> Successors<'a> {
+    fn fill(&mut self, gap: Gap<'a>, (joined_ms, path): Arrival<'a>) {
+        if let Some(path) = path.filter(|_| !gap.lost.is_empty()) {
+            self.by_path.insert(path, self.filled.len());
+        }
+        self.filled.push((joined_ms, gap));
+    }
+
+    /// Returns the gap that the loss of `path` leaves. In a crash loop, that is the one that it had
+    /// filled.
+    fn lose(&mut self, path: &'a ZnodePath, at_ms: u64) -> Gap<'a> {
+        let mut gap = Gap::default();
+        if let Some(index) = self.by_path.remove(path) {
+            let (joined_ms, inherited) = &mut self.filled[index];
+            let lifetime_ms = at_ms - *joined_ms;
+            if lifetime_ms < CRASH_LOOP_MS {
+                gap.lost = std::mem::take(&mut inherited.lost);
+                gap.probation_ms = 2 * lifetime_ms + TOLERANCE_MS;
+            }
+        }
+
+        gap.lost.push(path);
+        gap
+    }
+
+    fn into_replaced(mut self, now_ms: u64) -> Vec<ZnodePath> {
+        self.filled
+            .retain(|(joined_ms, gap)| now_ms.saturating_sub(*joined_ms) >= gap.probation_ms);
+        self.filled.into_iter().flat_map(|(_, gap)| gap.lost).cloned().collect()
+    }
+}
+
+/// Returns the lost instances in `steps` that have been replaced by `now_ms`. A successor may
+/// register up to `overlap_ms` before its predecessor is gone.
+fn find_replaced(steps: &[(u64, Step)], overlap_ms: u64, now_ms: u64) -> Vec<ZnodePath> {
+    let mut successors = Successors::default();
     let mut joined_ms: BTreeMap<Option<&ZnodePath>, u64> = BTreeMap::new();
-    let mut spares: VecDeque<u64> = VecDeque::new();
+    let mut spares: VecDeque<Arrival<'_>> = VecDeque::new();
     let mut deliberate_gaps: VecDeque<u64> = VecDeque::new();
-    let mut losses: VecDeque<Option<&ZnodePath>> = VecDeque::new();
+    let mut losses: VecDeque<Gap<'_>> = VecDeque::new();
 
     for (at_ms, step) in steps {
         // A deliberate gap that stays open means that the service was scaled down.
@@ -197,9 +256,10 @@ fn find_replaced(steps: &[(u64, Step)], overlap_ms: u64) -> Vec<ZnodePath> {
 
                 // Restarting the remaining instances does not make up for a loss.
                 if deliberate_gaps.pop_front().is_none() {
+                    let arrival = (*at_ms, path.as_ref());
                     match losses.pop_front() {
-                        Some(lost) => replaced.extend(lost.cloned()),
-                        None => spares.push_back(*at_ms),
+                        Some(gap) => successors.fill(gap, arrival),
+                        None => spares.push_back(arrival),
                     }
                 }
                 continue;
@@ -208,16 +268,17 @@ fn find_replaced(steps: &[(u64, Step)], overlap_ms: u64) -> Vec<ZnodePath> {
 
         let own_ms = joined_ms.get(&Some(path)).or(joined_ms.get(&None));
         let earliest_ms = own_ms.map_or(0, |ms| ms + TOLERANCE_MS).max(recent_ms);
-        let spare = spares.remove(spares.partition_point(|ms| *ms < earliest_ms));
-        match step {
-            _ if spare.is_some() => replaced.extend(step.lost().cloned()),
-            Step::Lost(_) => losses.push_back(Some(path)),
+        let spare = spares.remove(spares.partition_point(|(ms, _)| *ms < earliest_ms));
+        let gap = step.lost().map(|path| successors.lose(path, *at_ms)).unwrap_or_default();
+        match (step, spare) {
+            (_, Some(spare)) => successors.fill(gap, spare),
+            (Step::Lost(_), None) => losses.push_back(gap),
             // An instance that returns fills its own gap first.
-            Step::Interrupted(_) => losses.push_front(None),
-            _ => deliberate_gaps.push_back(*at_ms),
+            (Step::Interrupted(_), None) => losses.push_front(gap),
+            (_, None) => deliberate_gaps.push_back(*at_ms),
         }
     }
-    replaced
+    successors.into_replaced(now_ms)
 }
 
 #[cfg(test)]
@@ -251,10 +312,13 @@ mod tests {
             ("a slow restart of the others", "60!a 70-b 99+d 100-c 130+e", ""),
             ("a deployment just before", "52+d 53-b 54-c 55+e 60!a", ""),
             ("another instance returns", "60!a 61?b 70+b", ""),
-            ("a crash loop", "52+d 56+e 60!a 64!d 68!e", "ad"),
+            ("a crash loop", "52+d 56+e 60!a 64!d 68!e", ""),
+            ("a crash loop that has just restarted", "975!a 980+d 988!d 995+e", ""),
+            ("a crash loop that has ended", "52+d 56+e 60!a 64!d", "ad"),
+            ("two unrelated losses", "60!a 70+d 990!d 995+e", "ad"),
         ] {
             let steps: Steps = format!("0+a 0+b 1+c {steps}").split(' ').map(step).collect();
-            let replaced = find_replaced(&steps, 10_000);
+            let replaced = find_replaced(&steps, 10_000, 1_000_000);
             assert_eq!(
                 replaced.iter().map(ZnodePath::name).collect::<String>(),
                 expected,

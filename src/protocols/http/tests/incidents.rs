@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::sync::Barrier;
 
 use roost_core::identity::superuser;
-use roost_core::types::NodeId;
+use roost_core::types::{ClusterMode, NodeId, Op, SessionId, Txn};
 
 use super::{TestApi, advance_until};
 use crate::http::{DeliveryError, WebhookSender};
@@ -118,6 +118,26 @@ async fn a_service_that_is_back_at_its_size_is_healthy_and_keeps_the_departure()
     assert!(!api.get("/metrics").await.text().contains("roost_service_providers_lost{"));
     assert!(!api.get("/v1/cluster/checkup").await.text().contains("lost_providers"));
     assert_eq!(api.get("/v1/departures").await.json()["departures"][0]["host"], "10.0.0.2");
+}
+
+#[tokio::test]
+async fn a_crash_loop_is_degraded_until_a_replacement_keeps_running() {
+    let api = TestApi::new().await;
+    let strict = Op::SetMode { mode: ClusterMode::Strict };
+    let request = Txn::new(SessionId::NONE, vec![superuser()], strict);
+    api.node.submit(request).await.unwrap().result.unwrap();
+
+    for start in 1..=8 {
+        register(&api, 8_000, &[("web", &format!("10.0.0.{start}"))]).await;
+        api.node.advance_time(4_000).await;
+    }
+    register(&api, 600_000, &[("web", "10.0.1.1")]).await;
+
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "degraded")]));
+    assert!(api.get("/metrics").await.text().contains("roost_service_providers_lost{"));
+
+    api.node.advance_time(30_000).await;
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "ok")]));
 }
 
 #[tokio::test]
