@@ -324,8 +324,15 @@ limits! { LOAD
     /// Maximum memory for the bodies of all in-flight HTTP requests on one node, in bytes.
     /// Additional requests are rejected with 429.
     pub const HTTP_BODIES_BYTES_MAX: usize = 256 << 20;
+    /// Maximum size of a consumer's entry, with its path, for a client that only has `follow`, in
+    /// bytes. A larger one is rejected like a write to a full cluster.
+    pub const CONSUMER_ENTRY_BYTES_MAX: usize = 16 << 10;
+    /// Maximum total size of the entries that one session of such a client has in one list, in
+    /// bytes. Each counts as at least 1 KiB. Additional entries are rejected in the same way.
+    pub const CONSUMER_ENTRIES_BYTES_MAX: usize = 64 << 10;
     /// Maximum memory for executing large multis and parsing large JSON bodies on one node, over
-    /// all protocols, in bytes. Additional requests wait, and a larger one runs on its own.
+    /// all protocols, in bytes. Additional requests wait. A quarter is set aside for requests that
+    /// need at most a sixteenth. A request that exceeds the rest waits until all of that is free.
     pub const LARGE_REQUESTS_BYTES_MAX: usize = 256 << 20;
     /// How long a large request waits for that memory, in ms. It is then rejected with 429, or its
     /// ZooKeeper connection is closed.

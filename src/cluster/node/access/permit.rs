@@ -322,7 +322,7 @@ pub fn may_subscribe(access: &Access, authority: &[AclId], path: &str, reach: Re
 
 /// Returns the path and the permission that `op` requires but the client lacks, if any.
 /// `is_key_txn` is whether the op stands for a part of an etcd transaction.
-fn missing_permission(
+pub(in crate::node) fn missing_permission(
     root: &Tree,
     authority: &[AclId],
     op: &Op,

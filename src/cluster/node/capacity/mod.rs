@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `voters` | derives the limit on the state from the resources of the voters |
 //! | `space` | rejects the writes that would exceed that limit |
+//! | `consumers` | bounds what a client may store with only the `follow` permission |
 //! | `demand` | tells the client that fills the reserves from the others |
 //! | `disk` | keeps the log from taking the space that the next snapshot needs |
 //!
@@ -11,6 +12,7 @@
 //! where even a rejected transaction would take disk space. Whatever is in the log or in a snapshot
 //! is always applied, so a state of any size can be opened.
 
+mod consumers;
 mod demand;
 pub(super) mod disk;
 pub(super) mod space;

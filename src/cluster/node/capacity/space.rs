@@ -6,6 +6,7 @@ use roost_core::identity::{ClientId, ClientNetwork, client_address};
 use roost_core::tree::{Tree, WritePriority};
 use roost_core::types::{Error, NodeId, Outcome, Txn};
 
+use super::consumers;
 use super::voters::LimitSource;
 use crate::node::Node;
 
@@ -228,18 +229,33 @@ impl Node {
         limit.claim_as_light_client(used, growth, priority, demand)
     }
 
+    fn claim_growth(&self, tree: &Tree, request: &Txn, growth: u64) -> Result<SpaceClaim, Error> {
+        let limit = *self.inner.applier.state_limit.lock();
+        let as_consumer = consumers::find_writes(tree, request);
+        let pending_max = consumers::check_writes(tree, &limit, request, &as_consumer, growth)?;
+
+        // With only `follow`, a client gets into the reserves only for as long as it is light.
+        let priority = || {
+            if as_consumer.is_empty() || limit.full_disk.is_some() {
+                tree.write_priority(request.session, &request.op)
+            } else {
+                WritePriority::Data
+            }
+        };
+        let claim = match self.claim_extended_reserve(tree, &limit, request, growth) {
+            Some(claim) => claim,
+            None => limit.claim(tree.state_bytes(), growth, priority)?,
+        };
+        Ok(SpaceClaim { pending_growth_max: claim.pending_growth_max.min(pending_max), ..claim })
+    }
+
     /// Checks that there is space for a client's `request`. Fails with `NoSpace`.
     pub(crate) fn claim_space(&self, request: &Txn) -> Result<SpaceClaim, Error> {
         let Txn { session, op, .. } = request;
         let tree = self.local();
         let Some(growth) = tree.growth(*session, op) else { return Ok(SpaceClaim::default()) };
 
-        let limit = *self.inner.applier.state_limit.lock();
-        if let Some(claim) = self.claim_extended_reserve(&tree, &limit, request, growth) {
-            return Ok(claim);
-        }
-
-        let claim = limit.claim(tree.state_bytes(), growth, || tree.write_priority(*session, op));
+        let claim = self.claim_growth(&tree, request, growth);
         let Err(err) = claim else { return claim };
 
         // The retry of a write that has been applied must get its result.

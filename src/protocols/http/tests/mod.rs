@@ -5,6 +5,7 @@ mod api;
 mod audited;
 mod backup;
 mod checks;
+mod consumer_limits;
 mod cost;
 mod document;
 mod drain;
