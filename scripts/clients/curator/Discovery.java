@@ -184,7 +184,10 @@ final class Discovery {
         awaitAll(consumers, "two");
 
         owner.updateService(instance("one", 9001));
-        Suite.that(!owner.queryForInstance("web", "one").isEnabled(), "the override outlasts an update");
+        ServiceInstance<String> own = owner.queryForInstance("web", "one");
+        Suite.that(own.isEnabled(), "the owner reads what it wrote");
+        owner.updateService(own);
+        awaitAll(consumers, "two");
         http("DELETE", override, null, null);
         awaitAll(consumers, "one", "two");
 

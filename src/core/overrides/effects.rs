@@ -265,7 +265,7 @@ pub fn locate_instance<'a>(
 ) -> InstanceLocation<'a> {
     let existing = tree.get(path.as_str());
     if let Some(znode) = existing
-        && (drain.applies_to(path, znode.stat().czxid, znode.ephemeral_owner())
+        && (tree.is_drained_by(drain, path, znode.stat().czxid, znode.ephemeral_owner())
             || tree.is_drained_run(path, znode.bytes()))
     {
         return InstanceLocation::At(path.clone(), znode);

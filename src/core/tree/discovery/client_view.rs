@@ -61,8 +61,8 @@ enum View<'a> {
     Plain,
     /// A service in the native layout, with its `providers` directory if the client may read it.
     Service(Option<&'a Znode>),
-    /// A provider whose data is rewritten, either to Curator's format or to show the status that
-    /// results from its checks. The zxid is that of the last change to the rewritten data.
+    /// A provider whose data is rewritten: to Curator's format, to show the status that results
+    /// from its checks, or to what its owner wrote. The zxid is that of the data's last change.
     Provider(Data, Zxid),
 }
 
@@ -217,7 +217,15 @@ impl Tree {
             dead_since: Zxid(0),
         };
 
-        match self.readable(path, authority) {
+        let found = self.readable(path, authority);
+        if let Ok(znode) = found
+            && znode.ephemeral_owner() == Some(session)
+            && let Some(data) = self.own_curator_data(path)
+        {
+            return Ok(new_view(znode, View::Provider(data, znode.mzxid)));
+        }
+
+        match found {
             // Nothing is stored here, but the Curator view may show a provider at this path.
             Err(Code::NoNode) => {
                 let (service, native_path) = to_native_path(path).ok_or(Code::NoNode)?;
@@ -434,7 +442,12 @@ impl Tree {
             let listed = self.visibility_event(event);
             return ClientEvent { also, listed, ..ClientEvent::default() };
         }
-        if let Some(seen) = textbook::client_event(event) {
+        if let Some(mut seen) = textbook::client_event(event) {
+            // The owner of a Curator instance reads it as enabled, so its own cache of the service
+            // must not fetch it again.
+            if seen.is_owner_only && !self.is_textbook_provider(&event.path) {
+                seen.hidden_from = event.path.parent_str();
+            }
             return seen;
         }
 

@@ -227,7 +227,7 @@ impl Tree {
         }
 
         if let Some((_, drain)) = self.drain_at(incarnation.path)
-            && (drain.applies_to(incarnation.path, incarnation.czxid, incarnation.owner)
+            && (self.is_drained_by(&drain, incarnation.path, incarnation.czxid, incarnation.owner)
                 || self.is_drained_run(incarnation.path, entry.data))
         {
             selected.push((drain.name(), Overrides::draining()));
@@ -280,6 +280,26 @@ impl Tree {
         Some((record, drain))
     }
 
+    /// Like [`Drain::applies_to`], by the rules of the active feature level.
+    ///
+    /// Curator deletes and recreates its znodes whenever it reconnects, so only a new ZooKeeper
+    /// session means a restart. In other protocols, a client that deregisters ends its drain.
+    pub(crate) fn is_drained_by(
+        &self,
+        drain: &Drain,
+        path: &ZnodePath,
+        czxid: Zxid,
+        owner: Option<SessionId>,
+    ) -> bool {
+        let is_same_client = |owner: SessionId| {
+            drain.session.parse().ok() == Some(owner)
+                && self.session(owner).is_some_and(|session| session.owner().is_some())
+        };
+
+        drain.applies_to(path, czxid, owner)
+            || (self.has(Feature::DrainsAcrossReconnects) && owner.is_some_and(is_same_client))
+    }
+
     /// Returns the run that is drained at `path`, if its registration had a run ID.
     pub fn drained_run(&self, path: &ZnodePath) -> Option<DrainedRun> {
         let record = Drain::record_path(path).ok().filter(|_| self.has(Feature::RunIds))?;
@@ -297,7 +317,7 @@ impl Tree {
         let Incarnation { path, czxid, owner } = incarnation;
         if self.drained_run(path).is_some_and(|run| run.run_id != run_id)
             && let Some((record, drain)) = self.drain_at(path)
-            && drain.applies_to(path, czxid, owner)
+            && self.is_drained_by(&drain, path, czxid, owner)
         {
             self.remove_record(&record);
         }

@@ -4,6 +4,9 @@
 //! is not enough: only a `ServiceProvider` looks at the field, and versions that predate it fail to
 //! parse the instance. A disabled instance is therefore also hidden from its list, like a
 //! [textbook provider](super::textbook).
+//!
+//! Its owner keeps reading the data that it wrote. A provider often reads its instance and writes
+//! it back, and the operator's `enabled` would then become its own.
 
 use serde_json::Value;
 
@@ -11,7 +14,7 @@ use crate::policy::Overrides;
 use crate::registry::{EntryFormat, LayoutKind};
 use crate::system::OverridePatch;
 use crate::tree::Tree;
-use crate::types::{Feature, ZnodePath};
+use crate::types::{Data, Feature, ZnodePath};
 
 impl Tree {
     /// Returns whether overrides reach the registration `json` at `path` through `enabled`.
@@ -32,6 +35,18 @@ impl Tree {
         let metadata = json["payload"]["metadata"].as_object();
         let is_dubbo = metadata.is_some_and(|it| it.keys().any(|key| key.starts_with("dubbo.")));
         is_curator && !is_dubbo && Overrides::draining().patch_for(json).is_none()
+    }
+
+    /// Returns the data that the plain Curator instance at `path` has registered, if an operator
+    /// has changed it.
+    pub(super) fn own_curator_data(&self, path: &str) -> Option<Data> {
+        if !self.has_effects() {
+            return None;
+        }
+
+        let path = ZnodePath::parse(path).ok()?;
+        self.patched(&path).shown.get(OverridePatch::ENABLED)?;
+        Some(self.registered_for_editing(&path)?.to_data())
     }
 
     /// Returns whether a drain or an override has disabled a plain Curator instance at `path`.
@@ -125,6 +140,26 @@ mod tests {
         set_override(&mut tree, "o", OUT);
 
         apply(&mut tree, SessionId::NONE, Op::ApplyOverrides { path: path(at) });
+        assert_eq!(observe(&tree, at), (None, 1));
+    }
+
+    #[test]
+    fn a_provider_that_writes_back_what_it_has_read_does_not_disable_itself() {
+        let at = "/services/web/a";
+        let (mut tree, session) = with_instance(Feature::CuratorDrains.level(), at);
+        set_override(&mut tree, "o", OUT);
+
+        let (data, stat) = tree.session_view(at, session, &[], true).unwrap().read();
+        apply(
+            &mut tree,
+            session,
+            Op::SetData { path: path(at), data, version: Some(stat.version) },
+        );
+        assert_eq!(observe(&tree, at), (Some(false), 0));
+
+        let policy = path(&policy_path(Kind::Overrides, "o"));
+        apply(&mut tree, SessionId::NONE, Op::Delete { path: policy, version: None });
+        settle(&mut tree);
         assert_eq!(observe(&tree, at), (None, 1));
     }
 }

@@ -61,7 +61,7 @@ impl Tree {
             }));
         }
         if let Some((_, drain)) = self.drain_at(path)
-            && drain.applies_to(path, znode.czxid, znode.ephemeral_owner())
+            && self.is_drained_by(&drain, path, znode.czxid, znode.ephemeral_owner())
         {
             overrides.push((drain.name(), Overrides::draining()));
         }

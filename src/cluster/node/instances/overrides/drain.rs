@@ -431,8 +431,10 @@ fn overdue_lifetime(
     }
 
     // ZooKeeper recipes such as Curator's `PersistentNode` restore a deleted znode.
+    // Its service discovery only does so when it reconnects, which can be much later.
     if session.owner().is_some() {
-        return Some(OverdueLifetime::Window);
+        let is_curator = tree.registered(path).is_some_and(|it| it["registrationTimeUTC"].is_u64());
+        return Some(if is_curator { OverdueLifetime::Session } else { OverdueLifetime::Window });
     }
 
     let instance = instance?;
@@ -563,6 +565,42 @@ mod tests {
             pass_deadlines(&mut tree, 3_600_000);
             assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0, "{at}");
         }
+    }
+
+    #[test]
+    fn curator_stays_drained_when_it_reconnects_but_not_when_it_restarts() {
+        const CURATOR: &str =
+            r#"{"name":"web","id":"a","address":"10.0.0.5","port":80,"registrationTimeUTC":1}"#;
+        let instance = path("/services/web/a");
+        let is_drained = |tree: &Tree| !tree.patched(&instance).shown.is_empty();
+        let start_process = |tree: &mut Tree| {
+            let open =
+                Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: Some(CONNECTION) };
+            let Ok(Reply::Session { session, .. }) = apply(tree, 0, open) else { panic!() };
+            register(tree, session, &instance, CURATOR);
+            session
+        };
+
+        let mut tree = Tree::new().with_all_features();
+        let session = start_process(&mut tree);
+        let request = DrainRequest { path: instance.clone(), ..drain_request(1_000) };
+        let (_, op) = plan(&tree, &request, 0).unwrap();
+        apply(&mut tree, 0, op).unwrap();
+
+        apply(&mut tree, 0, Op::Delete { path: instance.clone(), version: None }).unwrap();
+        pass_deadlines(&mut tree, 0);
+        let mut restarted = tree.clone();
+        start_process(&mut restarted);
+        assert!(!is_drained(&restarted));
+
+        register(&mut tree, session, &instance, CURATOR);
+        assert!(is_drained(&tree), "before the deadline");
+        pass_deadlines(&mut tree, 1_001);
+        assert!(tree.get(instance.as_str()).is_none());
+
+        pass_deadlines(&mut tree, 3_600_000);
+        register(&mut tree, session, &instance, CURATOR);
+        assert!(is_drained(&tree), "long after the deadline");
     }
 
     #[tokio::test]
