@@ -2,7 +2,7 @@
 //! list.
 
 use super::wire::record;
-use super::{DecodeError, Jute, Reader, Writer};
+use super::{DecodeError, Jute, Reader, WriteOp, Writer};
 
 /// The placeholder for an unused `opcode` or `err` in a multi header, such as in the final header.
 const NONE: i32 = -1;
@@ -40,6 +40,20 @@ pub trait Item: Tagged {
 /// The items of a multi, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ops<T>(pub Vec<T>);
+
+impl Ops<WriteOp> {
+    /// Counts the ops of an encoded multi up to the first invalid one, without keeping them in
+    /// memory.
+    pub fn count(reader: &mut Reader<'_>) -> usize {
+        let mut count = 0;
+        while let Ok(MultiHeader { opcode, done: false, .. }) = reader.read()
+            && let Some(Ok(_)) = WriteOp::read_body(opcode, reader)
+        {
+            count += 1;
+        }
+        count
+    }
+}
 
 impl<T: Item> Jute for Ops<T> {
     fn read(reader: &mut Reader<'_>) -> Result<Ops<T>, DecodeError> {

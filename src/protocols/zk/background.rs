@@ -32,7 +32,10 @@ pub(super) fn wait_for_memory(node: Node, bytes: usize) -> BackgroundTask {
         let permit = node.sessions().reserve_request_memory(bytes).await;
         let permit = permit.map_err(|_| "this node has no memory for the client's multi")?;
         Ok(Box::new(move |state: &mut ConnectionState| {
-            state.multi_memory = MultiMemory::Reserved(permit);
+            // Watch events may have filled the output in the meantime.
+            if state.has_output_capacity() {
+                state.multi_memory = MultiMemory::Reserved(permit);
+            }
         }) as TaskCompletion)
     })
 }

@@ -19,7 +19,7 @@ use roost_cluster::node::{BLOCKED_DELAY, ConnectionHeartbeats, Node, NodeCluster
 use roost_core::checkup::CLIENT_IS_AHEAD;
 use roost_core::identity::{address_identity, guest};
 use roost_core::jute::{ConnectRequest, Reader, split_frame};
-use roost_core::limits::RESERVED_CONNECTIONS_MAX;
+use roost_core::limits::{ABANDONED_WRITE_MS_MAX, RESERVED_CONNECTIONS_MAX};
 use roost_core::types::{AclId, SessionId};
 use roost_net::overload::PendingClient;
 use roost_net::tls::{Port, Stream};
@@ -173,6 +173,10 @@ pub(super) async fn serve_connection(
         server.warnings.invalid_length(server, slot.stats.peer, &socket.input);
     }
     if socket.closed_by_client {
+        let finishing = Box::pin(socket.submit_last_writes(server, &mut state));
+        let _ =
+            tokio::time::timeout(Duration::from_millis(ABANDONED_WRITE_MS_MAX), finishing).await;
+
         let sessions = server.node.sessions();
         let channel = state.channel();
         sessions.on_client_disconnect(channel.session(), Some(channel.owner()));
@@ -467,6 +471,45 @@ impl ClientSocket {
                 }
             }
         }
+    }
+
+    /// Submits the writes that a client has sent before it closed the connection. Many clients do
+    /// not wait for the reply to `closeSession`.
+    ///
+    /// These writes cannot undo later ones of the same client, because the tree rejects them once
+    /// the session has moved to another connection.
+    async fn submit_last_writes(
+        &mut self,
+        server: &ZkServer,
+        state: &mut ConnectionState,
+    ) -> Result<(), &'static str> {
+        let node = &server.node;
+        let frame_bytes_max = server.section.frame_bytes_max;
+        let has_more = |socket: &ClientSocket, state: &ConnectionState| {
+            (socket.has_frame(frame_bytes_max) || state.has_writes_left())
+                && !state.has_deleted_user()
+                && !node.access().is_blocked(state.channel().authority())
+        };
+
+        while has_more(self, state) {
+            self.parse_frames(state, frame_bytes_max, node.now_micros())?;
+            state.advance(node.now_micros())?;
+
+            // Nobody reads the replies, so they must not hold up later requests.
+            state.output().clear();
+            self.sent = 0;
+            if !has_more(self, state) {
+                break;
+            }
+
+            match state.background_task() {
+                Some(task) => task.await?(state),
+                None => {
+                    drop(tokio::time::timeout(RESUBMIT_DELAY, state.channel().notified()).await)
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Passes complete frames from the input buffer to `state`, for as long as it accepts them.

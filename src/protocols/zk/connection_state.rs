@@ -136,6 +136,11 @@ impl ConnectionState {
         self.pending.get(self.submitted).is_some_and(|request| request.work.is_unsubmitted_write())
     }
 
+    /// Returns whether the node has yet to get any of the pending writes.
+    pub(super) fn has_writes_left(&self) -> bool {
+        self.pending.range(self.submitted..).any(|request| request.work.is_unsubmitted_write())
+    }
+
     pub(super) fn has_output_capacity(&self) -> bool {
         self.output.len() < ZK_OUTPUT_BYTES_MAX
     }
@@ -171,6 +176,7 @@ impl ConnectionState {
         // Earlier requests finish first, because they may hold the memory that the next one needs.
         if let MultiMemory::Wanted(bytes) = self.multi_memory
             && self.pending.is_empty()
+            && self.has_output_capacity()
         {
             return Some(background::wait_for_memory(node(), bytes));
         }
@@ -267,7 +273,8 @@ impl ConnectionState {
     /// Returns whether there is memory for the request in `frame`. If not, the connection accepts
     /// no requests until its background task has reserved it.
     pub(super) fn admit_frame(&mut self, frame: &[u8]) -> bool {
-        self.multi_memory.admit(&self.server.node, frame)
+        let is_behind_read = || self.pending.iter().any(|request| request.work.is_read());
+        self.multi_memory.admit(&self.server.node, frame, is_behind_read)
     }
 
     /// Decodes the body of a frame that arrived at `now_us`, and queues the request. An error is
@@ -293,7 +300,7 @@ impl ConnectionState {
         self.usage.requests += 1;
         self.usage.bytes += frame.len() as u64;
 
-        let memory = self.multi_memory.take_for(request.as_ref().ok());
+        let memory = self.multi_memory.take();
         let bytes = request
             .as_ref()
             .map_or(size_of::<PendingRequest>(), |decoded| estimate_memory(decoded, frame.len()));
@@ -321,14 +328,8 @@ impl ConnectionState {
             PendingWork::Read(_) => self.server.section.linearizable_reads,
             _ => false,
         };
-        let request = PendingRequest {
-            xid,
-            bytes,
-            _memory: memory,
-            received_us: now_us,
-            needs_sync,
-            work: task,
-        };
+        let request =
+            PendingRequest { xid, bytes, memory, received_us: now_us, needs_sync, work: task };
         self.pending_bytes += bytes;
         self.pending.push_back(request);
         Ok(())
@@ -465,6 +466,7 @@ impl ConnectionState {
             result?;
         }
         self.server.metrics.record_latencies(&self.stats, latencies);
+        self.release_applied_multis();
 
         // No reply may reveal a later state until its notifications have been sent.
         let has_gap = matches!(self.inbox.ended, Some(CloseReason::Skipped | CloseReason::Overrun));
@@ -486,6 +488,15 @@ impl ConnectionState {
             }
             Some(CloseReason::Leaderless) => Err("this node has no leader"),
             None => Ok(plan.made_progress),
+        }
+    }
+
+    /// Releases the memory of the multis whose replies only wait for room in the output.
+    fn release_applied_multis(&mut self) {
+        let is_write =
+            |request: &&mut PendingRequest| matches!(request.work, PendingWork::Write { .. });
+        for request in self.pending.iter_mut().filter(is_write).take(self.inbox.answers.len()) {
+            drop(request.memory.take());
         }
     }
 

@@ -14,7 +14,7 @@ pub(super) struct PendingRequest {
     /// The request's estimated memory.
     pub(super) bytes: usize,
     /// The memory for executing the request, if it is a large multi.
-    pub(super) _memory: Option<OwnedSemaphorePermit>,
+    pub(super) memory: Option<OwnedSemaphorePermit>,
     /// When the request was read from the socket.
     pub(super) received_us: u64,
     /// Whether the request still waits for this node to apply everything that was committed when

@@ -277,7 +277,8 @@ async fn a_large_multi_waits_for_memory_and_is_not_applied_without_room_for_its_
     let version = || api.node.local().get("/").unwrap().stat().version;
 
     // Writes are applied in order, so the small multi can only win if the large one waits.
-    let others = api.node.sessions().try_reserve_request_memory(usize::MAX).unwrap();
+    let reserve = || api.node.sessions().try_reserve_request_memory(64 << 10);
+    let others: Vec<_> = std::iter::from_fn(reserve).collect();
     let mut large = Box::pin(api.post("/v1/multi", multi(200)));
     assert!(futures::poll!(&mut large).is_pending());
     assert_eq!(api.post("/v1/multi", multi(1)).await.status, 200);

@@ -340,7 +340,7 @@ async fn a_large_multi_holds_memory_from_before_it_is_decoded_until_its_reply() 
     let reserve_all = || node.sessions().try_reserve_request_memory(usize::MAX);
 
     let check = WriteOp::Check(PathVersion { path: "/".to_owned(), version: -1 });
-    let multi = Request::Multi(Ops(vec![check; 1_000]));
+    let multi = Request::Multi(Ops(vec![check; 30_000]));
     let mut frame = Vec::new();
     let header = RequestHeader { xid: 1, opcode: multi.opcode() };
     append_message(&mut frame, &header, |writer| multi.encode(writer));
@@ -356,4 +356,50 @@ async fn a_large_multi_holds_memory_from_before_it_is_decoded_until_its_reply() 
 
     assert_eq!(error_code_for(&mut connection, &multi).await, errors::OK);
     assert!(reserve_all().is_some());
+}
+
+/// Passes `request` to the connection if there is memory for it, and returns whether there is.
+fn offer(connection: &mut ConnectionState, request: &Request) -> bool {
+    let mut frame = Vec::new();
+    let header = RequestHeader { xid: 1, opcode: request.opcode() };
+    append_message(&mut frame, &header, |writer| request.encode(writer));
+
+    let is_admitted = connection.admit_frame(&frame[4..]);
+    if is_admitted {
+        receive(connection, request);
+    }
+    is_admitted
+}
+
+#[tokio::test]
+async fn a_client_that_reads_no_replies_holds_no_memory_for_its_multi() {
+    let node = Node::in_memory().await;
+    let check = WriteOp::Check(PathVersion { path: "/".to_owned(), version: -1 });
+    let multi = Request::Multi(Ops(vec![check; 30_000]));
+
+    for is_behind_read in [true, false] {
+        let mut connection = connect_to(&node, Vec::new());
+        if is_behind_read {
+            receive(&mut connection, &get());
+        }
+        offer(&mut connection, &multi);
+        connection.output().resize(ZK_OUTPUT_BYTES_MAX, 0);
+
+        assert_eq!(connection.advance(0), Ok(()));
+        node.wait_for_pending_writes().await;
+        assert_eq!(connection.advance(0), Ok(()));
+        let memory = node.sessions().try_reserve_request_memory(usize::MAX);
+        assert!(memory.is_some(), "behind a read: {is_behind_read}");
+    }
+}
+
+#[tokio::test]
+async fn an_ordinary_multi_does_not_wait_for_a_huge_request() {
+    let node = Node::in_memory().await;
+    let _huge = node.sessions().try_reserve_request_memory(usize::MAX).unwrap();
+
+    for (count, bytes) in [(2, 400_000), (500, 100)] {
+        let multi = Request::Multi(Ops(vec![WriteOp::set("/", &vec![7; bytes], -1); count]));
+        assert!(offer(&mut connect_to(&node, Vec::new()), &multi), "{count} ops");
+    }
 }
