@@ -20,9 +20,6 @@ use super::connection::NOT_SERVING;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before a request that the node could not accept is resubmitted.
 const RESUBMIT_DELAY: Duration = Duration::from_millis(20);
-/// A node sends new clients elsewhere once it has had no leader for this long, and for at least
-/// twice the leader's lease. A normal election takes less time.
-const LEADERLESS_MS_MIN: u64 = 2_000;
 
 /// The reason for closing a connection when the cluster, or the client's address, has too many
 /// sessions.
@@ -70,7 +67,7 @@ pub(super) async fn perform_handshake(
         // Check this first. The client may already be using the session on another node, and a late
         // request would take it away from there.
         biased;
-        () = wait_until_leaderless(node, timeout_ms) => Err("this node has no leader"),
+        () = node.cluster().wait_for_handshake_failover(timeout_ms) => Err("this node has no leader"),
         outcome = attach(node, address, &request) => outcome,
         () = tokio::time::sleep(HANDSHAKE_TIMEOUT) => Err("timed out opening the session"),
     }
@@ -78,21 +75,6 @@ pub(super) async fn perform_handshake(
 
 fn negotiate_timeout_ms(node: &Node, request: &ConnectRequest) -> u32 {
     node.sessions().negotiate_timeout_ms(u32::try_from(request.timeout_ms).unwrap_or(0))
-}
-
-/// Completes when the node has had no leader for longer than an election takes, or for too long to
-/// keep a session with `timeout_ms` alive.
-async fn wait_until_leaderless(node: &Node, timeout_ms: u32) {
-    let cluster = node.cluster();
-    let limit_ms = LEADERLESS_MS_MIN.max(2 * cluster.lease_ms());
-    loop {
-        let remaining = Duration::from_millis(limit_ms.saturating_sub(cluster.leaderless_ms()));
-        let remaining = remaining.min(cluster.time_until_session_failover(timeout_ms));
-        if remaining.is_zero() {
-            return;
-        }
-        tokio::time::sleep(remaining).await;
-    }
 }
 
 async fn attach(

@@ -21,6 +21,10 @@ const LOG_TARGET: &str = "roost_cluster::node::membership::isolation";
 /// before the leader's next message arrives.
 const CONSECUTIVE_CHECKS: u32 = 3;
 
+/// A node sends new ZooKeeper clients elsewhere once it has had no leader for this many
+/// milliseconds, and for at least twice the leader's lease. A normal election takes less time.
+const HANDSHAKE_LEADERLESS_MS_MIN: u64 = 2_000;
+
 /// How long an isolated node rejects read-only clients, in milliseconds. They send a request at
 /// least every 30 s, and move to their next server after an error.
 const REJECT_READERS_MS: u64 = 60_000;
@@ -70,14 +74,37 @@ impl NodeCluster<'_> {
     /// Returns how much longer this node may be without a leader before the client of a session
     /// with `timeout_ms` has to move to another node.
     ///
-    /// This is for heartbeats and handshakes that are waiting for a response.
+    /// This is for heartbeats that are waiting for a response.
     ///
     /// Clients send a heartbeat after a third of their timeout. If this node holds on to them for
     /// another quarter, they have five twelfths left to find a node that works.
     pub fn time_until_session_failover(self, timeout_ms: u32) -> Duration {
-        let timeout_ms = u64::from(timeout_ms);
-        let limit_ms = (timeout_ms / 4).max(self.lease_ms()).min(timeout_ms);
+        let limit_ms = self.session_failover_ms(timeout_ms);
         Duration::from_millis(limit_ms.saturating_sub(self.unavailable_ms()))
+    }
+
+    fn session_failover_ms(self, timeout_ms: u32) -> u64 {
+        let timeout_ms = u64::from(timeout_ms);
+        (timeout_ms / 4).max(self.lease_ms()).min(timeout_ms)
+    }
+
+    /// Waits until a client that is opening or resuming a session with `timeout_ms` has to try
+    /// another node. That is once this node has had no leader for longer than an election takes, or
+    /// for too long to keep the session alive.
+    ///
+    /// A pause of this process does not count. Handshakes wait in its sockets, and would all be
+    /// rejected just before the leader is heard again. Each rejection doubles a client's backoff.
+    pub async fn wait_for_handshake_failover(self, timeout_ms: u32) {
+        let election_ms = HANDSHAKE_LEADERLESS_MS_MIN.max(2 * self.lease_ms());
+        let limit_ms = election_ms.min(self.session_failover_ms(timeout_ms));
+
+        loop {
+            let running_ms = self.node.inner.health.vitals.running_ms(self.node.now_ms());
+            match limit_ms.saturating_sub(self.unavailable_ms().min(running_ms)) {
+                0 => return,
+                remaining_ms => tokio::time::sleep(Duration::from_millis(remaining_ms)).await,
+            }
+        }
     }
 
     /// Waits until the client of a session with `timeout_ms` has to move to another node.

@@ -62,6 +62,7 @@ impl HealthState {
 pub(super) fn start(node: &Node) -> std::io::Result<()> {
     node.spawn_essential("the staleness check task", staleness::run(node.clone()));
     node.spawn_essential("the stall detection task", vitals::watch_process(node.clone()));
+    node.spawn(vitals::watch_readiness(node.clone()));
     node.spawn_essential("the data directory monitor", vitals::watch_files(node.clone()));
     node.spawn_essential("the progress tracking task", stages::run(node.clone()));
     node.spawn_essential("the replacement task", replacement::run(node.clone()));

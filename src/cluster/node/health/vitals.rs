@@ -11,6 +11,7 @@ use roost_net::process;
 
 use crate::blocking;
 use crate::node::monitoring::gauges::flag;
+use crate::node::sessions::stalls::STALL_MS_MIN as PAUSE_MS_MIN;
 use crate::node::{Gauge, Node, NodeMonitoring};
 
 /// The name under which log filters know this module.
@@ -18,6 +19,8 @@ const LOG_TARGET: &str = "roost_cluster::node::monitoring::vitals";
 
 /// How often the node checks that its files still exist.
 const FILES_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the node checks whether it is ready.
+const READINESS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the node checks for stalls.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A check that is at least this many milliseconds late counts as a stall.
@@ -33,6 +36,12 @@ pub(crate) struct Vitals {
     /// When the threads that serve clients last ran a task, in milliseconds. 0 if that is not
     /// measured.
     client_tick_ms: AtomicU64,
+    /// When the next check for stalls is due, in milliseconds.
+    next_check_ms: AtomicU64,
+    /// When the last pause of the process ended, in milliseconds.
+    resumed_ms: AtomicU64,
+    /// When the node was last ready, or else when it started, in milliseconds.
+    ready_ms: AtomicU64,
 }
 
 impl Vitals {
@@ -42,6 +51,20 @@ impl Vitals {
             Some(reason) => Err(reason.clone()),
             None => Ok(()),
         }
+    }
+
+    /// Returns how long ago the node was last found to be ready, in milliseconds.
+    pub(crate) fn unready_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.ready_ms.load(Relaxed))
+    }
+
+    /// Returns how long this process has been running without a pause, in milliseconds.
+    pub(super) fn running_ms(&self, now_ms: u64) -> u64 {
+        // Right after a pause, the caller may run before the check that detects it.
+        if now_ms >= self.next_check_ms.load(Relaxed) + PAUSE_MS_MIN {
+            return 0;
+        }
+        now_ms.saturating_sub(self.resumed_ms.load(Relaxed))
     }
 
     /// Returns how long the threads that serve clients have been unresponsive, in milliseconds.
@@ -82,11 +105,15 @@ pub(crate) async fn watch_process(node: Node) {
     let mut last_ms = node.now_ms();
 
     loop {
+        vitals.next_check_ms.store(last_ms + interval_ms, Relaxed);
         tokio::time::sleep(STALL_CHECK_INTERVAL).await;
         let now_ms = node.now_ms();
         let late_ms = now_ms.saturating_sub(last_ms + interval_ms);
         if late_ms >= STALL_MS_MIN {
             vitals.stalls.lock().record(now_ms, late_ms);
+        }
+        if late_ms >= PAUSE_MS_MIN {
+            vitals.resumed_ms.store(now_ms, Relaxed);
         }
 
         // The threads that serve clients were paused together with this one.
@@ -101,6 +128,20 @@ pub(crate) async fn watch_process(node: Node) {
             );
         }
         last_ms = now_ms;
+    }
+}
+
+/// Keeps track of when the node was last ready.
+pub(crate) async fn watch_readiness(node: Node) {
+    let ready_ms = &node.inner.health.vitals.ready_ms;
+    ready_ms.store(node.now_ms(), Relaxed);
+
+    loop {
+        tokio::time::sleep(READINESS_INTERVAL).await;
+        // A node that is still waiting to join a cluster is not at fault.
+        if node.cluster_id().is_none() || node.check_ready().is_ok() {
+            ready_ms.store(node.now_ms(), Relaxed);
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use crate::node::Node;
 use crate::peer::CallKind;
 
 /// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
-const STALL_MS_MIN: u64 = 500;
+pub(in crate::node) const STALL_MS_MIN: u64 = 500;
 
 /// The longest stall of each kind that has not been reported yet, in milliseconds.
 #[derive(Default)]
