@@ -107,7 +107,7 @@ impl Entries {
                 self.stored.push_back(*position);
             }
         }
-        debug_assert!(self.written <= self.appended, "only submitted entries can reach the disk");
+        assert!(self.written <= self.appended, "only submitted entries can reach the disk");
 
         // Shrink the cache, but keep every entry that is not on disk yet.
         while self.recent_bytes > self.recent_bytes_max
@@ -115,7 +115,7 @@ impl Entries {
         {
             self.evict_oldest();
         }
-        debug_assert!(
+        assert!(
             self.recent_first() <= self.first + self.stored.len() as u64,
             "every entry must be on disk or in the cache"
         );

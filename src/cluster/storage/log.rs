@@ -325,7 +325,7 @@ impl Log {
     }
 
     fn write_mark(&mut self, committed: Option<Bytes>) -> io::Result<()> {
-        debug_assert!(
+        assert!(
             self.failed.is_none()
                 && self.tail.as_ref().is_some_and(|tail| tail.inherited.is_none()),
             "the mark must only count commits that are known to be durable"
@@ -356,7 +356,7 @@ impl Log {
         if let Some(tail) = &mut self.tail {
             let (frame, positions) = frame::encode(tail.salt, commit, writes);
             let offset = frame::frame_offset(tail.end, frame.len());
-            debug_assert!(offset >= tail.end, "a commit must not overwrite an earlier one");
+            assert!(offset >= tail.end, "a commit must not overwrite an earlier one");
 
             let end = offset + frame.len() as u64;
             if end <= disk.file_bytes() {
@@ -368,7 +368,7 @@ impl Log {
         }
 
         // Otherwise start a new file. Its first frame repeats all records.
-        debug_assert!(
+        assert!(
             self.tail.as_ref().is_none_or(|tail| tail.file < commit),
             "a new file must not replace the current one"
         );

@@ -89,7 +89,7 @@ impl LogReader {
             if batch.is_empty() {
                 break;
             }
-            debug_assert_eq!(batch[0].index, next, "entries must be returned without gaps");
+            assert_eq!(batch[0].index, next, "entries must be returned without gaps");
 
             next += batch.len() as u64;
             bytes += batch.iter().map(|entry| entry.bytes.len()).sum::<usize>();

@@ -348,10 +348,7 @@ impl WalWriter {
     /// Commits the waiting jobs, up to [`WAL_COMMIT_BYTES_MAX`], and runs their callbacks in order.
     /// Returns whether there were any jobs. Blocks on the disk.
     pub fn step(&mut self) -> bool {
-        debug_assert!(
-            self.current.is_empty(),
-            "the previous commit must have run all its callbacks"
-        );
+        assert!(self.current.is_empty(), "the previous commit must have run all its callbacks");
         self.current = self.wal.queue.lock().take_batch();
         if self.current.is_empty() {
             return false;

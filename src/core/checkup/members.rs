@@ -15,6 +15,8 @@ const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 /// The number of missing log entries at which a member is reported as lagging. A healthy member
 /// under load lags by a few hundred.
 const LAG_ENTRIES: u64 = 10_000;
+/// How long a member may be unready before it is reported, in ms. A restart takes less.
+const UNREADY_MS: u64 = 10_000;
 
 const STUCK_REMEDY: &str = "restart no other node until this one works again. What to do depends on \
     the stage: docs/TROUBLESHOOTING.md#a-node-is-stuck";
@@ -45,6 +47,7 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(slow_network);
     findings.extend(check_leader_position(cluster));
     findings.extend(check_availability(cluster));
+    findings.extend(check_readiness(cluster));
     findings.extend(check_copies(cluster));
     findings.extend(check_voter_count(cluster));
     findings.extend(check_lag(&cluster.members));
@@ -131,6 +134,54 @@ fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
         findings.push(Finding::new(urgency, code, message, remedy).of_nodes(vec![node]));
     }
     findings
+}
+
+/// Reports the members that stay unready for a cause that has no finding of its own.
+fn check_readiness(cluster: &Cluster<'_>) -> Option<Finding> {
+    let unready = cluster.reported_facts().filter_map(|(node, facts)| {
+        let reason = facts.status.as_ref()?.not_ready.as_ref()?;
+        let is_explained =
+            cluster.obstacle.is_some() || facts.failure.is_some() || facts.stuck.is_some();
+        let detail = format!("node {node} for {} s ({reason})", facts.unready_ms / 1_000);
+        (!is_explained && facts.unready_ms >= UNREADY_MS).then_some((node, detail))
+    });
+
+    let remedy = "restart no other node until these are ready, and check their logs: \
+        `journalctl -u roost`";
+    about_nodes(Urgency::Warning, "node_unready", "members are not ready", unready, remedy)
+}
+
+/// Reports members that have different states at the same zxid. `is_equal` has the result of
+/// comparing each of the others with the node `own`.
+pub fn check_digests(own: NodeId, is_equal: &BTreeMap<NodeId, bool>) -> Option<Finding> {
+    let (mut same, different): (Vec<NodeId>, Vec<NodeId>) =
+        is_equal.keys().partition(|node| is_equal[*node]);
+    if different.is_empty() {
+        return None;
+    }
+    same.push(own);
+    same.sort_unstable();
+
+    let mut groups = [same, different];
+    groups.sort_by_key(Vec::len);
+    let [mut suspects, others] = groups;
+    let message = format!(
+        "the state of {} differs from that of {} at the same zxid, so reads may be wrong",
+        format_nodes(&suspects),
+        format_nodes(&others)
+    );
+
+    let repair = if suspects.len() == others.len() {
+        suspects.extend(others);
+        "bring back the other members, so that a majority shows which state is wrong".to_owned()
+    } else {
+        format!(
+            "stop {}, keep the data for a bug report, and add a replacement",
+            format_nodes(&suspects)
+        )
+    };
+    let remedy = format!("{repair}: docs/TROUBLESHOOTING.md#the-nodes-have-different-states");
+    Some(Finding::new(Urgency::Critical, "diverged", message, &remedy).of_nodes(suspects))
 }
 
 /// Reports processes that were started from a copy of a member's data directory.

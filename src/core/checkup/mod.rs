@@ -34,6 +34,7 @@ pub use alerts::COUNTED;
 pub use clients::{CLIENT_IS_AHEAD, check_heavy_clients};
 pub use kubernetes::adapt_to_kubernetes;
 pub use links::{LinkReports, between_running_nodes, correct_for_running_nodes, describe_link};
+pub use members::check_digests;
 pub use network::round_trip_ms_max;
 pub use requests::redact_request;
 pub use state::{about_services, check_curator_view, service_at};
@@ -83,6 +84,8 @@ pub struct Facts {
     pub broken_links: Vec<BrokenLink>,
     /// The node's state and readiness. Not reported by versions before 0.11.0.
     pub status: Option<NodeStatus>,
+    /// How long ago the node was last ready, in ms. Not reported by versions before 0.12.0.
+    pub unready_ms: u64,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was

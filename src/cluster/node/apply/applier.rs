@@ -38,6 +38,7 @@ use crate::node::capacity::space::StateLimit;
 use crate::node::fairness::write_window::WriteWindow;
 use crate::node::journal::Journal;
 use crate::node::journal::change::AppliedChange;
+use crate::node::monitoring::digests::RecentDigests;
 use crate::node::time::{AtomicMonotonicTime, ClusterTime, MonotonicTime};
 use crate::ordered_watch;
 use crate::raft::ApplySink;
@@ -105,6 +106,7 @@ pub(crate) struct Applier {
     pub(crate) clock: Clock,
     pub(crate) journal: Journal,
     root: ArcSwap<Tree>,
+    pub(crate) digests: RecentDigests,
     pub(crate) replay: Replay,
     /// Held while a new root is published, changes are delivered and responses are sent, so whoever
     /// holds this lock sees either all of those steps or none.
@@ -160,6 +162,7 @@ impl Applier {
             clock,
             journal,
             root: ArcSwap::from_pointee(Tree::new()),
+            digests: RecentDigests::default(),
             replay: Replay::default(),
             subscribers: Mutex::new(Subscribers {
                 hub: Hub::new(Zxid(0), bounds),
@@ -269,6 +272,7 @@ impl Applier {
             self.root.load().zxid() <= tree.zxid(),
             "applying an entry never moves the published state backwards"
         );
+        self.digests.record(tree);
         let before = if self.replay.skips_root_after(index) {
             self.root()
         } else {

@@ -10,11 +10,13 @@ use futures::future::join_all;
 use roost_core::api::{DigestAnswer, NodeStatus};
 use roost_core::checkup::{
     COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
-    adapt_to_kubernetes, check_curator_view, check_heavy_clients, examine, round_trip_ms_max,
+    adapt_to_kubernetes, check_curator_view, check_digests, check_heavy_clients, examine,
+    round_trip_ms_max,
 };
 use roost_core::identity::superuser;
 use roost_core::types::{AclId, Error, MemberStatus, NodeId, map_of};
 
+use super::digests;
 use crate::blocking;
 use crate::node::access::rejections::is_recent;
 use crate::node::membership::level::measure_clock_skew;
@@ -62,6 +64,12 @@ impl<'a> NodeMonitoring<'a> {
             |member: &&CheckedMember| !matches!(member.answer, FactsResponse::Nothing(_));
         let answered = members.iter().filter(has_responded).map(|member| member.node).collect();
 
+        let divergence =
+            check_digests(self.node.id(), &digests::compare(self.node, &members).await);
+        if let Some(finding) = &divergence {
+            tracing::error!("{}: {}", finding.message, finding.remedy);
+        }
+
         let tree = self.node.local();
         let now_ms = self.node.wall_ms();
         // If this node has withdrawn, the others accept writes, and its own facts say what is
@@ -76,6 +84,7 @@ impl<'a> NodeMonitoring<'a> {
 
             let mut findings = examine(&cluster);
             findings.extend(check_curator_view(&cluster, curator_by_default));
+            findings.extend(divergence);
             findings.sort_by_key(|finding| finding.urgency);
             findings
         });
@@ -232,6 +241,7 @@ impl<'a> NodeMonitoring<'a> {
             link_round_trips_ms: map_of(round_trips_ms.filter_map(|(to, ms)| Some((to, ms?)))),
             broken_links: self.node.cluster().broken_links(),
             status: Some(self.own_status()),
+            unready_ms: self.node.inner.health.vitals.unready_ms(self.node.now_ms()),
         }
     }
 }

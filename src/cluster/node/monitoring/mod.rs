@@ -7,9 +7,11 @@
 //! | `gauges` | the values for `/metrics` |
 //! | `samples` | the last hour of selected metrics |
 //! | `checkup` | collects facts from all members and examines the cluster |
+//! | `digests` | compares the states of the members |
 
 pub(crate) mod busy;
 pub(crate) mod checkup;
+pub(crate) mod digests;
 pub(crate) mod gauges;
 pub(crate) mod heaviest;
 pub(crate) mod samples;
