@@ -7,8 +7,8 @@ use serde_json::json;
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use roost_client::client::model::{Deregistration, LocatedSession, LocatedSummary};
-use roost_client::client::{Client, jittered};
+use roost_client::client::model::{ClosedSession, Deregistration, LocatedSession, LocatedSummary};
+use roost_client::client::{Client, Error, jittered};
 use roost_net::threads::spawn;
 
 use super::output::{CliError, counted, table_with_heading};
@@ -144,6 +144,26 @@ async fn open(context: &Context, requested_ms: Option<u64>) -> Result<(), CliErr
     context.output.result(&opened, || format!("{}\n", opened.token))
 }
 
+/// Closes the session of `token`. Fails with `session_expired` only if it was gone already.
+async fn close(client: &Client, token: &str) -> Result<ClosedSession, Error> {
+    // If a response is slow or lost, the client sends a copy, which finds the session closed.
+    let id = token.split('.').next().unwrap_or_default();
+    let before = match client.with_session(token).session(id).await {
+        Err(error) if !matches!(error.status(), Some(400..500)) && !error.is("invalid") => {
+            return Err(error);
+        }
+        outcome => outcome.ok(),
+    };
+
+    match (client.close_session(token).await, before) {
+        (Err(error), Some(before)) if error.is("session_expired") => {
+            let zxid = client.last_zxid();
+            Ok(ClosedSession { removed: before.ephemerals.len() as u64, zxid })
+        }
+        (outcome, _) => outcome,
+    }
+}
+
 pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Result<(), CliError> {
     let client = &context.client;
     let output = context.output;
@@ -167,7 +187,7 @@ pub(super) async fn execute(context: &Context, command: &SessionCommand) -> Resu
                 async { owner.deregister_all(&request).await.map(|result| json!(result)) };
             confirm::refuse_impact(context, preview, *force).await?;
 
-            let closed = client.close_session(token).await;
+            let closed = close(client, token).await;
             let closed = closed.map_err(|error| explain::session(error, token))?;
             output.result(&closed, || {
                 format!("closed, {} deleted\n", counted(closed.removed as usize, "ephemeral znode"))

@@ -88,6 +88,7 @@ mod sdk_behaviours;
 mod sdk_followers;
 mod sdk_tree;
 mod secrets;
+mod session_close;
 mod site_links;
 mod sites;
 mod store;

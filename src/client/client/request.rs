@@ -332,6 +332,12 @@ impl Client {
         self.endpoints.current.load(Ordering::Relaxed)
     }
 
+    /// Returns the zxid of the latest response that this client or one of its clones has received,
+    /// even if that was an error. Returns 0 before the first response.
+    pub fn last_zxid(&self) -> u64 {
+        self.seen_zxid().load(Ordering::Relaxed)
+    }
+
     pub(super) fn seen_zxid(&self) -> &AtomicU64 {
         &self.endpoints.seen_zxid
     }
