@@ -130,12 +130,12 @@ impl Drop for WatchShare {
 }
 
 impl SharedWatch {
-    /// Dismisses the followers for which `keep` returns `false`.
+    /// Dismisses the followers for which `keep` returns `false`. Their paths stay in the current
+    /// request, so that the others are not interrupted. The last follower ends the stream.
     fn retain(&self, keep: impl Fn(&ChangeRecipient) -> bool) {
         let mut recipients = self.recipients.lock();
-        let count = recipients.len();
         recipients.retain(keep);
-        if recipients.len() < count {
+        if recipients.is_empty() {
             self.needs_reopening.notify_one();
         }
     }
@@ -253,4 +253,32 @@ impl SharedWatchReader {
 /// Returns whether the same request would fail again.
 fn is_final(error: &Error) -> bool {
     !error.is_transient() || matches!(error, Error::BadAnswer(_))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_the_last_follower_to_leave_interrupts_the_stream() {
+        let recipient = |path: &str| ChangeRecipient {
+            filter: WatchFilter { kind: WatchKind::Data, path: path.to_owned() },
+            query_bytes: 0,
+            is_watched: true,
+            changes: mpsc::channel(1).0,
+            zxid: Arc::default(),
+        };
+        let stream = SharedWatch {
+            cluster: None,
+            runtime: Handle::current().id(),
+            recipients: Mutex::new(vec![recipient("/a"), recipient("/b")]),
+            needs_reopening: Notify::new(),
+        };
+
+        for (path, is_interrupted) in [("/a", false), ("/b", true)] {
+            stream.retain(|recipient| recipient.filter.path != path);
+            let notified = std::pin::pin!(stream.needs_reopening.notified());
+            assert_eq!(notified.enable(), is_interrupted, "{path}");
+        }
+    }
 }
