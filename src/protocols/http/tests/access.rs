@@ -32,7 +32,7 @@ async fn a_stream_ends_once_its_watched_znode_is_unreadable() {
     assert_eq!((kind.as_str(), &data["changes"][0]["path"]), ("change", &json!("/p/a")));
 
     for stream in streams {
-        assert_eq!(to_bytes(stream, 1_000).await.unwrap(), "retry: 500\n\n");
+        assert_eq!(to_bytes(stream, 1_000).await.unwrap(), ":\n\n");
     }
 }
 

@@ -38,7 +38,8 @@ async fn only_a_client_that_asks_for_them_gets_frequent_keep_alives() {
             let chunks: Vec<_> = chunks.map(Result::unwrap).collect().await;
             tokio::time::resume();
 
-            let keep_alives = chunks.iter().filter(|chunk| **chunk == ":\n\n").count();
+            // Every stream can start with a comment.
+            let keep_alives = chunks[1..].iter().filter(|chunk| **chunk == ":\n\n").count();
             assert_eq!(keep_alives, expected, "{request} with {requested:?}");
         }
 

@@ -44,9 +44,10 @@ pub(crate) fn write_event(out: &mut Vec<u8>, name: &str, data: &impl Serialize) 
     out.extend_from_slice(b"\n\n");
 }
 
-/// Returns the `retry` field, which sets the client's reconnection delay.
+/// Returns the `retry` field, which sets the client's reconnection delay. It becomes a part of the
+/// first event, because some clients report a block with only this field as an empty event.
 pub(crate) fn retry_field() -> Vec<u8> {
-    format!("retry: {RETRY_MS}\n\n").into_bytes()
+    format!("retry: {RETRY_MS}\n").into_bytes()
 }
 
 /// Writes a `progress` event, whose ID lets the client resume after `upto`.
@@ -127,6 +128,13 @@ fn event_stream(
     // Postponing a timer is much cheaper than starting a new one.
     let idle_timer = Box::pin(sleep(keep_alive));
 
+    // The first event may be far off, and some proxies hold back a response without a body.
+    let (preamble, mut first_fields) = if preamble == retry_field() {
+        (KEEP_ALIVE.to_vec(), Some(preamble))
+    } else {
+        (preamble, None)
+    };
+
     let state = (preamble, chunks, notices, idle_timer, true);
     let chunks = stream::unfold(state, move |state| async move {
         let (mut out, mut chunks, mut notices, mut idle_timer, at_boundary) = state;
@@ -144,7 +152,13 @@ fn event_stream(
 
         let at_boundary = out.ends_with(b"\n\n");
         let state = (Vec::new(), chunks, notices, idle_timer, at_boundary);
-        Some((Ok::<_, Infallible>(Bytes::from(out)), state))
+        Some((out, state))
+    });
+    let chunks = chunks.map(move |mut out| {
+        if let Some(fields) = first_fields.take_if(|_| out != KEEP_ALIVE) {
+            out.splice(..0, fields);
+        }
+        Ok::<_, Infallible>(Bytes::from(out))
     });
 
     let mut response = answer::with_content_type(EVENT_STREAM, Body::from_stream(chunks));
@@ -214,14 +228,14 @@ mod tests {
         });
         let notices = stream::pending().boxed();
         let response = event_stream(
-            Vec::new(),
+            retry_field(),
             chunks.boxed(),
             notices,
             KEEP_ALIVE_DEFAULT,
             CancellationToken::new(),
         );
         let body = to_bytes(response.into_body(), 1_000).await.unwrap();
-        assert_eq!(body, ":\n\n:\n\ndata: 1\n\ndata: 2\n\n".as_bytes());
+        assert_eq!(body, ":\n\n:\n\n:\n\nretry: 500\ndata: 1\n\ndata: 2\n\n".as_bytes());
     }
 
     #[tokio::test(start_paused = true)]
