@@ -8,7 +8,7 @@ use super::error::{EtcdError, service_error_status};
 use super::messages::{Anything, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse};
 use super::tokens;
 use crate::http_server::grpc::Status;
-use crate::services::Caller;
+use crate::services::{Caller, ServiceError};
 
 pub(super) fn add(methods: MethodRouter) -> MethodRouter {
     let policy = AuthPolicy::Public;
@@ -40,14 +40,33 @@ async fn authenticate(
         // The superuser has no user record, so it gets no token.
         tokens::issue(node, &caller, &name, &password).await
     };
-    let token = issue_token.await.map_err(|err| {
-        if err.has_code(Code::AuthFailed) {
-            EtcdError::AuthFailed.into()
-        } else {
-            service_error_status(err)
-        }
-    })?;
+    let token = issue_token.await.map_err(login_error_status)?;
 
     let token = token.ok_or(EtcdError::AuthNotEnabled)?;
     Ok(AuthenticateResponse { header: client.server.header(node.local().zxid()), token })
+}
+
+fn login_error_status(err: ServiceError) -> Status {
+    if err.has_code(Code::AuthFailed) {
+        return EtcdError::AuthFailed.into();
+    }
+
+    // The Go client logs in before it reopens a stream, and ends its watches for good if that
+    // times out. A login is safe to repeat, because a token that nobody has received just expires.
+    let status = service_error_status(err);
+    if status == Status::from(EtcdError::TimedOut) { EtcdError::NotApplied.into() } else { status }
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::types::Error;
+
+    use super::*;
+
+    #[test]
+    fn a_login_that_times_out_can_be_retried() {
+        for error in [Error::OutcomeUnknown, Error::Timeout("read")] {
+            assert_eq!(login_error_status(error.into()), Status::from(EtcdError::NotApplied));
+        }
+    }
 }
