@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use axum::extract::{FromRequestParts, RawPathParams};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, StatusCode, header};
+use axum::http::{HeaderName, StatusCode, Uri, header};
 
 use roost_core::identity::Credentials;
 use roost_core::sites::{DatacenterError, SiteScope};
@@ -99,7 +99,14 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             (None, None) => authorization(&parts.headers)?,
         };
         let peer = parts.extensions.get();
-        let caller = Caller::authenticate(&server.node, peer, credentials).await?;
+        let caller = if credentials.is_none()
+            && is_health_probe(&parts.uri)
+            && let Some(caller) = Caller::without_permissions(&server.node, peer).await
+        {
+            caller
+        } else {
+            Caller::authenticate(&server.node, peer, credentials).await?
+        };
 
         let client = peer.and_then(|peer| peer.address.parse().ok());
         let (client, host) =
@@ -132,6 +139,13 @@ impl FromRequestParts<Arc<ConsulServer>> for ConsulRequest {
             query_hash,
         })
     }
+}
+
+/// Returns whether Spring Cloud Consul's health indicator sends this request. It never sends a
+/// token, and reports the application as down if the request fails.
+fn is_health_probe(uri: &Uri) -> bool {
+    matches!(uri.path(), "/v1/status/leader" | "/v1/catalog/services")
+        && uri.query().is_none_or(str::is_empty)
 }
 
 /// Returns the instances that a request for `datacenter` reads.

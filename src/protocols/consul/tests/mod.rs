@@ -745,6 +745,29 @@ async fn blocking_query_fails_after_its_token_is_revoked() {
 }
 
 #[tokio::test]
+async fn springs_health_indicator_needs_no_token_and_sees_no_service() {
+    let mut tree = Tree::new();
+    let instance = r#"{"host":"10.0.0.1","port":80}"#;
+    testing::put(&mut tree, SessionId::NONE, "/services/web/providers/a", instance);
+    testing::put(&mut tree, SessionId::NONE, LOGINS, r#"{"required":true}"#);
+
+    let node = Node::with_tree(tree).await;
+    let deadline = PollDeadline::start();
+    while !node.local().access().are_logins_required() {
+        deadline.check();
+        tokio::task::yield_now().await;
+    }
+    let bed = TestBed::from_node(node);
+
+    assert_eq!(bed.get("/v1/status/leader").await.status, 200);
+    assert_eq!(bed.get("/v1/catalog/services").await.json(), json!({}));
+    for path in ["catalog/services?index=1", "catalog/services?token=wrong", "health/service/web"] {
+        let response = bed.send(HOST, &format!("GET /v1/{path}"), "").await;
+        assert_eq!(response.status, 403, "{path}");
+    }
+}
+
+#[tokio::test]
 async fn ttl_update_after_a_restart_identifies_an_anonymous_client() {
     let before = TestBed::new().await;
     let check = json!({"CheckID": "ttl", "TTL": "30s"});

@@ -103,6 +103,18 @@ impl Caller {
         Ok(Caller { login, ..Caller::new(authority) })
     }
 
+    /// Returns the caller for a client without credentials, if it may read nothing and is not
+    /// blocked. `authenticate` would ask such a client to log in.
+    pub(crate) async fn without_permissions(node: &Node, peer: Option<&Peer>) -> Option<Caller> {
+        let authority = identify(node, peer, None).await.0.ok()?;
+
+        let tree = node.local();
+        let access = tree.access();
+        let may_read =
+            !access.are_logins_required() || access.may_anywhere(&authority, Right::Read);
+        (!may_read && !node.access().is_blocked(&authority)).then(|| Caller::new(authority))
+    }
+
     /// Creates a caller with the given identities and no session.
     pub(crate) fn new(authority: Vec<AclId>) -> Caller {
         Caller {
