@@ -47,6 +47,14 @@ pub(crate) fn is_clock_paused() -> bool {
     Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread
 }
 
+/// The paused clock jumps to the next timer whenever all tasks are waiting, even if they wait for a
+/// socket. A timer that is always close limits how much time a message on a socket can take.
+pub(crate) async fn keep_clock_steps_small() {
+    loop {
+        tokio::time::sleep(Duration::from_millis(2)).await;
+    }
+}
+
 /// Returns the product's Raft timing on the paused clock, and longer timeouts on the real one.
 ///
 /// The long lease keeps a busy machine from causing elections. It does not delay a failover,
@@ -103,6 +111,8 @@ pub(crate) struct Setup {
     pub(crate) ignores_health: bool,
     /// The minimum interval between two notifications to a client, regardless of load.
     pub(crate) window_ms: Option<u64>,
+    /// The state of a node without a snapshot.
+    pub(crate) tree: roost::tree::Tree,
 }
 
 impl Default for Setup {
@@ -114,6 +124,7 @@ impl Default for Setup {
             snapshot_log_bytes: 1 << 30,
             watch_bounds: Bounds::default(),
             seed: 1,
+            tree: Default::default(),
             wrap: None,
             prober: None,
             ignores_health: false,
@@ -311,7 +322,7 @@ impl Cluster {
             servers: None,
             audit: None,
             surroundings: Default::default(),
-            tree: Default::default(),
+            tree: setup.tree.clone(),
             ignores_health: setup.ignores_health,
             window_ms: setup.window_ms,
         };

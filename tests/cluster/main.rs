@@ -5,11 +5,13 @@
 //! time matters run on a paused clock, so that a slow machine cannot make them fail. See `harness`.
 
 mod backpressure;
+mod cancelled_locks;
 mod deregister;
 mod drain;
 mod exactly_once;
 mod harness;
 mod health;
+mod heartbeats;
 mod leader_restore;
 mod load;
 mod membership;
@@ -18,6 +20,7 @@ mod ops;
 mod overrides;
 mod protection;
 mod reads;
+mod self_check;
 mod services;
 mod sessions;
 mod snapshots;

@@ -4,7 +4,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use roost::interface::CommonSettings;
@@ -20,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::{
     Cluster, LONG_SESSION_MS, SESSION_TIMEOUTS_MS, Setup, in_time, is_clock_paused,
+    keep_clock_steps_small,
 };
 
 pub(crate) use roost::zk_client::Message;
@@ -81,14 +81,6 @@ pub(crate) async fn cluster_with(count: NodeId, setup: Setup) -> (Arc<Cluster>, 
         servers.push(open(&cluster, id, section()).await);
     }
     (cluster, servers)
-}
-
-/// The paused clock jumps to the next timer whenever all tasks are waiting, even if they wait for a
-/// socket. A timer that is always close limits how much time a message on a socket can take.
-async fn keep_clock_steps_small() {
-    loop {
-        tokio::time::sleep(Duration::from_millis(2)).await;
-    }
 }
 
 /// A client that panics if the server times out or violates the protocol.

@@ -78,6 +78,21 @@ async fn a_follower_that_only_hears_the_leader_lets_its_clients_go_before_their_
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_node_that_resumes_from_a_pause_waits_for_the_leader_before_it_rejects_a_client() {
+    let (cluster, servers) = cluster(3).await;
+    let follower = cluster.leader().await % 3 + 1;
+    for other in cluster.others(follower) {
+        cluster.delay(follower, other, Duration::from_millis(30));
+    }
+
+    // No task runs while the clock jumps.
+    tokio::time::advance(Duration::from_millis(1_500)).await;
+
+    let client = Client::connect(servers[follower as usize - 1], ConnectRequest::new(4_000));
+    assert!(client.await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
 async fn streams_sessions_and_writes_over_http_leave_an_isolated_node_too() {
     let (cluster, _) = cluster(3).await;
     let leader = cluster.leader().await;

@@ -289,3 +289,19 @@ async fn a_held_session_resumes_unchanged() {
     let tree = node.local();
     assert_eq!((tree.get(&path).unwrap().stat().czxid, tree.suspect_count()), (created, 0));
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_requests_of_a_client_that_hangs_up_without_waiting_are_applied() {
+    let (cluster, servers) = cluster(1).await;
+
+    // The read has to wait for the write before it, and holds up the requests behind it.
+    for mut requests in [vec![], vec![create("/result", 0), exists("/result", false)]] {
+        let mut client = Client::owning(servers[0], 600_000, "/lock").await;
+        requests.push(Request::CloseSession);
+        client.send(&requests).await;
+        drop(client);
+
+        let is_released = || cluster.node(1).local().get("/lock").is_none().then_some(());
+        until("the lock is released", is_released).await;
+    }
+}
