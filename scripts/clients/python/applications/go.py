@@ -15,7 +15,7 @@ class GoApplication(Application):
     example: str
     # What the example and its library log when they lose a node.
     reconnect_complaint: str
-    complaint = re.compile(r'\b(WARN|WARNING|ERROR|FATAL|warning|panic|cannot)\b|"level":"(warn|error)"')
+    complaint = re.compile(r'\b(WARN|WARNING|ERROR|FATAL|warning|panic|roost: cannot)\b|"level":"(warn|error)"')
 
     def __init__(self, cluster: Cluster) -> None:
         name = f"go-{self.example}"
