@@ -27,6 +27,8 @@ FAILED_LOOKUP = r"occurred while retrieving instances"
 FAILED_HEALTH = r"[Hh]ealth check failed|DiscoveryClientHealthIndicator"
 # A missing client certificate, a mismatch between Nacos and Logback, and a slow health endpoint on a busy machine.
 HARMLESS = r"keyStore.location not specified|Configuration of Nacos fail|No appenders present|took \d+ms to respond"
+# A provider interrupts its own background tasks when it shuts down.
+SHUTDOWN = r"TimedSupervisorTask|HttpClientBeanHolder|NotifyCenter|ThreadPoolManager"
 DEAD_PROVIDER = r"I/O error on GET request for \"http://[^/]*/hello"
 
 
@@ -90,7 +92,13 @@ class Spring(Application):
         return dict(zip((f"roost-{node}:{manual_port}" for node in NODES), self.cluster.addresses(listener)))
 
     def expected_complaints(self) -> Mapping[str, str]:
-        return {"*": HARMLESS, "start": NO_PROVIDER, "leader": self.lost_server, "kill": DEAD_PROVIDER}
+        return {
+            "*": HARMLESS,
+            "start": NO_PROVIDER,
+            "leader": self.lost_server,
+            "deploy": SHUTDOWN,
+            "kill": DEAD_PROVIDER,
+        }
 
     def skipped_steps(self) -> Mapping[str, str]:
         return {} if self.is_long else {"drain": "it waits for Spring's default timers, and the deployment drains too"}

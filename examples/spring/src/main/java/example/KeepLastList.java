@@ -9,6 +9,7 @@ import org.springframework.cloud.loadbalancer.cache.LoadBalancerCacheManager;
 import org.springframework.cloud.loadbalancer.core.CachingServiceInstanceListSupplier;
 import org.springframework.cloud.loadbalancer.core.DelegatingServiceInstanceListSupplier;
 import org.springframework.cloud.loadbalancer.core.ServiceInstanceListSupplier;
+import org.springframework.context.ApplicationContext;
 import org.springframework.context.annotation.Configuration;
 import reactor.core.publisher.Flux;
 
@@ -19,16 +20,17 @@ import reactor.core.publisher.Flux;
  * and Nacos clients keep their own lists, so only ZooKeeper and Consul clients need this class.
  */
 class KeepLastList implements BeanPostProcessor {
-  private final LoadBalancerCacheManager caches;
+  private final ApplicationContext context;
 
-  KeepLastList(LoadBalancerCacheManager caches) {
-    this.caches = caches;
+  KeepLastList(ApplicationContext context) {
+    this.context = context;
   }
 
   @Override
   public Object postProcessAfterInitialization(Object bean, String name) {
     // The fallback goes behind the cache, so that not every call waits for a lookup to fail.
     if (bean instanceof CachingServiceInstanceListSupplier cached) {
+      LoadBalancerCacheManager caches = context.getBean(LoadBalancerCacheManager.class);
       return new CachingServiceInstanceListSupplier(new Fallback(cached.getDelegate()), caches);
     }
     return bean;
