@@ -20,6 +20,8 @@ class Application:
     pause_s = 2.0
     # Whether one provider is drained while the nodes restart, which makes it reconnect and register again.
     is_drained_during_restart = False
+    # Whether a provider briefly leaves the list when it reconnects, so that consumers fall back to the drained one.
+    is_unlisted_on_reconnect = False
     # Matches the log lines that report a problem.
     complaint = re.compile(r"\b(WARN|WARNING|ERROR|FATAL)\b")
 

@@ -113,7 +113,8 @@ class Crossed(unittest.TestCase):
         self.cross_dubbo("nacos")
 
     def cross_dubbo(self, registry: str) -> None:
-        [triple] = [each for each in dubbo.applications(self.cluster, is_long=False) if registry in each.name]
+        variants = dubbo.applications(self.cluster, is_long=True)
+        [triple] = [each for each in variants if each.name == f"dubbo_{registry}_default"]
         python = Python(self.cluster)
         self.provide(triple, python, JAVA_TOOL_OPTIONS="-Ddubbo.application.name=shared")
         self.assert_calls(triple, [triple])

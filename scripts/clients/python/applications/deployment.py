@@ -65,6 +65,14 @@ class Deployment:
         assert late == 0, f"{late} calls reached the drained provider"
         assert not was_up, "the drained provider was listed as up"
 
+    def end_drain_after_restart(self) -> None:
+        if self.application.is_unlisted_on_reconnect:
+            time.sleep(self.application.pause_s)
+            self.wait_until_only_called(self.ports[0])
+            self._first_drained_call = self.load.next_call()
+
+        self.end_drain()
+
     def deploy(self) -> None:
         """A rolling deployment as in docs/TRAFFIC.md. The short week restarts only one of the providers."""
         for port in self.ports if self.is_long else self.ports[:1]:

@@ -53,9 +53,11 @@ TEST_OPTIONS = (
     "-Djdk.net.hosts.file=dubbo-hosts",
 )
 
-# The patterns for Dubbo itself and for its ZooKeeper client come from a week with a real ZooKeeper.
+# What Dubbo and its clients log about their own situation.
 NO_PROVIDER = r"No provider available|received empty address list|Received url with EMPTY protocol"
 PROVIDER_GONE = r" (Netty\w+|AsyncRpcResult|FilterChainBuilder\S+): "
+# A provider that shuts down still receives events for the watches and services that it has closed.
+SHUTTING_DOWN = r"NodeCache: $|exporterMap can not be null"
 HARMLESS = (
     r"MeterRegistry: This \w+ has been already registered|trigger empty protection|keyStore.location not specified"
     # On Nacos, a provider subscribes to its own interface before it registers, and a push can overtake a response.
@@ -71,6 +73,7 @@ RECONNECTING = {
     "nacos": (
         r" GrpcClient: |Send request fail|Execute listen config change error|login http request failed"
         r"|mark to redo|Redo \w+ operation|Connection is unregistered|Failed to request nacos naming server"
+        r"|skip current redo task|failed to update serviceName|[Ff]ail to (re-)?connect|DefaultPromise: .*grpc"
     ),
 }
 
@@ -90,8 +93,11 @@ class Variant:
 
 
 def variants(is_long: bool) -> list[Variant]:
-    styles = DISCOVERY_OPTIONS if is_long else ["default"]
-    return [Variant(registry, style) for registry in ("zookeeper", "nacos") for style in styles]
+    if is_long:
+        return [Variant(registry, style) for registry in ("zookeeper", "nacos") for style in DISCOVERY_OPTIONS]
+
+    # These two cover both registries and both kinds of discovery.
+    return [Variant("zookeeper", "interface"), Variant("nacos", "default")]
 
 
 def build(is_long: bool) -> None:
@@ -132,6 +138,7 @@ def manual_section(variant: Variant) -> str:
 
 class Dubbo(Application):
     health_path = "/health"
+    # The manual's pause between one provider's restart and the next drain.
     pause_s = 10.0
     is_drained_during_restart = True
 
@@ -145,6 +152,7 @@ class Dubbo(Application):
 
         super().__init__(cluster, variant.name, service)
         self.variant = variant
+        self.is_unlisted_on_reconnect = variant.registry == "zookeeper" and variant.style != "interface"
         self._manual = manual_section(variant)
         self._passwords: dict[str, str] = {}
 
@@ -165,7 +173,13 @@ class Dubbo(Application):
         return self._command("consumer", f"{self.name}-consumer", port)
 
     def expected_complaints(self) -> Mapping[str, str]:
-        return {"*": HARMLESS, "start": NO_PROVIDER, "leader": RECONNECTING[self.variant.registry], "kill": PROVIDER_GONE}
+        return {
+            "*": HARMLESS,
+            "start": NO_PROVIDER,
+            "leader": RECONNECTING[self.variant.registry],
+            "deploy": f"{SHUTTING_DOWN}|{PROVIDER_GONE}",
+            "kill": PROVIDER_GONE,
+        }
 
     def check_features(self, deployment: Deployment) -> None:
         """Consumers follow an overridden weight. Providers also read the rule, and must not register a new URL."""
@@ -185,8 +199,8 @@ class Dubbo(Application):
 
     def _registry_address(self) -> str:
         nodes = self.cluster.addresses("zk" if self.variant.registry == "zookeeper" else "nacos")
-        if not self.cluster.is_secured:
-            return f"{self.variant.registry}://{nodes[0]}?backup={','.join(nodes[1:])}"
+        if self.variant.registry == "nacos" and not self.cluster.is_secured:
+            return f"nacos://{nodes[0]}?backup={','.join(nodes[1:])}"
 
         [address] = re.findall(r"dubbo.registry.address=(.*)", self._manual)
         return re.sub(r"roost-(\d):\d+", lambda node: nodes[int(node[1]) - 1], address)

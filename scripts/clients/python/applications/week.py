@@ -100,7 +100,8 @@ class Week:
         deployment = observer.deployment
         is_drained = fault == "restart" and observer.application.is_drained_during_restart
         note = ", unhealthy during the fault" if observer in self._unhealthy else ""
-        observer.run(fault, deployment.end_drain if is_drained else deployment.wait_until_all_are_called, note)
+        check = deployment.end_drain_after_restart if is_drained else deployment.wait_until_all_are_called
+        observer.run(fault, check, note)
 
     def _operate(self, observer: Observer, steps: Sequence[str]) -> None:
         has_features = type(observer.application).check_features is not Application.check_features
