@@ -144,7 +144,8 @@ class Consul(Spring):
     registry = "consul"
     lost_server = (
         r"ConsulAutoConfiguration +: (?!Permission denied)|Error watching Consul CatalogServices|ConfigWatch"
-        rf"|{FAILED_LOOKUP}|{FAILED_HEALTH}"
+        # ConfigWatch also throws its error to the scheduler.
+        rf"|Unexpected error occurred in scheduled task|{FAILED_LOOKUP}|{FAILED_HEALTH}"
     )
 
     def manual_addresses(self) -> Mapping[str, str]:
