@@ -227,6 +227,16 @@ class Dubbo(EnsembleTest):
         for consumer in consumers:
             wait_for(lambda: consumer.providers == expected, what)
 
+    def test_consumers_see_providers_come_and_go(self):
+        consumers = self.consumers()
+        first, second = self.connect(chroot=""), self.connect(chroot="")
+        self.register(first, 20880)
+        self.await_providers(consumers, [20880], "the first provider")
+        self.register(second, 20881)
+        self.await_providers(consumers, [20880, 20881], "the second provider")
+        first.stop()
+        self.await_providers(consumers, [20881], "that the first has gone")
+
     def test_a_provider_that_is_killed_goes_with_its_session_and_all_its_interfaces_at_once(self):
         consumers = self.consumers()
         paths = [f"{self.path}/{znode_name(provider_url(port))}" for port in (20880, 20881, 20882)]
@@ -266,6 +276,26 @@ class Dubbo(EnsembleTest):
         other.retry(self.register, other, 20881)
         self.await_providers(consumers, [20880, 20881], "the provider that came meanwhile")
 
+    @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no view of services")
+    def test_a_stock_registration_is_a_service_without_any_configuration(self):
+        interface = INTERFACE + self.root.replace("/", ".")
+        name = znode_name(provider_url(20880))
+        provider = self.connect(chroot="")
+        path = f"/dubbo/{interface}/providers/{name}"
+        provider.create(path, b"10.0.0.1", ephemeral=True, makepath=True)
+        for address in HTTP_ADDRESSES:
+            connection = http.client.HTTPConnection(address, timeout=30)
+            connection.request("GET", f"/v1/services/{interface}")
+            answer = connection.getresponse()
+            service = json.loads(answer.read())
+            connection.close()
+            self.assertEqual(answer.status, 200, service)
+            [found] = service["providers"]
+            self.assertEqual((found["host"], found["port"]), ("10.0.0.1", 20880))
+            self.assertEqual((found["layout"], found["path"]), ("dubbo", path))
+            self.assertEqual(found["metadata"]["application"], "demo-provider")
+        provider.stop()
+
     @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no drains")
     def test_a_provider_that_reads_the_rules_itself_stays_drained_until_it_exits(self):
         interface = INTERFACE + self.root.replace("/", ".")
@@ -279,6 +309,24 @@ class Dubbo(EnsembleTest):
         self.assertEqual(len(provider.registrations), 1, "the rule is only for consumers")
         provider.client.stop()
         wait_for(lambda: not rules[-1], "that the rule goes with the provider")
+
+    @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no overrides")
+    def test_a_weight_override_does_not_make_the_provider_register_again(self):
+        interface = INTERFACE + self.root.replace("/", ".")
+        provider = RuledProvider(self.connect(chroot=""), interface, 20880)
+        rules = []
+        ChildrenWatch(provider.client, f"{provider.path}/configurators", rules.append)
+
+        policy = "/roost/policies/overrides/canary" + self.root.replace("/", "-")
+        terms = {"set_by": "a", "reason": "b", "pattern": f"{provider.path}/providers/*", "weight": 5}
+        self.registrar.create(policy, json.dumps(terms).encode(), makepath=True)
+        wait_for(lambda: rules[-1], "the rule")
+        self.assertIn("weight%3D5", rules[-1][0])
+
+        self.registrar.delete(policy)
+        wait_for(lambda: not rules[-1], "the removal of the rule")
+        self.assertEqual(len(provider.registrations), 1)
+        provider.client.stop()
 
     @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no drains")
     def test_consumers_that_discover_by_application_are_told_by_the_configuration_centre(self):
