@@ -24,13 +24,13 @@ impl ListReader {
         ListReader { stream: response.into_body().into_data_stream(), buffer: String::new() }
     }
 
-    /// Returns the raw text of the next event that has data.
+    /// Returns the raw text of the next event that has data, without the `retry` field.
     async fn next(&mut self) -> String {
         let deadline = PollDeadline::start();
         loop {
             deadline.check();
             if let Some((event, rest)) = self.buffer.split_once("\n\n") {
-                let event = event.to_owned();
+                let event = event.trim_start_matches("retry: 500\n").to_owned();
                 self.buffer = rest.to_owned();
                 if event.contains("data: ") {
                     return event;
