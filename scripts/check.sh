@@ -351,7 +351,8 @@ clients() {
     [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
-    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls behaviours roles
+    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls behaviours roles \
+        environments released-tests
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
@@ -366,6 +367,9 @@ clients() {
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
     step scripts/clients.sh console:configuration console balancers
+
+    # Real applications through deployments and faults. This runs alone, because it allows no call to fail.
+    step scripts/clients.sh applications
 
     # The libraries under long faults. This runs alone, because its floods of writes keep both cores busy.
     step scripts/clients.sh ${long:+--binary "$target/release/roost"} "chaos${long:+:long}"
