@@ -38,8 +38,9 @@ async fn only_a_client_that_asks_for_them_gets_frequent_keep_alives() {
             let chunks: Vec<_> = chunks.map(Result::unwrap).collect().await;
             tokio::time::resume();
 
-            // The streams that a browser can open start with a comment.
-            let expected = expected + usize::from(request.starts_with("GET"));
+            // The streams that send a `retry` field start with a comment.
+            let has_retry = !["POST /v1/watch", "GET /v1/version/watch"].contains(&request);
+            let expected = expected + usize::from(has_retry);
             let keep_alives = chunks.iter().filter(|chunk| **chunk == ":\n\n").count();
             assert_eq!(keep_alives, expected, "{request} with {requested:?}");
         }
