@@ -1,5 +1,6 @@
 //! etcd as a target, using the first `etcd` on the `PATH` with its default settings.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,24 +31,24 @@ impl Etcd {
     }
 }
 
-/// Calls `method` of a server's maintenance API.
-async fn call_maintenance(place: &Placement, method: &str) -> Option<Value> {
+/// Calls `method` of a server's JSON API.
+async fn call(place: &Placement, method: &str, request: Value) -> Option<Value> {
     let http = reqwest::Client::builder().timeout(STATUS_TIMEOUT).no_proxy().build().ok()?;
-    let url = format!("http://127.0.0.1:{}/v3/maintenance/{method}", place.client);
-    http.post(url).json(&json!({})).send().await.ok()?.json().await.ok()
+    let url = format!("http://127.0.0.1:{}/v3/{method}", place.client);
+    http.post(url).json(&request).send().await.ok()?.json().await.ok()
 }
 
 /// Returns a server's revision, and the hash of its keys at that revision.
+///
+/// The hash in the JSON API of etcd 3.4 also covers leases, which expire without a new revision. It
+/// can therefore differ between healthy members.
 async fn hash_of_keys(place: &Placement) -> Option<(u64, String)> {
-    // etcd 3.4 serves this call as `hash`. In newer versions, `hash` covers the whole database,
-    // parts of which differ between healthy members.
-    for method in ["hashkv", "hash"] {
-        let Some(response) = call_maintenance(place, method).await else { continue };
-        if let Some(hash) = response.get("hash") {
-            return Some((int(&response["header"]["revision"]), hash.to_string()));
-        }
-    }
-    None
+    let all_keys = json!({ "key": "AA==", "range_end": "AA==", "serializable": true });
+    let response = call(place, "kv/range", all_keys).await?;
+
+    let mut hasher = DefaultHasher::new();
+    response["kvs"].to_string().hash(&mut hasher);
+    Some((int(&response.get("header")?["revision"]), hasher.finish().to_string()))
 }
 
 /// Parses an integer that may be a JSON number or, for 64 bits, a string.
@@ -113,7 +114,7 @@ impl System for Etcd {
         async move {
             for place in places {
                 let serves = || async move {
-                    call_maintenance(place, "status")
+                    call(place, "maintenance/status", json!({}))
                         .await
                         .is_some_and(|status| int(&status["leader"]) != 0)
                 };
@@ -126,7 +127,7 @@ impl System for Etcd {
 
     fn leads<'a>(&'a self, place: &'a Placement) -> BoxFuture<'a, Option<u64>> {
         async move {
-            let status = call_maintenance(place, "status").await?;
+            let status = call(place, "maintenance/status", json!({})).await?;
             let own = &status["header"]["member_id"];
             let leader = &status["leader"];
             (own.is_string() && own == leader).then(|| int(&status["raftTerm"]))
