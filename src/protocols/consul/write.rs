@@ -11,6 +11,8 @@ use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde_json::Value;
 
+use roost_cluster::node::Happened;
+use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
@@ -189,9 +191,27 @@ pub(super) async fn store_instance(
 
 /// Handles `PUT /v1/agent/service/deregister/{id}`.
 pub(super) async fn deregister(request: ConsulRequest) -> Result<StatusCode, ConsulError> {
-    let registration = require(&request, IdKind::Service, &request.path_param).await?;
-    services::remove(&request.server.node, &request.caller, &[registration.path]).await?;
+    match require(&request, IdKind::Service, &request.path_param).await {
+        Ok(registration) => {
+            services::remove(&request.server.node, &request.caller, &[registration.path]).await?;
+        }
+        Err(error) if error.status == StatusCode::NOT_FOUND && was_removed(&request) => {}
+        Err(error) => return Err(error),
+    }
     Ok(StatusCode::OK)
+}
+
+/// Returns whether a drain or an operator has removed the instance that `request` names. Its
+/// application does not know that, and would log an error each time that it is deployed.
+fn was_removed(request: &ConsulRequest) -> bool {
+    let node = &request.server.node;
+    let host = escape_name(&request.node_name).to_string();
+    let name = CheckedService::znode_name(&request.path_param, &host);
+
+    node.monitoring().recent_departure(&name).is_some_and(|departure| {
+        departure.what == Happened::Removed
+            && node.local().may(&request.caller.authority, departure.path.as_str(), Right::Register)
+    })
 }
 
 /// Handles `PUT /v1/agent/service/maintenance/{id}`. Maintenance mode is implemented as a status

@@ -29,6 +29,8 @@ const RETENTION_MS: u64 = 3_600_000;
 pub(super) const RETENTION_IF_EMPTY_MS: u64 = 24 * RETENTION_MS;
 /// The maximum number of services that [`NodeMonitoring::lost_providers`] returns.
 const SERVICES_MAX: usize = 2_000;
+/// How many departures are searched for a single instance. The search holds up new transactions.
+const SEARCHED_MAX: usize = 2_000;
 /// The maximum number of empty services that are checked for subscribers in one round.
 const EMPTY_SERVICES_CHECKED_MAX: usize = 200;
 
@@ -228,6 +230,13 @@ impl NodeMonitoring<'_> {
             }
         }
         departures
+    }
+
+    /// Returns the latest departure of an instance whose znode had this `name`, if it is recent.
+    pub fn recent_departure(self, name: &str) -> Option<Arc<Departure>> {
+        let records = self.node.inner.applier.journal.records.lock();
+        let mut recent = records.departures.latest_first().take(SEARCHED_MAX);
+        recent.find(|departure| departure.path.name() == name).cloned()
     }
 
     /// Returns the Unix time in milliseconds from which this node knows all departures.

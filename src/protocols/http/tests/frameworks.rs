@@ -315,6 +315,21 @@ async fn spring_cloud_consul_does_not_find_a_draining_instance() {
 }
 
 #[tokio::test]
+async fn a_consul_client_can_deregister_after_its_drain_has_removed_it() {
+    let ports = start_listeners(Node::in_memory().await).await;
+    let body = json!({"Name": "shop", "Address": "10.0.0.7", "Port": 80});
+    send_request(ports.consul, "PUT /v1/agent/service/register", &body.to_string()).await;
+    drain_past_deadline(&ports.api, &first_instance(&ports.api.node, "shop")).await;
+
+    for (id, status) in [("shop", "HTTP/1.1 200"), ("other", "HTTP/1.1 404")] {
+        let line = format!("PUT /v1/agent/service/deregister/{id}");
+        let response = send_request(ports.consul, &line, "").await;
+        assert!(response.starts_with(status), "{id}: {response}");
+    }
+    ports.api.stop.cancel();
+}
+
+#[tokio::test]
 async fn a_eureka_client_stays_drained_until_it_restarts() {
     let ports = start_listeners(Node::in_memory().await).await;
     let Listeners { api, eureka, .. } = &ports;
