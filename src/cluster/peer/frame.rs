@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use roost_core::limits::PEER_SILENCE_MS_MAX;
 
@@ -55,12 +55,14 @@ pub(super) struct FrameReader<R> {
     io: R,
     buffer: BytesMut,
     limit: usize,
+    /// When to verify the length of the current frame, if it is still incomplete by then.
+    verify_length_at: Option<Instant>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// Creates a reader that accepts bodies of at most `limit` bytes.
     pub(super) fn new(io: R, limit: usize) -> FrameReader<R> {
-        FrameReader { io, buffer: BytesMut::new(), limit }
+        FrameReader { io, buffer: BytesMut::new(), limit, verify_length_at: None }
     }
 
     pub(super) fn set_limit(&mut self, limit: usize) {
@@ -86,9 +88,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
         let Some((length, checksum)) = self.header() else { return Ok(None) };
         if self.buffer.len() < FRAME_HEADER_BYTES + length {
-            return Ok(None);
+            return self.verify_length(checksum).map(|()| None);
         }
 
+        self.verify_length_at = None;
         let body = self.buffer.split_to(FRAME_HEADER_BYTES + length).freeze();
         let body = body.slice(FRAME_HEADER_BYTES..);
         if crc32fast::hash(&body) != checksum {
@@ -96,6 +99,30 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(Some(body))
+    }
+
+    /// Fails if an incomplete frame has really ended already, because its length was damaged.
+    ///
+    /// The checksum does not cover the length. Later frames, including pings, would count as the
+    /// rest of this one, and could keep the connection open for days without delivering anything.
+    /// The search is slow, so it only runs for a frame that takes longer than a silence may last.
+    fn verify_length(&mut self, checksum: u32) -> io::Result<()> {
+        let now = Instant::now();
+        let interval = Duration::from_millis(PEER_SILENCE_MS_MAX);
+        if now < *self.verify_length_at.get_or_insert(now + interval) {
+            return Ok(());
+        }
+        self.verify_length_at = Some(now + interval);
+
+        let mut prefix = crc32fast::Hasher::new();
+        for byte in self.buffer[FRAME_HEADER_BYTES..].chunks(1) {
+            prefix.update(byte);
+            if prefix.clone().finalize() == checksum {
+                let reason = "the length of a frame is damaged";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+            }
+        }
+        Ok(())
     }
 
     /// Returns whether a part of the next frame has arrived.
@@ -135,5 +162,44 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             }
         };
         Err(io::Error::new(kind, reason))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, duplex};
+
+    use super::*;
+
+    fn frame(body: &[u8]) -> Vec<u8> {
+        [&frame_header([body, &[]]), body].concat()
+    }
+
+    /// Reads the first frame from a connection on which ten of the `bytes` arrive per second.
+    async fn read_slowly(bytes: Vec<u8>) -> io::Result<Bytes> {
+        let (mut writer, reader) = duplex(64);
+        tokio::spawn(async move {
+            for piece in bytes.chunks(10) {
+                writer.write_all(piece).await?;
+                tokio::time::sleep(Duration::from_secs(1)).await;
+            }
+            io::Result::Ok(())
+        });
+        FrameReader::new(reader, 1 << 20).next().await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_damaged_length_is_noticed_although_more_frames_keep_arriving() {
+        let mut bytes = frame(b"ping").repeat(10);
+        bytes[2] ^= 1;
+
+        let error = read_slowly(bytes).await.unwrap_err();
+        assert_eq!(error.to_string(), "the length of a frame is damaged");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_frame_arrives_even_if_it_contains_other_frames() {
+        let body = frame(b"ping").repeat(50);
+        assert_eq!(read_slowly(frame(&body)).await.unwrap(), body);
     }
 }
