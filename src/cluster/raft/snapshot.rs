@@ -106,6 +106,9 @@ pub struct Snapshots {
     receiving: Arc<WorkTracker>,
     /// The writes to the store.
     writing: Arc<WorkTracker>,
+    /// Holds the snapshots that the log may or may not point to, so that they are not deleted. A
+    /// write that fails can still reach the disk. It also stops the node, which bounds this list.
+    unconfirmed: parking_lot::Mutex<Vec<StoredSnapshot>>,
 }
 
 impl Snapshots {
@@ -134,6 +137,7 @@ impl Snapshots {
             stats: Default::default(),
             receiving: Arc::default(),
             writing: Arc::default(),
+            unconfirmed: Default::default(),
         }))
     }
 
@@ -208,9 +212,11 @@ impl Snapshots {
         let is_newer = current.transpose()?.is_none_or(|current| last_log_id > current.last_log_id);
 
         if is_newer {
+            self.unconfirmed.lock().push(snapshot.clone());
             write_durably(&self.wal, Write::Put(LogRecord::Snapshot, snapshot.pointer.encode()))
                 .await?;
             *self.current.lock() = Some(snapshot);
+            self.unconfirmed.lock().clear();
         } else {
             drop(snapshot);
         }
