@@ -206,6 +206,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
+        // A node whose term went back could vote twice in the same term.
+        let saved_term = self.read_vote().await?.map_or(0, |saved| saved.leader_id.term);
+        assert!(vote.leader_id.term >= saved_term, "the term of the saved vote never decreases");
+
         let started = Instant::now();
         write_durably(&self.wal, Write::Put(LogRecord::Vote, encode(vote))).await?;
         self.backoff.record_sync(started);
