@@ -53,6 +53,12 @@ M39 roost-jepsen ap::careful newer than what anybody has said, not than this ins
 M40 roost-jepsen ap::careful removals are forgotten
 M41 zookeeper pacing:: a held event comes after the reply that shows the state
 M42 simulation receives_a_snapshot an older snapshot replaces a newer one
+M43 simulation no_seed a node sends an abandoned write however late it is
+M44 simulation no_seed a copy is applied after the result of its original was evicted
+M45 simulation no_seed stalls extend a dead session without a bound
+M46 simulation no_seed a long queue breaks its lanes, and starves some nodes
+M47 simulation no_seed the heartbeats of a client with many sessions are delayed
+M48 simulation no_seed a ZooKeeper request that arrives with its FIN is dropped
 '
 wanted=" $* "
 rows=$(awk -v wanted="$wanted" -v all=$# 'NF && (all == 0 || index(wanted, " " $1 " "))' <<<"$mutants")

@@ -22,5 +22,7 @@ pub mod manual;
 pub mod metrics;
 pub mod nacos;
 mod services;
+#[doc(hidden)]
+pub mod testing;
 pub mod xds;
 pub mod zk;

@@ -4,13 +4,22 @@
 //! describes each violation in a sentence.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::Bound::{Excluded, Included};
 
 use roost::tree::Tree;
 use roost::types::{EventKind, NodeId, SessionId};
 use roost::watch::Message;
+
+use crate::timeline;
+
+/// How much of a znode's data the checker keeps. This is enough to tell all values apart.
+pub(crate) const KEPT_BYTES: usize = 32;
+
+fn kept(data: Option<&[u8]>) -> Vec<u8> {
+    let data = data.unwrap_or_default();
+    data[..data.len().min(KEPT_BYTES)].trim_ascii_end().to_vec()
+}
 
 /// A change of one znode, as a subscriber received it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,12 +69,9 @@ pub(crate) type ObservedZnode = (String, Option<(Vec<u8>, i32)>);
 pub(crate) struct Checker {
     pub(crate) violations: Vec<String>,
     pub(crate) acknowledged: u64,
-    pub(crate) reads: u64,
     pub(crate) reads_checked: u64,
     pub(crate) changes_delivered: u64,
     trace: DefaultHasher,
-    /// The trace as text, if `ROOST_SIM_TRACE` is set.
-    pub(crate) trace_lines: Option<Vec<String>>,
     /// For each completed request, its completion time and the highest zxid that any client had
     /// seen by then.
     completed: Vec<(u64, u64)>,
@@ -80,7 +86,7 @@ pub(crate) struct Checker {
     last_seen: BTreeMap<NodeId, (u64, u64)>,
 
     /// The changes that subscribers received, by zxid.
-    log: BTreeMap<u64, Vec<Change>>,
+    pub(crate) log: BTreeMap<u64, Vec<Change>>,
     spans: Vec<Span>,
 
     /// The index of each node's current span.
@@ -91,13 +97,12 @@ pub(crate) struct Checker {
     /// The zxid, path and data of each acknowledged write.
     writes: Vec<(u64, String, Vec<u8>)>,
     observed: Vec<(u64, Vec<ObservedZnode>)>,
-
-    /// Each appended payload, with its path if the append was acknowledged.
-    appended: BTreeMap<Vec<u8>, Option<String>>,
 }
 
 impl Checker {
-    fn violation(&mut self, message: String) {
+    pub(crate) fn violation(&mut self, message: String) {
+        timeline::note(format!("VIOLATION: {message}"));
+
         // Keep only the first violations, since the later ones tend to follow from them.
         if self.violations.len() < 20 {
             self.violations.push(message);
@@ -110,11 +115,8 @@ impl Checker {
     }
 
     /// Adds `event` to the trace.
-    pub(crate) fn record(&mut self, event: impl Hash + Debug) {
+    pub(crate) fn record(&mut self, event: impl Hash) {
         event.hash(&mut self.trace);
-        if let Some(lines) = &mut self.trace_lines {
-            lines.push(format!("{event:?}"));
-        }
     }
 
     /// Records that an operation completed with `zxid`. A linearizable operation must not be older
@@ -149,14 +151,7 @@ impl Checker {
 
     /// Records what a read at `zxid` saw.
     pub(crate) fn record_read(&mut self, zxid: u64, seen: Vec<ObservedZnode>) {
-        self.reads += 1;
         self.observed.push((zxid, seen));
-    }
-
-    /// Records that a client is about to append `payload`, or, if `path` is given, that the append
-    /// was acknowledged there.
-    pub(crate) fn record_append(&mut self, payload: &[u8], path: Option<String>) {
-        self.appended.insert(payload.to_vec(), path);
     }
 
     /// Records that `session` was promised to live until `until_us`.
@@ -224,8 +219,8 @@ impl Checker {
         let zxid = tree.zxid().0;
         let mut violations = Vec::new();
         for (session, promise) in &mut self.promises {
-            let is_gone = promise.opened <= zxid && tree.session(*session).is_none();
-            if is_gone && promise.gone_at_us.is_none() {
+            let should_exist = promise.gone_at_us.is_none() && promise.opened <= zxid;
+            if should_exist && tree.session(*session).is_none() {
                 promise.gone_at_us = Some(now_us);
                 if !promise.closing && now_us < promise.lives_until_us {
                     violations.push(format!(
@@ -312,7 +307,7 @@ impl Checker {
                 .map(|(_, event)| Change {
                     kind: event.kind,
                     path: event.path.to_string(),
-                    data: event.data.as_deref().unwrap_or_default().to_vec(),
+                    data: kept(event.data.as_deref()),
                     version: event.stat.version,
                 })
                 .collect();
@@ -344,7 +339,8 @@ impl Checker {
                 .range((Excluded(span.from), Included(span.upto)))
                 .map(|(zxid, _)| *zxid)
                 .collect();
-            if let Some(lost) = expected.iter().find(|zxid| !span.zxids.contains(zxid)) {
+            if let Some(lost) = expected.iter().find(|zxid| span.zxids.binary_search(zxid).is_err())
+            {
                 violations
                     .push(format!("the subscriber of node {} has missed zxid {lost}", span.node));
             }
@@ -370,7 +366,6 @@ impl Checker {
         }
 
         self.replay(&covered, tree);
-        self.check_appended(tree);
         if tree.digest() != tree.recomputed_digest() {
             self.violation("the digest is not that of the state".into());
         }
@@ -378,7 +373,7 @@ impl Checker {
 
     /// Returns the zxid intervals `(from, upto]` in which some subscriber received every change.
     /// Intervals that touch are merged.
-    fn covered(&self) -> Vec<(u64, u64)> {
+    pub(crate) fn covered(&self) -> Vec<(u64, u64)> {
         let mut spans: Vec<(u64, u64)> =
             self.spans.iter().map(|span| (span.from, span.upto)).collect();
         spans.sort_unstable();
@@ -453,46 +448,14 @@ impl Checker {
             // If the interval reaches the end of the run, it must match the final state.
             if *upto == tree.zxid().0 {
                 for (path, state) in known {
-                    let actual = tree.get(path).map(|znode| {
-                        (
-                            znode.data().map(|data| data.to_vec()).unwrap_or_default(),
-                            znode.stat().version,
-                        )
-                    });
+                    let actual =
+                        tree.get(path).map(|znode| (kept(znode.bytes()), znode.stat().version));
                     if actual.as_ref().map(|(data, version)| (data.as_slice(), *version)) != state {
                         violations.push(format!(
                             "{path} ends as {actual:?}, but subscribers received {state:?}"
                         ));
                     }
                 }
-            }
-        }
-
-        for message in violations {
-            self.violation(message);
-        }
-    }
-
-    /// Checks that every acknowledged append exists exactly once, and every other at most once.
-    fn check_appended(&mut self, tree: &Tree) {
-        let mut found: BTreeMap<Vec<u8>, Vec<String>> = BTreeMap::new();
-        for (path, znode) in tree.descendants("/q") {
-            let data = znode.data().map(|data| data.to_vec()).unwrap_or_default();
-            found.entry(data).or_default().push(path.to_string());
-        }
-
-        let mut violations = Vec::new();
-        for (payload, path) in &self.appended {
-            let paths = found.get(payload).cloned().unwrap_or_default();
-            let is_valid = match path {
-                Some(path) => paths == [path.clone()],
-                None => paths.len() <= 1,
-            };
-            if !is_valid {
-                violations.push(format!(
-                    "{} was acknowledged as {path:?} and is there as {paths:?}",
-                    String::from_utf8_lossy(payload)
-                ));
             }
         }
 

@@ -11,7 +11,7 @@ use roost::node::{Node, Request};
 use roost::raft;
 use roost::types::{ClusterMode, CreateMode, Error, NodeId, Op, Reply, SessionId, Zxid};
 
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::world::{Setup, Slot, World};
 use crate::{choose_seeds, sample};
 

@@ -2,7 +2,7 @@
 
 use roost::types::{CreateMode, NodeId};
 
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::sample;
 use crate::world::{Setup, World};
 

@@ -30,6 +30,8 @@ const PIPE_BYTES_MAX: usize = 64 << 10;
 const BACKLOG_MAX: usize = 64;
 /// The largest write that gets through a link that drops large packets.
 const NARROW_BYTES_MAX: usize = 1_400;
+/// A faulty network card damages one in this many messages.
+const DAMAGED_ONE_IN: u32 = 20;
 /// How long a connection attempt over a cut link hangs before it times out.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_000);
 
@@ -51,6 +53,8 @@ struct State {
     blocked: BTreeSet<(NodeId, NodeId)>,
     /// The links `(from, to)` that drop large packets.
     narrow: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes that sometimes flip a bit in what they send.
+    damaging: BTreeSet<NodeId>,
     /// The extra delay of each link `(from, to)`, in µs.
     slow: BTreeMap<(NodeId, NodeId), u64>,
     /// The links `(from, to)` whose bandwidth is limited.
@@ -142,6 +146,7 @@ impl Links {
             refused: BTreeSet::new(),
             blocked: BTreeSet::new(),
             narrow: BTreeSet::new(),
+            damaging: BTreeSet::new(),
             slow: BTreeMap::new(),
             bottlenecks: BTreeMap::new(),
             connect_time: Duration::from_millis(1),
@@ -191,6 +196,27 @@ impl Links {
     /// stalls for good when it sends one.
     pub(crate) fn drop_large_packets(&self, from: NodeId, to: NodeId) {
         self.state.lock().narrow.insert((from, to));
+    }
+
+    /// Sets whether some of the messages of `node` are damaged without TCP noticing it.
+    pub(crate) fn set_damaging(&self, node: NodeId, is_damaging: bool) {
+        let mut state = self.state.lock();
+        if is_damaging {
+            state.damaging.insert(node)
+        } else {
+            state.damaging.remove(&node)
+        };
+    }
+
+    /// Returns what arrives if `node` sends `bytes`.
+    fn transmit(&self, node: NodeId, bytes: &[u8]) -> Bytes {
+        let mut state = self.state.lock();
+        let mut copy = bytes.to_vec();
+        if state.damaging.contains(&node) && state.random.random_ratio(1, DAMAGED_ONE_IN) {
+            let bit = state.random.random_range(0..8 * copy.len());
+            copy[bit / 8] ^= 1 << (bit % 8);
+        }
+        copy.into()
     }
 
     /// Breaks the connections that `from` has opened to `to`. They are reset, unless they should
@@ -295,7 +321,7 @@ impl Links {
 
         for pipe in self.pipes() {
             let mut pipe = pipe.lock();
-            if pipe.silent || cut.contains(&(pipe.from, pipe.to)) {
+            if pipe.in_flight.is_empty() || pipe.silent || cut.contains(&(pipe.from, pipe.to)) {
                 continue;
             }
 
@@ -503,7 +529,8 @@ impl AsyncWrite for Stream {
         if len > 0 {
             let due_us = self.links.arrival_time(&pipe, len);
             pipe.last_arrival_us = due_us;
-            pipe.in_flight.push_back((due_us, Bytes::copy_from_slice(&bytes[..len])));
+            let chunk = self.links.transmit(pipe.from, &bytes[..len]);
+            pipe.in_flight.push_back((due_us, chunk));
             pipe.bytes += len;
         }
         Poll::Ready(Ok(len))

@@ -8,7 +8,7 @@ use roost::tree::Health;
 use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, ZnodePath, Zxid};
 use roost_net::testing::PollDeadline;
 
-use crate::clients::{create_op, set_data_op, submit_ok};
+use crate::ops::{create_op, set_data_op, submit_ok};
 use crate::world::{Setup, World};
 
 /// Starts a cluster and lets it settle.
@@ -267,6 +267,35 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     world.boot(slow);
     world.until("the slow node has started", |world| world.node(slow).is_some());
     world.until("the slow node has caught up", |world| zxid(world, slow) == zxid(world, through));
+}
+
+#[test]
+fn a_node_whose_log_fails_while_it_installs_a_snapshot_can_restart() {
+    let mut setup = Setup { snapshot_log_bytes: 4 << 10, work_us: 0, ..Setup::default() };
+    setup.raft.log_entries_kept = 0;
+    let mut world = World::start(8, setup);
+    let (leader, _, behind) = leader_and_followers(&world);
+    world.run_on(behind, |node| submit_ok(node, create_op("/x", b"", CreateMode::Persistent)));
+
+    set_isolated(&world, behind, true);
+    world.links.reset(leader, behind);
+    for _ in 0..30 {
+        world.run_on(leader, |node| submit_ok(node, set_data_op("/x", &[7; 500], None)));
+    }
+    world.pass(3_000);
+    set_isolated(&world, behind, false);
+
+    // The node's next write will be the pointer to the leader's snapshot.
+    world.until("a snapshot arrives", |world| !world.disk_of(behind).1.generations().is_empty());
+    world.fail_disk(behind);
+    world.until("the node has stopped", |world| world.failure_reason(behind).is_some());
+    world.pass(100);
+
+    // The write has reached the disk, although it was reported as failed.
+    world.crash(behind, 3, false);
+    world.boot(behind);
+    world
+        .until("the node is ready", |world| world.node(behind).is_some() && world.is_ready(behind));
 }
 
 /// Registers an instance at `address`, owned by `session`, and returns its path.

@@ -6,7 +6,7 @@ use roost::node::{Consistency, Node};
 use roost::raft;
 use roost::types::{CreateMode, NodeId, Op, Reply, SessionId, Zxid};
 
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::sample;
 use crate::world::{Setup, World};
 

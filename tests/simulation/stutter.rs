@@ -9,9 +9,9 @@ use roost::node::{Node, Request};
 use roost::raft;
 use roost::types::{ClusterMode, Error, NodeId, Op, Reply, SessionId, Zxid};
 
-use crate::clients::submit_ok;
+use crate::ops::submit_ok;
+use crate::sample;
 use crate::world::{Setup, Slot, World};
-use crate::{choose_seeds, sample};
 
 const STEP_MS: u64 = 5;
 /// How much of a gap between two commits counts towards the bound of guarantee 15.
@@ -271,26 +271,6 @@ fn no_repeated_stall_keeps_a_dead_session_or_ends_a_live_one() {
         let mut cluster = Cluster::start(seed, 3);
         while cluster.has_dead_sessions() {
             cluster.stutter(stall, 1_200, 300);
-        }
-    }
-}
-
-#[test]
-fn no_random_pattern_of_stalls_keeps_a_dead_session_or_ends_a_live_one() {
-    for seed in choose_seeds() {
-        let mut cluster = Cluster::start(seed, if seed % 4 == 0 { 5 } else { 3 });
-        let random = &mut cluster.world.random;
-        let kinds = random.random_range(1..=4);
-        let stalls: Vec<Stall> = STALLS.choose_multiple(random, kinds).copied().collect();
-        let calm_ms = random.random_range(0..4_000);
-        cluster.pass(calm_ms);
-
-        while cluster.has_dead_sessions() {
-            let random = &mut cluster.world.random;
-            let stall = *stalls.choose(random).unwrap();
-            let stalled_ms = random.random_range(200..2_500);
-            let working_ms = random.random_range(300..900);
-            cluster.stutter(stall, stalled_ms, working_ms);
         }
     }
 }

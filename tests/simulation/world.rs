@@ -31,6 +31,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::Instant;
 
 use crate::net::Links;
+use crate::timeline;
 
 /// The simulated duration of one step.
 pub(crate) const STEP_US: u64 = 1_000;
@@ -52,7 +53,7 @@ pub(crate) type Slot<T> = Arc<Mutex<Option<T>>>;
 type Disks = (MemoryDisk, MemoryDisks);
 
 /// The settings that differ between simulations.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) nodes: NodeId,
     pub(crate) mode: ClusterMode,
@@ -67,6 +68,8 @@ pub(crate) struct Setup {
     /// takes up to 1,000 times as long, and on a [sluggish](World::make_sluggish) node always 2,500
     /// times as long.
     pub(crate) work_us: u64,
+    /// Whether the nodes can serve the sockets of clients, which makes each step slower.
+    pub(crate) has_sockets: bool,
 }
 
 impl Default for Setup {
@@ -86,6 +89,7 @@ impl Default for Setup {
             watch_bounds: Bounds::default(),
             commit_us: (500, 3_000),
             work_us: 2_000,
+            has_sockets: false,
         }
     }
 }
@@ -333,8 +337,12 @@ impl World {
     /// Starts a process for the node `id` at the network address `address`.
     fn spawn_process(&self, id: NodeId, address: NodeId, place: &NodeSlot) -> Running {
         let seed = self.seed << 16 | address << 12 | place.starts;
-        let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
-        let runtime = runtime.expect("a runtime without I/O can be built");
+        let mut builder = Builder::new_current_thread();
+        if self.setup.has_sockets {
+            builder.enable_io();
+        }
+        let runtime = builder.enable_time().start_paused(true).build();
+        let runtime = runtime.expect("a runtime can be built");
         let (clock, origin) = {
             let _inside = runtime.enter();
             (Clock::simulated(WALL_MS + self.now_us / 1_000), Instant::now())
@@ -382,9 +390,13 @@ impl World {
 
     /// Returns whether a node is ready to serve clients.
     pub(crate) fn is_ready(&self, id: NodeId) -> bool {
-        // Outside its runtime, the node would read the real clock.
-        let _inside = self.slots[&id].running.as_ref().map(|running| running.runtime.enter());
-        matches!(self.start_result(id), Some(Ok(node)) if node.check_ready().is_ok())
+        self.inspect(id, |node| node.check_ready().is_ok()) == Some(true)
+    }
+
+    /// Calls `read` with a node that has started. Outside its runtime, it would see the real clock.
+    pub(crate) fn inspect<T>(&self, id: NodeId, read: impl FnOnce(&Node) -> T) -> Option<T> {
+        let _inside = self.slots[&id].running.as_ref()?.runtime.enter();
+        Some(read(&self.start_result(id)?.ok()?))
     }
 
     /// Returns a node if it is running and has finished starting.
@@ -402,6 +414,13 @@ impl World {
         drop(place.running.take());
         place.disk.crash(kept);
         place.snapshots.crash(kept);
+    }
+
+    /// Kills a node, and discards its disks.
+    pub(crate) fn retire(&mut self, id: NodeId) {
+        self.end_copy(id);
+        self.crash(id, 0, false);
+        self.slots.remove(&id);
     }
 
     /// Stops stepping a node.
@@ -451,6 +470,16 @@ impl World {
         self.slots[&id].disk_faults.stalled_until_us.store(self.now_us + ms * 1_000, Relaxed);
     }
 
+    /// Makes the next write to a node's log fail.
+    pub(crate) fn fail_disk(&self, id: NodeId) {
+        self.slots[&id].disk.fail_once();
+    }
+
+    /// Sets the free space that a node's disk reports. `None` means unlimited.
+    pub(crate) fn set_free_space(&self, id: NodeId, bytes: Option<u64>) {
+        self.slots[&id].snapshots.set_free_bytes(bytes);
+    }
+
     /// Returns whether a node is paused.
     pub(crate) fn is_paused(&self, id: NodeId) -> bool {
         self.slots[&id].running.as_ref().is_some_and(|running| running.paused)
@@ -482,9 +511,18 @@ impl World {
             {
                 self.scheduling.current.store(*id, Relaxed);
                 let until = running.origin + Duration::from_micros(self.now_us - running.booted_us);
-                running.runtime.block_on(async { tokio::time::sleep_until(until).await });
+                timeline::set_position(self.now_us, Some(*id));
+                running.runtime.block_on(async {
+                    if self.setup.has_sockets {
+                        // Poll the sockets before the clock jumps to the end of the step.
+                        tokio::task::yield_now().await;
+                    }
+                    // This sleeps in simulated time.
+                    tokio::time::sleep_until(until).await;
+                });
             }
         }
+        timeline::set_position(self.now_us, None);
     }
 
     /// Steps until `condition` holds. After a minute of simulated time, panics with the description

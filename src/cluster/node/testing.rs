@@ -1,5 +1,6 @@
 //! Test helpers: in-memory nodes, requests that race with the next write, and tree fixtures.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,7 +11,8 @@ use roost_core::identity::{SuperDigest, superuser};
 use roost_core::limits::{CONTAINER_EMPTY_MS, SESSIONS_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
-    CreateMode, Data, Member, NodeId, Op, Outcome, Reply, SessionId, Txn, TxnTime, ZnodePath,
+    CreateMode, Data, FeatureLevel, Member, NodeId, Op, Outcome, Reply, SessionId, Txn, TxnTime,
+    ZnodePath,
 };
 use roost_core::watch::Bounds;
 use roost_net::clock::Clock;
@@ -25,6 +27,12 @@ use crate::storage::{
 };
 
 pub use crate::timing::testing::set_safeguards;
+
+thread_local! {
+    /// The feature level beyond which the leaders on this thread do not raise their cluster, as if
+    /// a member still ran an older version.
+    pub static FEATURE_LEVEL_LIMIT: Cell<FeatureLevel> = const { Cell::new(FeatureLevel::MAX) };
+}
 
 impl Node {
     /// Starts node 1 in memory, without a cluster.

@@ -185,10 +185,14 @@ impl HttpServer {
     pub async fn serve(self, listener: impl Into<Listener>) -> io::Result<()> {
         let node = self.node().clone();
         let shutdown = self.stop().clone();
+        http_server::serve(listener.into(), node, self.into_spec(), shutdown).await
+    }
+
+    pub(crate) fn into_spec(self) -> ServerSpec {
         let manual_routes = manual::routes(self.0.extras.clone());
         let connections = self.0.connections.clone();
 
-        let served = ServerSpec {
+        ServerSpec {
             name: "HTTP",
             router: router(self).merge(manual_routes),
             without_tls: None,
@@ -201,8 +205,7 @@ impl HttpServer {
             is_heartbeat: |method, path| method == "PUT" && path.starts_with("/v1/sessions/"),
             reject: IntoResponse::into_response,
             node_header: Some(answer::NODE),
-        };
-        http_server::serve(listener.into(), node, served, shutdown).await
+        }
     }
 
     /// Returns the gauges of the HTTP API and of the other protocols. The node's own metrics are

@@ -27,6 +27,7 @@
 //! h2's limits. [`PollOnWake`] keeps a stream from polling its timers and signals for each message.
 //! `greeting` joins the first writes of a connection.
 
+mod abandoned;
 mod authorization;
 mod blocked;
 mod body;
@@ -76,7 +77,9 @@ pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use priority::SESSION;
 pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
-pub(crate) use serve::{BusyStatus, ServerSpec, connection_limit, plain_text_error, serve};
+pub(crate) use serve::{
+    BusyStatus, PortState, ServerSpec, connection_limit, plain_text_error, serve,
+};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
 pub(crate) use turns::{
     BUILD_MEMORY_FACTOR, admit, admit_read, build_response, hold_unread, reserve_read_memory,

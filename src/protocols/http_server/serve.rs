@@ -39,6 +39,7 @@ use roost_net::panics::for_one_client;
 use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
+use super::abandoned::cancel_if_abandoned;
 use super::blocked::{blocked_response, is_blockable};
 use super::browser;
 use super::final_request::{finish_if_cancelled, is_final_request};
@@ -101,7 +102,7 @@ pub(crate) fn plain_text_error(err: ServiceError) -> Response {
 }
 
 /// The state shared by all connections to one port.
-struct PortState {
+pub(crate) struct PortState {
     port: Port,
     spec: ServerSpec,
     /// The host names that browsers may use without TLS.
@@ -116,6 +117,8 @@ struct PortState {
     handshakes: TaskTracker,
     node: Node,
     shutdown: CancellationToken,
+    /// Closes the connections that have not finished in time after the shutdown.
+    force_close: CancellationToken,
 }
 
 /// Serves HTTP on `listener`, and HTTPS if its port has TLS, until `shutdown` is cancelled. Returns
@@ -140,7 +143,6 @@ pub(crate) async fn serve(
 
     let connection_limit_log = LogThrottle::default();
     let descriptor_limit_log = LogThrottle::default();
-    let force_close = CancellationToken::new();
     let connections = TaskTracker::new();
 
     let serves_grpc = served.http2.is_some_and(|http2| http2.serves_grpc);
@@ -152,23 +154,7 @@ pub(crate) async fn serve(
         acceptor.by_priority(move |start| classify(start, is_heartbeat)).with_permits()
     };
 
-    let shared = Arc::new(PortState {
-        port: match served.http2 {
-            Some(Http2 { offers_alpn: true, .. }) => port.with_http2(),
-            _ => port,
-        },
-        spec: served,
-        hosts,
-        messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
-        requests: FairLimit::new(count_budget(HTTP2_REQUESTS_TOTAL_MAX, HTTP2_REQUEST_BYTES)),
-        unread: UnreadResponses::with_read_memory(
-            node.sessions().unread_responses(),
-            node.sessions().read_memory(),
-        ),
-        handshakes: TaskTracker::new(),
-        node: node.clone(),
-        shutdown: shutdown.clone(),
-    });
+    let shared = PortState::new(port, hosts, node.clone(), served, shutdown.clone());
 
     let log_rejection = |throttle: &LogThrottle, limit: u64, reason: &str| {
         if let Some(clients) = throttle.record(node.now_micros() / 1_000) {
@@ -210,15 +196,77 @@ pub(crate) async fn serve(
             }
         };
 
+        let connection = shared.serve_connection(stream, peer, holder, id, (permit, descriptor));
+        let span = tracing::debug_span!("connection", protocol = name, %peer);
+        connections.spawn(for_one_client(connection.instrument(span)));
+    }
+
+    // Stop accepting, and give the open connections time to finish.
+    drop(acceptor);
+    connections.close();
+    let drain = Duration::from_millis(HTTP_DRAIN_MS_MAX);
+    if tokio::time::timeout(drain, connections.wait()).await.is_err() {
+        tracing::warn!(
+            connections = connections.len(),
+            "closing {name} connections whose requests did not finish in time"
+        );
+        shared.force_close.cancel();
+        connections.wait().await;
+    }
+    Ok(())
+}
+
+/// An extension of a response. If the node has no memory left for that response, the error that
+/// replaces it has this status instead of the protocol's usual one.
+#[derive(Clone, Copy)]
+pub(crate) struct BusyStatus(pub(crate) StatusCode);
+
+impl PortState {
+    pub(crate) fn new(
+        port: Port,
+        hosts: Arc<[String]>,
+        node: Node,
+        spec: ServerSpec,
+        shutdown: CancellationToken,
+    ) -> Arc<PortState> {
+        Arc::new(PortState {
+            port: match spec.http2 {
+                Some(Http2 { offers_alpn: true, .. }) => port.with_http2(),
+                _ => port,
+            },
+            spec,
+            hosts,
+            messages: FairLimit::new(memory_budget(GRPC_MESSAGES_BYTES_MAX)),
+            requests: FairLimit::new(count_budget(HTTP2_REQUESTS_TOTAL_MAX, HTTP2_REQUEST_BYTES)),
+            unread: UnreadResponses::with_read_memory(
+                node.sessions().unread_responses(),
+                node.sessions().read_memory(),
+            ),
+            handshakes: TaskTracker::new(),
+            node,
+            shutdown,
+            force_close: CancellationToken::new(),
+        })
+    }
+
+    /// Returns the task that serves an accepted connection, and holds its `permits` until it ends.
+    pub(crate) fn serve_connection<P>(
+        self: &Arc<PortState>,
+        stream: TcpStream,
+        peer: SocketAddr,
+        holder: ConnectionClass,
+        id: u64,
+        permits: P,
+    ) -> impl Future<Output = ()> + use<P> {
+        let node = self.node.clone();
+        let force_close = self.force_close.clone();
         let users = Arc::<ConnectionUsers>::default();
         let blocked = node.access().wait_for_block(peer.ip(), users.clone());
 
         // Box the future, so that its memory is freed as soon as the connection is open.
-        let opening = Box::pin(open_connection(stream, peer, holder, id, users, shared.clone()));
-        let node = node.clone();
-        let force_close = force_close.clone();
-        let connection = async move {
-            let mut meter = ClientMeter::new(node.clone(), network);
+        let opening = Box::pin(open_connection(stream, peer, holder, id, users, self.clone()));
+        async move {
+            let mut meter = ClientMeter::new(node.clone(), ClientNetwork::from_ip(peer.ip()));
             let serving = async move {
                 let serving = meter.run(opening).await?;
                 meter.run(serving).await
@@ -241,35 +289,10 @@ pub(crate) async fn serve(
                 presence.report_disconnect(&node, peer.ip());
             }
 
-            // Move both permits into the task, so that they are held until the connection ends.
-            drop((permit, descriptor));
-        };
-
-        let span = tracing::debug_span!("connection", protocol = name, %peer);
-        connections.spawn(for_one_client(connection.instrument(span)));
+            drop(permits);
+        }
     }
 
-    // Stop accepting, and give the open connections time to finish.
-    drop(acceptor);
-    connections.close();
-    let drain = Duration::from_millis(HTTP_DRAIN_MS_MAX);
-    if tokio::time::timeout(drain, connections.wait()).await.is_err() {
-        tracing::warn!(
-            connections = connections.len(),
-            "closing {name} connections whose requests did not finish in time"
-        );
-        force_close.cancel();
-        connections.wait().await;
-    }
-    Ok(())
-}
-
-/// An extension of a response. If the node has no memory left for that response, the error that
-/// replaces it has this status instead of the protocol's usual one.
-#[derive(Clone, Copy)]
-pub(crate) struct BusyStatus(pub(crate) StatusCode);
-
-impl PortState {
     /// Performs a client's TLS handshake.
     ///
     /// Handshakes space clients out, even if the acceptor has no backlog. If many are in progress,
@@ -437,6 +460,9 @@ async fn open_connection(
                     && let Some(permit) = state.requests.take(ClientNetwork::from_ip(peer.ip()), 1)
                 {
                     handler = finish_if_cancelled(handler, permit);
+                } else if !is_http2 && !is_heartbeat && !method.is_safe() {
+                    // A heartbeat is exempt, because a final request can be waiting behind it.
+                    handler = cancel_if_abandoned(handler, wire.clone(), served.reject).boxed();
                 }
                 Ok((handler, slot))
             }
@@ -700,6 +726,7 @@ mod tests {
             handshakes: TaskTracker::new(),
             node: Node::in_memory().await,
             shutdown: CancellationToken::new(),
+            force_close: CancellationToken::new(),
         };
 
         let future = open_connection(

@@ -62,6 +62,20 @@ impl SocketHandle {
         }
     }
 
+    /// Waits until the client has closed its side of the connection, even if some of its bytes are
+    /// unread. Completes only on Linux.
+    pub(super) async fn wait_until_closed(&self) {
+        // The socket is not registered for urgent data, so only its end satisfies this interest.
+        #[cfg(target_os = "linux")]
+        if let Some(socket) = self.0.upgrade()
+            && let Ok(ready) = socket.stream().ready(tokio::io::Interest::PRIORITY).await
+            && ready.is_read_closed()
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
     /// Sets `TCP_USER_TIMEOUT`, which closes the connection if the client does not acknowledge sent
     /// data within `timeout`. `None` restores the system's default of about 15 minutes. Has an
     /// effect only on Linux.

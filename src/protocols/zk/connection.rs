@@ -67,8 +67,8 @@ pub(super) async fn serve_connection(
     pending: Option<PendingClient>,
 ) -> &'static str {
     // Replies are already combined here, so waiting for a full packet would only add latency.
-    if stream.set_nodelay(true).is_err() {
-        return "the socket was closed";
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
 
     // Set up TLS, and read the first message.
@@ -423,32 +423,13 @@ impl ClientSocket {
             let is_routine = state.output().len() <= PING_REPLY_BYTES;
 
             tokio::select! {
-                ready = self.stream.ready(interest) => {
-                    if ready.map_err(|err| self.on_socket_error(&err))?.is_readable() && is_reading {
-                        self.receive(state.is_memory_short())?;
-                        last_activity_us = now_us;
-                        self.heartbeats.touch();
-
-                        // Postponing the check costs less than waking up for it between two pings.
-                        // The second check of an overdue heartbeat must follow the first promptly.
-                        let now = Instant::now();
-                        if !was_overdue && next_check.deadline() < now + timeout / 2 {
-                            next_check.as_mut().reset(now + self.heartbeats.time_until_overdue());
-                        }
-                    } else if needs_heartbeat {
-                        self.heartbeats.touch();
-                    }
-                }
+                // A fixed order lets the simulation repeat a run. Events that happen only once come
+                // first, so that a busy socket cannot starve them.
+                biased;
                 () = self.heartbeats.wait_for_confirmation(is_routine), if is_held => {}
-                () = state.channel().notified() => is_notified = true,
                 Some(completion) = OptionFuture::from(task.as_mut()) => {
                     task = None;
                     completion?(state);
-                }
-                () = tokio::time::sleep(RESUBMIT_DELAY), if state.has_unsubmitted_write() => {}
-                () = tokio::time::sleep(MEMORY_BACKOFF), if waits_for_memory => {}
-                Some(()) = OptionFuture::from(stall_timer) => {
-                    return Err("the client is not reading responses, or did not complete its request");
                 }
                 () = next_check.as_mut() => {
                     // Let the client go while it can still save its session on another node. Check
@@ -468,6 +449,30 @@ impl ClientSocket {
                     if !is_reading && accepts_output {
                         self.heartbeats.touch();
                     }
+                }
+                ready = self.stream.ready(interest) => {
+                    is_notified = state.channel().notified().now_or_never().is_some();
+
+                    if ready.map_err(|err| self.on_socket_error(&err))?.is_readable() && is_reading {
+                        self.receive(state.is_memory_short())?;
+                        last_activity_us = now_us;
+                        self.heartbeats.touch();
+
+                        // Postponing the check costs less than waking up for it between two pings.
+                        // The second check of an overdue heartbeat must follow the first promptly.
+                        let now = Instant::now();
+                        if !was_overdue && next_check.deadline() < now + timeout / 2 {
+                            next_check.as_mut().reset(now + self.heartbeats.time_until_overdue());
+                        }
+                    } else if needs_heartbeat {
+                        self.heartbeats.touch();
+                    }
+                }
+                () = state.channel().notified() => is_notified = true,
+                () = tokio::time::sleep(RESUBMIT_DELAY), if state.has_unsubmitted_write() => {}
+                () = tokio::time::sleep(MEMORY_BACKOFF), if waits_for_memory => {}
+                Some(()) = OptionFuture::from(stall_timer) => {
+                    return Err("the client is not reading responses, or did not complete its request");
                 }
             }
         }

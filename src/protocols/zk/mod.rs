@@ -84,6 +84,7 @@ use warnings::ClientWarnings;
 
 pub use interface::{ABOUT, Section};
 pub use serve::serve;
+pub(crate) use serve::serve_socket;
 pub use words::{FourLetterWord, WORDS_DEFAULT, parse_words};
 
 /// The numbers of connections from this node's machine and from other machines.

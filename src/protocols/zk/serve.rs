@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,7 @@ use roost_cluster::node::ClientMeter;
 use roost_core::limits::RESERVED_CONNECTIONS_MAX;
 use roost_net::panics::for_one_client;
 use roost_net::process::ConnectionClass;
-use roost_net::tls::Listener;
+use roost_net::tls::{Listener, Port};
 
 use super::ZkServer;
 use super::connection::serve_connection;
@@ -99,6 +100,13 @@ pub async fn serve(
 
     drop(acceptor);
     connections.shutdown().await;
+}
+
+/// Serves a connection that the simulation has opened without a listener.
+pub(crate) async fn serve_socket(server: Arc<ZkServer>, stream: TcpStream, peer: SocketAddr) {
+    let Some(slot) = server.metrics.try_register(peer, server.connections_max, 0) else { return };
+    let reason = serve_connection(&server, &Port::default(), stream, &slot, None).await;
+    tracing::debug!(%peer, why = reason, "ZooKeeper connection closed");
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use roost::node::{Node, RestartCause, StartError, UNASSIGNED_ID, VoterPolicy};
 use roost::storage::{MemoryDisk, MemoryDisks};
 use roost::types::{ClusterId, CreateMode, Digest, NodeId, SessionId, Txn, Zxid};
 
-use crate::clients::create_op;
+use crate::ops::create_op;
 use crate::world::{JOIN_ADDRESSES, Setup, Slot, World};
 
 /// The network address of a machine, which is independent of the id of its node.

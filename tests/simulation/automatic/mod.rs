@@ -9,8 +9,8 @@ use rand::Rng;
 use roost::node::{UNASSIGNED_ID, VoterPolicy};
 use roost::types::{NodeId, Op};
 
-use crate::clients::submit_ok;
 use crate::copies::TAKEOVER_DELAY_MS;
+use crate::ops::submit_ok;
 use crate::{choose_seeds, sample};
 use group::{Machine, MachineGroup, POLICY};
 

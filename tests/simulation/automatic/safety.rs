@@ -7,7 +7,7 @@ use roost::types::{CreateMode, NodeId, Op};
 
 use super::group::{Machine, MachineGroup, POLICY};
 use super::voters;
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::sample;
 use crate::world::{Setup, World};
 

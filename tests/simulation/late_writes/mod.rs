@@ -1,89 +1,29 @@
-//! Checks that an old request never undoes a newer one, under faults that outlast every timeout.
+//! Which writes a node still sends after a long outage, and which it withdraws.
 //!
-//! `writers` has the clients and the invariants, which hold for every kind of fault and for random
-//! sequences of them. `decisions` covers the leader's own writes. The stored results, the log and
-//! the history of watches are so small that they overflow within a second or two. `queue` covers
-//! writes that wait on the leader because its disk is slow.
+//! `decisions` covers the leader's own writes. `queue` covers writes that wait on the leader
+//! because its disk is slow. The generator checks the writes of clients under random faults.
 
 mod decisions;
 mod queue;
-mod writers;
 
-use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
-use roost::node::Request;
+use futures::FutureExt;
 use roost::raft;
 use roost::types::{ClusterMode, CreateMode, NodeId, Op, Reply, SessionId};
-use roost::watch::Bounds;
-use roost_core::tree::limit_stored_results;
+use tokio::io::AsyncWriteExt;
 
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, request, submit_ok};
+use crate::sockets::{Listeners, Protocol};
 use crate::world::{Setup, World};
-use crate::{choose_seeds, sample};
-use writers::Writers;
 
 /// These tests simulate minutes, so they take longer steps than the others.
 const STEP_MS: u64 = 10;
 
-#[derive(Clone, Copy, Debug)]
-enum Outage {
-    CutFollower,
-    CutLeader,
-    /// The leader's heartbeats arrive, but nothing gets back.
-    MuteFollower,
-    /// The follower accepts writes that it cannot forward, and is then paused.
-    FreezeFollower,
-    FreezeLeader,
-    /// The leader loses its quorum, but is not replaced.
-    FreezeBothFollowers,
-    /// The leader stays in office, and its queue fills up.
-    StallAllDisks,
-}
-
-impl Outage {
-    const ALL: [Outage; 7] = [
-        Outage::CutFollower,
-        Outage::CutLeader,
-        Outage::MuteFollower,
-        Outage::FreezeFollower,
-        Outage::FreezeLeader,
-        Outage::FreezeBothFollowers,
-        Outage::StallAllDisks,
-    ];
-
-    /// Applies the fault for `ms` while the `writers` run, and then repairs it.
-    fn inflict(self, world: &mut World, writers: &mut Writers, ms: u64) {
-        let (leader, followers) = roles(world);
-        match self {
-            Outage::CutFollower => cut_off(world, followers[0]),
-            Outage::CutLeader => cut_off(world, leader),
-            Outage::MuteFollower => {
-                world.links.set_cut(followers[0], leader, true);
-                world.links.set_cut(followers[0], followers[1], true);
-            }
-            Outage::FreezeFollower => {
-                cut_off(world, followers[0]);
-                writers.run(world, 1_000);
-                world.pause(followers[0]);
-            }
-            Outage::FreezeLeader => world.pause(leader),
-            Outage::FreezeBothFollowers => followers.iter().for_each(|id| world.pause(*id)),
-            Outage::StallAllDisks => world.ids().iter().for_each(|id| world.stall_disk(*id, ms)),
-        }
-
-        writers.run(world, ms);
-        repair(world);
-    }
-}
-
 fn start(seed: u64) -> World {
-    limit_stored_results(8);
     let setup = Setup {
         mode: ClusterMode::Strict,
         raft: raft::Options { log_entries_kept: 20, ..raft::Options::default() },
-        watch_bounds: Bounds { ring_txns_max: 8, ..Bounds::default() },
         work_us: 0,
+        has_sockets: true,
         ..Setup::default()
     };
 
@@ -132,46 +72,6 @@ fn open_session(world: &mut World, id: NodeId) -> SessionId {
     match world.run_on(id, |node| submit_ok(node, open)) {
         Reply::Session { session, .. } => session,
         other => panic!("{other:?}"),
-    }
-}
-
-fn request(op: Op) -> Request {
-    Request::new(SessionId::NONE, Vec::new(), op)
-}
-
-#[test]
-fn no_kind_of_outage_makes_a_write_land_late_or_twice() {
-    // One outage ends before a node's own timeout for a request, and the other after it.
-    for ms in sample([15_000, 40_000]) {
-        for outage in Outage::ALL {
-            println!("{outage:?} for {ms} ms");
-            let mut world = start(ms);
-            let mut writers = Writers::start(&mut world);
-
-            writers.run(&mut world, 2_000);
-            outage.inflict(&mut world, &mut writers, ms);
-            writers.finish(&mut world);
-        }
-    }
-}
-
-#[test]
-#[ignore = "slow: simulates several minutes for each seed"]
-fn no_sequence_of_long_outages_makes_a_write_land_late_or_twice() {
-    for seed in choose_seeds().step_by(6) {
-        let mut random = StdRng::seed_from_u64(seed);
-        let mut world = start(seed);
-        let mut writers = Writers::start(&mut world);
-
-        for range in [1_000..12_000, 60_000..150_000, 1_000..35_000] {
-            let outage = *Outage::ALL.choose(&mut random).unwrap();
-            let ms = random.random_range(range);
-            println!("seed {seed}: {outage:?} for {ms} ms");
-
-            writers.run(&mut world, random.random_range(500..5_000));
-            outage.inflict(&mut world, &mut writers, ms);
-        }
-        writers.finish(&mut world);
     }
 }
 
@@ -228,4 +128,29 @@ fn a_session_is_closed_late_but_not_taken_over_and_a_lease_is_not_revoked() {
     assert!(tree.session(closed).is_none());
     assert!(tree.session(lease).is_some());
     assert_eq!(tree.session(moved).unwrap().owner(), None);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn pipelined_http_writes_are_withdrawn_once_their_client_has_left() {
+    let mut world = start(4);
+    let (leader, followers) = roles(&mut world);
+
+    // These writes fill the log's pipeline, so that later ones wait in the leader's queue.
+    world.ids().into_iter().for_each(|id| world.stall_disk(id, 20_000));
+    for _ in 0..8 {
+        world.spawn_on(leader, |node| submit_ok(node, Op::NOOP));
+        pass(&mut world, 50);
+    }
+
+    let mut listeners = Listeners::default();
+    let mut socket = listeners.connect(followers[0], Protocol::Http, ([10, 0, 0, 1], 1).into());
+    let creates = "POST /v1/znodes/late HTTP/1.1\r\nHost: roost\r\n\r\n".repeat(3);
+    socket.write_all(creates.as_bytes()).now_or_never().unwrap().unwrap();
+    listeners.accept(&world);
+    pass(&mut world, 1_000);
+    drop(socket);
+
+    pass(&mut world, 25_000);
+    assert!(world.node(leader).unwrap().local().get("/late").is_none());
 }

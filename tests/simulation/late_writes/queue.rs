@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use roost::types::{CreateMode, Data, Op, ZnodePath};
 
 use super::{pass, reconnect, request, roles, start};
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::world::World;
 
 /// Only one write of this size fits into a log entry.

@@ -19,8 +19,8 @@ use serde_json::Value;
 use tower::Service;
 
 use super::SharedHistory;
-use super::executor::Handle;
-use crate::clients::create_op;
+use crate::executor::Handle;
+use crate::ops::create_op;
 
 /// Why a request did not succeed.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use super::client::{
     Client, RequestError, claim_op, is_etcd, join, prefix_range, put_op, query_keys, release_op,
 };
 use super::steering::Layout;
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 
 pub(super) const CONTENDERS: u32 = 2 * LOCKS.len() as u32;
 pub(super) const SERVICE: &str = "workers";
@@ -43,7 +43,7 @@ pub(super) const LOCKS: [(&str, Recipe); 4] = [
 /// Creates the directories that the workload's znodes need.
 pub(super) async fn create_directories(node: Node) {
     let service = format!("/services/{SERVICE}");
-    for path in ["/apps", "/locks", LOCKS[0].0, LOCKS[1].0, "/services", &service] {
+    for path in ["/apps", "/etcd", "/locks", LOCKS[0].0, LOCKS[1].0, "/services", &service] {
         if node.local().get(path).is_none() {
             submit_ok(node.clone(), create_op(path, b"", CreateMode::Persistent)).await;
         }

@@ -6,16 +6,15 @@
 //! handler would. The operator calls the HTTP API directly, without a socket.
 
 mod client;
-mod executor;
 mod locks;
 mod operator;
 mod recovery;
+mod run;
 mod steering;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use roost::tree::Tree;
 use roost::types::Op;
@@ -25,10 +24,9 @@ use roost_jepsen::check::steering::Round;
 use roost_jepsen::check::{self, Verdict};
 
 use crate::check::Checker;
+use crate::executor::Executor;
 use crate::world::World;
 use client::Client;
-use executor::Executor;
-pub(crate) use operator::COMMANDS;
 
 /// How long the clients keep running after the faults end, so that their rounds can finish.
 const CALM_US: u64 = 4_000_000;
@@ -58,8 +56,6 @@ type SharedHistory = Rc<RefCell<History>>;
 pub(crate) struct Workload {
     executor: Executor,
     history: SharedHistory,
-    /// The newest state seen on any node. It includes every acknowledged write.
-    latest: Arc<Tree>,
     /// When the clients stop sending requests, in µs.
     end_us: u64,
 }
@@ -89,33 +85,25 @@ impl Workload {
         }
         executor.spawn_background(probe_quorum(create_client(102)));
 
-        let latest = world.node(leader).expect("the leader is running").local();
-        Workload { executor, history, latest, end_us }
+        Workload { executor, history, end_us }
     }
 
     /// Observes the locks, and lets the clients act. Call this after every step of the world.
-    pub(crate) fn step(&mut self, world: &World) {
-        for node in world.ids().into_iter().filter_map(|id| world.node(id)) {
-            let tree = node.local();
-            if tree.zxid() > self.latest.zxid() {
-                self.latest = tree;
-            }
-        }
-
+    pub(crate) fn step(&mut self, world: &World, latest: &Tree) {
         if world.now_us.is_multiple_of(SIGHTING_INTERVAL_US) {
-            let sightings = locks::observe_locks(&self.latest, world.now_us);
+            let sightings = locks::observe_locks(latest, world.now_us);
             self.history.borrow_mut().sightings.extend(sightings);
         }
         self.executor.step(world);
     }
 
     /// Returns whether all clients have stopped, and the locks are either free or long overdue.
-    pub(crate) fn is_done(&self, now_us: u64) -> bool {
+    pub(crate) fn is_done(&self, now_us: u64, latest: &Tree) -> bool {
         if !now_us.is_multiple_of(SIGHTING_INTERVAL_US) || !self.executor.is_idle() {
             return false;
         }
 
-        let sightings = locks::observe_locks(&self.latest, now_us);
+        let sightings = locks::observe_locks(latest, now_us);
         let is_free = sightings.iter().all(|sighting| sighting.entries.is_empty());
         is_free || now_us > self.end_us + LINGER_US_MAX
     }

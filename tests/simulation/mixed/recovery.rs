@@ -9,7 +9,7 @@ use roost_jepsen::check::recovery::Recovery;
 use super::client::{
     Client, RequestError, claim_op, delete_op, delete_range_op, is_etcd, join, prefix_range, put_op,
 };
-use crate::clients::create_op;
+use crate::ops::create_op;
 
 /// The session must outlive the recovery, because only then could its lock come back.
 const TIMEOUT_MS: u32 = 60_000;

@@ -8,7 +8,7 @@ use roost_jepsen::check::steering::{Round, STALE_READS_MAX, Step, View};
 use serde_json::{Value, json};
 
 use super::client::{Client, RequestError, is_etcd, join, prefix_range, put_op, query_keys};
-use crate::clients::{create_op, set_data_op};
+use crate::ops::{create_op, set_data_op};
 
 /// How many rounds run at the same time.
 pub(super) const LANES: u32 = 2;

@@ -6,7 +6,7 @@ use roost::types::{CreateMode, NodeId, SessionId};
 
 use super::topology::Role;
 use super::trial::Trial;
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::sample;
 use crate::world::World;
 

@@ -7,7 +7,7 @@ use roost::types::{CreateMode, NodeId};
 use super::check_progress;
 use super::topology::{LinkFault, Role, Topology};
 use super::trial::{RECOVERY_MS, Trial};
-use crate::clients::{create_op, set_data_op, submit_ok};
+use crate::ops::{create_op, set_data_op, submit_ok};
 use crate::sample;
 use crate::world::{Setup, World};
 

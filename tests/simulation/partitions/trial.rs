@@ -7,7 +7,7 @@ use roost::raft;
 use roost::types::{BrokenLink, ClusterMode, Error, NodeId, Op, Reply, SessionId};
 
 use super::topology::{Role, STALE_ROLE, Topology};
-use crate::clients::submit_ok;
+use crate::ops::submit_ok;
 use crate::world::{Setup, Slot, World};
 
 /// The guarantee: how long writes may fail after links break.

@@ -9,7 +9,7 @@ use roost::node::{Consistency, Node, Request};
 use roost::types::{NodeId, Op, Reply, SessionId, Zxid};
 use tokio::time::{sleep, timeout};
 
-use crate::clients::submit_ok;
+use crate::ops::submit_ok;
 use crate::world::World;
 
 pub(super) const SESSION_TIMEOUT_MS: u32 = 6_000;

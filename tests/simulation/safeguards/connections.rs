@@ -9,7 +9,7 @@ use roost::types::{CreateMode, NodeId};
 
 use super::clients::{SESSION_TIMEOUT_MS, open_session};
 use super::{links_of, pass, start_cluster};
-use crate::clients::create_op;
+use crate::ops::create_op;
 use crate::sample;
 use crate::world::World;
 

@@ -9,7 +9,7 @@ use roost::types::{CreateMode, Error, NodeId, Op};
 
 use super::clients::{self, Failures};
 use super::{Fault, Situation, links_of, pass, run, start_cluster};
-use crate::clients::{create_op, submit_ok};
+use crate::ops::{create_op, submit_ok};
 use crate::sample;
 use crate::world::World;
 

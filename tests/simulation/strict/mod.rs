@@ -18,8 +18,8 @@ use std::ops::Range;
 
 use roost::types::ClusterMode;
 
-use crate::run::Report;
-use crate::{assert_no_violations, choose_seeds, run_all};
+use crate::choose_seeds;
+use crate::search::{Report, assert_no_violations, run_all};
 use observer::Breach;
 use player::play;
 

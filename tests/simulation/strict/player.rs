@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::layouts::{Registration, ancestors};
 use super::observer::{Intent, Observer, Outcome};
 use super::plan::{self, Action, Provider};
-use crate::clients::{create_op, set_data_op};
+use crate::ops::{create_op, set_data_op};
 use crate::world::{Setup, World};
 
 const HEARTBEAT_INTERVAL_US: u64 = 300_000;

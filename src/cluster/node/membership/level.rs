@@ -108,6 +108,9 @@ async fn poll_members(node: &Node, term: u64) {
         versions.into_iter().filter_map(|(id, info)| Some((id, info?))).collect();
 
     let level = supported_by_all.unwrap_or(0).min(FEATURE_LEVEL_MAX);
+    #[cfg(any(test, feature = "testing"))]
+    let level = level.min(crate::node::testing::FEATURE_LEVEL_LIMIT.get());
+
     if let Some(mode) = node.cluster().pending_mode(&node.local())
         && let Some(level) = Requirement::for_level(level.max(Feature::Modes.level()))
     {

@@ -6,6 +6,8 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -19,6 +21,7 @@ use roost::node::Node;
 use roost::types::NodeId;
 use tokio_util::sync::CancellationToken;
 
+use crate::sockets::{Listeners, Protocol, Socket};
 use crate::world::World;
 
 /// How long a client waits for a response, in µs.
@@ -36,9 +39,10 @@ struct Shared {
     nodes: Vec<NodeId>,
     steady_leader: Option<(NodeId, u64)>,
     calls: Vec<(NodeId, Call)>,
+    listeners: Listeners,
 }
 
-pub(super) struct Executor {
+pub(crate) struct Executor {
     handle: Handle,
     clients: Vec<LocalBoxFuture<'static, ()>>,
     /// Background clients, which never finish.
@@ -48,12 +52,13 @@ pub(super) struct Executor {
 }
 
 impl Executor {
-    pub(super) fn new(world: &World) -> Executor {
+    pub(crate) fn new(world: &World) -> Executor {
         let shared = Shared {
             now_us: world.now_us,
             nodes: world.ids(),
             steady_leader: None,
             calls: Vec::new(),
+            listeners: Listeners::default(),
         };
         Executor {
             handle: Handle(Rc::new(RefCell::new(shared))),
@@ -63,35 +68,46 @@ impl Executor {
         }
     }
 
-    pub(super) fn handle(&self) -> Handle {
+    pub(crate) fn handle(&self) -> Handle {
         self.handle.clone()
     }
 
-    pub(super) fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn(&mut self, client: impl Future<Output = ()> + 'static) {
         self.clients.push(client.boxed_local());
     }
 
-    pub(super) fn spawn_background(&mut self, client: impl Future<Output = ()> + 'static) {
+    pub(crate) fn spawn_background(&mut self, client: impl Future<Output = ()> + 'static) {
         self.background.push(client.boxed_local());
     }
 
     /// Returns whether all clients have finished, except those in the background.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.clients.is_empty()
     }
 
+    /// Kills the clients, except those in the background.
+    pub(crate) fn stop_clients(&mut self) {
+        self.clients.clear();
+    }
+
+    pub(crate) fn stop_background(&mut self) {
+        self.background.clear();
+    }
+
     /// Polls the clients, and hands their calls to the nodes.
-    pub(super) fn step(&mut self, world: &World) {
+    pub(crate) fn step(&mut self, world: &World) {
         self.handle.0.borrow_mut().now_us = world.now_us;
+        self.handle.0.borrow_mut().nodes = world.ids();
         self.handle.0.borrow_mut().steady_leader = find_steady_leader(world);
 
         let mut context = Context::from_waker(Waker::noop());
         self.clients.retain_mut(|client| client.poll_unpin(&mut context).is_pending());
         self.background.retain_mut(|client| client.poll_unpin(&mut context).is_pending());
 
+        self.handle.0.borrow_mut().listeners.accept(world);
         self.routers.retain(|id, (start, _)| world.is_up(*id) && world.starts(*id) == *start);
         let calls = std::mem::take(&mut self.handle.0.borrow_mut().calls);
-        for (id, call) in calls {
+        for (id, call) in calls.into_iter().filter(|(id, _)| world.ids().contains(id)) {
             // Dropping the call tells its client that the node is down.
             let Some(node) = world.node(id) else { continue };
             match call {
@@ -120,30 +136,46 @@ fn find_steady_leader(world: &World) -> Option<(NodeId, u64)> {
 
 /// A client's access to the world.
 #[derive(Clone)]
-pub(super) struct Handle(Rc<RefCell<Shared>>);
+pub(crate) struct Handle(Rc<RefCell<Shared>>);
 
 impl Handle {
-    pub(super) fn now_us(&self) -> u64 {
+    pub(crate) fn now_us(&self) -> u64 {
         self.0.borrow().now_us
     }
 
-    pub(super) fn nodes(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes(&self) -> Vec<NodeId> {
         self.0.borrow().nodes.clone()
     }
 
     /// Returns the leader and its term, unless a node is paused. A paused node receives no
     /// heartbeats, so that time does not count against sessions.
-    pub(super) fn steady_leader(&self) -> Option<(NodeId, u64)> {
+    pub(crate) fn steady_leader(&self) -> Option<(NodeId, u64)> {
         self.0.borrow().steady_leader
     }
 
-    pub(super) async fn sleep_ms(&self, ms: u64) {
+    pub(crate) async fn sleep_ms(&self, ms: u64) {
         let until_us = self.now_us() + ms * 1_000;
         poll_fn(|_| if self.now_us() < until_us { Poll::Pending } else { Poll::Ready(()) }).await;
     }
 
+    /// Runs `work` for up to `ms`, and then cancels it.
+    pub(crate) async fn timeout<T>(&self, ms: u64, work: impl Future<Output = T>) -> Option<T> {
+        let until_us = self.now_us() + ms * 1_000;
+        let mut work = pin!(work);
+        poll_fn(|context| match work.as_mut().poll(context) {
+            Poll::Pending if self.now_us() >= until_us => Poll::Ready(None),
+            poll => poll.map(Some),
+        })
+        .await
+    }
+
+    /// Connects to a node. If it is down, the connection is closed at once.
+    pub(crate) fn connect(&self, id: NodeId, protocol: Protocol, from: SocketAddr) -> Socket {
+        self.0.borrow_mut().listeners.connect(id, protocol, from)
+    }
+
     /// Runs `work` on a node. Returns `None` if the node is down, crashes or takes too long.
-    pub(super) async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         &self,
         id: NodeId,
         work: impl FnOnce(Node) -> BoxFuture<'static, T> + 'static,
@@ -154,7 +186,7 @@ impl Handle {
     }
 
     /// Like [`Handle::call`], but passes the node's HTTP router to `work`.
-    pub(super) async fn call_http<T: Send + 'static>(
+    pub(crate) async fn call_http<T: Send + 'static>(
         &self,
         id: NodeId,
         work: impl FnOnce(Router) -> BoxFuture<'static, T> + 'static,

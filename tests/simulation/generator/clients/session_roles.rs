@@ -1,0 +1,146 @@
+//! The HTTP clients that hold sessions: providers, contenders for a lock, and gateways.
+
+use std::collections::VecDeque;
+
+use rand::Rng;
+use serde_json::json;
+
+use super::http::{Request, Response};
+use super::session::Session;
+use super::{Client, Write};
+
+const LOCK: &str = "/locks/job";
+
+async fn open_session(client: &mut Client) -> Session {
+    loop {
+        client.pause().await;
+        let timeout_ms = client.choose_timeout_ms();
+        if let Some(session) = Session::open(client, timeout_ms).await {
+            return session;
+        }
+    }
+}
+
+pub(super) async fn provide(mut client: Client) {
+    let mut port = 8_000;
+    loop {
+        let mut session = open_session(&mut client).await;
+
+        // A successor takes the same address, unless a request for that may still be on its way.
+        if serve(&mut client, &mut session, port).await.is_none() {
+            port += 1;
+        }
+        if client.chance(50) {
+            session.close(&mut client).await;
+        } else {
+            session.die(&mut client).await;
+            port += 1;
+        }
+    }
+}
+
+/// Registers an instance, keeps it for a while, and may drain it.
+async fn serve(client: &mut Client, session: &mut Session, port: u16) -> Option<()> {
+    session.create_ephemeral(client).await?;
+    let instance = json!({ "host": client.address.ip(), "port": port });
+    let register = Request::new("POST /v1/services/web/providers", instance);
+    let registered = session.request(client, register).await?;
+    let id = registered.body["id"].as_str()?;
+    expect_status(client, session, id, "up").await;
+
+    for _ in 0..client.one_of(&[0, 2, 10, 40]) {
+        session.keep_alive(client).await?;
+    }
+    if client.chance(50) {
+        let options = json!({ "wait": "none", "deadline_ms": 600_000 });
+        let drain = Request::new(format!("POST /v1/services/web/providers/{id}/drain"), options);
+        session.request(client, drain).await.filter(Response::is_ok)?;
+        client.checkers().count("drain");
+
+        session.keep_alive(client).await?;
+        expect_status(client, session, id, "draining").await;
+    }
+    Some(())
+}
+
+async fn expect_status(client: &mut Client, session: &mut Session, id: &str, expected: &str) {
+    let lookup = Request::new("GET /v1/services/web", "");
+    let Some(response) = session.request(client, lookup).await else { return };
+
+    let instances = response.body["providers"].as_array().into_iter().flatten();
+    for instance in instances.filter(|instance| instance["id"] == id) {
+        client.checkers().count("compared status");
+        client.expect(instance["status"] == expected, || format!("not {expected}: {instance}"));
+    }
+}
+
+pub(super) async fn contend(mut client: Client) {
+    loop {
+        let mut session = open_session(&mut client).await;
+        let Some(token) = acquire(&mut client, &mut session).await else { continue };
+
+        for _ in 0..client.random.random_range(1..4) {
+            write_fenced(&mut client, token, session.patience_ms()).await;
+            session.keep_alive(&mut client).await;
+        }
+
+        if client.chance(70) {
+            session.close(&mut client).await;
+        } else {
+            let hang_ms = client.random.random_range(0..2 * session.timeout_ms);
+            session.die(&mut client).await;
+            client.handle.sleep_ms(hang_ms).await;
+        }
+
+        // A thread of the former holder has not noticed anything.
+        client.pause().await;
+        let patience_ms = client.manners.patience_ms;
+        write_fenced(&mut client, token, patience_ms).await;
+    }
+}
+
+/// Waits for the lock, and returns its fencing token, or `None` if the session has ended.
+async fn acquire(client: &mut Client, session: &mut Session) -> Option<u64> {
+    loop {
+        let request = Request::new(format!("POST /v1/locks{LOCK}?wait_ms=200&keep_place=true"), "");
+        if let Some(response) = session.request(client, request).await.filter(Response::is_ok) {
+            let token = response.body["token"].as_u64().expect("a grant has a token");
+            client.checkers().count("grant of the lock");
+            client.checkers().writes.grants.insert(token, response.zxid);
+            return Some(token);
+        }
+        session.keep_alive(client).await?;
+    }
+}
+
+async fn write_fenced(client: &mut Client, token: u64, patience_ms: u64) {
+    let label = client.begin_write(Write { fence: Some(token), ..Write::default() });
+    let request = Request::new(format!("PUT /v1/znodes/fenced?fence={token}:{LOCK}"), &label);
+    client.write_all("/fenced", vec![(label, request)], patience_ms).await;
+}
+
+pub(super) async fn renew_many(mut client: Client) {
+    // Its rounds are too long to promise it anything during a fault.
+    client.manners.backoff_ms_max = 1_000;
+
+    // A heartbeat takes up to six steps, so a healthy cluster serves a round in half of the timeout.
+    let timeout_ms = client.choose_timeout_ms();
+    let count = timeout_ms / (12 * client.plan.step_ms.max(5));
+
+    let mut sessions: VecDeque<Session> = VecDeque::new();
+    loop {
+        for _ in 0..sessions.len() {
+            let mut session = sessions.pop_front().expect("there is a session");
+            if session.renew(&mut client).await.is_some() {
+                sessions.push_back(session);
+            }
+        }
+
+        // New sessions are opened in the pause between two rounds.
+        let next_round_us = client.now_us() + timeout_ms * 1_000 / 4;
+        while client.now_us() < next_round_us && (sessions.len() as u64) < count {
+            sessions.extend(Session::open(&mut client, timeout_ms).await);
+        }
+        client.handle.sleep_ms(next_round_us.saturating_sub(client.now_us()) / 1_000).await;
+    }
+}

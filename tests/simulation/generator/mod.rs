@@ -1,0 +1,82 @@
+//! The main search. One seed chooses the whole world, and every checker judges every run.
+//!
+//! `plan` derives the cluster, its limits, the faults and the clients from the seed. The `clients`
+//! send bytes through the real HTTP and ZooKeeper connection code, and report what they see to the
+//! `checkers`. `run` steps all of them, and finally waits for the cluster to come to rest.
+
+mod checkers;
+mod clients;
+mod plan;
+mod run;
+
+use std::collections::BTreeMap;
+
+use roost::clock::Clock;
+
+use crate::search::{Report, assert_no_violations, run_all, run_alone, total_counts};
+use crate::{choose_seeds, env_number, sample};
+use run::run;
+
+/// Short runs that together catch many of the bugs in tests/mutants.
+const QUICK_SEEDS: &[u64] = &[1000, 1002, 1064, 1010];
+
+/// The seeds that have found a fault in roost.
+const SEEDS_THAT_FAILED: &[u64] = &[
+    // The length of a frame was damaged, and pings kept its connection open.
+    10,
+    // The log reported a failure for the pointer to a new snapshot, which was then deleted.
+    118,
+    // A node did not notice that a client had left, because it had pipelined more requests.
+    1270,
+];
+
+#[test]
+fn no_seed_violates_an_invariant() {
+    let seeds = choose_seeds();
+    let is_one_seed = env_number("ROOST_SIM_SEED").is_some();
+
+    let reports = if let Some(seconds) = env_number("ROOST_SIM_SECONDS") {
+        let clock = Clock::system();
+        run_all((seeds.start..).take_while(|_| clock.now_ms() < seconds * 1_000), run)
+    } else if is_one_seed || env_number("ROOST_SIM_SEEDS").is_some() {
+        run_all(seeds, run)
+    } else {
+        run_all(sample(QUICK_SEEDS.iter().chain(SEEDS_THAT_FAILED).copied()), run)
+    };
+
+    print_summary(&reports);
+    assert_no_violations(&reports, "no_seed");
+
+    // A search in which nothing happens proves nothing.
+    let counts = total_counts(&reports);
+    for name in ["acknowledged write", "compared value", "request that had to be served"] {
+        let count = counts.get(name).copied().unwrap_or(0);
+        assert!(is_one_seed || count >= reports.len() as u64, "too few of: {name}");
+    }
+}
+
+fn print_summary(reports: &[(u64, Report)]) {
+    println!("{} seeds:", reports.len());
+    for (name, count) in total_counts(reports) {
+        println!("{count:>10}  {name}");
+    }
+
+    let mut runs_by_statement: BTreeMap<&str, usize> = BTreeMap::new();
+    for statement in reports.iter().flat_map(|(_, report)| &report.log_statements) {
+        *runs_by_statement.entry(statement).or_default() += 1;
+    }
+    println!("The nodes have reached {} log statements.", runs_by_statement.len());
+
+    runs_by_statement.retain(|_, runs| *runs * 20 <= reports.len());
+    println!("{} of them were reached in at most 5 % of the runs:", runs_by_statement.len());
+    for (statement, runs) in runs_by_statement {
+        println!("{runs:>10}  {}", statement.trim_start_matches("event "));
+    }
+}
+
+#[test]
+fn a_seed_gives_the_same_run_again() {
+    for seed in sample(QUICK_SEEDS.iter().rev().copied()) {
+        assert_eq!(run_alone(seed, run), run_alone(seed, run), "seed {seed}");
+    }
+}

@@ -1,0 +1,168 @@
+//! Everything that a seed decides before its run starts.
+//!
+//! Each run gets only some kinds of faults and clients. If all of them were always present, they
+//! would get in each other's way, and all runs would look alike.
+
+use std::ops::RangeInclusive;
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{Rng, SeedableRng};
+use roost::raft;
+use roost::types::{ClusterMode, FEATURE_LEVEL_MAX, Feature, FeatureLevel};
+use roost::watch::Bounds;
+
+use super::clients::{Manners, Role};
+use crate::faults::{Kind, Schedule, Target};
+use crate::world::Setup;
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) setup: Setup,
+    /// The feature level at the start, and whether it is raised halfway through the faults.
+    pub(super) level: FeatureLevel,
+    pub(super) upgrades: bool,
+    /// How many results of idempotency keys the tree keeps.
+    pub(super) stored_results: usize,
+    /// Sessions that only make the cluster count as large.
+    pub(super) idle_sessions: usize,
+    pub(super) step_ms: u64,
+    /// How long the clients run before, during and after the faults.
+    pub(super) before_ms: u64,
+    pub(super) faults_ms: u64,
+    pub(super) after_ms: u64,
+    pub(super) schedule: Schedule,
+    pub(super) clients: Vec<(Role, Manners)>,
+}
+
+pub(super) fn one_of<T: Clone>(random: &mut StdRng, choices: &[T]) -> T {
+    choices.choose(random).expect("there are choices").clone()
+}
+
+fn some_of<T: Copy>(random: &mut StdRng, choices: &[T], counts: &[usize]) -> Vec<T> {
+    let count = one_of(random, counts);
+    choices.choose_multiple(random, count).copied().collect()
+}
+
+impl Plan {
+    pub(super) fn from_seed(seed: u64) -> Plan {
+        let random = &mut StdRng::seed_from_u64(seed ^ 0x706c_616e);
+
+        // Longer faults get longer steps and less load, so that all runs cost about the same.
+        let scales = [
+            (1..=300, 6_000, 2),
+            (200..=2_500, 20_000, 5),
+            (800..=1_500, 30_000, 5),
+            (2_000..=15_000, 40_000, 10),
+            (15_000..=45_000, 60_000, 10),
+            (45_000..=150_000, 120_000, 20),
+        ];
+        let (length_ms, faults_ms, step_ms) = one_of(random, &scales);
+
+        let oldest =
+            if random.random_ratio(1, 4) { Feature::Modes.level() } else { FEATURE_LEVEL_MAX };
+        let level = random.random_range(oldest..=FEATURE_LEVEL_MAX);
+        let has_guards = level >= Feature::Guards.level();
+        let clients = choose_clients(random, step_ms, has_guards);
+        let idle_sessions = one_of(random, &[0, 0, 0, 1_000]);
+        let is_large = idle_sessions > 0 || clients.iter().any(|(role, _)| *role == Role::Uploader);
+
+        let mut plan = Plan {
+            setup: choose_setup(random, step_ms, is_large),
+            level,
+            upgrades: random.random(),
+            stored_results: if has_guards { one_of(random, &[2, 16, 65_536]) } else { 65_536 },
+            idle_sessions,
+            step_ms,
+            before_ms: one_of(random, &[500, 2_000, 12_000]),
+            faults_ms,
+            after_ms: one_of(random, &[2_000, 14_000]),
+            schedule: choose_schedule(random, length_ms),
+            clients,
+        };
+
+        // A cluster that is merely slow must serve every request, so it gets more than its share.
+        if random.random_ratio(1, 8) {
+            plan.schedule.kinds = vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency];
+        }
+        plan
+    }
+}
+
+fn choose_setup(random: &mut StdRng, step_ms: u64, is_large: bool) -> Setup {
+    let has_short_timers = step_ms <= 2 && random.random();
+    let timers = if has_short_timers { Setup::default().raft } else { raft::Options::default() };
+    let snapshot_log_bytes = one_of(random, &[4 << 10, 24 << 10, 1 << 20]);
+    let bounds = Bounds::default();
+
+    Setup {
+        nodes: one_of(random, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5]),
+        mode: one_of(random, &[ClusterMode::Strict, ClusterMode::Protective]),
+        automatic: None,
+        raft: raft::Options { log_entries_kept: one_of(random, &[0, 20, 1_000]), ..timers },
+        snapshot_log_bytes: snapshot_log_bytes * if is_large { 64 } else { 1 },
+        watch_bounds: Bounds {
+            ring_txns_max: one_of(random, &[8, bounds.ring_txns_max]),
+            mailbox_messages_max: one_of(random, &[4, bounds.mailbox_messages_max]),
+            resume_events_per_step: one_of(random, &[2, bounds.resume_events_per_step]),
+            ..bounds
+        },
+        commit_us: one_of(random, &[(500, 3_000), (500, 3_000), (3_000, 20_000)]),
+        work_us: one_of(random, &[0, 100]),
+        has_sockets: true,
+    }
+}
+
+fn choose_schedule(random: &mut StdRng, length_ms: RangeInclusive<u64>) -> Schedule {
+    let targets = [Target::Leader, Target::AnyNode, Target::Followers, Target::AllNodes];
+    let overlaps = random.random_ratio(1, 3);
+    let gap_ms = match overlaps {
+        true => length_ms.end() / 10..=*length_ms.end(),
+        false => one_of(random, &[100..=900, 500..=2_500, 500..=12_000]),
+    };
+
+    Schedule {
+        kinds: some_of(random, Kind::ALL, &[1, 1, 2, 3, 5, Kind::ALL.len()]),
+        targets: some_of(random, &targets, &[1, 2, 3]),
+        length_ms,
+        gap_ms,
+        overlaps,
+    }
+}
+
+fn choose_clients(random: &mut StdRng, step_ms: u64, has_guards: bool) -> Vec<(Role, Manners)> {
+    // Each role, the percentage of runs that have it, and how many of it they have.
+    let population = [
+        (Role::Writer, 100, 1..=4),
+        (Role::Retrier, 50, 1..=2),
+        (Role::Uploader, 15, 6..=15),
+        (Role::Subscriber, 60, 1..=2),
+        (Role::Provider, 60, 1..=4),
+        (Role::Contender, if has_guards { 50 } else { 0 }, 2..=3),
+        (Role::Gateway, 20, 1..=1),
+        (Role::ZooKeeper, 70, 1..=4),
+        (Role::Lease, 30, 1..=2),
+    ];
+
+    let mut clients = Vec::new();
+    for (role, percent, count) in population {
+        if random.random_ratio(percent, 100) {
+            for _ in 0..random.random_range(count) {
+                clients.push((role, choose_manners(random, step_ms)));
+            }
+        }
+    }
+    clients
+}
+
+fn choose_manners(random: &mut StdRng, step_ms: u64) -> Manners {
+    Manners {
+        pool_size: one_of(random, &[0, 1, 1, 8]),
+        pipeline_length: one_of(random, &[1, 1, 4]),
+        patience_ms: one_of(random, &[300, 2_500, 2_500, 35_000]),
+        backoff_ms_max: one_of(random, &[100, 100, 8_000]),
+        hang_up_percent: one_of(random, &[0, 0, 10]),
+        roams: random.random(),
+        pause_ms_max: step_ms * one_of(random, &[100, 250, 500]),
+    }
+}
