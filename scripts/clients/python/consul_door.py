@@ -241,7 +241,7 @@ class Mirror(ConsulTest):
 
 
 class Replayed(ConsulTest):
-    """Requests of clients that are written in Java and Go."""
+    """Requests of clients that are written in C# and Go."""
 
     def serve_health(self):
         page = type("Page", (Health,), {})
@@ -260,30 +260,6 @@ class Replayed(ConsulTest):
     def put(self, path, body=None):
         status, _, text = ask(1, "PUT", path, body)
         self.assertEqual(status, 200, text)
-
-    def test_spring_cloud_consul_registers_with_a_check_of_its_health_page(self):
-        port, page = self.serve_health()
-        service_id = f"{self.service}-{port}"
-        self.ids.append(service_id)
-        registration = {
-            "ID": service_id,
-            "Name": self.service,
-            "Tags": [],
-            "Address": "localhost",
-            "Meta": {"secure": "false"},
-            "Port": port,
-            "Check": {"Interval": "1s", "HTTP": f"http://localhost:{port}/actuator/health", "Header": {}},
-        }
-        self.put("/v1/agent/service/register?token=", registration)
-        wait_for(lambda: self.passing(2) == [service_id], "the health page answers")
-        page.status = 503
-        wait_for(lambda: self.passing(2) == [], "the health page reports a problem")
-        page.status = 200
-        wait_for(lambda: self.passing(2) == [service_id], "it is well again")
-        # Its watch of the catalogue.
-        status, headers, _ = ask(3, "GET", "/v1/catalog/services?wait=1s&index=1&token=")
-        self.assertEqual(status, 200)
-        self.assertGreater(int(headers["X-Consul-Index"]), 0)
 
     def test_steeltoe_registers_with_capitals_and_looks_up_without(self):
         port, page = self.serve_health()

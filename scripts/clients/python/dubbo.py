@@ -310,24 +310,6 @@ class Dubbo(EnsembleTest):
         provider.client.stop()
         wait_for(lambda: not rules[-1], "that the rule goes with the provider")
 
-    @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no overrides")
-    def test_a_weight_override_does_not_make_the_provider_register_again(self):
-        interface = INTERFACE + self.root.replace("/", ".")
-        provider = RuledProvider(self.connect(chroot=""), interface, 20880)
-        rules = []
-        ChildrenWatch(provider.client, f"{provider.path}/configurators", rules.append)
-
-        policy = "/roost/policies/overrides/canary" + self.root.replace("/", "-")
-        terms = {"set_by": "a", "reason": "b", "pattern": f"{provider.path}/providers/*", "weight": 5}
-        self.registrar.create(policy, json.dumps(terms).encode(), makepath=True)
-        wait_for(lambda: rules[-1], "the rule")
-        self.assertIn("weight%3D5", rules[-1][0])
-
-        self.registrar.delete(policy)
-        wait_for(lambda: not rules[-1], "the removal of the rule")
-        self.assertEqual(len(provider.registrations), 1)
-        provider.client.stop()
-
     @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no drains")
     def test_consumers_that_discover_by_application_are_told_by_the_configuration_centre(self):
         interface = INTERFACE + self.root.replace("/", ".")

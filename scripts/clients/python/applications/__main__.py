@@ -17,15 +17,13 @@ from .week import FAULTS, OPERATIONS, Week
 
 # Each has a module with the functions `build` and `applications`.
 FRAMEWORKS = ("go", "spring", "dubbo")
-# On two busy cores, the JVMs of the others do not start within the time limit.
-SHORT_FRAMEWORKS = ("go",)
 STEPS = (*FAULTS, *OPERATIONS)
 
 
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--long", action="store_true", help="all variants of the applications, and the full steps")
-    parser.add_argument("--frameworks", nargs="+", choices=FRAMEWORKS, help="default: go, or all if long")
+    parser.add_argument("--frameworks", nargs="+", choices=FRAMEWORKS, default=FRAMEWORKS)
     parser.add_argument("--only", default="", metavar="REGEX", help="selects applications by name")
     parser.add_argument("--steps", nargs="*", choices=STEPS, default=STEPS, help="the steps after the start")
     parser.add_argument("--clusters", nargs="+", choices=("open", "secured"), help="default: secured, or both if long")
@@ -53,8 +51,7 @@ def main() -> None:
     # Exiting through an exception stops the child processes.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     options = parse_options()
-    names = options.frameworks or (FRAMEWORKS if options.long else SHORT_FRAMEWORKS)
-    frameworks = [importlib.import_module(f".{name}", __package__) for name in names]
+    frameworks = [importlib.import_module(f".{name}", __package__) for name in options.frameworks]
     for framework in frameworks:
         framework.build(options.long)
 

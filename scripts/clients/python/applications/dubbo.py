@@ -54,10 +54,15 @@ TEST_OPTIONS = (
 )
 
 # What Dubbo and its clients log about their own situation.
-NO_PROVIDER = r"No provider available|received empty address list|Received url with EMPTY protocol"
-PROVIDER_GONE = r" (Netty\w+|AsyncRpcResult|FilterChainBuilder\S+): "
+NO_PROVIDER = r"No provider available|received empty address list|Received url with EMPTY protocol|empty url list"
+# Two providers that start together compete to publish their interface's mapping.
+SAME_MAPPING = r"ZNode /dubbo/mapping/\S+ already exists|publishConfigCas failed"
+PROVIDER_GONE = (
+    r" (Netty\w+|AsyncRpcResult|FilterChainBuilder\S+|DefaultFuture|ReconnectTimerTask"
+    r"|ReferenceCountInvokerWrapper|InvokerInvocationHandler): "
+)
 # A provider that shuts down still receives events for the watches and services that it has closed.
-SHUTTING_DOWN = r"NodeCache: $|exporterMap can not be null"
+SHUTTING_DOWN = r"NodeCache: $|exporterMap can not be null|unregister shutdown hook failed"
 HARMLESS = (
     r"MeterRegistry: This \w+ has been already registered|trigger empty protection|keyStore.location not specified"
     # On Nacos, a provider subscribes to its own interface before it registers, and a push can overtake a response.
@@ -69,11 +74,14 @@ RECONNECTING = {
     "zookeeper": (
         r" (ClientCnxn\w*|ConnectionState\w*|ExponentialBackoffRetry|Failed\w+Task): |Background .*retry gave up|Curator zookeeper (conn|sess)"
         r"|New session created|Trying to (fetch|re-register)|will be deleted from registry soon"
+        # Curator recreates its znode when it reconnects, which both providers can do at the same moment.
+        r"|Received empty url list"
     ),
     "nacos": (
         r" GrpcClient: |Send request fail|Execute listen config change error|login http request failed"
         r"|mark to redo|Redo \w+ operation|Connection is unregistered|Failed to request nacos naming server"
         r"|skip current redo task|failed to update serviceName|[Ff]ail to (re-)?connect|DefaultPromise: .*grpc"
+        r"|\[NA\] failed to request"
     ),
 }
 
@@ -175,7 +183,7 @@ class Dubbo(Application):
     def expected_complaints(self) -> Mapping[str, str]:
         return {
             "*": HARMLESS,
-            "start": NO_PROVIDER,
+            "start": f"{NO_PROVIDER}|{SAME_MAPPING}",
             "leader": RECONNECTING[self.variant.registry],
             "deploy": f"{SHUTTING_DOWN}|{PROVIDER_GONE}",
             "kill": PROVIDER_GONE,

@@ -27,8 +27,8 @@ FAILED_LOOKUP = r"occurred while retrieving instances"
 FAILED_HEALTH = r"[Hh]ealth check failed|DiscoveryClientHealthIndicator"
 # A missing client certificate, a mismatch between Nacos and Logback, and a slow health endpoint on a busy machine.
 HARMLESS = r"keyStore.location not specified|Configuration of Nacos fail|No appenders present|took \d+ms to respond"
-# A provider interrupts its own background tasks when it shuts down.
-SHUTDOWN = r"TimedSupervisorTask|HttpClientBeanHolder|NotifyCenter|ThreadPoolManager"
+# A provider interrupts its own background tasks when it shuts down. The older Alibaba starter closes its client twice.
+SHUTDOWN = r"TimedSupervisorTask|HttpClientBeanHolder|NotifyCenter|ThreadPoolManager|NacosGracefulShutdownDelegate"
 DEAD_PROVIDER = r"I/O error on GET request for \"http://[^/]*/hello"
 
 
@@ -171,7 +171,7 @@ class Consul(Spring):
 
 class Nacos(Spring):
     registry = "nacos"
-    lost_server = r"remote\.client|Grpc Connection is disconnect"
+    lost_server = r"remote\.client|Grpc Connection is disconnect|mark to redo|Redo \w+ operation|login http request failed"
 
     def manual_addresses(self) -> Mapping[str, str]:
         return self._node_addresses("nacos", 8848)

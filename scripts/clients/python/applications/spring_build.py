@@ -10,7 +10,7 @@ from .process import ROOT, WORK, environment_with
 
 EXAMPLE = ROOT / "examples/spring"
 # The tests run many JVMs for a short time, so starting quickly matters more than running fast.
-JVM_OPTIONS = ("-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+JVM_OPTIONS = ("-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xverify:none")
 
 CURRENT_TRAIN = "2026"
 # What each release train changes in pom.xml: the versions of Boot, Spring Cloud and Spring Cloud Alibaba.

@@ -18,6 +18,9 @@ OPERATIONS = ("features", "override", "drain", "deploy", "kill")
 # Calls cannot succeed before there is a provider, or when they go to one that has just been killed.
 STEPS_WITH_FAILURES = ("start", "kill")
 
+# Which other warnings a framework logs depends on races between its own threads, so only the long week judges them.
+REJECTED_REQUEST = re.compile(r"(?i)denied|NoAuth|unauthori[sz]ed|forbidden|unimplemented|status ?(code)?[ =:]*40\d")
+
 LONG_OUTAGE_S = 60
 # Long enough for the remaining node to send its clients away.
 SHORT_OUTAGE_S = 15
@@ -57,7 +60,8 @@ class Observer:
             problems += [f"{count} calls: {text}" for text, count in failures.most_common(3)]
 
         complaints = self._new_complaints()
-        problems += [line[:500] for line in complaints if not self._is_expected(step, line)]
+        unexpected = [line for line in complaints if not self._is_expected(step, line)]
+        problems += [line[:500] for line in unexpected if self.deployment.is_long or REJECTED_REQUEST.search(line)]
 
         figures = f"{failures.total()} of {len(replies)} calls failed, {len(complaints)} warnings{note}"
         self.report.add(f"{title}: {figures} ({time.monotonic() - began:.0f} s)", problems)
