@@ -136,58 +136,38 @@ tests() {
     step cargo test --workspace --no-fail-fast
 }
 
-# Prints the names of the tests that run only a sample by default, except in the binaries that run again as a whole.
-sampled_tests() {
-    grep --recursive --files-with-matches --include='*.rs' 'sample_or_full(' src tests jepsen-like |
-        grep --invert-match --extended-regexp '^tests/(model|simulation|zookeeper)' |
-        xargs awk '
-            /#\[(tokio::)?test/ { is_test_next = 1 }
-            match($0, /^ *(pub[a-z()]* )?(async )?fn [a-z0-9_]+/) {
-                name = substr($0, RSTART, RLENGTH)
-                sub(/.* /, "", name)
-                is_test = is_test_next
-                is_test_next = 0
-            }
-            /sample_or_full\(/ && is_test { print name }
-            /sample_or_full\(/ && !is_test {
-                print "check: only a test itself may call sample_or_full: " FILENAME ":" FNR >"/dev/stderr"
-                exit 1
-            }
-        ' | sort --unique
-}
-
-sampled_tests_at_full_size() {
-    local names
-    names=$(sampled_tests) || return 1
-    # shellcheck disable=SC2086 # Each name is an argument.
-    ROOST_FULL=1 cargo test --workspace --no-fail-fast --lib --bins --tests -- $names
-}
-
 # Neither the simulation nor the model of the tree depends on the real clock.
-simulations_at_full_size() {
-    ROOST_FULL=1 RUST_TEST_THREADS=$(nproc) step cargo test --workspace --no-fail-fast --test model --test simulation -- --include-ignored
+simulations() {
+    # In a long run, the README's command has already run all other tests at full size.
+    local selection=(no_seed)
+    [ -z "$long" ] || selection=(--ignored)
+    ROOST_FULL=1 RUST_TEST_THREADS=$(nproc) step cargo test --workspace --no-fail-fast --test model --test simulation -- "${selection[@]}"
 }
 
-# What the README's command leaves out: the full size of the tests that it samples, and the tests that it reports as ignored,
-# because they are slow, or need root, the Git history or other programs.
+# What the README's command leaves out: most seeds of the simulation, and the tests that it reports as ignored, because they are
+# slow, or need root, the Git history or other programs.
 external() {
-    when_idle simulations_at_full_size
+    when_idle simulations
 
     local -x RUST_TEST_THREADS=2 ROOST_FULL=1
 
-    # Building a release takes minutes, so only the long run tests the ones before the latest. The comparisons with ZooKeeper
-    # are at full length only there, too. Filling a node with labels keeps a core busy for minutes, which starves the suites
-    # that run beside it. So do the full sweeps of reads.
-    local skipped=(--skip older_release --skip a_state_full_of_labels --skip no_size_and_no_number --skip at_every_other_size)
-    local requests=2500
+    # Only the long run has the tests with these names.
+    local slow=(
+        # Building a release takes minutes.
+        older_release
+        # Each of these keeps a core busy for a minute or more, which starves the suites that run beside it.
+        a_state_full_of_labels no_size_and_no_number at_every_other_size memory::leaked_ concurrent_ranges_do_not_pile_up
+        concurrent_large_transactions membership_commands_never_stop_writes after_a_drained_instance_is_forgotten
+        # These test the chaos suite with ZooKeeper and etcd, rather than roost.
+        the_real_servers_pass the_suite_is_not_too
+    )
+    local skipped=("${slow[@]/#/--skip=}") requests=2500
     [ -z "$long" ] || skipped=() requests=10000
 
     beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"
-    # The patterns select every integration test but blackbox, model, simulation and zookeeper.
-    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!bmsz]*' --test 's[!i]*' -- --ignored
-    beside cargo test --workspace --no-fail-fast --test zookeeper -- --include-ignored
-    # In a long run, the README's command has run them at full size.
-    [ "$long" ] || beside sampled_tests_at_full_size
+    # The patterns select every integration test but blackbox, model and simulation.
+    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!bms]*' --test 's[!i]*' \
+        -- --ignored "${skipped[@]}"
 }
 
 static_checks() {
@@ -198,7 +178,7 @@ static_checks() {
     step scripts/deny.sh
     command -v promtool >/dev/null && step promtool test rules tests/monitoring/*.yml
     # The fuzz targets, without the engine that they are linked with when they run.
-    step env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
+    [ -z "$long" ] || step env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \
         cargo check --manifest-path fuzz/Cargo.toml --target-dir "$target/fuzz"
 
     # Cargo locks its target directory. With one of their own, these steps cannot make the others wait.
@@ -208,13 +188,12 @@ static_checks() {
     step cargo check --locked --package roost --bin roost
     # Nothing has become public by accident. This reuses the metadata from the step above.
     step scripts/released-api.py check
-    # The client compiles without the server, and its documentation has no broken links.
+    # The SDK compiles without the server.
     step cargo check --package roost --lib --no-default-features --features sdk
-    step cargo check --package roost --lib --no-default-features --features client
-    step cargo doc --package roost-core --package roost-client --no-deps
 
     # Each of these checks the dependencies once more, with other features.
     if [ "$long" ]; then
+        step cargo check --package roost --lib --no-default-features --features client
         step cargo check --package roost --lib --no-default-features
         step cargo doc --workspace --no-deps --lib --examples
     fi
@@ -287,13 +266,13 @@ chaos() {
     in_mode strict 180 host-hang roost --scenario host-hang --seed "$seed" --duration 12s
     jepsen 420 "$out/sites" sites --workload register --seed "$seed" --duration 20s
     [ -z "$long" ] || jepsen 420 "$out/sites-strict" sites --strict --workload register --seed "$seed" --duration 20s
-    for workload in session lock watch set multi monotonic; do
+    for workload in session lock watch ${long:+set multi monotonic}; do
         in_turn 180 $workload roost --workload $workload --seed "$seed" --duration 10s
     done
     # The same through the protocols of etcd and Consul. The long run adds a real etcd, which grants fewer locks in the same time.
     local length=10s
     [ -z "$long" ] || length=30s
-    for workload in lock register watch; do
+    for workload in lock watch ${long:+register}; do
         in_turn 180 protocols-$workload roost-etcd,roost-consul --workload $workload --seed "$seed" --duration $length
         [ -z "$long" ] || jepsen 180 "$out/etcd-$workload" run --target etcd --workload $workload --seed "$seed" --duration $length
     done
@@ -301,14 +280,15 @@ chaos() {
     for workload in registry ${long:+register}; do
         in_mode strict 180 "linearizable-$workload" roost-zk-linearizable --workload "$workload" --seed "$seed" --duration 12s
     done
-    for family in clock rate fsync full power damage member copy; do
+    # The simulation has most of these faults too, so a short run keeps those that involve real files.
+    for family in fsync full power damage ${long:+clock rate member copy}; do
         # While all nodes are without power what clients write has no known outcome; those of registers also read.
         [ $family = power ] && workload=register || workload=set
         in_turn 180 $family roost --workload $workload --seed "$seed" --faults $family --duration 14s
     done
-    in_turn 180 five roost --workload set --schedule scripts/schedules/five.txt
+    [ -z "$long" ] || in_turn 180 five roost --workload set --schedule scripts/schedules/five.txt
     # Partial partitions that last long enough to tell a slow recovery from none.
-    for schedule in partial partial-five ${long:+partial-one-way}; do
+    for schedule in partial ${long:+partial-five partial-one-way}; do
         in_mode strict 180 "$schedule" roost --workload progress --schedule "scripts/schedules/$schedule.txt"
     done
     # Lock holders at a node that is cut off. roost warns them in time if their timeout is 3 s or more.
@@ -351,13 +331,15 @@ clients() {
     [ -z "$long" ] || build_optimized
 
     # These share the installed clients of this project.
-    beside scripts/clients.sh roost-python roost-javascript locks manual frameworks rolling tree calls behaviours roles \
+    local frameworks=(frameworks:gunicorn-flask frameworks:express)
+    [ -z "$long" ] || frameworks=(frameworks)
+    beside scripts/clients.sh roost-python roost-javascript locks manual "${frameworks[@]}" rolling tree calls behaviours roles \
         environments released-tests
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
     [ -z "$long" ] || fleet=nacos:fleet
-    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login openapi xds xds:other etcd:programs $fleet
+    beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login ${long:+openapi} xds xds:other etcd:programs $fleet
     # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
     beside scripts/clients.sh guarantees sites wrappers
@@ -366,10 +348,10 @@ clients() {
 
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
-    step scripts/clients.sh console:configuration console balancers
+    step scripts/clients.sh console:configuration console ${long:+balancers}
 
     # Real applications through deployments and faults. This runs alone, because it allows no call to fail.
-    step scripts/clients.sh applications
+    step scripts/clients.sh "applications${long:+:long}" ${long:+applications:crossed applications:migration}
 
     # The libraries under long faults. This runs alone, because its floods of writes keep both cores busy.
     step scripts/clients.sh ${long:+--binary "$target/release/roost"} "chaos${long:+:long}"
