@@ -12,53 +12,54 @@ set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
 # Bug, tests, a part of their names, what it is. Tests are a package or a file of tests/. `process` is the built program under the chaos
-# suite, with a target, a workload and a schedule of scripts/schedules.
+# suite, with a target, a workload and a schedule of scripts/schedules. `generator` is the simulation's search, with a
+# seed that has found the bug. If the generator changes, apply the patch and run scripts/simulate.sh to find another.
 mutants='
-M01 simulation no_seed acknowledged before the log is synced
+M01 generator 8084 acknowledged before the log is synced
 M02 powercut - a commit ends without fdatasync
 M03 simulation voted the vote is not saved
-M05 simulation no_seed a linearizable read of the local state
+M05 generator 1064 a linearizable read of the local state
 M05 process roost:register:stale a linearizable read of the local state
 M06 simulation stood_still a linearizable read under a lease
 M07 zookeeper after_a_sync sync does not ask a majority
 M07 process roost-zk:register:stale sync does not ask a majority
 M09 cluster membership_received who installs a snapshot keeps the members that it knew
-M11 simulation no_seed snapshots leave out sessions
+M11 generator 1064 snapshots leave out sessions
 M13 roost-cluster storage:: checksums of the log are not checked
 M14 roost-cluster storage:: after a failed commit the log goes on
-M15 simulation no_seed nodes apply something of their own
+M15 generator 1000 nodes apply something of their own
 M16 roost-cluster storage:: a failed commit is reported as done
-M17 simulation no_seed a node that does not lead expires sessions
+M17 generator 1000 a node that does not lead expires sessions
 M17 process roost:lock:lead a node that does not lead expires sessions
-M19 simulation no_seed a new leader trusts the deadlines it has
+M19 generator 1010 a new leader trusts the deadlines it has
 M20 simulation outlives what a deposed leader decided about sessions counts
 M21 zookeeper keep_a_session_alive requests do not keep a session alive
-M22 simulation no_seed an ephemeral survives its session
+M22 generator 1000 an ephemeral survives its session
 M23 zookeeper sessions:: who comes back gets another session
 M24 simulation wall_clock the wall clock decides
 M25 roost-core watch::tests::model a subscriber that is too slow misses something
-M26 simulation no_seed an event is sent twice
-M27 simulation no_seed a client that resumes gets old events again
+M26 generator 1000 an event is sent twice
+M27 generator 1009 a client that resumes gets old events again
 M27 process roost:watch:stale a client that resumes gets old events again
-M28 simulation no_seed deletions are not sent
+M28 generator 1000 deletions are not sent
 M30 zookeeper watches:: a client that reconnects does not get the events that it missed
 M31 roost-core watch::tests::model the bookmark runs ahead of the events
-M32 simulation no_seed half of a multi that fails stays
+M32 generator 1000 half of a multi that fails stays
 M33 model - sequence numbers are counts of children
 M34 model - the version is not checked when it counts
-M35 simulation no_seed what is sent again is done again
+M35 generator 1010 what is sent again is done again
 M36 zookeeper with_a_newer_zxid a client that has seen more than the node is let in
 M38 simulation unseat no vote before the vote
 M39 roost-jepsen ap::careful newer than what anybody has said, not than this instance
 M40 roost-jepsen ap::careful removals are forgotten
 M41 zookeeper pacing:: a held event comes after the reply that shows the state
 M42 simulation receives_a_snapshot an older snapshot replaces a newer one
-M43 simulation no_seed a node sends an abandoned write however late it is
-M44 simulation no_seed a copy is applied after the result of its original was evicted
-M45 simulation no_seed stalls extend a dead session without a bound
-M46 simulation no_seed a long queue breaks its lanes, and starves some nodes
-M47 simulation no_seed the heartbeats of a client with many sessions are delayed
-M48 simulation no_seed a ZooKeeper request that arrives with its FIN is dropped
+M43 generator 1309 a node sends an abandoned write however late it is
+M44 generator 1048 a copy is applied after the result of its original was evicted
+M45 generator 1010 stalls extend a dead session without a bound
+M46 generator 4242 a long queue breaks its lanes, and starves some nodes
+M47 generator 1820 the heartbeats of a client with many sessions are delayed
+M48 generator 1002 a ZooKeeper request that arrives with its FIN is dropped
 '
 wanted=" $* "
 rows=$(awk -v wanted="$wanted" -v all=$# 'NF && (all == 0 || index(wanted, " " $1 " "))' <<<"$mutants")
@@ -110,12 +111,17 @@ try() { # FILTER CARGO_ARGUMENTS...
     return 1
 }
 
+try_seed() {
+    ROOST_SIM_SEED=$1 try no_seed --test simulation
+}
+
 table='' failed=0 planted=''
 while read -r bug tests filter what; do
     [ "$bug" = "$planted" ] || plant "$bug"
     planted=$bug
     case $tests in
     process) build=(cargo build --package roost --package roost-jepsen --bins) run=(try_process "$filter") ;;
+    generator) build=(cargo test --test simulation --no-run) run=(try_seed "$filter") ;;
     roost-*) build=(cargo test --package "$tests" --lib --no-run) run=(try "$filter" --package "$tests" --lib) ;;
     *) build=(cargo test --test "$tests" --no-run) run=(try "$filter" --test "$tests") ;;
     esac

@@ -35,7 +35,7 @@ use crate::timeline;
 
 /// The simulated duration of one step.
 pub(crate) const STEP_US: u64 = 1_000;
-/// The interval at which the leader checks for expired sessions.
+/// The default interval at which the leader checks for expired sessions.
 pub(crate) const TICK_MS: u64 = 50;
 /// The wall time at which the simulation starts.
 pub(crate) const WALL_MS: u64 = 1_700_000_000_000;
@@ -60,6 +60,7 @@ pub(crate) struct Setup {
     /// Turns on automatic membership. The world's ids are then only network addresses.
     pub(crate) automatic: Option<VoterPolicy>,
     pub(crate) raft: raft::Options,
+    pub(crate) tick_ms: u64,
     pub(crate) snapshot_log_bytes: u64,
     pub(crate) watch_bounds: Bounds,
     /// The range of a commit's duration, in µs. Occasionally, a commit takes ten times as long.
@@ -85,6 +86,7 @@ impl Default for Setup {
                 log_entries_kept: 20,
                 restore_leader: false,
             },
+            tick_ms: TICK_MS,
             snapshot_log_bytes: 24 << 10,
             watch_bounds: Bounds::default(),
             commit_us: (500, 3_000),
@@ -642,7 +644,7 @@ async fn start(params: StartParams) -> Result<Node, String> {
         clock: params.clock,
         seed: params.seed,
         raft: params.setup.raft,
-        tick: Duration::from_millis(TICK_MS),
+        tick: Duration::from_millis(params.setup.tick_ms),
         check_interval: Duration::from_millis(100),
         container_empty_ms: CONTAINER_EMPTY_MS,
         timeouts_ms: (200, 60_000),

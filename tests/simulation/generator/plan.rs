@@ -85,6 +85,7 @@ impl Plan {
         if random.random_ratio(1, 8) {
             plan.schedule.kinds = vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency];
         }
+        plan.setup.tick_ms = one_of(random, &[50, 200]);
         plan
     }
 }
@@ -98,7 +99,6 @@ fn choose_setup(random: &mut StdRng, step_ms: u64, is_large: bool) -> Setup {
     Setup {
         nodes: one_of(random, &[1, 2, 3, 3, 3, 3, 3, 3, 3, 4, 5, 5]),
         mode: one_of(random, &[ClusterMode::Strict, ClusterMode::Protective]),
-        automatic: None,
         raft: raft::Options { log_entries_kept: one_of(random, &[0, 20, 1_000]), ..timers },
         snapshot_log_bytes: snapshot_log_bytes * if is_large { 64 } else { 1 },
         watch_bounds: Bounds {
@@ -110,6 +110,7 @@ fn choose_setup(random: &mut StdRng, step_ms: u64, is_large: bool) -> Setup {
         commit_us: one_of(random, &[(500, 3_000), (500, 3_000), (3_000, 20_000)]),
         work_us: one_of(random, &[0, 100]),
         has_sockets: true,
+        ..Setup::default()
     }
 }
 

@@ -120,11 +120,13 @@ pub(super) async fn upload(mut client: Client) {
     // An uploader that left early would fill the queue without bound, and starve the others.
     client.manners.patience_ms = ENDLESS_PATIENCE_MS;
     client.manners.hang_up_percent = 0;
-    client.manners.pause_ms_max = 8_000;
 
     let padding = " ".repeat(LARGE_VALUE_BYTES);
+    let mut next_us = client.now_us();
     loop {
-        client.pause().await;
+        // It keeps to its schedule, so a slow cluster gets no less load.
+        next_us += client.random.random_range(0..6_000_000);
+        client.handle.sleep_ms(next_us.saturating_sub(client.now_us()) / 1_000).await;
         write(&mut client, "/large", |label| put("/large", &format!("{label}{padding}"))).await;
     }
 }
