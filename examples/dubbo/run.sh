@@ -30,10 +30,16 @@ export REGISTRY=${REGISTRY:-$registry}
 
 mvn --batch-mode --quiet package
 
+# Dubbo keeps its caches in the home directory, and two providers of one application cannot share them.
+start() {
+    local port=$1
+    PORT=$port "${java[@]}" "-Duser.home=$PWD/target/home-$port" "${@:2}" &
+}
+
 trap 'kill $(jobs -p) 2>/dev/null || true; wait' EXIT
-PORT=20881 "${java[@]}" "${provider[@]}" &
-PORT=20882 "${java[@]}" "${provider[@]}" &
-PORT=20800 "${java[@]}" "${consumer[@]}" &
+start 20881 "${provider[@]}"
+start 20882 "${provider[@]}"
+start 20800 "${consumer[@]}"
 consumer_pid=$!
 
 while kill -0 "$consumer_pid" 2>/dev/null; do

@@ -171,7 +171,11 @@ class Consul(Spring):
 
 class Nacos(Spring):
     registry = "nacos"
-    lost_server = r"remote\.client|Grpc Connection is disconnect|mark to redo|Redo \w+ operation|login http request failed"
+    lost_server = (
+        r"remote\.client|Grpc Connection is disconnect|mark to redo|Redo \w+ operation|login http request failed"
+        # The health indicator lists all services, and a push can overtake the response to a new subscription.
+        r"|get service name from nacos server failed|out of date data received"
+    )
 
     def manual_addresses(self) -> Mapping[str, str]:
         return self._node_addresses("nacos", 8848)
