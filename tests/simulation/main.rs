@@ -3,8 +3,8 @@
 //! The network, the disks and the clocks are all driven by a seed. The same seed produces the same
 //! run, step by step, so every violation can be reproduced.
 //!
-//! `generator` is the main search: its seed chooses the cluster, the faults and the clients, and all
-//! checkers judge every run. The other modules cover what it does not. In the `mixed`
+//! `generator` is the main search: its seed chooses the cluster, the faults and the clients, and
+//! all checkers judge every run. The other modules cover what it does not. In the `mixed`
 //! workload, sessions hold locks and instances while an operator intervenes. `strict` checks that
 //! strict mode changes nothing on its own. `automatic` covers nodes that join and are replaced.
 //! `partitions` enumerates the ways in which links between nodes can break, and nodes can hang.

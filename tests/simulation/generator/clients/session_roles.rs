@@ -123,7 +123,7 @@ pub(super) async fn renew_many(mut client: Client) {
     // Its rounds are too long to promise it anything during a fault.
     client.manners.backoff_ms_max = 1_000;
 
-    // A heartbeat takes up to six steps, so a healthy cluster serves a round in half of the timeout.
+    // A heartbeat takes up to six steps, so a healthy cluster serves a round in half a timeout.
     let timeout_ms = client.choose_timeout_ms();
     let count = timeout_ms / (12 * client.plan.step_ms.max(5));
 
