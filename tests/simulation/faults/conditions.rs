@@ -47,7 +47,7 @@ impl Conditions {
             self.slow_until_us = now_us + SETTLING_US;
         }
 
-        // These faults disturb the cluster again and again, or concern all of its nodes.
+        // These faults cause repeated failures, or affect every node.
         let is_global =
             matches!(kind, Kind::PacketLoss | Kind::Damage | Kind::FullDisk | Kind::Replacement);
         for id in self.nodes.iter().filter(|id| is_global || **id == node && !is_mild(kind)) {

@@ -92,7 +92,7 @@ impl Session {
         Some(())
     }
 
-    /// Sends a last heartbeat, and falls silent.
+    /// Sends one more heartbeat, and then stops renewing the session.
     pub(super) async fn die(mut self, client: &mut Client) {
         self.renew(client).await;
         client.log(&format!("stops renewing {}", self.id));
