@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments released-tests applications chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:compared nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments released-tests applications chaos)
 fi
 
 work=$target/clients
@@ -159,6 +159,8 @@ suite() {
     applications:crossed) PYTHONPATH=$here/python:$here "$python" -m applications.crossed ;;
     # Spring providers move from a real Eureka server to roost and back. This long suite runs only if it is named.
     applications:migration) PYTHONPATH=$here/python:$here "$python" -m applications.spring_migration ;;
+    # Random requests, compared with a real Eureka server.
+    eureka:compared) PYTHONPATH=$here "$python" "$here/python/eureka_compared.py" ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
     nacos:config) "$python" "$here/python/nacos_config.py" ;;
     # All clients of Nacos, also those in Rust.

@@ -106,7 +106,7 @@ class Migration:
         eventually(lambda: all(called_by(load) == ports for load in self.loads), f"both consumers call {ports}")
 
 
-def start_server(cluster: Cluster) -> str:
+def start_server(cluster: Cluster, *options: str) -> str:
     """Starts a Eureka server without peers, and returns its URL."""
     port = cluster.free_port()
     url = f"http://127.0.0.1:{port}/eureka/"
@@ -117,6 +117,7 @@ def start_server(cluster: Cluster) -> str:
         "--eureka.client.register-with-eureka=false",
         "--eureka.client.fetch-registry=false",
         f"--eureka.client.service-url.defaultZone={url}",
+        *options,
     ]
 
     cluster.spawn("eureka-server", Command([*SERVER.java(f"-Djava.io.tmpdir={cluster.directory}"), *properties]))
