@@ -7,7 +7,8 @@
 import os from "node:os";
 
 import { onAbort } from "./cancellation.js";
-import { ConnectTimeout, Connection } from "./connection.js";
+import { Connection } from "./connection.js";
+import { ConnectTimeout } from "./dialer.js";
 import { RoostError, Unavailable, isRefusal } from "./errors.js";
 import { clearFailure, nodeKey, recentFailures, recordFailure } from "./failures.js";
 

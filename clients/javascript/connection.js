@@ -9,12 +9,10 @@ import net from "node:net";
 import tls from "node:tls";
 
 import { explain, login, tlsFiles } from "./credentials.js";
+import { Dialer, inOrder, limitConnecting } from "./dialer.js";
 import { ERROR_TYPES, RoostError } from "./errors.js";
-import { lookUp } from "./lookup.js";
+import { hostOf } from "./names.js";
 
-// How long a TCP connection may take once its address is known. The kernel's own retries become too rare to notice that a
-// partition has healed.
-const CONNECT_MS = 3_000;
 // A node cannot see the request of a queued TLS connection. If the handshake offers this protocol, which no server ever
 // selects, the node serves the connection before those of new clients.
 const URGENT_PROTOCOL = "roost-session";
@@ -32,8 +30,6 @@ const URGENT_PROTOCOL = "roost-session";
  * @property {boolean} [statesAddresses] Whether to state both ends of the connection, which reveals a proxy to the node.
  * @property {() => void} [beforeSending] Runs just before the first byte is sent.
  */
-
-export class ConnectTimeout extends Error {}
 
 /**
  * Returns why a request was refused. A proxy may say that in another form, or not at all.
@@ -97,14 +93,16 @@ export class Connection {
   localAddress;
   isEstablished = false;
   #isClosed = false;
+  /** The node as it was requested. A further socket must not take the address of the previous one on trust. */
+  #route;
   #avoided;
 
   /** @type {https.RequestOptions | undefined} The agent, and the settings for TLS. */
   #options;
   /** The contents of the files for TLS. */
   #files = "";
-  /** @type {Set<net.Socket>} The TCP sockets below TLS. */
-  #tcpSockets = new Set();
+  /** @type {Set<Dialer>} A request that cannot use the socket of the previous one has its own. */
+  #dialers = new Set();
   /** @type {Set<http.ClientRequest>} The requests in progress. Only a deregistration ever waits behind another one. */
   #requests = new Set();
   #hasUnansweredWrite = false;
@@ -114,7 +112,7 @@ export class Connection {
    * @param {Node[]} avoided If `node` has no address, these addresses of its name are tried last.
    */
   constructor(node, avoided = []) {
-    this.node = node;
+    this.node = this.#route = node;
     this.#avoided = avoided;
   }
 
@@ -133,7 +131,7 @@ export class Connection {
       throw explain(error, this.node.endpoint, registry.settings);
     });
     this.#hasUnansweredWrite = false;
-    registry.seenZxid = response.headers["roost-zxid"] ?? registry.seenZxid;
+    registry.noteResponse(response.headers);
     response.setEncoding("utf8");
 
     const isAccepted = [200, 201].includes(response.statusCode);
@@ -162,13 +160,14 @@ export class Connection {
   close() {
     // After a normal close, the kernel would keep retransmitting the write, and deliver it when a partition heals.
     if (this.#hasUnansweredWrite && this.isOpen && !isEmulated(this.socket)) {
-      for (const tcp of this.socket.encrypted ? this.#tcpSockets : [this.socket]) tcp.resetAndDestroy();
+      const sockets = this.socket.encrypted ? [...this.#dialers].map(({ tcp }) => tcp) : [this.socket];
+      for (const tcp of sockets) tcp?.resetAndDestroy();
     }
 
     this.#isClosed = true;
     for (const request of this.#requests) request.destroy();
     this.#options?.agent.destroy();
-    for (const tcp of this.#tcpSockets) tcp.destroy();
+    for (const dialer of this.#dialers) dialer.close();
   }
 
   /** @type {(registry: Registry, request: Request) => Promise<http.IncomingMessage>} */
@@ -178,7 +177,7 @@ export class Connection {
       const transport = protocol === "https:" ? https : http;
       this.#options ??= this.#newOptions(registry, transport, url.startsWith("/v1/sessions/"));
 
-      const options = { ...this.#options, method, headers: { ...headers, ...login(registry.settings) }, lookup: this.#lookup };
+      const options = { ...this.#options, method, headers: { ...headers, ...login(registry.settings) } };
       const request = transport.request(origin + pathname.replace(/\/$/, "") + url, options, resolve).on("error", reject);
       this.#requests.add(request);
       request.once("response", response => response.once("end", () => this.#requests.delete(request)));
@@ -207,8 +206,15 @@ export class Connection {
   /** @type {(registry: Registry, transport: typeof http | typeof https, isUrgent: boolean) => https.RequestOptions} */
   #newOptions(registry, transport, isUrgent) {
     const agent = new transport.Agent({ keepAlive: true, maxSockets: 1 });
-    if (transport === http) return { agent };
-    agent.createConnection = this.#connectWithTls;
+    const lookup = (name, options, done) => this.#lookUp(registry, name, options, done);
+    if (transport === https || !net.isIP(hostOf(registry.urls.get(this.node.endpoint)))) {
+      agent.createConnection = (options, done) => {
+        // nock passes a request through to the socket that this function returns.
+        if (this.socket && isEmulated(this.socket)) return (transport === https ? tls : net).connect(options);
+        this.#dial(registry, options).then(socket => done(null, socket), done);
+      };
+    }
+    if (transport === http) return { agent, lookup };
 
     // The last session can be resumed once, at any node of the cluster, as long as the files are the same.
     const files = tlsFiles(registry.settings);
@@ -217,44 +223,17 @@ export class Connection {
     registry.tlsSession = undefined;
 
     const ALPNProtocols = isUrgent ? ["http/1.1", URGENT_PROTOCOL] : ["http/1.1"];
-    return { agent, ...files, session, ALPNProtocols };
+    return { agent, lookup, ...files, session, ALPNProtocols };
   }
 
-  /**
-   * Opens the TCP socket separately, because a TLS socket cannot be reset.
-   *
-   * @type {(options: tls.ConnectionOptions, done: (error: Error | null, socket?: net.Socket) => void) => net.Socket | void}
-   */
-  #connectWithTls = (options, done) => {
-    // nock passes a request through to the socket that this function returns.
-    if (this.socket && isEmulated(this.socket)) return tls.connect(options);
-    if (this.#isClosed) return done(new Error("the connection is closed"));
+  /** @type {(registry: Registry, options: tls.ConnectionOptions) => Promise<net.Socket>} */
+  async #dial(registry, options) {
+    if (this.#isClosed) throw new Error("the connection is closed");
 
-    const tcp = net.connect(options).on("error", done);
-    this.#tcpSockets.add(tcp);
-    tcp.once("close", () => this.#tcpSockets.delete(tcp));
-    this.#limitConnecting(tcp, options.host);
-
-    // TLS cannot start while Node.js may still move on to another address of the name.
-    tcp.once("connect", () => {
-      try {
-        done(null, tls.connect({ ...options, socket: tcp }));
-      } catch (error) {
-        tcp.destroy(error);
-      }
-    });
-  };
-
-  /** @type {(socket: net.Socket, host: string) => void} */
-  #limitConnecting(socket, host) {
-    const startTimer = () => {
-      const fail = () => socket.destroy(new ConnectTimeout(`cannot connect to ${this.node.endpoint}`));
-      const timer = setTimeout(fail, CONNECT_MS).unref();
-      for (const event of ["connect", "close"]) socket.once(event, () => clearTimeout(timer));
-    };
-
-    if (net.isIP(host)) startTimer();
-    else socket.once("lookup", startTimer);
+    const dialer = new Dialer(registry, this.#route, this.#avoided);
+    this.#dialers.add(dialer);
+    const socket = await dialer.connect(options, address => (this.node = { endpoint: this.node.endpoint, address }));
+    return socket.once("close", () => this.#dialers.delete(dialer));
   }
 
   /** @type {(registry: Registry, request: http.ClientRequest, socket: net.Socket) => void} */
@@ -273,7 +252,11 @@ export class Connection {
     else onConnect();
     if (isEmulated(socket) || socket.authorized) return;
 
-    if (socket.connecting) this.#limitConnecting(socket, request.host);
+    if (socket.connecting) {
+      const startTimer = () => limitConnecting(socket, this.node.endpoint);
+      if (net.isIP(request.host)) startTimer();
+      else socket.once("lookup", startTimer);
+    }
     if (!socket.encrypted) return;
     socket.on("session", session => {
       // A resumed session does not count, or else nobody would ever check the server's certificate again.
@@ -281,22 +264,19 @@ export class Connection {
     });
   }
 
-  /** @type {net.LookupFunction} */
-  #lookup = (name, options, done) => {
-    const { endpoint, address } = this.node;
-    const rank = entry => this.#avoided.findLastIndex(node => node.endpoint === endpoint && node.address === entry.address);
+  /**
+   * Serves an agent that opens its own sockets. It gets no old addresses, because nothing could verify their cluster.
+   *
+   * @type {(registry: Registry, ...rest: Parameters<net.LookupFunction>) => void}
+   */
+  #lookUp(registry, name, options, done) {
+    // Bun would still send a request that has been destroyed.
+    const finish = (...outcome) => this.#isClosed || done(...outcome);
 
-    const finish = (error, found) => {
-      // Bun would still send a request that has been destroyed.
-      if (this.#isClosed) return;
-      if (error) return done(error);
-
-      const sorted = found.toSorted((a, b) => rank(a) - rank(b));
-      if (options.all) done(null, sorted);
-      else done(null, sorted[0].address, sorted[0].family);
-    };
-
-    if (address) process.nextTick(finish, null, [{ address, family: net.isIP(address) }]);
-    else lookUp(name, options, finish);
-  };
+    registry.names.lookUp(this.node.address ?? name).then(addresses => {
+      const found = inOrder(addresses, this.node.endpoint, this.#avoided).map(address => ({ address, family: net.isIP(address) }));
+      if (options.all) finish(null, found);
+      else finish(null, found[0].address, found[0].family);
+    }, finish);
+  }
 }

@@ -1,6 +1,7 @@
 // Passwords, tokens and certificates. Their files are read each time, because they may have been replaced.
 
-import { readFileSync } from "node:fs";
+import { existsSync, readFileSync } from "node:fs";
+import { createSecureContext } from "node:tls";
 
 import { RoostError } from "./errors.js";
 import { optionName } from "./settings.js";
@@ -8,14 +9,30 @@ import { optionName } from "./settings.js";
 /** @typedef {import("./settings.js").Settings} Settings */
 
 /**
- * @param {string} path
- * @param {string} code
+ * People also put the secret itself in a setting for a file, and an error must not repeat it.
+ *
+ * @param {unknown} value
  */
-function read(path, code = "bad_credentials") {
+function isFileName(value) {
+  const text = value instanceof URL ? value.pathname : String(value);
+  if (/[\r\n]|PRIVATE KEY/.test(text)) return false;
+  return (!text.includes(":") && /^(\.{0,2}|~)\/|\.[A-Za-z]{1,5}$/.test(text)) || existsSync(text);
+}
+
+/** @type {(settings: Settings, option: string) => string} */
+function describe(settings, option) {
+  return optionName(settings, option) + (isFileName(settings[option]) ? ` (${settings[option]})` : "");
+}
+
+/** @type {(settings: Settings, option: string) => string} */
+function read(settings, option) {
   try {
-    return readFileSync(path, "utf8");
+    return readFileSync(settings[option], "utf8");
   } catch (error) {
-    throw new RoostError(code, `cannot read ${path}: ${error.message}`);
+    // The system's message contains the value.
+    const reason = isFileName(settings[option]) ? error.message : `${error.code}. Expected the name of a file, not its contents`;
+    const code = option === "ca" ? "bad_authority" : "bad_credentials";
+    throw new RoostError(code, `cannot read ${describe(settings, option)}: ${reason}`);
   }
 }
 
@@ -28,7 +45,7 @@ export function login(settings) {
   const { auth, authFile } = settings;
   if (!auth && !authFile) return {};
 
-  const text = auth || read(authFile).replace(/^\uFEFF|[\r\n]+$/g, "");
+  const text = auth || read(settings, "authFile").replace(/^\uFEFF|[\r\n]+$/g, "");
   if (text.includes(":")) return { Authorization: `Basic ${Buffer.from(text).toString("base64")}` };
   // Unlike a password, a token cannot contain whitespace.
   if (/^[ -~]+$/.test(text.trim())) return { Authorization: `Bearer ${text.trim()}` };
@@ -45,21 +62,54 @@ export function login(settings) {
  * @returns {{ca?: string, cert?: string, key?: string}}
  */
 export function tlsFiles(settings) {
-  const readPem = (option, code) => {
-    const text = read(settings[option], code);
-    // Node.js would ignore an empty file, and trust the authorities of the system.
-    if (!text.includes("-----BEGIN")) {
-      const expected = option === "key" ? "key" : "certificate";
-      throw new RoostError(code, `${optionName(settings, option)}: ${settings[option]} has no ${expected}`);
-    }
-    // People join files that lack a final newline, and Node.js ignores what follows.
-    return text.replaceAll("-----BEGIN", "\n-----BEGIN");
-  };
+  // People join files that lack a final newline, and Node.js ignores what follows.
+  const readPem = option => read(settings, option).replaceAll("-----BEGIN", "\n-----BEGIN");
 
-  const ca = settings.ca ? readPem("ca", "bad_authority") : undefined;
+  const ca = settings.ca ? readPem("ca") : undefined;
+  // Node.js would ignore an empty file, and trust the authorities of the system.
+  if (settings.ca && !ca.includes("-----BEGIN")) {
+    throw new RoostError("bad_authority", `${optionName(settings, "ca")}: ${settings.ca} has no certificate`);
+  }
   if (!settings.cert) return { ca };
-  const cert = readPem("cert", "bad_credentials");
-  return { ca, cert, key: settings.key ? readPem("key", "bad_credentials") : cert };
+
+  const cert = readPem("cert");
+  const key = settings.key ? readPem("key") : cert;
+  const problem = identityProblem(settings, cert, key);
+  if (problem) throw new RoostError("bad_credentials", problem);
+  return { ca, cert, key };
+}
+
+/** @type {(settings: Settings) => string[]} */
+const describeIdentity = settings => ["cert", settings.key ? "key" : "cert"].map(option => describe(settings, option));
+
+/**
+ * Returns what is wrong with the client's files, if anything. OpenSSL's own errors name neither the file nor the cause.
+ *
+ * @type {(settings: Settings, cert: string, key: string) => string | undefined}
+ */
+function identityProblem(settings, cert, key) {
+  const [certName, keyName] = describeIdentity(settings);
+  if (!cert.includes("CERTIFICATE-----")) {
+    const isSwapped = cert.includes("PRIVATE KEY-----") && key.includes("CERTIFICATE-----");
+    return isSwapped ? `${certName} and ${keyName} are swapped` : `${certName} has no certificate in PEM format`;
+  }
+
+  if (!key.trim()) return `${keyName} is empty`;
+  if (!key.includes("PRIVATE KEY-----")) {
+    return `${keyName} has no key in PEM format${settings.key ? "" : `: set ${optionName(settings, "key")}`}`;
+  }
+  return needsPassphrase(key) ? `the key in ${keyName} is encrypted: decrypt it with \`openssl pkey\`` : undefined;
+}
+
+/** @param {string} key */
+function needsPassphrase(key) {
+  try {
+    // Some tools encrypt a key with an empty passphrase, which works.
+    if (/BEGIN ENCRYPTED|4,ENCRYPTED/.test(key)) createSecureContext({ key });
+    return false;
+  } catch {
+    return true;
+  }
 }
 
 /**
@@ -76,6 +126,10 @@ export function explain(error, endpoint, settings) {
 
   if (error.code === "EPROTO" && /wrong version number/i.test(error.message)) {
     return new RoostError("bad_endpoint", `${endpoint} does not use TLS: write http:// in ${name("endpoints")}`);
+  }
+  if (/^ERR_OSSL.*MISMATCH/.test(error.code) && settings.cert) {
+    const [certName, keyName] = describeIdentity(settings);
+    return new RoostError("bad_credentials", `the key in ${keyName} does not belong to the certificate in ${certName}`);
   }
   if (/^ERR_OSSL/.test(error.code) && settings.cert) {
     return new RoostError("bad_credentials", `${identity}: expected a certificate and its key: ${error.message}`);

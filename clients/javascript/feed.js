@@ -207,6 +207,11 @@ export class Feed extends Subscription {
     }
 
     if (this.isFallback) throw new RoostError("stale", "the node has no quorum", 0, true);
+    this.noteCurrent();
+  }
+
+  subjects() {
+    return this.#all.filter(({ hasState }) => hasState).map(({ target }) => target);
   }
 
   /** @param {Feed} feed */

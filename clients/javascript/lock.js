@@ -61,7 +61,7 @@ export class Lock extends Tree {
    * @returns {Promise<Lock>}
    */
   static async acquire(path, { value = "", ttl = 15_000, timeout = Infinity, signal } = {}, settings, callTimeout) {
-    const registry = new Registry(settings);
+    const registry = new Registry(settings, { isLongLived: true });
     const acquisition = new Acquisition(registry, path, ttl, timeout);
     await acquisition.acquire(Buffer.from(value), signal);
     return new Lock(registry, callTimeout, acquisition);

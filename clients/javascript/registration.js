@@ -1,9 +1,8 @@
 // Providers that this program registers.
 
-import { networkInterfaces } from "node:os";
-
+import { AddressCheck, isHere } from "./address-check.js";
 import { call, now } from "./calls.js";
-import { RoostError, Unavailable } from "./errors.js";
+import { RoostError, Unavailable, isRefusal } from "./errors.js";
 import { ANSWER_MS, EndOfStream, Stream, isSettledWithin, log, promise } from "./stream.js";
 import { Holders } from "./workers.js";
 import { Write } from "./write.js";
@@ -85,12 +84,21 @@ export class Registration extends Stream {
     // A failed node does not end the session. Unlike a registration, a heartbeat never waits for a login.
     const needsOnlyHeartbeat = this.isRegistered && this.token && !this.isOutdated && !this.hasMoved();
     const pause = await (needsOnlyHeartbeat ? this.renew() : this.register());
+    if (this.isRegistered && (this.body.status ?? "up") === "up" && !this.isDrained && !this.isClosed) this.addressCheck.run();
     if (!this.isOutdated) await this.pause(pause);
   }
 
   noteProblem(error) {
     super.noteProblem(error);
     return this.hasMoved() || (this.isClosed && error.code !== "timeout");
+  }
+
+  warnIfCutOff(error) {
+    const isOverdue = now() >= this.renewedAt + 4 * this.heartbeatInterval;
+    if (!isOverdue || this.isPatient || this.ended || this.isClosed || isRefusal(error)) return;
+    this.isPatient = true;
+    const reason = this.noAnswer().message.replace("timeout: ", "");
+    log(`${this.name} may no longer be registered, but the client keeps trying: ${reason}`);
   }
 
   /**
@@ -142,6 +150,7 @@ export class Registration extends Stream {
       // Another node may see another address, for example that of a proxy.
       Object.assign(this, { chosen: { id, host }, address });
       this.warnOfOtherAddress(host);
+      this.addressCheck = new AddressCheck(this.name, host, this.body.port);
     }
     this.accepted(id);
   }
@@ -342,10 +351,4 @@ export class Registration extends Stream {
   [Symbol.asyncDispose]() {
     return this.close();
   }
-}
-
-/** Returns whether this machine still has an address. */
-function isHere(address) {
-  const all = Object.values(networkInterfaces()).flat();
-  return !address || address.startsWith("127.") || all.some(it => it.address === address);
 }

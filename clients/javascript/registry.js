@@ -2,6 +2,7 @@
 
 import { RoostError } from "./errors.js";
 import { isFailing } from "./failures.js";
+import { Names, hostOf } from "./names.js";
 import { environmentSettings, optionName } from "./settings.js";
 
 // How many idle connections are kept. Further ones are closed.
@@ -38,21 +39,34 @@ export class Registry {
   tlsSession;
   /** @type {Connection[] | undefined} */
   #own;
+  #shouldPrefetch;
 
   /**
    * @param {import("./settings.js").Settings} settings
-   * @param {{isSticky?: boolean}} options A sticky registry keeps its connections to itself, and uses them even though
-   *   another request has failed at their node.
+   * @param {{isSticky?: boolean, isLongLived?: boolean}} options A sticky registry keeps its connections to itself, and uses
+   *   them even though another request has failed at their node. A long-lived one looks up all its names in advance.
    */
-  constructor(settings = environmentSettings(), { isSticky = false } = {}) {
+  constructor(settings = environmentSettings(), { isSticky = false, isLongLived = false } = {}) {
     this.settings = settings;
     this.key = JSON.stringify(settings);
     this.urls = new Map(settings.endpoints.map(endpoint => [endpoint, urlOf(endpoint, optionName(settings, "endpoints"))]));
     this.#own = isSticky ? [] : undefined;
+    this.names = Names.of(settings.endpoints);
+    this.#shouldPrefetch = isLongLived;
 
     // The order is random, so that many clients do not all start at the first node.
     const ranks = new Map(settings.endpoints.map(endpoint => [endpoint, Math.random()]));
     this.endpoints = settings.endpoints.toSorted((a, b) => ranks.get(a) - ranks.get(b));
+  }
+
+  /** @param {import("node:http").IncomingHttpHeaders} headers */
+  noteResponse(headers) {
+    this.seenZxid = headers["roost-zxid"] ?? this.seenZxid;
+    if (!headers["roost-cluster"]) return;
+
+    this.names.clusterId = headers["roost-cluster"];
+    if (this.#shouldPrefetch) this.names.prefetch([...this.urls.values()].map(hostOf));
+    this.#shouldPrefetch = false;
   }
 
   get #idle() {

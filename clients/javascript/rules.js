@@ -14,10 +14,10 @@ const GUARD_MS = 600_000;
 // In strict mode they only stay after an outage, for this long. It is the default `ttl`, within which providers return.
 const RECOVERY_MS = 15_000;
 // So many failed calls in a row take a provider out of the choice.
-const FAILURES_MAX = 3;
+export const FAILURES_MAX = 3;
 const PROBE_MS = 5_000;
 
-const addressOf = ({ host, port }) => (host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`);
+export const addressOf = ({ host, port }) => (host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`);
 
 /** Returns 0 for the most preferred targets. Failed calls outweigh a failed health check. */
 const rankOf = ({ failures, isHealthy }) => (failures >= FAILURES_MAX ? 2 : 0) + (isHealthy ? 0 : 1);
@@ -230,20 +230,21 @@ export class Instances {
     return undefined;
   }
 
-  /** Notes how a call ended. One success is enough to be chosen again. */
+  /** Notes how a call ended, and returns whether that starts the avoidance. One success is enough to be chosen again. */
   report(provider, isOk, now) {
     const address = `${provider}`;
     const target = this.targets.get(address);
-    if (!target || target.provider.incarnation !== provider.incarnation) return;
+    if (!target || target.provider.incarnation !== provider.incarnation) return false;
 
     const previousRank = rankOf(target);
     target.failures = isOk ? 0 : target.failures + 1;
-    if (rankOf(target) === previousRank) return;
+    if (rankOf(target) === previousRank) return false;
 
     this.byRank[previousRank].delete(address);
     this.byRank[rankOf(target)].add(address, target.provider.weight);
     if (isOk) this.probes.delete(address);
     else this.probes.set(address, now + PROBE_MS);
+    return !isOk;
   }
 
   /** Returns the failing providers to probe now. Each is due again some time later. */

@@ -6,7 +6,7 @@ import { isDeepStrictEqual } from "node:util";
 
 import { call } from "./calls.js";
 import { RoostError } from "./errors.js";
-import { Instances } from "./rules.js";
+import { FAILURES_MAX, Instances } from "./rules.js";
 import { environmentSettings } from "./settings.js";
 import { ANSWER_MS, GATHER_MS, isSettledWithin, log, promise, sleep } from "./stream.js";
 import { Subscription } from "./subscription.js";
@@ -22,6 +22,8 @@ const STALE_PAUSE_MS = 1_000;
 const RECONNECT_MS = 3_000;
 // How often a loop over the changes checks whether expired providers are still to be kept.
 const GUARD_CHECK_MS = 1_000;
+// A service logs at most one avoided provider in this time.
+const AVOIDANCE_LOG_MS = 60_000;
 const WATCH_PATH = "/v1/watch";
 
 const now = () => Math.round(performance.now());
@@ -35,6 +37,7 @@ export class Service {
   waiting = new Set();
   /** How many open clients have used the service. */
   clients = 0;
+  quietUntil = 0;
 
   constructor(name, namespace = "", group = undefined, allowsStale = true, settings = undefined) {
     Object.assign(this, { name, namespace, group, allowsStale, settings });
@@ -150,7 +153,9 @@ export class Service {
   }
 
   failed(provider) {
-    this.instances.report(provider, false, now());
+    if (!this.instances.report(provider, false, now()) || now() < this.quietUntil) return;
+    this.quietUntil = now() + AVOIDANCE_LOG_MS;
+    log(`avoiding ${provider} of ${this.name} after ${FAILURES_MAX} failed calls in a row`);
   }
 
   succeeded(provider) {
@@ -294,6 +299,11 @@ class Feed extends Subscription {
       service.setConfirmed(this.confirms(service));
     }
     if (this.isStale) throw new RoostError("stale", "the node has no quorum", 0, true, STALE_PAUSE_MS);
+    this.noteCurrent();
+  }
+
+  subjects() {
+    return this.services.filter(({ isKnown }) => isKnown).map(({ name }) => name);
   }
 
   lost() {

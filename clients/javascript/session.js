@@ -28,7 +28,7 @@ export class Session extends Tree {
    * @param {AbortSignal} [signal]
    */
   static async open(settings, timeout, ttl, signal) {
-    const registry = new Registry(settings);
+    const registry = new Registry(settings, { isLongLived: true });
     const lease = new Lease(registry, ttl, "the session", new SessionExpired("session_expired", "the session may be lost"));
     const session = new Session(registry, timeout, lease);
 

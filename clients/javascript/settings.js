@@ -33,5 +33,7 @@ export function environmentSettings() {
  * @param {string} option
  */
 export function optionName(settings, option) {
-  return settings.isFromEnvironment ? `ROOST_${option.toUpperCase()}` : `\`${option}\``;
+  const variable = `ROOST_${option.replace(/[A-Z]/g, "_$&").toUpperCase()}`;
+  const isOverridden = option !== "endpoints" && settings[option] && settings[option] !== process.env[variable];
+  return settings.isFromEnvironment && !isOverridden ? variable : `\`${option}\``;
 }

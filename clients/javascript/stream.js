@@ -25,7 +25,7 @@ export class EndOfStream extends Error {}
  * A request whose answer does not end. It does not keep the process alive.
  *
  * A subclass has `serve`, which sends the request and handles its response, and `refused`, which takes a refusal in which all
- * nodes that answer agree, and returns whether to try again at once.
+ * nodes that answer agree, and returns whether to try again at once. Its `warnIfCutOff` is told of each failure.
  */
 export class Stream {
   /** How long a response is read even if the request is outdated, so that frequent changes cannot starve the stream. */
@@ -34,7 +34,7 @@ export class Stream {
   node;
 
   constructor(path, silence, settings) {
-    this.registry = new Registry(settings, { isSticky: true });
+    this.registry = new Registry(settings, { isSticky: true, isLongLived: true });
     this.headers = { Accept: "text/event-stream" };
     Object.assign(this, { path, silence });
   }
@@ -54,6 +54,7 @@ export class Stream {
     this.problem = error;
     this.node = undefined;
     this.lost();
+    this.warnIfCutOff(error);
     return false;
   }
 
@@ -144,6 +145,7 @@ export class Stream {
     if (error instanceof Unavailable) return this.pause(GATHER_MS);
     this.problem = error;
     if (isRefusal(error) && (await this.refused(error))) return;
+    this.warnIfCutOff(error);
 
     // All clients of a node lose it at the same moment. If it stops, it completes its answers, perhaps thousands.
     const isBroken = this.hasEvents && !(error instanceof EndOfStream);

@@ -1,8 +1,9 @@
 // What the streams of services and of followed znodes have in common: how they start, with or without a quorum.
 
+import { now } from "./calls.js";
 import { Connection } from "./connection.js";
 import { Unavailable } from "./errors.js";
-import { ANSWER_MS, EndOfStream, OPEN_MS, Stream } from "./stream.js";
+import { ANSWER_MS, EndOfStream, OPEN_MS, Stream, log } from "./stream.js";
 import { findNewest } from "./survey.js";
 
 // The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it counts
@@ -14,6 +15,8 @@ const SILENCE_MS = 25_000;
 // A subscriber that may start from a stale state tries all endpoints within about this time. With the survey, it then takes
 // less than 5 s to find a lone survivor.
 const SEARCH_MS = 3_000;
+// How long a state may be stale without a warning. It is a provider's default TTL.
+const STALE_WARNING_MS = 15_000;
 
 /**
  * A stream that keeps the states of its subscribers up to date. A subclass has these methods:
@@ -23,11 +26,16 @@ const SEARCH_MS = 3_000;
  * - `take(name, data)` handles an event, and throws if the response is of no further use.
  * - `reached(position)` notes that all changes up to a zxid have arrived.
  * - `forgetPosition()` makes the next request ask for whole states.
+ * - `subjects()` returns the names of the subscribers that have a state. The others report an outage by throwing.
  */
 export class Subscription extends Stream {
   /** Whether the current request asks for a stale state. */
   isFallback = false;
   #isOldCluster = false;
+  /** @type {number | undefined} */
+  #failingSince;
+  /** @type {string | undefined} What the warning about the current outage has named, if there was one. */
+  #warnedOf;
 
   /**
    * @param {string} path
@@ -67,6 +75,23 @@ export class Subscription extends Stream {
 
     this.abandon(reply.connection);
     throw new EndOfStream(`${reply.connection.node.endpoint} has ended its answer`);
+  }
+
+  /** @param {Error & {code?: string}} error */
+  warnIfCutOff(error) {
+    this.#failingSince ??= now();
+    if (this.#warnedOf || now() - this.#failingSince < STALE_WARNING_MS) return;
+    const [first, ...others] = this.subjects();
+    if (!first) return;
+
+    this.#warnedOf = others.length ? `${first} and ${others.length} more` : first;
+    log(`the subscription to ${this.#warnedOf} is stale, but the client keeps trying: ${error.message || error.code}`);
+  }
+
+  /** Notes that a node with a quorum has confirmed the states. */
+  noteCurrent() {
+    if (this.#warnedOf) log(`the subscription to ${this.#warnedOf} is up to date again`);
+    this.#failingSince = this.#warnedOf = undefined;
   }
 
   async #open() {

@@ -1,10 +1,10 @@
 // Finds the node with the newest state in a cluster that may have lost its quorum.
 
-import dns from "node:dns";
 import { json } from "node:stream/consumers";
-import { promisify } from "node:util";
 
 import { Connection } from "./connection.js";
+import { HEAD_START_MS } from "./dialer.js";
+import { hostOf } from "./names.js";
 import { sleep } from "./stream.js";
 
 // How long the nodes have to say how new their states are.
@@ -32,8 +32,11 @@ export async function findNewest(registry) {
     states.push({ zxid: (await json(response)).zxid, age, node: connection.node });
   };
   const askEachAddress = async endpoint => {
-    const found = await promisify(dns.lookup)(registry.urls.get(endpoint).hostname.replace(/^\[|\]$/g, ""), { all: true });
-    await Promise.allSettled(found.map(({ address }) => ask({ endpoint, address })));
+    const lookup = registry.names.lookUp(hostOf(registry.urls.get(endpoint))).catch(() => undefined);
+    // A connection without an address can fall back to an old one.
+    const fallback = Promise.race([lookup, sleep(HEAD_START_MS)]).then(found => found || ask({ endpoint }));
+    const current = lookup.then((found = []) => Promise.allSettled(found.map(address => ask({ endpoint, address }))));
+    await Promise.allSettled([fallback, current]);
   };
   await Promise.race([Promise.allSettled(registry.endpoints.map(askEachAddress)), deadline]);
 

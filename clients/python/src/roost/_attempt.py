@@ -9,15 +9,13 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from . import _tls
+from ._dialer import Dialer
 from ._errors import ERROR_TYPES, KeyForgotten, RoostError
 from ._failures import Node
 from ._http import Connection, Response
-from ._io import Interest, SocketSteps, now
+from ._io import MixedSteps, SocketSteps, Steps, Wait, now
 from ._registry import Registry
 from ._write import Write
-
-# How long a TCP connection may take. The kernel's own retries become too rare to notice that a partition has healed.
-CONNECT_S = 3.0
 
 
 class Request(NamedTuple):
@@ -61,7 +59,7 @@ class Attempt:
         self.connection = route if isinstance(route, Connection) else None
         self.is_reused = not isinstance(route, Node)
         self.started_at = now()
-        self.interest: Interest = (-1, False)
+        self.wait = Wait([], self.started_at)
         self.reply: Reply | None = None
         self.error: Exception | None = None
 
@@ -74,12 +72,12 @@ class Attempt:
 
     @property
     def is_connected(self) -> bool:
-        return self.connection is not None and self.connection.is_established
+        return self.connection is not None
 
     def advance(self) -> bool:
         """Does what is possible without waiting. Returns whether the attempt has finished."""
         try:
-            self.interest = next(self._steps)
+            self.wait = Wait.of(next(self._steps))
             return False
         except StopIteration:
             return True
@@ -108,11 +106,11 @@ class Attempt:
 
         # A connection is only busy once it has sent a request, so its TLS handshake is complete.
         connection = self._predecessor.connection
-        if connection is not None and connection.is_established and not connection.is_free:
+        if connection is not None and not connection.is_free:
             with contextlib.suppress(OSError, RoostError):  # The session expires.
                 connection.socket.send(self._encode(connection, {**self._registry.login(), **self._request.headers}))
 
-    def _run(self, avoided: Sequence[Node]) -> SocketSteps[None]:
+    def _run(self, avoided: Sequence[Node]) -> MixedSteps[None]:
         request = self._request
         headers = {**self._registry.login(), **request.headers}
         if request.write is not None:
@@ -126,7 +124,7 @@ class Attempt:
             return
 
         response = yield from self._send(connection, headers)
-        self._registry.seen_zxid = int(response.headers.get("roost-zxid", self._registry.seen_zxid))
+        self._registry.note_response(response.headers)
         if not self.is_reused:
             self._registry.note_tls_session(connection)
 
@@ -137,45 +135,52 @@ class Attempt:
         else:
             self.reply = Reply(json.loads((yield from response.read()).decode() or "{}"), self.started_at)
 
-    def _hand_over(self) -> SocketSteps[Connection]:
+    def _hand_over(self) -> Steps[Connection]:
         self._is_superseded = True
         while not self.advance():
-            yield self.interest
+            yield self.wait
 
         if self.connection is None or not self.connection.is_free:
             raise ConnectionError(f"{self.node.endpoint} has closed the connection")
         return self.connection
 
-    def _connect(self, avoided: Sequence[Node]) -> SocketSteps[Connection]:
-        endpoint = self._registry.endpoints[self.node.endpoint]
-        addresses = [self.node.address] if self.node.address else (yield from endpoint.resolve())
-        ranks = {node: rank for rank, node in enumerate(avoided)}
-        nodes = [Node(self.node.endpoint, address) for address in addresses]
-        nodes.sort(key=lambda node: ranks.get(node, -1))
-
-        for node in nodes:
-            try:
-                connection = yield from self._connect_to(node, endpoint.port)
+    def _connect(self, avoided: Sequence[Node]) -> MixedSteps[Connection]:
+        dialer = Dialer(self._registry, self.node, avoided)
+        while self.connection is None:
+            connection = yield from dialer.connect()
+            self.node = connection.node
+            if not dialer.is_old(self.node.address):
+                self.connection = connection
+                yield from self._secure(connection)
                 break
-            except OSError:
-                if self.connection is not None:
-                    self.connection.close()
-                if node is nodes[-1]:
-                    raise
 
-        if endpoint.is_secure:
-            yield from self._registry.start_tls(connection, is_urgent=self._request.url.startswith("/v1/sessions/"))
-        return connection
-
-    def _connect_to(self, node: Node, port: int) -> SocketSteps[Connection]:
-        self.node = node
-        self.connection = Connection(node)
-        deadline = now() + CONNECT_S
-        for interest in self.connection.connect(port):
-            if now() >= deadline:
-                raise TimeoutError(f"cannot connect to {node.endpoint}")
-            yield interest
+            # The attempt does not own this connection yet, or else a deregistration could be pipelined on it.
+            try:
+                yield from self._secure(connection)
+                yield from self._verify_cluster(connection)
+                self.connection = connection
+            except (OSError, ValueError) as error:
+                dialer.reject(self.node.address, error)
+            finally:
+                if self.connection is None:
+                    connection.close()
         return self.connection
+
+    def _secure(self, connection: Connection) -> SocketSteps[None]:
+        if self._registry.endpoints[self.node.endpoint].is_secure:
+            yield from self._registry.start_tls(connection, is_urgent=self._request.url.startswith("/v1/sessions/"))
+
+    def _verify_cluster(self, connection: Connection) -> SocketSteps[None]:
+        """Checks, without sending credentials, that an old address still leads to the same cluster."""
+        endpoint = self._registry.endpoints[self.node.endpoint]
+        request = f"HEAD {endpoint.prefix}/healthz HTTP/1.1\r\nHost: {endpoint.authority}\r\n\r\n"
+        response = yield from connection.exchange(request.encode(), self._check)
+        yield from response.read()
+
+        if response.headers.get("roost-cluster") != self._registry.names.cluster_id:
+            raise ConnectionError(f"{self.node.address} does not identify itself as a node of this cluster")
+        if not connection.is_free:
+            raise ConnectionError(f"{self.node.address} has closed the connection")
 
     def _send(self, connection: Connection, headers: dict[str, str]) -> SocketSteps[Response]:
         message = self._encode(connection, headers)

@@ -113,8 +113,8 @@ class Call:
                 if (next_at := self._next_at()) <= now():
                     self._retry()
                 else:
-                    interests = [attempt.interest for attempt in self._open]
-                    yield Wait(interests, min(next_at, self._deadline), self._cancellations)
+                    timer = Wait([], min(next_at, self._deadline))
+                    yield Wait.for_any([timer, *(attempt.wait for attempt in self._open)], self._cancellations)
             raise self._unavailable() from self._problem
         finally:
             self._abandon()

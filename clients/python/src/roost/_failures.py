@@ -12,7 +12,7 @@ MEMORY_S = 60.0
 
 
 class Node(NamedTuple):
-    """One address of an endpoint. The address is empty if the endpoint's name has not been resolved."""
+    """One address of an endpoint. The address is empty until one has accepted a connection."""
 
     endpoint: str
     address: str = ""
@@ -28,6 +28,7 @@ def record(node: Node) -> None:
 
 def clear(node: Node) -> None:
     _failed_at.pop(node, None)
+    _failed_at.pop(Node(node.endpoint), None)
 
 
 def is_failing(node: Node) -> bool:
@@ -41,5 +42,5 @@ def recent() -> list[Node]:
         if is_failing(node):
             failures.append(node)
         else:
-            clear(node)
+            _failed_at.pop(node, None)
     return failures

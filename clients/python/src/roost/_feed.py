@@ -194,6 +194,10 @@ class Feed(Subscription):
 
         if self._is_fallback:
             raise RoostError("stale", "the node has no quorum", is_temporary=True)
+        self._note_current()
+
+    def _subjects(self) -> list[str]:
+        return [watch.target.path for watch in self._all() if watch.has_state]
 
     def _merge(self) -> None:
         """Moves the watches to another feed if possible."""

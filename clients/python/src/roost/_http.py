@@ -33,7 +33,6 @@ class Connection:
         self.node = node
         self.socket = socket.socket(socket.AF_INET6 if ":" in node.address else socket.AF_INET)
         self.socket.setblocking(False)
-        self.is_established = False
         # Whether the connection is ready for a request.
         self.is_free = False
         self._received = b""
@@ -51,7 +50,7 @@ class Connection:
             raise OSError(code, os.strerror(code))
 
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.is_established = self.is_free = True
+        self.is_free = True
 
     def start_tls(self, secured: ssl.SSLSocket) -> SocketSteps[None]:
         self.socket = secured
@@ -81,7 +80,7 @@ class Connection:
             check()
 
         while True:
-            response = Response(self, (yield from self.read_until(b"\r\n\r\n")))
+            response = Response(self, (yield from self.read_until(b"\r\n\r\n")), request.startswith(b"HEAD "))
             if response.status >= 200:
                 return response
 
@@ -125,7 +124,7 @@ class Connection:
 class Response:
     """A response whose body is still to be read. The names of its headers are in lower case."""
 
-    def __init__(self, connection: Connection, head: bytes) -> None:
+    def __init__(self, connection: Connection, head: bytes, omits_body: bool) -> None:
         status_line, *lines = head.decode("latin-1").split("\r\n")
         if not status_line.startswith("HTTP/1."):
             raise ConnectionError(f"{connection.node.endpoint} does not respond with HTTP")
@@ -143,6 +142,8 @@ class Response:
         self._keeps_alive = status_line.startswith("HTTP/1.1") and "close" not in headers.get("connection", "").lower()
         # The rest of the body or of the current chunk. It is negative if the body ends with the connection.
         self._left = 0 if self._is_chunked or self.status in (204, 304) else int(headers.get("content-length", -1))
+        if omits_body:
+            self._is_chunked, self._left = False, 0
 
     def read_some(self) -> SocketSteps[bytes]:
         """Returns the next part of the body, or nothing at its end."""

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import select
 import socket
 import threading
 import time
 from collections.abc import Generator, Sequence
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, TypeVar, Union, cast
 
 from ._cancellation import Cancellation
 from ._errors import RoostError
@@ -40,10 +41,21 @@ class Wait(NamedTuple):
     until: float
     cancellations: Sequence[Cancellation] = ()
 
+    @staticmethod
+    def of(step: Interest | Wait) -> Wait:
+        return step if isinstance(step, Wait) else Wait([step], math.inf)
 
-# Work on one socket, and work that also keeps the time.
+    @staticmethod
+    def for_any(waits: Sequence[Wait], cancellations: Sequence[Cancellation] = ()) -> Wait:
+        """Combines waits that have no cancellations of their own."""
+        interests = [interest for wait in waits for interest in wait.interests]
+        return Wait(interests, min(wait.until for wait in waits), cancellations)
+
+
+# Work on one socket, work that also keeps the time, and work that consists of both.
 SocketSteps = Generator[Interest, None, T]
 Steps = Generator[Wait, None, T]
+MixedSteps = Generator[Union[Interest, Wait], None, T]  # noqa: UP007 (Python 3.9 evaluates this)
 
 
 class Forked(RoostError):

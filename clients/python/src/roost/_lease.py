@@ -69,7 +69,7 @@ class Lease:
     """One session. Until `hold` is called, nothing relies on it, so it outlasts any outage."""
 
     def __init__(self, settings: Settings, ttl: float, subject: str) -> None:
-        self.registry = Registry(settings)
+        self.registry = Registry(settings, is_long_lived=True)
         self.ttl = ttl
         self.token = ""
         self.ended = Cancellation(self.is_over)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import atexit
 import contextlib
-import errno
 import hashlib
 import multiprocessing.process
 import os
@@ -20,9 +19,10 @@ from types import FrameType
 from typing import Any, Callable, Iterator, Mapping, Optional
 
 from . import _stream
+from ._address_check import AddressCheck, is_here
 from ._attempt import Attempt, Request
 from ._calls import Call
-from ._errors import RoostError, Unavailable, error_code, error_status
+from ._errors import RoostError, Unavailable, error_code, error_status, is_refusal
 from ._events import Event
 from ._io import now
 from ._settings import Settings
@@ -104,7 +104,7 @@ class Registration(Stream):
 
     def _has_moved(self) -> bool:
         """Returns whether this machine has lost the address from which the registry chose the host."""
-        return bool(self._chosen) and "host" not in self._body and not _is_here(self._address)
+        return bool(self._chosen) and "host" not in self._body and not is_here(self._address)
 
     def _fields(self) -> dict[str, object]:
         if self._has_moved():
@@ -124,6 +124,12 @@ class Registration(Stream):
         super()._note_problem(error)
         if self._has_moved() or self._closed.is_set() and error_code(error) != "timeout":
             raise RoostError("cancelled", "the request is no longer needed")
+
+    def _warn_if_cut_off(self, error: Exception) -> None:
+        is_overdue = self._renewed_at and now() >= self._renewed_at + 4 * self._heartbeat_s
+        if is_overdue and not (self._is_late or self.ended or self._closed.is_set() or is_refusal(error)):
+            self._is_late = True
+            log.warning("%s may no longer be registered, but the client keeps trying: %s", self._name, self._no_answer())
 
     def _register(self) -> None:
         """Registers, and ends the request. While it is open, the registry would keep the provider registered even if the
@@ -168,6 +174,7 @@ class Registration(Stream):
             # Another node may see another address, for example that of a proxy.
             self._chosen, self._address = {"id": data["id"], "host": data["host"]}, address
             self._warn_of_other_address(data["host"])
+            self._address_check = AddressCheck(self._name, data["host"], int(str(self._body["port"])))
 
         # There are four signs of life per ttl.
         self._heartbeat_s = data.get("timeout_ms", self._ttl_ms) / 4000
@@ -179,6 +186,8 @@ class Registration(Stream):
         self.ended, self._is_late = None, False
         self._is_registered, self._renewed_at = True, now()
         self._answered.set()
+        if self._body.get("status", "up") == "up" and not self._is_drained and not self._closed.is_set():
+            self._address_check.run()
 
     def _renew(self) -> None:
         """Sends a heartbeat, and waits until the next one is due."""
@@ -316,6 +325,7 @@ class Registration(Stream):
             super()._begin()
             self._answered = threading.Event()
             self._session = self._token = ""
+            self._renewed_at = 0.0
         self._pid, self.ended = os.getpid(), None
         # The workers of a server have one address. They share the registration, which ends with the last of them.
         key = self._headers["Idempotency-Key"] = self._holders.join()
@@ -520,13 +530,3 @@ def _at_end(close: Callable[[], None]) -> None:
         from multiprocessing.util import Finalize
 
         Finalize(None, close, exitpriority=0)
-
-
-def _is_here(address: Any) -> bool:
-    """Returns whether this machine still has the address of a socket."""
-    with socket.socket(socket.AF_INET6 if ":" in address[0] else socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.bind((address[0], 0, *address[2:]))
-        except OSError as error:
-            return error.errno != errno.EADDRNOTAVAIL
-    return True

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import encodings.idna  # noqa: F401 (a fork while a lookup imports it would block the child for ever)
-import ipaddress
 import random
-import socket
 import ssl
-import threading
 import urllib.parse
 import weakref
+from collections.abc import Mapping
 
-from . import _failures, _tls
+from . import _failures, _files, _tls
 from ._errors import RoostError
 from ._http import Connection
-from ._io import SocketSteps, Waker
+from ._io import SocketSteps
+from ._names import shared_names
 from ._settings import Settings
 
 # How many idle connections are kept. Further ones are closed.
@@ -41,46 +39,6 @@ class Endpoint:
         self.prefix = url.path.rstrip("/")
         host = f"[{self.host}]" if ":" in self.host else self.host
         self.authority = host if self.port == 80 else f"{host}:{self.port}"
-        # The attempts that wait for the name's addresses, each with a list that takes the outcome.
-        self._waiting: dict[Waker, list[list[str] | OSError]] = {}
-
-    def resolve(self) -> SocketSteps[list[str]]:
-        """Returns the IP addresses. A name needs a thread, because the system's resolver blocks."""
-        with contextlib.suppress(ValueError):
-            return [str(ipaddress.ip_address(self.host))]
-
-        outcomes: list[list[str] | OSError] = []
-        with contextlib.closing(Waker()) as waker:
-            self._waiting[waker] = outcomes
-            try:
-                self._start_lookup()
-                while not outcomes:
-                    yield waker.interest
-            finally:
-                del self._waiting[waker]
-
-        if isinstance(outcomes[0], OSError):
-            raise outcomes[0]
-        return outcomes[0]
-
-    def _start_lookup(self) -> None:
-        try:
-            threading.Thread(target=self._look_up, name="roost lookup", daemon=True).start()
-        except RuntimeError:
-            # Python 3.12 starts no threads while the program exits.
-            self._look_up()
-
-    def _look_up(self) -> None:
-        """Serves all waiting attempts. If the name server is slow, the one that has asked may have been replaced."""
-        outcome: list[str] | OSError
-        try:
-            outcome = [str(entry[4][0]) for entry in socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)]
-        except OSError as error:
-            outcome = error
-
-        for waker, outcomes in self._waiting.copy().items():
-            outcomes.append(outcome)
-            waker.wake()
 
 
 def _close_all(connections: list[Connection]) -> None:
@@ -92,11 +50,14 @@ def _close_all(connections: list[Connection]) -> None:
 class Registry:
     """One user's access to a cluster. Threads can share it."""
 
-    def __init__(self, settings: Settings | None = None) -> None:
+    def __init__(self, settings: Settings | None = None, is_long_lived: bool = False) -> None:
         self.settings = settings = settings or Settings.from_environment()
         # The order is random, so that many clients do not all start at the first node.
         shuffled = random.sample(settings.endpoints, len(settings.endpoints))
         self.endpoints = {text: Endpoint(text, settings.name("endpoints")) for text in shuffled}
+        hosts = frozenset(endpoint.host for endpoint in self.endpoints.values())
+        self.names = shared_names(frozenset(self.endpoints), hosts)
+        self._should_prefetch = is_long_lived
         # The zxid of the latest response.
         self.seen_zxid = 0
         # Whether an idle connection is used even though another request has failed at its node.
@@ -106,18 +67,21 @@ class Registry:
         self._idle: list[Connection] = []
         weakref.finalize(self, _close_all, self._idle)
 
+    def note_response(self, headers: Mapping[str, str]) -> None:
+        self.seen_zxid = int(headers.get("roost-zxid", self.seen_zxid))
+        if cluster_id := headers.get("roost-cluster"):
+            self.names.cluster_id = cluster_id
+            if self._should_prefetch:
+                self._should_prefetch = False
+                self.names.prefetch()
+
     def login(self) -> dict[str, str]:
         """Returns the header that logs in. Reads the file each time: its password may have been replaced."""
-        text, place = self.settings.auth, self.settings.name("auth")
+        text = self.settings.auth
         if not text:
             if not self.settings.auth_file:
                 return {}
-            place = self.settings.auth_file
-            try:
-                with open(place, encoding="utf-8-sig") as file:
-                    text = file.read().rstrip("\r\n")
-            except (OSError, ValueError) as error:
-                raise RoostError("bad_credentials", f"cannot read {place}: {error}") from None
+            text = _files.read(self.settings, "auth_file", "utf-8-sig", "strict").rstrip("\r\n")
 
         if ":" in text:
             return {"Authorization": f"Basic {base64.b64encode(text.encode()).decode()}"}
@@ -126,6 +90,7 @@ class Registry:
         text = text.strip()
         if not text or not text.isascii() or not text.isprintable():
             # The text itself may be a secret.
+            place = self.settings.name("auth") if self.settings.auth else self.settings.auth_file
             raise RoostError("bad_credentials", f"{place}: expected NAME:PASSWORD or a token")
         return {"Authorization": f"Bearer {text}"}
 

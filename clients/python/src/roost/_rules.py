@@ -238,17 +238,17 @@ class Instances:
                     return self._targets[address].provider
         return None
 
-    def report(self, provider: Provider, is_ok: bool, now_ms: int) -> None:
-        """Notes how a call ended. One success is enough to be chosen again."""
+    def report(self, provider: Provider, is_ok: bool, now_ms: int) -> bool:
+        """Notes how a call ended, and returns whether that starts the avoidance. One success is enough to be chosen again."""
         address = str(provider)
         target = self._targets.get(address)
         if target is None or target.provider.incarnation != provider.incarnation:
-            return
+            return False
 
         previous_rank = target.rank
         target.failures = 0 if is_ok else target.failures + 1
         if target.rank == previous_rank:
-            return
+            return False
 
         self._by_rank[previous_rank].discard(address)
         self._by_rank[target.rank].add(address, target.provider.weight)
@@ -256,6 +256,7 @@ class Instances:
             del self._probes[address]
         else:
             self._probes[address] = now_ms + PROBE_MS
+        return not is_ok
 
     def due(self, now_ms: int) -> list[Provider]:
         """Returns the failing providers to probe now. Each is due again some time later."""

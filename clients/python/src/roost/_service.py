@@ -15,7 +15,7 @@ from ._attempt import Request
 from ._calls import Call
 from ._errors import RoostError
 from ._io import Forked
-from ._rules import Instances, Provider
+from ._rules import FAILURES_MAX, Instances, Provider
 from ._settings import Settings
 from ._stream import ANSWER_S, log
 from ._subscription import REFRESH_S, Subscription
@@ -32,6 +32,8 @@ STALE_PAUSE_MS = 1000
 RECONNECT_MS = 3000
 # How often a loop over the changes checks whether expired providers are still to be kept.
 GUARD_CHECK_S = 1.0
+# A service logs at most one avoided provider in this time.
+AVOIDANCE_LOG_MS = 60_000
 WATCH_PATH = "/v1/watch"
 
 T = TypeVar("T")
@@ -71,6 +73,7 @@ class Service:
         self._is_inherited = self._awaits_refresh = False
         # How often the service has been closed, and how many open clients have used it.
         self._closings = self._clients = 0
+        self._quiet_until_ms = 0
 
     def _begin(self) -> None:
         """Replaces the locks after a fork, which does not copy their state. The list stays, for the case of an outage."""
@@ -231,7 +234,10 @@ class Service:
 
     def _report(self, provider: Provider, is_ok: bool) -> None:
         with self._lock:
-            self._instances.report(provider, is_ok, _now_ms())
+            if not self._instances.report(provider, is_ok, _now_ms()) or _now_ms() < self._quiet_until_ms:
+                return
+            self._quiet_until_ms = _now_ms() + AVOIDANCE_LOG_MS
+        log.warning("avoiding %s of %s after %s failed calls in a row", provider, self.name, FAILURES_MAX)
 
     def request(self, call: Callable[[Provider], T], attempts: int = ATTEMPTS) -> T:
         """Calls a provider, and if `call` raises an exception, another one. Returns what `call` returns. Give `call` a time
@@ -406,6 +412,10 @@ class _Feed(Subscription):
             service._set_confirmed(self._confirms(service))
         if self._is_stale:
             raise RoostError("stale", "the node has no quorum", is_temporary=True, retry_after_ms=STALE_PAUSE_MS)
+        self._note_current()
+
+    def _subjects(self) -> list[str]:
+        return [service.name for service in self._services if service._answered.is_set()]
 
     def _lost(self) -> None:
         for service in self._services:

@@ -21,10 +21,11 @@ class Settings:
 
     endpoints: tuple[str, ...]
     auth: str | None = field(default=None, repr=False)
-    auth_file: str | None = None
-    ca: str | None = None
-    cert: str | None = None
-    key: str | None = None
+    # By mistake, these can hold a secret instead of its file name.
+    auth_file: str | None = field(default=None, repr=False)
+    ca: str | None = field(default=None, repr=False)
+    cert: str | None = field(default=None, repr=False)
+    key: str | None = field(default=None, repr=False)
     is_from_environment: bool = False
 
     @staticmethod
@@ -41,4 +42,6 @@ class Settings:
 
     def name(self, option: str) -> str:
         """Returns what an error message calls `option`."""
-        return f"ROOST_{option.upper()}" if self.is_from_environment else f"`{option}`"
+        variable = f"ROOST_{option.upper()}"
+        is_overridden = option != "endpoints" and getattr(self, option) not in (None, os.environ.get(variable))
+        return variable if self.is_from_environment and not is_overridden else f"`{option}`"

@@ -41,7 +41,7 @@ class Stream:
     _hold_s = 0.0
 
     def __init__(self, path: str, silence_s: float, settings: Optional[Settings] = None) -> None:
-        self._registry = Registry(settings)
+        self._registry = Registry(settings, is_long_lived=True)
         self._path, self._silence_s = path, silence_s
         self._headers = {"Accept": "text/event-stream"}
         self._begin()
@@ -78,6 +78,7 @@ class Stream:
         log.info("%s: trying again after: %s", self._path, error)
         self._node = None
         self._lost()
+        self._warn_if_cut_off(error)
 
     @contextlib.contextmanager
     def _reading(self, response: Response) -> Iterator[None]:
@@ -151,6 +152,7 @@ class Stream:
         log.info("%s: connecting again after: %s", self._path, error)
         if isinstance(error, RoostError) and not error.is_temporary:
             self._refused(error)
+        self._warn_if_cut_off(error)
 
         # All clients of a node lose it at the same moment. If it stops, it completes its answers, perhaps thousands.
         spread_s = min(self._silence_s / 4, _calls.PAUSE_S_MAX)
@@ -176,6 +178,10 @@ class Stream:
 
     def _lost(self) -> None:
         """Called when a connection has ended, or could not be opened."""
+
+    def _warn_if_cut_off(self, error: Exception) -> None:
+        """Called after each failure. Logs one warning if the failures have lasted for too long."""
+        raise NotImplementedError
 
     def _start_thread(self) -> None:
         # Other greenlets run while a thread starts, and a lock from before gevent's patching does not exclude them.

@@ -9,8 +9,9 @@ from ._attempt import Request
 from ._errors import RoostError, Unavailable, error_code
 from ._failures import Node
 from ._http import Response
+from ._io import now
 from ._settings import Settings
-from ._stream import Stream
+from ._stream import Stream, log
 from ._survey import find_newest
 
 # The keep-alive interval that the client requests, and how long a node that has agreed to it may be silent before it
@@ -24,6 +25,8 @@ SILENCE_S = 25.0
 SEARCH_S = 3.0
 # How long a forked process waits for the current state before it uses its parent's.
 REFRESH_S = 5.0
+# How long a state may be stale without a warning. It is a provider's default TTL.
+STALE_WARNING_S = 15.0
 
 
 class Subscription(Stream):
@@ -36,6 +39,12 @@ class Subscription(Stream):
         self._is_fallback = False
         self._is_old_cluster = False
         self._failed_attempts = 0
+
+    def _begin(self) -> None:
+        super()._begin()
+        self._failing_since: float | None = None
+        # What the warning about the current outage has named, if there was one.
+        self._warned_of = ""
 
     def _run(self) -> None:
         super()._run()
@@ -113,6 +122,26 @@ class Subscription(Stream):
         # A single endpoint may stand for several nodes.
         if self._failed_attempts >= max(len(self._registry.endpoints), 3):
             self._note_outage()
+
+    def _warn_if_cut_off(self, error: Exception) -> None:
+        if self._failing_since is None:
+            self._failing_since = now()
+        if self._warned_of or now() - self._failing_since < STALE_WARNING_S or not (names := self._subjects()):
+            return
+
+        self._warned_of = names[0] if len(names) == 1 else f"{names[0]} and {len(names) - 1} more"
+        log.warning("the subscription to %s is stale, but the client keeps trying: %s", self._warned_of, error)
+
+    def _note_current(self) -> None:
+        """Notes that a node with a quorum has confirmed the states."""
+        if self._warned_of:
+            log.warning("the subscription to %s is up to date again", self._warned_of)
+        self._failing_since = None
+        self._warned_of = ""
+
+    def _subjects(self) -> list[str]:
+        """Returns the names of the subscribers that have a state. The others report an outage by raising an error."""
+        raise NotImplementedError
 
     def _request(self) -> Request:
         """Returns the request for the current subscribers."""

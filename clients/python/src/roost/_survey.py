@@ -7,8 +7,9 @@ import json
 import random
 
 from ._attempt import Attempt, Request
+from ._dialer import HEAD_START_S
 from ._failures import Node
-from ._io import SocketSteps, Wait, block, now
+from ._io import MixedSteps, Wait, block, now
 from ._registry import Registry
 
 # How long the nodes have to say how new their states are.
@@ -24,18 +25,27 @@ def find_newest(registry: Registry) -> Node | None:
     # The zxid and the negated age of each node's state.
     states: list[tuple[int, float, Node]] = []
 
-    def ask(node: Node) -> SocketSteps[None]:
+    def ask(node: Node) -> MixedSteps[None]:
         with contextlib.closing(Attempt(registry, VERSION, node)) as attempt:
             while not attempt.advance():
-                yield attempt.interest
+                yield attempt.wait
             if attempt.reply is not None:
                 response = attempt.reply.body
                 zxid = int(json.loads((yield from response.read()))["zxid"])
-                states.append((zxid, -float(response.headers.get("roost-age-ms", "inf")), node))
+                states.append((zxid, -float(response.headers.get("roost-age-ms", "inf")), attempt.node))
 
-    def ask_each_address(endpoint: str) -> SocketSteps[None]:
-        addresses = yield from registry.endpoints[endpoint].resolve()
-        tasks.extend(ask(Node(endpoint, address)) for address in addresses)
+    def ask_each_address(endpoint: str) -> MixedSteps[None]:
+        lookup = registry.names.by_host[registry.endpoints[endpoint].host].look_up()
+        slow_at = now() + HEAD_START_S
+        while not lookup.is_done() and now() < slow_at:
+            yield from lookup.wait(until=slow_at)
+
+        # An attempt without an address can fall back to an old one.
+        if not lookup.addresses:
+            tasks.append(ask(Node(endpoint)))
+        while not lookup.is_done():
+            yield from lookup.wait()
+        tasks.extend(ask(Node(endpoint, address)) for address in lookup.addresses)
 
     tasks = [ask_each_address(endpoint) for endpoint in registry.endpoints]
     _run_together(tasks, now() + SURVEY_S)
@@ -47,18 +57,18 @@ def find_newest(registry: Registry) -> Node | None:
     return random.choice(current) if current else max(states)[2]
 
 
-def _run_together(tasks: list[SocketSteps[None]], deadline: float) -> None:
+def _run_together(tasks: list[MixedSteps[None]], deadline: float) -> None:
     """Runs the tasks, which may add others, until the deadline. Ignores their errors."""
     try:
         while True:
-            interests = []
+            waits = []
             for task in tasks:
                 with contextlib.suppress(Exception):
-                    interests.append(next(task))
+                    waits.append(Wait.of(next(task)))
 
-            if not interests or now() >= deadline:
+            if not waits or now() >= deadline:
                 return
-            block(Wait(interests, deadline))
+            block(Wait.for_any([*waits, Wait([], deadline)]))
     finally:
         for task in tasks:
             task.close()

@@ -9,6 +9,7 @@ import socket
 import ssl
 import threading
 
+from . import _files
 from ._errors import RoostError
 from ._settings import Settings
 
@@ -22,14 +23,8 @@ _protocols_lock = threading.RLock()
 
 def context(settings: Settings) -> ssl.SSLContext:
     """Returns the context for a new connection. The files are read again if they have been replaced."""
-    versions = []
-    for option in "ca", "cert", "key":
-        path = getattr(settings, option)
-        try:
-            versions.append(os.stat(path).st_mtime if path else 0)
-        except OSError as error:
-            code = "bad_authority" if option == "ca" else "bad_credentials"
-            raise RoostError(code, f"cannot read {settings.name(option)}: {error}") from None
+    options = [option for option in ("ca", "cert", "key") if getattr(settings, option)]
+    versions = [_files.access(settings, option, os.path.getmtime) for option in options]
 
     # Loading is expensive, so clients with other endpoints or passwords share the result.
     files = Settings((), None, None, settings.ca, settings.cert, settings.key, settings.is_from_environment)
@@ -45,19 +40,39 @@ def _load(settings: Settings, _versions: tuple[object, ...]) -> ssl.SSLContext:
             # Without a password, OpenSSL would ask on the terminal for that of an encrypted key.
             loaded.load_cert_chain(settings.cert, settings.key, password="")
         except OSError as error:
-            options = f"{settings.name('cert')} and {settings.name('key')}"
-            raise RoostError("bad_credentials", f"{options}: expected a certificate and its key: {error}") from None
+            raise RoostError("bad_credentials", _identity_problem(settings, error)) from None
     return loaded
+
+
+def _identity_problem(settings: Settings, error: OSError) -> str:
+    """Returns why the client's certificate and key do not load. For most causes, OpenSSL says only "PEM lib"."""
+    options = "cert", "key" if settings.key else "cert"
+    cert, key = (_files.read(settings, option) for option in options)
+    cert_name, key_name = (_files.describe(settings, option) for option in options)
+
+    if "CERTIFICATE-----" not in cert:
+        if "PRIVATE KEY-----" in cert and "CERTIFICATE-----" in key:
+            return f"{cert_name} and {key_name} are swapped"
+        return f"{cert_name} has no certificate in PEM format"
+    if not key.strip():
+        return f"{key_name} is empty"
+    if "PRIVATE KEY-----" not in key:
+        return f"{key_name} has no key in PEM format" + ("" if settings.key else f": set {settings.name('key')}")
+    if re.search("BEGIN ENCRYPTED|4,ENCRYPTED", key):
+        return f"the key in {key_name} is encrypted: decrypt it with `openssl pkey`"
+    if "MISMATCH" in str(error):
+        return f"the key in {key_name} does not belong to the certificate in {cert_name}"
+    return f"{cert_name} and {key_name}: expected a certificate and its key: {error}"
 
 
 def _trust(settings: Settings) -> ssl.SSLContext:
     if settings.ca is None:
         return ssl.create_default_context()
 
+    # People join files that lack a final newline. An empty text would stand for the system's authorities.
+    text = "\n" + _files.read(settings, "ca").replace("-----BEGIN", "\n-----BEGIN")
     try:
-        with open(settings.ca, encoding="ascii", errors="ignore") as file:
-            # People join files that lack a final newline. An empty text would stand for the system's authorities.
-            return ssl.create_default_context(cadata="\n" + file.read().replace("-----BEGIN", "\n-----BEGIN"))
+        return ssl.create_default_context(cadata=text)
     except (OSError, ValueError) as error:
         raise RoostError("bad_authority", f"{settings.name('ca')}: {settings.ca} has no certificate: {error}") from None
 
