@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:compared nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments released-tests applications chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:compared nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments names diagnostics released-tests applications chaos)
 fi
 
 work=$target/clients
@@ -119,6 +119,10 @@ suite() {
     behaviours) install_roost_clients && cp "$here/node/behaviours.mjs" "$work/roost/" && "$python" "$here/python/behaviours.py" ;;
     # The libraries under gevent, eventlet, nock, Bun and global-agent, and with name servers that are down.
     environments) install_roost_clients && cp "$here/node/behaviours.mjs" "$work/roost/" && "$python" "$here/python/environments.py" ;;
+    # Nodes, commands and libraries while names fail and addresses change.
+    names) install_roost_clients && "$python" "$here/python/names.py" ;;
+    # The libraries' warnings, and their errors about files.
+    diagnostics) install_roost_clients && "$python" "$here/python/diagnostics.py" ;;
     # The current libraries with the tests of the latest release, or of another one (released-tests:COMMIT).
     released-tests*)
         install_roost_clients &&

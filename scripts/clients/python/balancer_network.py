@@ -193,14 +193,16 @@ class Nginx(Balancer):
 
 
 class Cluster:
-    """Three nodes in strict mode, in which no protection can hide an expiry."""
+    """Nodes in strict mode, in which no protection can hide an expiry."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, nodes=NODES):
+        self.nodes = nodes
         self.directory = directory
         self.processes = {}
 
-    def create(self):
-        for node in NODES:
+    def create(self, host="10.0.0.{}"):
+        """Initializes the cluster. `host` is the pattern for the members' names or addresses."""
+        for node in self.nodes:
             (self.directory / f"{node}.toml").write_text(f"""
                 node = {{ id = {node}, data_dir = "{self.directory}/{node}" }}
                 http.listen = "10.0.0.{node}:{PORT}"
@@ -209,17 +211,17 @@ class Cluster:
             """)
         self.start("/healthz")
 
-        members = [f"--member={node}=10.0.0.{node}:7081,10.0.0.{node}:{PORT}" for node in NODES]
-        Process("roost", "init", "--strict", *members, endpoint=f"10.0.0.1:{PORT}").expect_success()
+        members = [f"--member={node}={host.format(node)}:7081,{host.format(node)}:{PORT}" for node in self.nodes]
+        Process("roost", "init", "--strict", *members, endpoint=f"10.0.0.{self.nodes[0]}:{PORT}").expect_success()
 
     def start(self, check="/readyz"):
         """Starts or resumes every node that is not running, and waits until all nodes pass `check`."""
-        for node in NODES:
+        for node in self.nodes:
             if node not in self.processes:
                 self.processes[node] = Process("roost", "serve", "--config", self.directory / f"{node}.toml")
             self.processes[node].send_signal(signal.SIGCONT)
-        wait_for(lambda: all(self.request(node, "GET", check) for node in NODES), f"all nodes pass {check}")
-        self.responsive = list(NODES)
+        wait_for(lambda: all(self.request(node, "GET", check) for node in self.nodes), f"all nodes pass {check}")
+        self.responsive = list(self.nodes)
 
     def hang(self, node):
         self.responsive.remove(node)

@@ -257,8 +257,8 @@ def send_event(request, name, data, headers=""):
     request.wfile.write(f"HTTP/1.1 200 OK\r\n{headers}Transfer-Encoding: chunked\r\n\r\n{len(text):x}\r\n{text}\r\n".encode())
 
 
-def accept_registration(request, ttl_ms):
-    registered = {"id": "a", "host": "127.0.0.1", "session": "1", "token": "1.secret", "timeout_ms": ttl_ms}
+def accept_registration(request, ttl_ms, host="127.0.0.1"):
+    registered = {"id": "a", "host": host, "session": "1", "token": "1.secret", "timeout_ms": ttl_ms}
     send_event(request, "registered", registered, f"Roost-Heartbeats: {request.headers['Roost-Heartbeats']}\r\n")
     request.wfile.write(b"0\r\n\r\n")
 

@@ -10,13 +10,10 @@ import pathlib
 import random
 import signal
 import socket
-import socketserver
 import ssl
-import struct
 import subprocess
 import sys
 import tempfile
-import threading
 import urllib.request
 import uuid
 
@@ -26,6 +23,7 @@ import roost
 from behaviours import PROGRAMS, CountingLink, Program
 from calls import HERE, MockNode, MockRequest, in_both_languages
 from locks import Link, ProcessTest, ask
+from name_server import NameServer
 from suite import HTTP_ADDRESSES, PATIENCE_S, main, wait_for
 
 MODULES = pathlib.Path(os.environ["work"], "node/node_modules")
@@ -71,25 +69,8 @@ class Tunnel(Link):
             super().finish_request(client, address)
 
 
-class NameServer(socketserver.UDPServer):
-    """Resolves every name to 127.0.0.1. It is silent while it is down."""
-
-    def __init__(self, is_down=False):
-        self.host = f"127.53.{random.randrange(256)}.{random.randrange(1, 255)}"
-        self.is_down = is_down
-        super().__init__((self.host, 53), None)
-        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
-
-    def finish_request(self, request, client):
-        if self.is_down:
-            return
-
-        query = request[0]
-        question = query[12 : query.index(0, 12) + 5]
-        wants_ipv4 = question[-4:-2] == b"\0\1"
-        header = query[:2] + struct.pack("!5H", 0x8180, 1, wants_ipv4, 0, 0)
-        record = struct.pack("!3HIH4B", 0xC00C, 1, 1, 0, 4, 127, 0, 0, 1) if wants_ipv4 else b""
-        self.socket.sendto(header + question + record, client)
+def name_server(is_down=False):
+    return NameServer(f"127.53.{random.randrange(256)}.{random.randrange(1, 255)}", {"roost": ["127.0.0.1"]}, is_down)
 
 
 class EnvironmentTest(ProcessTest):
@@ -195,7 +176,7 @@ class NameServers(EnvironmentTest):
     def setUp(self):
         super().setUp()
         # With these, each lookup takes 5 s.
-        self.slow_servers = self.serve(NameServer(is_down=True)), self.serve(NameServer())
+        self.slow_servers = self.serve(name_server(is_down=True)), self.serve(name_server())
 
     def test_a_program_connects_while_the_first_name_server_is_down(self):
         steps = {
@@ -224,7 +205,7 @@ class NameServers(EnvironmentTest):
 
     @in_both_languages
     def test_subscriptions_stay_current_while_others_come_and_go_without_a_name_server(self):
-        server = self.serve(NameServer())
+        server = self.serve(name_server())
         link = self.serve(CountingLink())
         program = self.launch_with(self.language, [server], link.endpoint)
         for name in "kept", "closed", "looped":

@@ -1,0 +1,50 @@
+"""A small DNS server whose records and faults a test controls."""
+
+import ipaddress
+import socketserver
+import struct
+import threading
+
+RECORD_TYPES = {4: 1, 6: 28}
+SERVFAIL = 2
+NXDOMAIN = 3
+
+
+class NameServer(socketserver.UDPServer):
+    """Serves `records`, which map the first label of a name to its addresses.
+
+    It is silent while it is down, and responds with SERVFAIL while it is failing.
+    """
+
+    def __init__(self, host, records, is_down=False):
+        self.host = host
+        self.records = records
+        self.is_down = is_down
+        self.is_failing = False
+        # The names whose addresses it has sent.
+        self.resolved = set()
+        super().__init__((host, 53), None)
+        threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
+
+    def finish_request(self, request, client):
+        if self.is_down:
+            return
+
+        query = request[0]
+        labels = []
+        offset = 12
+        while length := query[offset]:
+            labels.append(query[offset + 1 : offset + 1 + length].decode())
+            offset += 1 + length
+        [wanted] = struct.unpack_from("!H", query, offset + 1)
+
+        code = SERVFAIL if self.is_failing else 0 if labels[0] in self.records else NXDOMAIN
+        answers = [
+            struct.pack("!3HIH", 0xC00C, wanted, 1, 0, len(address.packed)) + address.packed
+            for address in map(ipaddress.ip_address, [] if code else self.records[labels[0]])
+            if RECORD_TYPES[address.version] == wanted
+        ]
+        header = query[:2] + struct.pack("!5H", 0x8180 | code, 1, len(answers), 0, 0)
+        self.socket.sendto(header + query[12 : offset + 5] + b"".join(answers), client)
+        if answers:
+            self.resolved.add(".".join(labels))
