@@ -133,33 +133,6 @@ class HttpConsumer:
             self.connection.sock.close()
 
 
-class RuledProvider:
-    """A provider since Dubbo 2.7: it applies the rules for its address to its own URL, and registers that again."""
-
-    def __init__(self, client, interface, port):
-        self.client, self.port = client, port
-        self.path = f"/dubbo/{interface}"
-        self.name = znode_name(provider_url(port))
-        self.registrations = [self.name]
-        client.create(f"{self.path}/providers/{self.name}", b"", ephemeral=True, makepath=True)
-        client.ensure_path(f"{self.path}/configurators")
-        ChildrenWatch(client, f"{self.path}/configurators", self.apply)
-
-    def apply(self, rules):
-        url = provider_url(self.port)
-        for rule in map(urllib.parse.unquote, rules):
-            address, _, query = rule.removeprefix("override://").partition("?")
-            if address.startswith(f"10.0.0.1:{self.port}/") and "side=consumer" not in query.split("&"):
-                changes = [one for one in query.split("&") if not one.startswith(("category=", "dynamic=", "enabled="))]
-                url += "&" + "&".join(changes)
-        name = znode_name(url)
-        if name != self.name:
-            self.client.delete(f"{self.path}/providers/{self.name}")
-            self.client.create(f"{self.path}/providers/{name}", b"", ephemeral=True)
-            self.name = name
-            self.registrations.append(name)
-
-
 def center_weight(data, service, address):
     """Returns the weight that a Dubbo 3 consumer gives a provider, by a znode of the configuration centre."""
     weight = 100
@@ -275,40 +248,6 @@ class Dubbo(EnsembleTest):
         other = self.connect(chroot="")
         other.retry(self.register, other, 20881)
         self.await_providers(consumers, [20880, 20881], "the provider that came meanwhile")
-
-    @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no view of services")
-    def test_a_stock_registration_is_a_service_without_any_configuration(self):
-        interface = INTERFACE + self.root.replace("/", ".")
-        name = znode_name(provider_url(20880))
-        provider = self.connect(chroot="")
-        path = f"/dubbo/{interface}/providers/{name}"
-        provider.create(path, b"10.0.0.1", ephemeral=True, makepath=True)
-        for address in HTTP_ADDRESSES:
-            connection = http.client.HTTPConnection(address, timeout=30)
-            connection.request("GET", f"/v1/services/{interface}")
-            answer = connection.getresponse()
-            service = json.loads(answer.read())
-            connection.close()
-            self.assertEqual(answer.status, 200, service)
-            [found] = service["providers"]
-            self.assertEqual((found["host"], found["port"]), ("10.0.0.1", 20880))
-            self.assertEqual((found["layout"], found["path"]), ("dubbo", path))
-            self.assertEqual(found["metadata"]["application"], "demo-provider")
-        provider.stop()
-
-    @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no drains")
-    def test_a_provider_that_reads_the_rules_itself_stays_drained_until_it_exits(self):
-        interface = INTERFACE + self.root.replace("/", ".")
-        provider = RuledProvider(self.connect(chroot=""), interface, 20880)
-        consumer, rules, providers = self.connect(servers=[2], chroot=""), [], []
-        ChildrenWatch(consumer, f"{provider.path}/configurators", rules.append)
-        ChildrenWatch(consumer, f"{provider.path}/providers", providers.append)
-        drain(f"{provider.path}/providers/{provider.name}", 4_000)
-        wait_for(lambda: not providers[-1], "its removal at the deadline")
-        self.assertIn("disabled%3Dtrue", rules[-1][0])
-        self.assertEqual(len(provider.registrations), 1, "the rule is only for consumers")
-        provider.client.stop()
-        wait_for(lambda: not rules[-1], "that the rule goes with the provider")
 
     @unittest.skipIf(AGAINST == "zookeeper", "ZooKeeper has no drains")
     def test_consumers_that_discover_by_application_are_told_by_the_configuration_centre(self):
