@@ -436,9 +436,7 @@ impl Applications {
     /// instances per status, such as `DOWN_1_UP_12_`. A client that computes a different hash code
     /// from its own copy fetches the full list again.
     pub(super) fn version(&self) -> (Zxid, String) {
-        let counts = self.status_counts.iter().filter(|(_, count)| **count > 0);
-        let hash = counts.map(|(status, count)| format!("{status}_{count}_")).collect();
-        (self.version.unwrap_or_default(), hash)
+        (self.version.unwrap_or_default(), format_hash_code(&self.status_counts))
     }
 
     /// Returns the instances that match `query`. Returns `None` if there is no such application or
@@ -504,6 +502,20 @@ impl Applications {
             self.apps.iter().map(|(name, app)| (name.clone(), matching_instances(app, &predicate)));
         apps.filter(|(_, instances)| !instances.is_empty()).collect()
     }
+}
+
+fn format_hash_code(status_counts: &BTreeMap<&'static str, usize>) -> String {
+    let counts = status_counts.iter().filter(|(_, count)| **count > 0);
+    counts.map(|(status, count)| format!("{status}_{count}_")).collect()
+}
+
+/// Returns the `apps__hashcode` of only the `listed` instances.
+pub(super) fn hash_code_of(listed: &ListedApplications) -> String {
+    let mut status_counts: BTreeMap<&'static str, usize> = BTreeMap::new();
+    for (instance, _) in listed.iter().flat_map(|(_, instances)| instances) {
+        *status_counts.entry(instance.status).or_default() += 1;
+    }
+    format_hash_code(&status_counts)
 }
 
 /// Moves or adds to the end of `changes` the instances of `app` that have the host name and the

@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 use roost_cluster::node::PollingApi;
 use roost_core::types::{Code, Zxid, hash};
 
+use super::applications::hash_code_of;
 use super::body::{BodyWriter, decompressing_body};
 use super::format::Format;
 use super::instance::service_name;
@@ -166,6 +167,9 @@ fn render_body(
         }
         (Query::Instance(..), [(_, instances)]) => {
             out.text = page::render_single_instance(&instances[0].0, format);
+        }
+        (Query::Vip(_) | Query::SecureVip(_), _) => {
+            page::render_applications(&mut out, *version, &hash_code_of(listed), listed, format);
         }
         _ => page::render_applications(&mut out, *version, hash, listed, format),
     }

@@ -456,6 +456,45 @@ async fn a_status_that_a_client_sets_is_an_override() {
 }
 
 #[tokio::test]
+async fn an_instance_that_was_set_to_up_can_still_report_that_it_is_down() {
+    let fixture = Fixture::new().await;
+    let register = async |status: &str| {
+        assert_eq!(fixture.register(&spring_instance("i", 8080, status, 1)).await, 204);
+    };
+    let set = async |status: &str| {
+        let request_line = format!("PUT /eureka/apps/SHOP/i/status?value={status}");
+        assert_eq!(fixture.status(&request_line).await, 200);
+        assert_eq!(fixture.list("/eureka/apps").await.0, format!("{status}_1_"));
+    };
+
+    for earlier in ["UP", "OUT_OF_SERVICE"] {
+        register("UP").await;
+        set(earlier).await;
+        set("UP").await;
+
+        register("DOWN").await;
+        assert_eq!(fixture.list("/eureka/apps").await.0, "DOWN_1_", "after {earlier}");
+    }
+
+    // An instance that is not up by itself needs the override.
+    set("UP").await;
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
+async fn the_hash_code_of_a_vip_counts_only_its_instances() {
+    let fixture = Fixture::new().await;
+    let mut other = spring_instance("j", 8081, "DOWN", 1);
+    other["vipAddress"] = json!("other");
+    assert_eq!(fixture.register(&other).await, 204);
+    assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);
+
+    assert_eq!(fixture.list("/eureka/vips/shop").await.0, "UP_1_");
+    assert_eq!(fixture.list("/eureka/svips/none").await.0, "");
+    fixture.node.stop().await;
+}
+
+#[tokio::test]
 async fn a_restarting_client_does_not_clear_an_operators_status_override() {
     let fixture = Fixture::new().await;
     assert_eq!(fixture.register(&spring_instance("i", 8080, "UP", 1)).await, 204);

@@ -2,10 +2,11 @@
 
 use axum::extract::Request;
 
-use roost_cluster::node::Node;
+use roost_cluster::node::{Consistency, Node};
+use roost_core::policy::Kind;
 use roost_core::registry::{STATUS_DEFAULT, to_native_path};
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Op, SessionId, ZnodePath};
+use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
 
 use super::format::parse_instance;
 use super::instance::{
@@ -17,6 +18,9 @@ use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
 use crate::services::registration::{provider_path, register_in_order, renew_drained, set_run_id};
 use crate::services::{self, Caller, ServiceError, write};
+
+/// The reason of the status overrides that Eureka clients set.
+const OVERRIDE_REASON: &str = "set by a client of Eureka";
 
 /// What a heartbeat says about the client's own copy of its instance.
 #[derive(Clone, Copy)]
@@ -230,8 +234,31 @@ pub(super) async fn modify(
         }
     };
 
-    let status = status.map(|status| (status, "set by a client of Eureka"));
+    // The override that this request undoes may have been set through another node.
+    node.read(Consistency::Linearizable, Zxid(0)).await?;
+    if status == Some("up") && put_back_in_service(node, caller, &path).await {
+        return Ok(());
+    }
+
+    let status = status.map(|status| (status, OVERRIDE_REASON));
     services::set_status(node, caller, &path, status).await
+}
+
+/// Makes an instance `UP` without an override, and returns whether that was possible.
+///
+/// Deployment scripts undo `OUT_OF_SERVICE` by setting `UP`. Eureka still believes such an instance
+/// when it later reports `DOWN`, whereas an override would keep sending traffic to it.
+async fn put_back_in_service(node: &Node, caller: &Caller, path: &ZnodePath) -> bool {
+    let tree = node.local();
+    if tree.registered(path).is_none_or(|registered| registered["status"] != STATUS_DEFAULT) {
+        return false;
+    }
+
+    let patched = tree.patched(path);
+    let Some(name) = patched.by.get("/status") else { return true };
+    let policy = tree.policies().get(Kind::Overrides, name);
+    let is_from_eureka = policy.is_some_and(|policy| policy.reason == OVERRIDE_REASON);
+    is_from_eureka && services::set_status(node, caller, path, None).await.is_ok()
 }
 
 #[cfg(test)]
