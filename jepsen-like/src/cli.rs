@@ -25,7 +25,7 @@ use crate::report::{self, LookupReport};
 use crate::run::{RunResult, run};
 use crate::schedule::{Scenario, Schedule, parse_ms};
 use crate::sites::{self, SitesOptions, SitesResult};
-use crate::target::{AccessMode, ApRegistry, Etcd, Rnacos, Roost, System, ZooKeeper};
+use crate::target::{AccessMode, ApRegistry, Etcd, Eureka, Rnacos, Roost, System, ZooKeeper};
 use crate::workload::Workload;
 use baseline::{BaselineArgs, baseline};
 use demo::{demo, timeline};
@@ -43,7 +43,8 @@ const ALL_TARGETS: &str = "roost, roost-zk, roost-tuned, roost-etcd, roost-consu
                            roost-automatic, roost-automatic-strict, roost-strict, \
                            roost-zk-strict, roost-etcd-strict, roost-consul-strict, \
                            roost-zk-linearizable, roost-zk-linearizable-strict, ap-described, \
-                           ap-careful, rnacos, zookeeper, etcd";
+                           ap-careful, rnacos, zookeeper, etcd, eureka, eureka-tuned, \
+                           roost-eureka, roost-eureka-strict";
 
 /// The fault families that a schedule is generated from when `--faults` is not given.
 const DEFAULT_FAMILIES: &str = "network,process";
@@ -72,10 +73,12 @@ enum Verb {
         /// Path to the roost binary. Defaults to the one next to this binary.
         #[arg(long)]
         roost: Option<PathBuf>,
+        /// Also run a real Eureka cluster, tuned for quick propagation, in the first round.
+        #[arg(long)]
+        eureka: bool,
     },
-    /// Cut one zone off, and draw what each node's lookups return. This makes the picture in
-    /// roost's README, and takes under a minute per target. The default targets are roost-strict
-    /// and ap-careful.
+    /// Cut one zone off, and draw what each node's lookups return. This takes about a minute per
+    /// target. The default targets are roost-strict and ap-careful.
     Timeline {
         /// The SVG file to write.
         file: PathBuf,
@@ -170,8 +173,9 @@ struct TargetArgs {
     /// Comma-separated targets: roost, roost-zk, roost-tuned, roost-etcd, roost-consul,
     /// roost-automatic, roost-strict, roost-zk-strict, roost-etcd-strict, roost-consul-strict,
     /// roost-automatic-strict, roost-zk-linearizable, roost-zk-linearizable-strict, ap-described,
-    /// ap-careful, rnacos, zookeeper, etcd. Defaults to every installed target that supports the
-    /// workload, except the `roost-` variants.
+    /// ap-careful, rnacos, zookeeper, etcd, eureka, eureka-tuned, roost-eureka,
+    /// roost-eureka-strict. Defaults to every installed target that supports the workload, except
+    /// Eureka and the `roost-` variants.
     #[arg(long, value_delimiter = ',')]
     target: Vec<String>,
     /// Session timeout.
@@ -200,8 +204,8 @@ struct RunArgs {
     #[arg(long)]
     seed: Option<u64>,
     /// The scenario: zone-cut, broken-link, quorum-loss, registry-unreachable, host-hang,
-    /// mass-reconnect, random or no-faults. A published comparison accepts a comma-separated list,
-    /// in which all stands for every scenario except no-faults.
+    /// mass-reconnect, random, no-faults or one-crash. A published comparison accepts a
+    /// comma-separated list, in which all stands for every scenario except the last two.
     #[arg(long, default_value = "random", conflicts_with = "schedule")]
     scenario: String,
     /// Duration of each run. Default: 60s, or 100s for a named scenario, whose outage takes 60% of
@@ -297,7 +301,7 @@ async fn execute_until_signal(command: Command) -> Result<bool, String> {
 /// Executes `command` and returns whether all guarantees held.
 async fn execute(command: Command) -> Result<bool, String> {
     match command.verb {
-        Verb::Demo { out, roost } => demo(roost.as_deref(), &out).await,
+        Verb::Demo { out, roost, eureka } => demo(roost.as_deref(), eureka, &out).await,
         Verb::Timeline { file, targets, out } => timeline(&file, targets, &out).await,
         Verb::Run(args) => run_all(&args, &[Workload::Registry]).await,
         Verb::Compare { run, publish: is_published, seeds, jobs, resume } => {
@@ -397,6 +401,14 @@ fn find_system(name: &str, args: &TargetArgs) -> Result<Arc<dyn System>, String>
         "roost-consul" | "roost-consul-strict" => roost(AccessMode::Consul),
         "roost-automatic" | "roost-automatic-strict" => roost(AccessMode::Http),
         "roost-tuned" => roost(AccessMode::Tuned),
+        "roost-eureka" | "roost-eureka-strict" => {
+            Eureka::check_usable(args.timeout)?;
+            roost(AccessMode::Eureka)
+        }
+        "eureka" | "eureka-tuned" => {
+            Eureka::check_usable(args.timeout)?;
+            Ok(Arc::new(Eureka { is_tuned: name == "eureka-tuned", timeout_ms: args.timeout }))
+        }
         "rnacos" => {
             Ok(Arc::new(Rnacos::find(args.rnacos.as_deref())?.with_session_timeout(args.timeout)))
         }

@@ -22,9 +22,10 @@ use crate::history::kv::{KvCall, KvOp, KvResponse};
 use crate::history::registry::{Event, RequestOutcome, TimedEvent};
 use crate::history::{Op, Outcome, Request};
 use crate::run::RunResult;
+use crate::workload::registry::slowdown;
 use crate::workload::{
-    lock as locks, mixed, progress as writers, register, session as sessions, set as sets,
-    watch as watches,
+    Workload, lock as locks, mixed, progress as writers, register, session as sessions,
+    set as sets, watch as watches,
 };
 
 /// A run with fewer responses per second than this is inconclusive.
@@ -49,6 +50,8 @@ pub const NEVER_STALE: &str = "no lookup is stale";
 pub const WITNESS: &str = "one history in zxid order (witness)";
 /// Verdict name for `check::wgl`.
 pub const LINEARIZABLE: &str = "each key is linearizable (search)";
+/// Verdict name for [`cross_check`](crate::porcupine::cross_check).
+pub const PORCUPINE_AGREES: &str = "Porcupine agrees with the search";
 /// Verdict name for `check::multi`.
 pub const ATOMIC: &str = "transactions are whole";
 /// Verdict name for `check::monotonic`.
@@ -136,8 +139,18 @@ impl RunResult {
     }
 
     fn judge_activity(&mut self, requests: &[Request], has_other_activity: bool) {
-        let bands = self.fault_periods();
-        let answered_min = self.duration_secs() * ANSWERED_PER_SECOND_MIN;
+        // Clients that were slowed down are judged as if the run had been that much shorter.
+        let factor = match self.workload {
+            Workload::Registry => slowdown(self.frame.timeout_us / 1_000),
+            _ => 1,
+        };
+        let scale = |us: u64| us / u64::from(factor);
+        let scaled = requests.iter().map(|it| Request { start_us: scale(it.start_us), ..*it });
+        let requests: Vec<Request> = scaled.collect();
+        let bands = self.fault_periods().into_iter();
+        let bands = bands.map(|(from_us, until_us)| (scale(from_us), scale(until_us))).collect();
+
+        let answered_min = self.duration_secs() * ANSWERED_PER_SECOND_MIN / factor as usize;
         let other_activity = if has_other_activity {
             Verdict::Ok
         } else {
@@ -145,7 +158,7 @@ impl RunResult {
         };
         self.add_verdict(
             ENOUGH,
-            check_activity(requests, &ActivityRequirement { answered_min, bands })
+            check_activity(&requests, &ActivityRequirement { answered_min, bands })
                 .and(other_activity),
         );
     }

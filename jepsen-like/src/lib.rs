@@ -9,7 +9,7 @@
 //! - `schedule` decides which faults happen and when. `fault` (the nemesis) and `net` inject them.
 //! - `history` records what the clients did and observed.
 //! - `check` contains the checkers, which see nothing but the history. `judge` selects the checkers
-//!   for each workload.
+//!   for each workload, and `porcupine` gets a second opinion.
 //! - `run` ties these together, and `report` renders the results.
 //! - `sites` runs two linked roost clusters, with faults within and between them.
 //! - `ap` is an AP registry to compare roost with.
@@ -30,6 +30,7 @@ pub mod judge;
 pub mod net;
 #[cfg(not(target_os = "linux"))]
 mod platform;
+pub mod porcupine;
 pub mod report;
 pub mod run;
 pub mod schedule;

@@ -16,11 +16,12 @@ use crate::fault::{NemesisReport, Net, Rig, run_nemesis};
 use crate::history::save;
 use crate::judge;
 use crate::net::Links;
+use crate::porcupine;
 use crate::schedule::Schedule;
-use crate::target::{Cluster, NodeFiles, System};
+use crate::target::{Cluster, NodeFiles, System, installed_path};
 use crate::workload::coordination::Coordination;
 use crate::workload::{
-    Workload, World, lock, mixed, progress, register, registry, session, set, watch,
+    EurekaFleet, Workload, World, lock, mixed, progress, register, registry, session, set, watch,
 };
 
 pub use crate::fault::FaultSpan;
@@ -64,6 +65,9 @@ pub struct RunResult {
     /// How late the suite's own timers fired. A high lag means that the machine was overloaded, so
     /// the timings say little about the target.
     pub timer_lag_ms: Distribution,
+    /// The name of the file with Porcupine's visualization, if the history has a violation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub visualization: Option<String>,
 }
 
 impl RunResult {
@@ -184,11 +188,19 @@ impl Testbed {
         let Testbed { cluster, rig, schedule, workload, .. } = self;
         let workload = *workload;
         let system = Arc::clone(cluster.system());
+        let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
+
+        system.settle(cluster.places()).await?;
+        let mut fleet = None;
+        if system.has_eureka_clients() {
+            let log = history.with_extension("clients.log");
+            fleet = Some(EurekaFleet::start(cluster.places(), timeout_ms, &log).await?);
+        }
 
         let clock = Clock::start();
         let world = World::new(cluster, clock, schedule.seed, schedule.duration_ms, timeout_ms)
-            .with_steps(&schedule.steps);
-        let history = dir.join(format!("{}-{}.jsonl", system.name(), workload.name()));
+            .with_steps(&schedule.steps)
+            .with_fleet(fleet);
         let mut result = RunResult {
             target: system.name(),
             needs_majority: Some(system.needs_majority()),
@@ -212,6 +224,7 @@ impl Testbed {
             unpromised: system.unpromised().iter().map(|name| (*name).to_owned()).collect(),
             figures: BTreeMap::new(),
             timer_lag_ms: Distribution::default(),
+            visualization: None,
         };
 
         let lag = tokio::spawn(measure_timer_lag(clock, schedule.duration_ms));
@@ -305,6 +318,11 @@ async fn run_workload(
             judge::faults(faults?, result);
             save(history, &recorded.history).map_err(with_path)?;
             judge::register(&recorded, result);
+
+            let program = installed_path(porcupine::PROGRAM);
+            if program.is_file() {
+                porcupine::cross_check(&program, history, result).await?;
+            }
         }
         Workload::Set => {
             let (recorded, faults) = tokio::join!(set::run(world), nemesis);

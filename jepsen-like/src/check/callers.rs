@@ -18,6 +18,12 @@ pub struct CallerImpact {
     /// How long consumers kept listing a hung provider, which accepts connections but does not
     /// respond.
     pub hung_ms: Distribution,
+    /// How long consumers kept listing a provider that had shut down gracefully.
+    #[serde(default)]
+    pub left_ms: Distribution,
+    /// How long it took until a consumer listed a new provider that it could reach.
+    #[serde(default)]
+    pub new_ms: Distribution,
     /// The length of each period in which a provider was missing from a consumer's list, with a
     /// resolution of 250 ms.
     pub missing_ms: Distribution,
@@ -43,6 +49,8 @@ pub(super) fn measure(events: &[TimedEvent], truth: &Truth<'_>) -> CallerImpact 
     let stale_durations = |end| Distribution::new(stale_listing_durations(truth, end));
     (callers.crashed_ms, callers.hung_ms) =
         (stale_durations(StopReason::Crashed), stale_durations(StopReason::Hung));
+    callers.left_ms = stale_durations(StopReason::Left);
+    callers.new_ms = Distribution::new(arrival_durations(truth));
     callers.missing_ms = Distribution::new(missing_durations(truth));
 
     let different = divergence_durations(truth);
@@ -94,6 +102,24 @@ fn stale_listing_durations(truth: &Truth<'_>, wanted: StopReason) -> Vec<f64> {
             let mut gone = later.filter(|(_, list)| !list.contains(id));
             let until_us = gone.next().map_or(frame.end_us, |(at_us, _)| *at_us);
             durations.push(until_us.saturating_sub(down_us) as f64 / 1e3);
+        }
+    }
+    durations
+}
+
+/// Returns how long, in milliseconds, each provider that started after the warm-up served before
+/// each consumer listed it. Consumers that could not reach it at its start are skipped.
+fn arrival_durations(truth: &Truth<'_>) -> Vec<f64> {
+    let Truth { frame, lives, .. } = truth;
+    let mut durations = Vec::new();
+    for (id, life) in lives {
+        let Some(up_us) = life.up_us else { continue };
+        let down_us = life.down.map_or(frame.end_us, |(at_us, _)| at_us);
+
+        for consumer in (0..frame.consumers).filter(|it| truth.belongs(*it, life, up_us)) {
+            let listed = truth.lists(consumer).iter().find(|(_, list)| list.contains(id));
+            let until_us = listed.map_or(down_us, |(at_us, _)| down_us.min(*at_us));
+            durations.push(until_us.saturating_sub(up_us) as f64 / 1e3);
         }
     }
     durations
@@ -192,6 +218,13 @@ mod tests {
         let callers = callers(vec![lives, ends, lists]);
         assert_eq!(callers.crashed_ms.values, [4_000.0]);
         assert_eq!(callers.hung_ms.values, [14_000.0]);
+        assert_eq!(callers.left_ms.values, [13_000.0]);
+    }
+
+    #[test]
+    fn a_new_provider_counts_until_it_is_listed_or_until_the_end() {
+        let callers = callers(vec![provider("a"), provider("b"), vec![cached_list(4, &["a"])]]);
+        assert_eq!(callers.new_ms.values, [3_000.0, 19_000.0]);
     }
 
     #[test]

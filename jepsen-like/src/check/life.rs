@@ -9,7 +9,7 @@ use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, T
 #[derive(Default)]
 pub(super) struct Lifecycle {
     pub(super) site: u8,
-    up_us: Option<u64>,
+    pub(super) up_us: Option<u64>,
     /// When the process began to shut down gracefully.
     draining_us: Option<u64>,
     pub(super) down: Option<(u64, StopReason)>,

@@ -93,9 +93,11 @@ pub(super) fn measure(
         }
 
         if let Some(round) = round {
+            // A long run skips rounds, which get the result of the next lookup.
+            let result = is_running.then_some(freshness);
             let row = lookups.by_node.entry(node).or_default();
-            row.resize(row.len().max(round as usize + 1), None);
-            row[round as usize] = is_running.then_some(freshness);
+            row.resize(row.len().max(round as usize + 1), result);
+            row[round as usize] = result;
             rounds.entry(round).or_default().push(lookup);
         }
     }

@@ -18,7 +18,7 @@ use crate::fault::Net;
 use crate::report::{self, LookupReport, Tradeoff};
 use crate::run::RunResult;
 use crate::schedule::Schedule;
-use crate::target::{AccessMode, ApRegistry, Roost, System};
+use crate::target::{AccessMode, ApRegistry, Eureka, Roost, System};
 use crate::workload::Workload;
 
 /// The faults of `broken-link`, `quorum-loss` and `zone-cut`, for four session timeouts each.
@@ -46,6 +46,10 @@ Each registry has three nodes in three zones, and goes through three outages of 
   2. Two nodes are down.
   3. One zone is cut off.
 ";
+const EUREKA_INTRODUCTION: &str = "\
+Round 1 also has eureka-tuned: real Eureka servers without self-preservation or a stale cache,
+and Netflix's client. A killed server refuses lookups until its JVM has started again.
+";
 
 const ROUNDS: [(Workload, &str); 2] = [
     (Workload::Registry, "providers come and go, and consumers call them"),
@@ -59,12 +63,24 @@ const ROUNDS: [(Workload, &str); 2] = [
 /// Returns whether all guarantees held.
 ///
 /// Fails if a run did not finish, but only after reporting the runs that did.
-pub(super) async fn demo(roost: Option<&Path>, out: &Path) -> Result<bool, String> {
+pub(super) async fn demo(
+    roost: Option<&Path>,
+    with_eureka: bool,
+    out: &Path,
+) -> Result<bool, String> {
     let schedule: Schedule = SCHEDULE.parse()?;
-    let systems = systems(roost)?;
+    let mut systems = Vec::from(systems(roost)?);
+    if with_eureka {
+        Eureka::check_usable(TIMEOUT_MS)?;
+        systems.push(Arc::new(Eureka { is_tuned: true, timeout_ms: TIMEOUT_MS }));
+    }
+
     std::fs::create_dir_all(out).map_err(|err| format!("{}: {err}", out.display()))?;
     write_file(&out.join("schedule.txt"), SCHEDULE)?;
     println!("{INTRODUCTION}");
+    if with_eureka {
+        println!("{EUREKA_INTRODUCTION}");
+    }
 
     let targets: Vec<String> = systems.iter().map(|system| system.name()).collect();
     let seconds = schedule.duration_ms / 1_000;
@@ -132,7 +148,7 @@ pub(super) async fn timeline(
 }
 
 /// Runs all rounds, and reports the runs that finished. `run` runs one round, and returns an
-/// outcome for each of the `targets`, in the same order.
+/// outcome for each of the `targets`, in the same order. The last ones may be left out.
 async fn compare<F: Future<Output = Vec<Result<RunResult, String>>>>(
     targets: &[String],
     round_seconds: u64,
@@ -183,6 +199,7 @@ async fn compare<F: Future<Output = Vec<Result<RunResult, String>>>>(
 }
 
 /// Runs `workload` on all `systems` at the same time, and returns the outcome for each of them.
+/// Those that do not support it must come last.
 async fn run_round(
     systems: &[Arc<dyn System>],
     schedule: &Schedule,
@@ -190,7 +207,7 @@ async fn run_round(
     out: &Path,
 ) -> Vec<Result<RunResult, String>> {
     let starting = Arc::new(Mutex::new(()));
-    let tasks = systems.iter().map(|system| {
+    let tasks = systems.iter().take_while(|system| system.runs(workload)).map(|system| {
         let run = PlannedRun {
             system: Arc::clone(system),
             schedule: schedule.clone(),

@@ -22,12 +22,13 @@
 //! node responds to pings locally, even if it is partitioned from the leader that expires sessions.
 //!
 //! The Nacos protocol (`nacos`) supports only service providers, and the Consul protocol
-//! (`consul`) only keys, locks and watches.
+//! (`consul`) only keys, locks and watches. `eureka` only reads the list of providers.
 //!
 //! These clients deliberately do not retry, cache or record histories.
 
 mod consul;
 mod etcd;
+mod eureka;
 mod http;
 mod nacos;
 mod versioned;
@@ -35,6 +36,7 @@ mod zk;
 
 pub use consul::ConsulClient;
 pub use etcd::EtcdClient;
+pub use eureka::EurekaReader;
 pub use http::HttpClient;
 pub use nacos::{NacosClient, SessionInstances};
 pub use versioned::{Timestamp, VersionedList};

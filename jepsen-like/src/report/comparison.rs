@@ -64,7 +64,7 @@ const QUESTION: &str = "<p class=\"lead\">How does the choice between a consiste
 
 /// Explains the column of the consumers' rules in the table of systems.
 pub(super) const CONSUMERS: &str = "The last column says how a consumer keeps its list from going back in the coordination \
-     workload. The registry workload has the same consumer for all systems: it follows one node at a time, and compares \
+     workload. The registry workload has the same consumer for all systems without Eureka's API: it follows one node at a time, and compares \
      versions only within that node.";
 
 const METHOD: &str = "<h2>Method</h2>\n<ul><li>Every run starts a new cluster of real processes. For each seed, \

@@ -14,7 +14,8 @@ use crate::schedule::{End, Fault, Network};
 pub(super) const DEFINITION: &str = "\
 A lookup reads one node's list with the registry's default read. It is stale if it lacks a registration or a removal that
 was acknowledged before it began, and silently stale if the response has no warning. It is refused if it gets an error, or
-no response within a second. Every running node gets four lookups per second, and another one just after each change.";
+no response within a second. Every running node gets four lookups per second, and another one just after each change.
+With a session timeout of 15 s or more, the periodic lookups are five to ten times further apart.";
 
 const TITLE: &str = "What each node returns when a client looks up a service";
 const BOLD: &str = "font-weight:600";

@@ -151,7 +151,7 @@ fn recovery_seconds(run: &RunResult, measures: &Measures) -> Option<f64> {
 pub(super) const UNGUARDED: &str = "A shard has two primaries without the majority rule";
 
 /// The metrics that are compared, in page order.
-pub(super) static METRICS: [Metric; 33] = [
+pub(super) static METRICS: [Metric; 35] = [
     cost("Calls fail after two retries", "%", |_, it| percent(it.failed_all, it.calls))
         .in_chart("Failed after retries")
         .sums_up(Aspect::Availability, "Failed\ncalls", "failed calls"),
@@ -260,6 +260,10 @@ pub(super) static METRICS: [Metric; 33] = [
         longest_seconds(&it.agreement_ms)
     })
     .in_chart("Time to agree\nafter a fault"),
+    cost("A new provider is not yet listed", "s", |_, it| seconds(it.callers.new_ms.median())),
+    cost("A provider that has shut down stays listed", "s", |_, it| {
+        seconds(it.callers.left_ms.median())
+    }),
 ];
 
 #[cfg(test)]

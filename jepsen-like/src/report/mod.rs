@@ -85,7 +85,7 @@ pub fn html(results: &[RunResult]) -> String {
         let _ = writeln!(
             page,
             "<p class=\"quiet\">Seed {}; {} nodes; {} s each; session timeout {} s; {} \
-                 consumers. Every system got the same faults and the same clients.</p>",
+                 consumers. Every system got the same faults and the same workload.</p>",
             first.seed,
             frame.nodes,
             frame.end_us / 1_000_000,
@@ -126,9 +126,16 @@ pub fn html(results: &[RunResult]) -> String {
 
     page += "<h2>Checker verdicts</h2>\n";
     page += &verdict_table(results);
+    page.extend(results.iter().filter_map(visualization_link));
     page += GLOSSARY;
     page += "</body></html>\n";
     page
+}
+
+fn visualization_link(result: &RunResult) -> Option<String> {
+    let file = escape(result.visualization.as_ref()?);
+    let run = format!("{} · {}", escape(&result.target), result.workload.name());
+    Some(format!("<p><a href=\"{file}\">Porcupine&#39;s visualization of {run}</a></p>\n"))
 }
 
 /// Returns the CSS class and the text that show `verdict`.

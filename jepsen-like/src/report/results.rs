@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_every_metric_of_each_scenario_with_its_spread() {
+    fn the_table_has_every_measured_metric_of_each_scenario_with_its_spread() {
         let table = markdown(&results());
         for row in [
             "| Calls fail on the first attempt, % | **2.0 (1.0 to 6.0)** | *20.0 (10.0 to 30.0)* |",
@@ -321,9 +321,10 @@ mod tests {
             assert!(table.contains(row), "{row} is missing: {table}");
         }
 
-        for (_, metric) in metrics_of(Workload::Registry) {
+        for (index, metric) in metrics_of(Workload::Registry) {
             let row = format!("| {}, {} |", metric.name, metric.unit);
-            let expected = if metric.is_about_lookups() { 0 } else { 2 };
+            let is_measured = results().runs().any(|run| run.values[index].is_some());
+            let expected = if is_measured { 2 } else { 0 };
             assert_eq!(table.matches(&row).count(), expected, "{row}");
         }
     }

@@ -74,7 +74,7 @@ pub(super) struct Spreads<'a> {
     /// The systems that ran the workload in the scenario.
     pub(super) systems: Vec<&'a SystemInfo>,
     workload: Workload,
-    has_lookups: bool,
+    results: &'a Results,
     values: Vec<Vec<Distribution>>,
 }
 
@@ -93,14 +93,14 @@ impl<'a> Spreads<'a> {
         let values = (0..METRICS.len())
             .map(|metric| systems.iter().map(|system| distribution(metric, system)).collect())
             .collect();
-        Spreads { systems, workload, has_lookups: results.has_lookups(), values }
+        Spreads { systems, workload, results, values }
     }
 
-    /// Returns the workload's metrics, with the indexes that the other methods take.
-    pub(super) fn metrics(&self) -> impl Iterator<Item = (usize, &'static Metric)> + use<> {
-        let has_lookups = self.has_lookups;
+    /// Returns the workload's metrics, with the indexes that the other methods take. Those that no
+    /// run in any scenario has measured are left out.
+    pub(super) fn metrics(&self) -> impl Iterator<Item = (usize, &'static Metric)> {
         metrics_of(self.workload)
-            .filter(move |(_, metric)| has_lookups || !metric.is_about_lookups())
+            .filter(|(index, _)| self.results.runs().any(|run| run.values[*index].is_some()))
     }
 
     pub(super) fn get(&self, metric: usize, system: usize) -> &Distribution {

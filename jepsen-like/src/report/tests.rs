@@ -63,6 +63,7 @@ pub(crate) fn result(target: &str, failed_first: u64, lost: &[&str]) -> RunResul
         unpromised: Default::default(),
         figures: BTreeMap::new(),
         timer_lag_ms: Distribution::new(vec![1.0, 2.0]),
+        visualization: None,
     }
 }
 

@@ -20,8 +20,8 @@ pub(super) fn section(results: &[&RunResult]) -> String {
     let mut out = String::from("<h2>What the consumers saw</h2>\n");
     if let Some(RunResult { frame, seed, bands, .. }) = results.first()
         && frame.scenario != Scenario::Random
-        // A schedule file can add faults to the providers of this scenario.
-        && (frame.scenario != Scenario::NoFaults || bands.is_empty())
+        // A schedule file can add faults to the providers of these scenarios.
+        && (!matches!(frame.scenario, Scenario::NoFaults | Scenario::OneCrash) || bands.is_empty())
     {
         let story = frame.scenario.description();
         let _ = writeln!(out, "<p>{story} This is <b>{}</b> with seed {seed}.</p>", frame.scenario);

@@ -33,12 +33,14 @@ pub enum Scenario {
     Random,
     /// Nothing fails, and providers are only deployed. This is the baseline for the others.
     NoFaults,
+    /// A single provider crashes, which is too little to trigger any protection.
+    OneCrash,
     /// The label of a schedule file in the results of a comparison. It cannot be selected by name.
     Custom,
 }
 
 impl Scenario {
-    /// Every scenario in which something fails.
+    /// Every scenario with an outage.
     pub const ALL: [Scenario; 7] = [
         Scenario::ZoneCut,
         Scenario::BrokenLink,
@@ -63,6 +65,7 @@ impl Scenario {
             Scenario::MassReconnect => "mass-reconnect",
             Scenario::Random => "random",
             Scenario::NoFaults => "no-faults",
+            Scenario::OneCrash => "one-crash",
             Scenario::Custom => "custom",
         }
     }
@@ -92,6 +95,7 @@ impl Scenario {
             }
             Scenario::Random => "Short faults overlap at random, while providers come and go.",
             Scenario::NoFaults => "Nothing fails, while providers are deployed.",
+            Scenario::OneCrash => "One provider crashes and is replaced, while nothing else fails.",
             Scenario::Custom => "The faults come from a schedule file.",
         }
     }
@@ -148,7 +152,11 @@ impl Scenario {
             Scenario::QuorumLoss => Some(Fault::Kill(vec![NodeRef::Leader, NodeRef::Follower])),
             Scenario::RegistryUnreachable => Some(without_registry(2)),
             Scenario::MassReconnect => Some(without_registry(Scenario::NODES)),
-            Scenario::HostHang | Scenario::Random | Scenario::NoFaults | Scenario::Custom => None,
+            Scenario::HostHang
+            | Scenario::Random
+            | Scenario::NoFaults
+            | Scenario::OneCrash
+            | Scenario::Custom => None,
         }
     }
 }
@@ -163,7 +171,7 @@ impl FromStr for Scenario {
     type Err = String;
 
     fn from_str(word: &str) -> Result<Scenario, String> {
-        let all = Scenario::ALL.into_iter().chain([Scenario::NoFaults]);
+        let all = Scenario::ALL.into_iter().chain([Scenario::NoFaults, Scenario::OneCrash]);
         all.clone().find(|scenario| scenario.name() == word).ok_or_else(|| {
             let names = all.map(Scenario::name).collect::<Vec<_>>().join(", ");
             format!("unknown scenario {word:?}: expected one of {names}")

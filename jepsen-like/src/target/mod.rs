@@ -9,6 +9,7 @@
 
 mod ap;
 mod etcd;
+mod eureka;
 mod files;
 mod group;
 mod place;
@@ -19,6 +20,7 @@ mod zookeeper;
 
 pub use ap::ApRegistry;
 pub use etcd::Etcd;
+pub use eureka::Eureka;
 pub(crate) use files::NodeFiles;
 pub(crate) use group::ProcessGroup;
 pub use place::{NodeEnv, Placement};
@@ -86,6 +88,12 @@ pub trait System: Send + Sync {
         false
     }
 
+    /// Returns whether providers and consumers use Netflix's Eureka client, instead of
+    /// [`client`](System::client).
+    fn has_eureka_clients(&self) -> bool {
+        false
+    }
+
     /// Returns the `roost` binary that an operator uses to manage the system.
     fn operator_program(&self) -> Option<PathBuf> {
         None
@@ -104,6 +112,9 @@ pub trait System: Send + Sync {
 
     /// Describes what a consumer does to keep its list from going back.
     fn consumer_rule(&self) -> &'static str {
+        if self.has_eureka_clients() {
+            return "Netflix's client, which adopts every list.";
+        }
         "Ignores a list with a lower zxid or revision, from any node."
     }
 
@@ -147,6 +158,12 @@ pub trait System: Send + Sync {
 
     /// Bootstraps a cluster from nodes that have just started for the first time.
     fn begin<'a>(&'a self, places: &'a [Placement]) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Waits for any timers that must fire before a new cluster works normally. Unlike during
+    /// [`begin`](System::begin), other clusters may start in the meantime.
+    fn settle<'a>(&'a self, _: &'a [Placement]) -> BoxFuture<'a, Result<(), String>> {
+        async { Ok(()) }.boxed()
+    }
 
     /// Returns the node's term if it reports being the leader. Returns `None` otherwise, and for
     /// leaderless systems.
@@ -545,6 +562,12 @@ fn first_line(program: impl AsRef<OsStr>, arguments: &[&str]) -> String {
     let text = output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned());
     let line = text.unwrap_or_default().lines().next().unwrap_or_default().trim().to_owned();
     if line.is_empty() { "unknown".to_owned() } else { line }
+}
+
+/// Returns the path of `name` in Cargo's target directory, where the scripts install their tools.
+pub(crate) fn installed_path(name: &str) -> PathBuf {
+    let suite = std::env::current_exe().unwrap_or_default();
+    suite.parent().unwrap_or(&suite).with_file_name(name)
 }
 
 /// Runs a command and returns the first version number that it prints, or `unknown`.

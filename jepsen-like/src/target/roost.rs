@@ -1,4 +1,4 @@
-//! roost as a target, accessed over HTTP or over the protocol of ZooKeeper, etcd or Consul.
+//! roost as a target, accessed over HTTP or over the protocol of ZooKeeper, etcd, Consul or Eureka.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 
 use super::{Placement, System, eventually, first_line, wait_until_ready};
-use crate::client::{ConsulClient, EtcdClient, HttpClient, TargetClient, ZkClient};
+use crate::client::{ConsulClient, EtcdClient, EurekaReader, HttpClient, TargetClient, ZkClient};
 use crate::judge::{NEVER_HIDDEN, NEVER_KEPT};
 use crate::workload::{REQUEST_TIMEOUT, Workload};
 
@@ -31,6 +31,8 @@ pub enum AccessMode {
     Etcd,
     /// Over Consul's API for keys and sessions.
     Consul,
+    /// Over Eureka's API, with Netflix's client.
+    Eureka,
 }
 
 /// Runs `roost serve`.
@@ -93,6 +95,7 @@ impl System for Roost {
             AccessMode::Tuned => "roost-tuned",
             AccessMode::Etcd => "roost-etcd",
             AccessMode::Consul => "roost-consul",
+            AccessMode::Eureka => "roost-eureka",
         };
         if self.is_strict { format!("{name}-strict") } else { name.into() }
     }
@@ -101,8 +104,13 @@ impl System for Roost {
         self.access != AccessMode::Http
     }
 
+    fn has_eureka_clients(&self) -> bool {
+        self.access == AccessMode::Eureka
+    }
+
     fn runs(&self, workload: Workload) -> bool {
         match workload {
+            _ if self.has_eureka_clients() => workload == Workload::Registry,
             Workload::Registry | Workload::Coordination | Workload::Session | Workload::Set
                 if self.access == AccessMode::Consul =>
             {
@@ -175,6 +183,7 @@ impl System for Roost {
                 Arc::new(ZkClient::new(node, addr, REQUEST_TIMEOUT).without_sync())
             }
             AccessMode::Etcd => Arc::new(EtcdClient::new(node, addr, REQUEST_TIMEOUT)?),
+            AccessMode::Eureka => Arc::new(EurekaReader::new(node, addr, REQUEST_TIMEOUT)?),
             AccessMode::Consul => Arc::new(ConsulClient::new(node, addr, REQUEST_TIMEOUT)?),
         })
     }
@@ -206,6 +215,7 @@ impl System for Roost {
             }
             (None, AccessMode::Etcd) => vec![("etcd", *client)],
             (None, AccessMode::Consul) => vec![("consul", *client)],
+            (None, AccessMode::Eureka) => vec![("eureka", *client)],
         };
         for (section, port) in listeners {
             config += &format!("[{section}]\nlisten = \"{host}:{port}\"\n");

@@ -5,6 +5,8 @@
 //! replace a list of several providers with an empty one, switches nodes when its node is
 //! unresponsive, and retries a failed call with another provider.
 //!
+//! With Eureka's API, Netflix's client maintains the list instead, by its own rules.
+//!
 //! It makes each call twice: once without any memory of earlier calls, and once avoiding the
 //! providers that have failed. Both see the same lists, so their results can be compared.
 
@@ -20,7 +22,8 @@ use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use super::World;
 use super::avoidance::Avoidance;
-use super::registry::{Log, Routes, SERVICE};
+use super::fleet::EurekaFleet;
+use super::registry::{Log, Routes, SERVICE, consumer_count, slowdown};
 use crate::client::{
     Address, Providers, Subscription, TargetClient, Update, classify_reply, parse_address,
 };
@@ -77,8 +80,7 @@ pub(super) async fn run(
         Arc::new(Consumer { world, log, routes, number, site, clients, cache, avoidance });
 
     tokio::select! {
-        () = consumer.subscribe_loop() => {}
-        () = consumer.poll_loop() => {}
+        result = consumer.maintain_list() => result?,
         () = Arc::clone(&consumer).call_loop() => {}
         () = clock.sleep_until_ms(end_ms) => {}
     }
@@ -112,7 +114,13 @@ impl Consumer {
 
         let mut list = cache.list.clone();
         change(&mut list);
-        if list == cache.list || (list.is_empty() && cache.list.len() > 1) {
+        if !list.is_empty() || cache.list.len() <= 1 {
+            self.adopt(&mut cache, list);
+        }
+    }
+
+    fn adopt(&self, cache: &mut Cache, list: BTreeMap<String, Address>) {
+        if list == cache.list {
             return;
         }
 
@@ -128,6 +136,30 @@ impl Consumer {
             cache.current = (index + 1) % self.clients.len();
             cache.zxid = 0;
         }
+    }
+
+    async fn maintain_list(&self) -> Result<(), String> {
+        if let Some(fleet) = &self.world.fleet {
+            return self.follow(fleet).await;
+        }
+
+        tokio::join!(self.subscribe_loop(), self.poll_loop());
+        Ok(())
+    }
+
+    /// Adopts each list of this consumer's client in `fleet`.
+    async fn follow(&self, fleet: &EurekaFleet) -> Result<(), String> {
+        // The clients poll three times per timeout. Spread them evenly over that interval, or the
+        // results would depend on how a change happens to fall between two polls.
+        let spacing_ms = self.world.timeout_ms / 3 / u64::from(consumer_count(self.world.nodes));
+        self.world.clock.sleep_until_ms(spacing_ms * u64::from(self.number)).await;
+
+        let mut lists = fleet.consume(&self.world, self.number, self.site).await?;
+        while lists.changed().await.is_ok() {
+            let list = lists.borrow_and_update().clone();
+            self.adopt(&mut self.cache(), list);
+        }
+        Ok(())
     }
 
     async fn subscribe_loop(&self) {
@@ -230,7 +262,7 @@ impl Consumer {
 
     /// Starts a call every `CALL_INTERVAL`, choosing providers round robin.
     async fn call_loop(self: Arc<Self>) {
-        let mut ticks = interval(CALL_INTERVAL);
+        let mut ticks = interval(CALL_INTERVAL * slowdown(self.world.timeout_ms));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let in_flight = Arc::new(Semaphore::new(CALLS_MAX));
         let mut turn = self.number as usize;

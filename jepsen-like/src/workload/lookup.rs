@@ -5,7 +5,7 @@
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::registry::{Log, SERVICE};
+use super::registry::{Log, SERVICE, slowdown};
 use super::{REQUEST_TIMEOUT, World};
 use crate::check::lookups::ROUND_MS;
 use crate::client::{RequestError, TargetClient};
@@ -24,7 +24,7 @@ pub(super) async fn run(world: World, log: Log, place: Placement) -> Result<(), 
     let clients = clients.collect::<Result<Vec<_>, _>>()?;
 
     let mut rounds = Vec::new();
-    for (first, client) in (0..).zip(&clients) {
+    for (first, client) in clients.iter().enumerate() {
         rounds.push(look_up_in_rounds(&world, &log, client.as_ref(), first));
     }
 
@@ -37,8 +37,9 @@ pub(super) async fn run(world: World, log: Log, place: Placement) -> Result<(), 
     Ok(())
 }
 
-async fn look_up_in_rounds(world: &World, log: &Log, client: &dyn TargetClient, first: u64) {
-    for round in (first..world.end_ms / ROUND_MS).step_by(CLIENTS) {
+async fn look_up_in_rounds(world: &World, log: &Log, client: &dyn TargetClient, first: usize) {
+    let rounds = (0..world.end_ms / ROUND_MS).step_by(slowdown(world.timeout_ms) as usize);
+    for round in rounds.skip(first).step_by(CLIENTS) {
         world.clock.sleep_until_ms(round * ROUND_MS).await;
         look_up(world, log, client, Some(round)).await;
     }

@@ -40,10 +40,13 @@ pub mod watch;
 
 mod avoidance;
 mod consumer;
+mod fleet;
 mod lookup;
 mod observer;
 mod plan;
 mod provider;
+
+pub(crate) use fleet::EurekaFleet;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -139,6 +142,8 @@ pub struct World {
     pub(crate) system: Arc<dyn System>,
     places: Vec<Placement>,
     addrs: BTreeMap<(u8, u8), String>,
+    /// Netflix's clients, if the system has Eureka's API.
+    fleet: Option<Arc<EurekaFleet>>,
 }
 
 impl World {
@@ -162,12 +167,18 @@ impl World {
             system,
             places,
             addrs,
+            fleet: None,
         }
     }
 
     /// Makes the providers crash and hang as `steps` say.
     pub(crate) fn with_steps(self, steps: &[Step]) -> World {
         World { steps: steps.into(), ..self }
+    }
+
+    /// Makes the providers and consumers use the clients of `fleet`, if there is one.
+    pub(crate) fn with_fleet(self, fleet: Option<EurekaFleet>) -> World {
+        World { fleet: fleet.map(Arc::new), ..self }
     }
 
     /// Creates connections from `site` to all nodes, starting with the site's own node.

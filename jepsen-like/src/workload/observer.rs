@@ -9,7 +9,7 @@ use roost::client::model::Registration;
 use tokio::net::TcpListener;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use super::registry::{Log, SERVICE};
+use super::registry::{Log, SERVICE, slowdown};
 use super::{REQUEST_TIMEOUT, World};
 use crate::client::{Reply, RequestError, TargetClient, classify_reply};
 use crate::history::registry::{Event, RequestKind};
@@ -37,7 +37,7 @@ pub(super) async fn probe(
     let port = listener.local_addr().map_err(|err| err.to_string())?.port();
     let prober = Prober { world, log, client, port };
 
-    let mut ticks = interval(PROBE_INTERVAL);
+    let mut ticks = interval(PROBE_INTERVAL * slowdown(prober.world.timeout_ms));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     while !prober.world.is_over() {
         ticks.tick().await;
@@ -118,7 +118,7 @@ pub(super) async fn observe(
     log: Log,
     client: Arc<dyn TargetClient>,
 ) -> Result<(), String> {
-    let mut ticks = interval(OBSERVE_INTERVAL);
+    let mut ticks = interval(OBSERVE_INTERVAL * slowdown(world.timeout_ms));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     while !world.is_over() {

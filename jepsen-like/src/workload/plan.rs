@@ -92,6 +92,7 @@ fn plan_scenario(scenario: Scenario, seed: u64, nodes: u8, end_ms: u64) -> Vec<P
             (_, 0) if has_deployments => Some((stop_ms, StopReason::Left)),
             (_, 1) if has_deployments => Some((stop_ms, StopReason::Crashed)),
             (Scenario::NoFaults, 0 | 1) => Some((stop_ms, StopReason::Left)),
+            (Scenario::OneCrash, 0) if site == 1 => Some((stop_ms, StopReason::Crashed)),
             (Scenario::HostHang, _) if site == 1 => Some((outage.start, StopReason::Hung)),
             _ => None,
         };

@@ -78,17 +78,20 @@ pub(super) async fn run(world: World, log: Log, routes: Routes, plan: Plan) -> R
     };
 
     let end_ms = plan.end.map_or(world.end_ms, |(at_ms, _)| at_ms);
-    tokio::select! {
-        () = member.keep_registered() => {}
-        () = world.clock.sleep_until_ms(end_ms) => {}
-    }
+    member.stay_registered(&plan, end_ms).await?;
 
     if let Some((_, end)) = plan.end {
         if end == StopReason::Left {
             log.record(Event::Draining { provider: plan.id.clone() });
-            member.deregister().await;
+            match &world.fleet {
+                Some(fleet) => fleet.leave(&plan.id).await?,
+                None => member.deregister().await,
+            }
             sleep(DRAIN_PERIOD).await;
+        } else if let Some(fleet) = &world.fleet {
+            fleet.halt(&plan.id).await?;
         }
+
         log.record(Event::Down { provider: plan.id.clone(), end });
         mode.send_replace(if end == StopReason::Hung { Mode::Hung } else { Mode::Closed });
         if end != StopReason::Hung {
@@ -165,6 +168,20 @@ impl Registrant<'_> {
         );
         self.clients.fail_over_if_needed(&reply);
         reply
+    }
+
+    /// Has Netflix's client or the suite's own keep the provider registered until `end_ms`.
+    async fn stay_registered(&mut self, plan: &Plan, end_ms: u64) -> Result<(), String> {
+        let world = self.world;
+        if let Some(fleet) = &world.fleet {
+            fleet.provide(world, plan, self.registration.port).await?;
+        }
+
+        tokio::select! {
+            () = self.keep_registered(), if world.fleet.is_none() => {}
+            () = world.clock.sleep_until_ms(end_ms) => {}
+        }
+        Ok(())
     }
 
     /// Registers the provider and keeps renewing its session. Never returns.

@@ -31,6 +31,16 @@ pub fn consumer_count(nodes: u8) -> u32 {
     u32::from(nodes) * CONSUMERS
 }
 
+/// Returns by what factor calls, lookups and probes are spaced out. A long session timeout needs a
+/// run of many minutes, which then costs about as much CPU time as a short one.
+pub(crate) fn slowdown(timeout_ms: u64) -> u32 {
+    match timeout_ms {
+        0..15_000 => 1,
+        15_000..60_000 => 5,
+        _ => 10,
+    }
+}
+
 /// Records the workload's events. Clones share the same history.
 #[derive(Clone)]
 pub(super) struct Log {
@@ -107,6 +117,17 @@ pub async fn run(
     let routes = Routes::default();
     let mut tasks: JoinSet<Result<(), String>> = JoinSet::new();
 
+    let mut probes = &observer::PROBES[..];
+    if let Some(fleet) = world.fleet.clone() {
+        // Eureka has no subscriptions, and a stream of registrations without heartbeats would
+        // disturb its self-preservation.
+        probes = &[RequestKind::List];
+
+        fleet.set_clock(world).await?;
+        let (world, log) = (world.clone(), log.clone());
+        tasks.spawn(async move { fleet.relay(&world, &log).await });
+    }
+
     for plan in plan_providers(world, frame.scenario) {
         tasks.spawn(provider::run(world.clone(), log.clone(), routes.clone(), plan));
     }
@@ -115,7 +136,7 @@ pub async fn run(
         tasks.spawn(consumer::run(world.clone(), log.clone(), routes.clone(), number, site));
     }
     for client in observers {
-        for what in observer::PROBES {
+        for &what in probes {
             tasks.spawn(observer::probe(world.clone(), log.clone(), client.node(), what));
         }
         tasks.spawn(observer::observe(world.clone(), log.clone(), client));

@@ -7,4 +7,5 @@ mod baseline;
 mod browser;
 mod compare;
 mod long;
+mod porcupine;
 mod strict;

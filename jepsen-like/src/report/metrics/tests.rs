@@ -3,7 +3,7 @@
 use super::{Workload, metrics_of};
 use crate::check::lookups::tests::two_nodes;
 use crate::check::registry::tests::{SECOND, band, event_at, frame, ids};
-use crate::check::registry::{RunInfo, measure};
+use crate::check::registry::{Distribution, RunInfo, measure};
 use crate::history::registry::{Event, RequestKind, RequestOutcome, StopReason, TimedEvent};
 use crate::report::tests::result;
 use crate::run::RunResult;
@@ -110,10 +110,17 @@ fn every_metric_has_its_known_value_in_a_faulty_history() {
         ("Lookups are refused", 7.5),
         ("Lookups just after a change are silently stale", 50.0),
         ("The longest time until the nodes agree after a fault", 2.0),
+        ("A new provider is not yet listed", 1.5),
+        ("A provider that has shut down stays listed", 3.0),
     ];
 
     let mut run = faulty_run();
-    run.measures.as_mut().unwrap().lookups = Some(two_nodes(&run.bands, 0));
+    let measures = run.measures.as_mut().unwrap();
+    measures.lookups = Some(two_nodes(&run.bands, 0));
+    // This history has no deployments. The tests of `check::callers` cover those.
+    measures.callers.new_ms = Distribution::new(vec![1_000.0, 2_000.0]);
+    measures.callers.left_ms = Distribution::new(vec![3_000.0]);
+
     let actual = metrics_of(Workload::Registry).map(|(_, metric)| (metric.name, metric.of(&run)));
     let actual: Vec<_> = actual.collect();
     assert_eq!(actual, expected.map(|(name, value)| (name, Some(value))));
