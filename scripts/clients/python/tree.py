@@ -432,6 +432,16 @@ class Textbook(LibraryTest):
 
     FOLDER = "/service/orders/provider"
 
+    def setUp(self):
+        super().setUp()
+        # A release's copy of this test may use the same cluster, earlier or later.
+        self.remove_folder()
+        self.addCleanup(self.remove_folder)
+
+    def remove_folder(self):
+        if self.client.exists(self.FOLDER):
+            self.client.delete(self.FOLDER, recursive=True)
+
     def run_program(self, language, index):
         """Returns the process, and a list that receives its lines."""
         program = re.findall(rf"^```{language}\n(.*?)^```", TEXTBOOK, re.DOTALL | re.MULTILINE)[index]
