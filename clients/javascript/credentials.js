@@ -1,10 +1,15 @@
 // Passwords, tokens and certificates. Their files are read each time, because they may have been replaced.
 
 import { existsSync, readFileSync } from "node:fs";
+import path from "node:path";
 import { createSecureContext } from "node:tls";
 
 import { RoostError } from "./errors.js";
 import { optionName } from "./settings.js";
+
+const PATH_PATTERN = /^(\.{0,2}|~)\/|\.(age|auth|conf|crt|json|key|login|pem|token|txt|ya?ml)$/;
+// Logins, PEM and Base64 contain these.
+const SECRET_PATTERN = /[:\n+=]|-----/;
 
 /** @typedef {import("./settings.js").Settings} Settings */
 
@@ -15,8 +20,9 @@ import { optionName } from "./settings.js";
  */
 function isFileName(value) {
   const text = value instanceof URL ? value.pathname : String(value);
-  if (/[\r\n]|PRIVATE KEY/.test(text)) return false;
-  return (!text.includes(":") && /^(\.{0,2}|~)\/|\.[A-Za-z]{1,5}$/.test(text)) || existsSync(text);
+  const { root, dir } = path.parse(text);
+  const resemblesPath = PATH_PATTERN.test(text) || existsSync(dir);
+  return existsSync(text) || (resemblesPath && !SECRET_PATTERN.test(text.slice(root.length)));
 }
 
 /** @type {(settings: Settings, option: string) => string} */

@@ -230,7 +230,7 @@ class Files(DiagnosticsTest):
         pem = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----"
         program = self.launch()
         for option in "auth_file", "ca", "cert", "key":
-            for secret in pem, pem.replace("\n", " "), "ann:hunter2", "ann:hunter2.key", "hunter2", "hunter2" * 1000:
+            for secret in pem, pem.replace("\n", " "), "ann:hunter2.key", "/hunter2+Zg==", "hunter2.abc", "hunter2" * 1000:
                 self.assertIn("cannot read `", self.error_with_options(program, **{option: secret}))
                 self.assertIn(f"cannot read ROOST_{option.upper()}", self.error_with_variables(program, **{option: secret}))
             for path in f"{self.folder}/missing", "./missing", "missing.pem":

@@ -10,14 +10,16 @@ from typing import TypeVar
 from ._errors import RoostError
 from ._settings import Settings
 
+PATH_PATTERN = re.compile(r"^(\.{0,2}|~)/|\.(age|auth|conf|crt|json|key|login|pem|token|txt|ya?ml)$")
+# Logins, PEM and Base64 contain these.
+SECRET_PATTERN = re.compile(r"[:\n+=]|-----")
+
 T = TypeVar("T")
 
 
 def _is_file_name(value: str) -> bool:
-    if re.search(r"[\r\n]|PRIVATE KEY", value):
-        return False
-    looks_like_path = ":" not in value and re.search(r"^(\.{0,2}|~)/|\.[A-Za-z]{1,5}$", value)
-    return bool(looks_like_path) or os.path.exists(value)
+    resembles_path = bool(PATH_PATTERN.search(value)) or os.path.isdir(os.path.dirname(value))
+    return os.path.exists(value) or (resembles_path and not SECRET_PATTERN.search(os.path.splitdrive(value)[1]))
 
 
 def describe(settings: Settings, option: str) -> str:
