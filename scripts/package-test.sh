@@ -82,6 +82,16 @@ block() {
     *) ip netns exec "roost-$2" chroot "$machines/$2/system" bash -s <"$machines/script" ;;
     esac
 }
+# code PAGE HEADING N: the N-th indented block below a heading.
+code() {
+    awk -v heading="$2" -v wanted="$3" '
+        /^#/ { inside = (substr($0, index($0, " ") + 1) == heading) }
+        !inside || !/^    / { block = 0; next }
+        !block { block = 1; count++ }
+        count == wanted { sub(/^    (   )?/, ""); print; found = 1 }
+        END { exit !found }
+    ' "docs/$1.md" || failed "docs/$1.md has no block $3 below \"$2\""
+}
 block 1 base >"$dir/apt.log" 2>&1 || failed "the package is not installed: $(cat "$dir/apt.log")"
 is "the configuration" "$(on base stat -c '%U:%G %a' /etc/roost/node.toml)" "root:roost 640"
 is "the data directory" "$(on base stat -c '%U:%G %a' /var/lib/roost)" "roost:roost 700"
@@ -109,13 +119,14 @@ connect() {
     ip -netns "roost-$1" link set lo up
     ip -netns "roost-$1" link set eth0 up
 }
-for n in 1 2 3 9; do connect "$n"; done
+for n in 1 2 3 4 9; do connect "$n"; done
 roost() { ip netns exec "roost-$1" chroot "$machines/$1/system" roost "${@:2}"; }
 control() { ip netns exec "roost-$1" chroot "$machines/$1/system" systemctl "${@:2}"; }
 
 # A secured cluster. Machine 9 is the one that the administrator trusts.
 block 2 9 >"$machines/prepared"
-(
+# copy_files FILE: runs the `scp` commands in a file as the administrator.
+copy_files() (
     # shellcheck disable=SC2317
     scp() {
         local to=${!#}
@@ -123,8 +134,10 @@ block 2 9 >"$machines/prepared"
         cp "${@:1:$#-1}" "$machines/${machine%%:*}/system${to#*:}"
     }
     cd "$machines/9/system/opt"
-    . "$machines/block3"
+    # shellcheck disable=SC1090
+    . "$1"
 )
+copy_files "$machines/block3"
 for n in 1 2 3; do block 4 "$n"; done
 ! ROOST_ENDPOINTS=https://roost-1:8081 ROOST_CA=/opt/cluster/ca.crt \
     roost 9 init --member 1=roost-1:7081,roost-1:8081 2>"$machines/refused" || failed "anyone can create the cluster"
@@ -144,7 +157,21 @@ grep -q '^10.77.0.9:9001 .* up ' "$machines/first" || failed "the consumer finds
 
 ! ROOST_ENDPOINTS=https://roost-2:8081 ROOST_CA=/opt/cluster/ca.crt roost 9 create /open 2>"$machines/refused" ||
     failed "the cluster requires no login"
-for n in 1 2 3; do
+
+# Machine 3 dies, and machine 4 replaces it. The administrator's shell keeps the environment of the first step.
+recipe() { code OPERATIONS "Replace a dead machine" "$1"; }
+kill -9 "$(cat "$machines/3/system/run/roost.pid")"
+{ recipe 1; recipe 2 | grep -v '^scp '; } >"$machines/blockleave"
+recipe 3 >"$machines/blockstart"
+{ recipe 1 | sed -n 1p; recipe 4; } >"$machines/blockjoin"
+block leave 9 >"$machines/added"
+grep -qF "$(recipe 4 | sed -n 1p)" "$machines/added" || failed "the manual has another command to join: $(cat "$machines/added")"
+copy_files <(recipe 2 | grep '^scp ')
+block start 4
+block join 9 >"$machines/status"
+is "the voters after a replacement" "$(grep -cE '^[124] +(leader|voter) ' "$machines/status")" 3
+
+for n in 1 2 3 4; do
     control "$n" stop roost
     rm -rf "$machines/$n/system/var/lib/roost"/* "$machines/$n/system/etc/roost"/*.{crt,key}
 done

@@ -1,16 +1,6 @@
 # The guides for operators with the commands of the manual, on the machines of scripts/package-test.sh: encrypt, require authentication,
 # replace a dead machine, back up and restore. A provider stays registered meanwhile.
 
-# code PAGE HEADING N: the N-th indented block below a heading.
-code() {
-    awk -v heading="$2" -v wanted="$3" '
-        /^#/ { inside = (substr($0, index($0, " ") + 1) == heading) }
-        !inside || !/^    / { block = 0; next }
-        !block { block = 1; count++ }
-        count == wanted { sub(/^    (   )?/, ""); print; found = 1 }
-        END { exit !found }
-    ' "docs/$1.md" || failed "docs/$1.md has no block $3 below \"$2\""
-}
 # home N: the administrator's home directory on a machine, as seen from here. The commands of the guides leave their files there.
 home() { echo "$machines/$1/system/root"; }
 # follow N: runs commands on a machine, as its administrator and in that directory.
@@ -26,7 +16,6 @@ roost 1 run --service web --addr 10.77.0.1:9001 -- sleep 600 >"$machines/provide
 until registered=$(incarnation 2>/dev/null) && [ -n "$registered" ]; do sleep 0.1; done
 
 # Machine 4 has the key of the authority, and no node yet.
-connect 4
 code SECURITY "1. Encrypt with TLS" 1 >"$machines/certificates"
 sed 1q "$machines/certificates" | follow 4
 for n in 1 2 3 4; do sed "1d; s/roost-1 10.0.0.1/roost-$n 10.77.0.$n/" "$machines/certificates" | follow 4; done
@@ -50,12 +39,13 @@ stays "after the nodes have certificates"
 stays "after logins are required"
 cp "$(home 4)/login" "$(home 1)"
 
+# This cluster was configured without `roost prepare`.
 kill -9 "$(cat "$machines/3/system/run/roost.pid")"
-code OPERATIONS "Replace a dead machine" 1 | follow 1
-sed 's/roost-1/roost-4/' "$machines/1/system/etc/roost/node.toml" >"$machines/4/system/etc/roost/node.toml"
+code OPERATIONS "Replace a dead machine" 1 | grep -v cluster/env | follow 1
+sed 's/roost-1/roost-4/; s/^id = .*/id = 4/' "$machines/1/system/etc/roost/node.toml" >"$machines/4/system/etc/roost/node.toml"
 encrypt 4
-code OPERATIONS "Replace a dead machine" 2 | follow 4
-code OPERATIONS "Replace a dead machine" 3 | follow 1
+code OPERATIONS "Replace a dead machine" 3 | follow 4
+code OPERATIONS "Replace a dead machine" 4 | follow 1
 is "the voters" "$(grep -cE '^[124] +(leader|voter) ' "$machines/guide")" 3
 stays "after a machine is replaced"
 

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
@@ -17,14 +18,14 @@ use roost_net::text;
 use super::block::{self, BlockArgs};
 use super::confirm::{self, Reminder};
 use super::output::{
-    CliError, escape_controls, format_time, items, path_error, table_with_heading,
+    CliError, cell, escape_controls, format_time, items, path_error, table_with_heading,
 };
 use super::path_style::table_with_keys;
 use super::{Context, explain, parse, warn_password_whitespace};
 
 #[derive(Debug, Subcommand)]
 pub enum AccessCommand {
-    /// List users, tokens and grants.
+    /// List users, tokens and grants, and the clients that still use an old password.
     Show,
     /// List unauthenticated clients and what they have registered.
     Clients,
@@ -184,6 +185,15 @@ pub struct ReasonArgs {
     reason: Option<String>,
 }
 
+/// The result of `roost access show`.
+#[derive(Deserialize, Serialize)]
+struct ShownAccess {
+    #[serde(flatten)]
+    access: Access,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    old_passwords: Vec<Value>,
+}
+
 pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result<(), CliError> {
     let client = &context.client;
     let output = &context.output;
@@ -192,8 +202,10 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
 
     match command {
         AccessCommand::Show => {
-            let access = client.access().await?;
-            output.result(&access, || format_access(&access))
+            let shown: ShownAccess = client.ask("/v1/access", &[context.consistency()]).await?;
+            output.result(&shown, || {
+                format_access(&shown.access) + &format_old_passwords(&shown.old_passwords)
+            })
         }
         AccessCommand::Clients => {
             let clients = client.access_clients(None).await?;
@@ -563,6 +575,34 @@ fn format_access(access: &Access) -> String {
         if !is_empty {
             text += &format!("\n{table}");
         }
+    }
+    text
+}
+
+/// Formats the passwords that `--keep-old` keeps valid, with a row for each client that uses one.
+fn format_old_passwords(passwords: &[Value]) -> String {
+    let Some(first) = passwords.first() else { return String::new() };
+    let time = |value: &Value| format_time(value.as_u64().unwrap_or_default());
+
+    let mut rows = Vec::new();
+    for password in passwords {
+        let row = |client, last_used| {
+            vec![cell(password, "user"), time(&password["expires_at_ms"]), client, last_used]
+        };
+        for client in items(&password["clients"]) {
+            rows.push(row(cell(client, "address"), time(&client["last_used_ms"])));
+        }
+        if items(&password["clients"]).next().is_none() {
+            rows.push(row("(none seen)".to_owned(), String::new()));
+        }
+    }
+
+    let heading = ["OLD PASSWORD OF", "EXPIRES", "USED BY", "LAST USED"];
+    let mut text = format!("\n{}", table_with_heading(heading, rows.into_iter()));
+    for node in items(&first["unknown"]) {
+        text += &format!(
+            "Clients of node {node} are missing: it is unreachable or runs an earlier version.\n"
+        );
     }
     text
 }

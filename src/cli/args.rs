@@ -405,8 +405,9 @@ pub enum Verb {
     /// once. Undoing a deregistration also lifts its --block. You need the same permissions as for
     /// the original change.
     ///
-    /// Overwritten values are remembered for 7 days, up to 16 MiB, and the latest 20 are listed. A
-    /// value is reverted only if it has not changed again, so undo later changes first.
+    /// Overwritten values are remembered for 7 days, up to 16 MiB. The latest 20 are listed, with
+    /// at most 3 for each path. A value is reverted only if it has not changed again, so undo later
+    /// changes first.
     Undo(UndoArgs),
     /// Print the metadata (stat) of a znode.
     Stat {

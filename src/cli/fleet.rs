@@ -31,7 +31,7 @@ pub(super) async fn services(
     };
 
     let response = fetch_all_pages(["services"], fetch_page).await?;
-    let heading = ["SERVICE", "INSTANCES", "CONSUMERS", "STATE", "VERSIONS"];
+    let heading = ["SERVICE", "INSTANCES", "REGISTERED CONSUMERS", "STATE", "VERSIONS"];
     context.output.table(&response, "services", heading, |service| {
         let mut row = cells(service, ["name", "providers", "consumers"]);
         row.push(match number(service, "unparsable") {

@@ -326,7 +326,11 @@ pub(super) fn service_table(service: &Service) -> String {
     }
 
     let mut out = table(&rows);
-    out.push_str(&format!("{}\n", counted(service.consumers.len(), "consumer")));
+    // Most consumers only subscribe. To count those, every lookup would have to wait for all nodes.
+    let consumers = counted(service.consumers.len(), "consumer");
+    out.push_str(&format!(
+        "{consumers} registered; for subscribers, see `roost service subscribers`\n"
+    ));
     for provider in &service.gone {
         out.push_str(&escape_controls(&format!("gone: {}: {}", provider.id, provider.reason)));
         out.push('\n');
@@ -622,7 +626,7 @@ mod tests {
         });
         let service = serde_json::json!({"name": "web", "providers": [provider], "zxid": 1});
         let shown = service_table(&serde_json::from_value(service).unwrap());
-        assert!(shown.ends_with("consumers\ncritical: a: Disk: disk full\n"), "{shown}");
+        assert!(shown.ends_with("subscribers`\ncritical: a: Disk: disk full\n"), "{shown}");
     }
 
     #[test]

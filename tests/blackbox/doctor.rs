@@ -173,3 +173,33 @@ async fn short_sessions_with_locks_are_reported_and_the_zookeeper_port_has_its_o
     assert!(short[0]["message"].as_str().unwrap().ends_with("(39000 ms, /lock)"), "{short:?}");
     assert!(short[0]["remedy"].as_str().unwrap().contains("ms_min = 40000"), "{short:?}");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stream_that_was_opened_with_an_old_password_is_reported_until_it_closes() {
+    let cluster = Cluster::start_stable(2).await;
+    let shell = Shell { endpoints: cluster.nodes[0].endpoint() };
+    let open_stream = async |login: String| {
+        // The other node has to know the password before the stream presents it.
+        cluster.wait_for_agreement().await;
+        let (name, password) = login.trim().split_once(':').unwrap();
+        let request = reqwest::Client::new().get(cluster.nodes[1].url("/v1/watch?watch=data:/a"));
+        request.basic_auth(name, Some(password)).send().await.unwrap().error_for_status().unwrap()
+    };
+
+    let forgotten = open_stream(shell.ok("access user ann").await).await;
+    let _updated =
+        open_stream(shell.ok("access user ann --new-password --keep-old 1d").await).await;
+
+    let shown = shell.ok("access show").await;
+    assert!(shown.contains("OLD PASSWORD") && shown.contains("127.0.0.1"), "{shown}");
+    let found = findings(&shell.endpoints, "old_passwords").await;
+    assert!(found[0]["message"].as_str().unwrap().contains("ann at 127.0.0.1"), "{found:?}");
+    assert_eq!(found[0]["urgency"], "warning");
+
+    drop(forgotten);
+    eventually("no client uses the old password", async || {
+        shell.ok("access show").await.contains("(none seen)").then_some(())
+    })
+    .await;
+    assert_eq!(findings(&shell.endpoints, "old_passwords").await, [] as [Value; 0]);
+}

@@ -120,3 +120,16 @@ async fn a_script_keeps_its_result_but_is_warned_about_a_likely_mistake() {
     shell.ok("create --ttl 2h /note text --reason 'für 100%'").await;
     assert_eq!(shell.json("audit /note").await["lines"][0]["reason"], "für 100%");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_path_of_a_znode_leads_to_the_commands_for_znodes() {
+    let (_cluster, shell) = start().await;
+    shell.ok("create -p /config/x 1").await;
+
+    shell.fails(4, "kv get /config/x", &["`roost get /config/x`"]).await;
+    shell.fails(1, "kv put /config/x 2", &["`roost set /config/x VALUE`"]).await;
+    shell.fails(4, "kv rm /config/x", &["`roost rm /config/x`"]).await;
+    shell.fails(4, "kv undo /config/x", &["`roost undo /config/x`"]).await;
+    assert!(shell.run("kv ls /config").await.err.contains("`roost ls /config`"));
+    assert!(!shell.run("kv get app/missing").await.err.contains("znode"));
+}

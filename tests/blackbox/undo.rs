@@ -73,3 +73,18 @@ async fn undo_restores_deleted_data_and_the_instances_whose_sessions_are_alive()
     let rejection = format!("cannot restore {instance}");
     shell.fails(1, &format!("undo {instance}"), &[&rejection, "must register again"]).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_busy_path_does_not_crowd_out_other_changes() {
+    let cluster = Cluster::start(1).await;
+    let shell = Shell { endpoints: cluster.endpoints() };
+    for line in ["create /timeout 30s", "set /timeout 3s", "create /busy"] {
+        shell.ok(line).await;
+    }
+    for value in 0..20 {
+        shell.ok(&format!("set /busy {value}")).await;
+    }
+
+    let listed = shell.ok("undo").await;
+    assert_eq!(["/busy", "/timeout"].map(|path| listed.matches(path).count()), [3, 1], "{listed}");
+}

@@ -408,3 +408,29 @@ async fn deleting_a_user_closes_its_connections_even_if_the_name_is_reused() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn connections_are_reported_once_their_passwords_are_replaced() {
+    let (cluster, servers) = cluster(1).await;
+    cluster.on(1, |node| require_auth(node, &["reader", "writer"])).await;
+    let mut with_digest = connect_as(servers[0], Some("reader")).await;
+    with_digest.call(get("/", false)).await.unwrap();
+    let _with_sasl = connect_with_sasl(servers[0], "writer", "writerwriter").await;
+
+    let users = cluster.on(1, |node| async move {
+        for name in ["reader", "writer"] {
+            let mut old = node.access().passwords_of(name).remove(0);
+            old.until_ms = node.cluster_ms() + 3_600_000;
+
+            let path = ZnodePath::parse(&format!("{}/{name}", access::USERS)).unwrap();
+            let data = Some(Data::new(json!({"former": [old]}).to_string().as_bytes()));
+            let op = Op::SetData { path, data, version: None };
+            let request = Wish::new(SessionId::NONE, vec![on_behalf()], op);
+            node.submit(request).await.unwrap().result.unwrap();
+        }
+
+        let (facts, _) = node.monitoring().members().await.remove(0).answer.into_facts().unwrap();
+        facts.old_passwords.unwrap().into_iter().map(|used| used.user).collect::<Vec<_>>()
+    });
+    assert_eq!(users.await, ["reader", "writer"]);
+}

@@ -515,6 +515,16 @@ const tests = {
     });
   },
 
+  async 'a busy path takes only one line of the activity'() {
+    await ask('POST', '/v1/znodes/activity-busy', 1);
+    for (let value = 2; value < 16; value += 1) await ask('PUT', '/v1/znodes/activity-busy', value);
+    await visit('ui/', async (page) => {
+      const lines = page.locator('.timeline li', { hasText: 'activity-busy' }).filter({ hasNotText: 'created' });
+      await lines.first().waitFor();
+      assert.equal(await lines.count(), 1);
+    });
+  },
+
   async 'the chart has a time axis in the chosen time zone, and a legend with the colours of its bars'() {
     const test = async (page) => {
       const labels = page.locator('.axis text');

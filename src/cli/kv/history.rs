@@ -7,7 +7,7 @@ use roost_client::client::model::{Edit, EditValue, Edits, Encoding, KeyName};
 use roost_client::client::{Error, Purge, Refusal};
 use roost_core::types::{ZnodePath, display_path};
 
-use super::{KEY_ID, StoreArgs};
+use super::{KEY_ID, StoreArgs, as_znode_path};
 use crate::cli::Context;
 use crate::cli::output::{CliError, format_time, table_with_heading};
 use crate::cli::path_style::PathStyle;
@@ -50,6 +50,13 @@ impl KeyOrFolderArgs {
     /// Returns the error for a name that the node knows nothing about.
     fn unknown(&self) -> Result<CliError, CliError> {
         let name = self.store.name(self.key.as_bytes())?;
+        if let Some(path) = as_znode_path(&name) {
+            return Ok(not_found(format!(
+                "found neither {name} nor any history of it: for the znode, `roost undo` lists \
+                 changes and `roost undo {path}` reverts one. For an etcd key, add --store etcd"
+            )));
+        }
+
         let options = if self.recursive { "" } else { ", or add -r for a prefix" };
         Ok(not_found(format!(
             "found neither {name} nor any history of it: check the name and --store{options}"

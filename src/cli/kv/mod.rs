@@ -16,7 +16,7 @@ use roost_client::client::model::{
 };
 use roost_client::client::{DeleteKey, Error, KeyFilter, PutKey};
 use roost_core::checkup::shell_word;
-use roost_core::types::is_key_label;
+use roost_core::types::{ZnodePath, is_key_label};
 
 use super::output::{CliError, counted, escape_controls, format_time, local, table_with_heading};
 use super::{Context, confirm};
@@ -224,7 +224,7 @@ async fn get(context: &Context, args: &KvGetArgs) -> Result<(), CliError> {
     let name = args.store.name(args.key.as_bytes())?;
     let key = match context.client.key(&name).await {
         Ok(key) => key,
-        Err(error) => return Err(suggest_store(context, &name, error).await),
+        Err(error) => return Err(suggest_store(context, &name, "get", error).await),
     };
 
     context.output.result(&key, || {
@@ -240,19 +240,35 @@ async fn get(context: &Context, args: &KvGetArgs) -> Result<(), CliError> {
     })
 }
 
-/// If the key `name` is missing but another store has it, adds that to the `error`.
-async fn suggest_store(context: &Context, name: &KeyName, mut error: Error) -> CliError {
+/// If the key `name` is missing but another store has it, adds that to the `error`. Otherwise,
+/// suggests the equivalent `znode_command` if the name is a path.
+async fn suggest_store(
+    context: &Context,
+    name: &KeyName,
+    znode_command: &str,
+    mut error: Error,
+) -> CliError {
     if error.is("no_node")
         && let Error::Refused(refusal) = &mut error
     {
         for store in KeyStore::ALL.into_iter().filter(|store| *store != name.store) {
             if context.client.key(&KeyName { store, ..name.clone() }).await.is_ok() {
                 refusal.message += &format!(", but it does with --store {}", store.name());
-                break;
+                return error.into();
             }
+        }
+
+        if let Some(path) = as_znode_path(name) {
+            refusal.message += &format!(": for the znode, use `roost {znode_command} {path}`");
         }
     }
     error.into()
+}
+
+/// Returns `name` as a shell word if it is the path of a znode, which no Consul key can be.
+fn as_znode_path(name: &KeyName) -> Option<String> {
+    let path = ZnodePath::parse(std::str::from_utf8(&name.key).ok()?).ok()?;
+    (name.store == KeyStore::Consul).then(|| shell_word(path.as_str()))
 }
 
 fn detail_lines(KeyDetail { info, lock, .. }: &KeyDetail) -> String {
@@ -291,8 +307,17 @@ async fn put(context: &Context, args: KvPutArgs) -> Result<(), CliError> {
     };
 
     let options = PutKey { revision, flags, format, reason };
-    let saved = context.client.put_key(&name, value, &options).await?;
-    context.output.result(&saved, String::new)
+    let mut saved = context.client.put_key(&name, value, &options).await;
+    if let Err(Error::Refused(refusal)) = &mut saved
+        && refusal.code == "bad_arguments"
+        && let Some(path) = as_znode_path(&name)
+    {
+        refusal.message += &format!(
+            ": for the znode, use `roost set {path} VALUE` or `roost create -p {path} VALUE`, and \
+             for an etcd key, add --store etcd"
+        );
+    }
+    context.output.result(&saved?, String::new)
 }
 
 /// Warns about a value that `consul kv put` would read from a file or from standard input.
@@ -331,6 +356,14 @@ async fn ls(context: &Context, args: KvLsArgs) -> Result<(), CliError> {
 
     let filter = KeyFilter { store, namespace, prefix, text: search, values: false };
     let list = context.client.keys(&filter).await?;
+    if list.keys.is_empty()
+        && store.is_none()
+        && !context.output.json
+        && let Ok(path) = ZnodePath::parse(&filter.prefix)
+    {
+        let path = shell_word(path.as_str());
+        eprintln!("roost: `roost kv` lists only keys: for znodes, use `roost ls {path}`");
+    }
 
     let heading = ["STORE", "KEY", "SIZE", "REVISION", "HELD BY"];
     context.output.result(&list, || table_with_heading(heading, list.keys.iter().map(row)))
@@ -357,7 +390,7 @@ async fn rm(context: &Context, args: KvRmArgs) -> Result<(), CliError> {
     if !args.recursive && !args.all {
         return match context.client.delete_key(&name, args.revision, &options).await {
             Ok(done) => context.output.result(&done, String::new),
-            Err(error) => Err(suggest_store(context, &name, error).await),
+            Err(error) => Err(suggest_store(context, &name, "rm", error).await),
         };
     }
 
@@ -391,7 +424,7 @@ async fn rm(context: &Context, args: KvRmArgs) -> Result<(), CliError> {
 
 /// Warns that a znode with data is not a key, although it lies among the keys of etcd or Consul.
 pub(super) fn warn_if_not_a_key(path: &str, data: &str) {
-    let Ok(parsed) = roost_core::types::ZnodePath::parse(path) else { return };
+    let Ok(parsed) = ZnodePath::parse(path) else { return };
     if data.is_empty() || KeyName::from_path(&parsed).is_some() {
         return;
     }

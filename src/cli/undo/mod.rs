@@ -16,6 +16,8 @@ pub(super) use target::UndoTarget;
 
 /// The number of overwritten values that `roost undo` lists.
 const OVERWRITES_LISTED: &str = "20";
+/// How many of them may belong to one path, so that a busy path does not crowd out the others.
+const OVERWRITES_PER_PATH: &str = "3";
 
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("for_change").args(["dry_run", "reason"]).multiple(true).requires("deletion"))]
@@ -168,8 +170,14 @@ async fn fetch_edits(
 
 async fn list(context: &Context) -> Result<(), CliError> {
     let found: Deletions = context.client.ask("/v1/deletions", &[]).await?;
-    let overwrites =
-        fetch_edits(context, &[("overwrites", Some("true"))], OVERWRITES_LISTED).await?;
+    let filter = [("overwrites", Some("true")), ("per_path", Some(OVERWRITES_PER_PATH))];
+    let overwrites = match fetch_edits(context, &filter, OVERWRITES_LISTED).await {
+        // A node before version 0.12.0 has no limit per path.
+        Err(CliError::Client(error)) if is_unknown_field(&error, &["per_path"]) => {
+            fetch_edits(context, &filter[..1], OVERWRITES_LISTED).await?
+        }
+        result => result?,
+    };
 
     context.output.result(&found, || {
         let heading = ["NUMBER", "TIME", "PATH", "ZNODES", "INSTANCES", "MISSING", "BY", "REASON"];

@@ -91,6 +91,7 @@ pub use access::blocks::{BLOCKED_DELAY, ClientSessions, ConnectionUsers};
 pub use access::founder::Founder;
 pub use access::intent::{restore_intent, trial_intent};
 pub use access::login::password::{generate_password, new_secret};
+pub use access::login::uses::PasswordUse;
 pub use access::login::{NewToken, Purpose, SASL_REALM, md5, sasl_hash};
 pub use access::permit::may_subscribe;
 pub use apply::applier::OperationStats;

@@ -18,6 +18,7 @@ pub const COUNTED: &[&str] = &[
     "mirror_stale",
     "node_failed",
     "node_unready",
+    "old_passwords",
     "other_cluster",
     "other_history",
     "overloaded",
@@ -42,7 +43,7 @@ mod tests {
     use super::COUNTED;
 
     const RULES: &str = include_str!("../../../config/monitoring/prometheus-rules.yml");
-    const SOURCES: [&str; 15] = [
+    const SOURCES: [&str; 16] = [
         include_str!("../../cluster/node/membership/automatic/advice.rs"),
         include_str!("../../protocols/services/incidents/outage.rs"),
         include_str!("../../protocols/services/incidents/unknown.rs"),
@@ -53,6 +54,7 @@ mod tests {
         include_str!("members.rs"),
         include_str!("mirrors.rs"),
         include_str!("network.rs"),
+        include_str!("old_passwords.rs"),
         include_str!("patterns.rs"),
         include_str!("resources.rs"),
         include_str!("sites.rs"),

@@ -163,7 +163,7 @@ pub fn check_heavy_clients(heaviest: &HeaviestClients) -> Option<Finding> {
 
     let what = "clients are causing a heavy load";
     let remedy = "check the applications at these addresses. `roost top` shows what they do, and \
-         `roost access block ADDRESS` stops one. Their load can also make disks and nodes look slow";
+         `roost access block ADDRESS` stops one";
     about(Urgency::Warning, "heavy_clients", what, &descriptions, remedy)
 }
 
@@ -207,10 +207,8 @@ fn rejected_clients(cluster: &Cluster<'_>) -> Vec<RejectedClient> {
 fn check_rejected_clients(cluster: &Cluster<'_>, clients: &[RejectedClient]) -> Option<Finding> {
     let descriptions: Vec<String> =
         clients.iter().map(|client| describe_rejection(client, cluster.now_ms)).collect();
-    let remedy = "fix the reported causes: give each client valid credentials or a valid certificate, \
-         grant the missing permissions (docs/SECURITY.md), correct the policy, or free up space. \
-         The clients then register again automatically. `roost access show` lists users and permissions, and \
-         `roost audit` lists the rejected requests";
+    let remedy = "fix the cause that is reported for each client. `roost audit` lists the rejected \
+         requests, and `roost access show` the users and permissions: docs/SECURITY.md";
     about(Urgency::Warning, "refused_clients", "clients are being rejected", &descriptions, remedy)
 }
 

@@ -25,12 +25,15 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let slow_network = check_round_trips(cluster);
     if let Some(obstacle) = &cluster.obstacle {
+        // A learner's problem cannot be the reason that there is no quorum.
+        let voters = || cluster.members.iter().filter(|member| member.is_voter);
+
         // An obstacle that quotes a command already includes its own instructions.
         let remedy = if obstacle.contains('`') {
             "follow the steps in the message"
-        } else if cluster.reported_facts().any(|(_, facts)| facts.stuck.is_some()) {
+        } else if voters().any(is_stuck) {
             STUCK_REMEDY
-        } else if let Some(remedy) = cluster.members.iter().find_map(connection_remedy) {
+        } else if let Some(remedy) = voters().find_map(connection_remedy) {
             remedy
         } else if slow_network.is_some() && is_majority_running(&cluster.members) {
             "a majority of the nodes is running, but the network between them is too slow for \
@@ -72,10 +75,9 @@ fn unavailability(member: &CheckedMember) -> Option<Unavailability> {
             code: "node_down",
             description: format!("is not responding: {reason}"),
             remedy: specific_remedy(reason).unwrap_or(
-                "fix the reported cause, such as a mismatched cluster.secret, or check the \
-                 node's log: `journalctl -u roost`. If the node is running, check the firewall. If \
-                 its machine or disk is lost, replace the node: \
-                 docs/OPERATIONS.md#replace-a-dead-machine",
+                "fix the reported cause, or check the node's log: `journalctl -u roost`. If the \
+                 node is running, check the firewall. If its machine or disk is lost, replace the \
+                 node: docs/OPERATIONS.md#replace-a-dead-machine",
             ),
         }),
         FactsResponse::Facts(facts, _) if facts.failure.is_none() => Some(Unavailability {
@@ -99,6 +101,10 @@ fn connection_remedy(member: &CheckedMember) -> Option<&'static str> {
         FactsResponse::Nothing(reason) => specific_remedy(reason),
         FactsResponse::Facts(..) | FactsResponse::Older => None,
     }
+}
+
+fn is_stuck(member: &CheckedMember) -> bool {
+    matches!(&member.answer, FactsResponse::Facts(facts, _) if facts.stuck.is_some())
 }
 
 fn is_majority_running(members: &[CheckedMember]) -> bool {

@@ -12,6 +12,7 @@ mod links;
 mod members;
 mod mirrors;
 mod network;
+mod old_passwords;
 mod patterns;
 mod requests;
 mod resources;
@@ -36,6 +37,7 @@ pub use kubernetes::adapt_to_kubernetes;
 pub use links::{LinkReports, between_running_nodes, correct_for_running_nodes, describe_link};
 pub use members::check_digests;
 pub use network::round_trip_ms_max;
+pub use old_passwords::{OldPasswordUse, old_password_uses, password_deadline_ms};
 pub use requests::redact_request;
 pub use state::{about_services, check_curator_view, service_at};
 
@@ -86,6 +88,9 @@ pub struct Facts {
     pub status: Option<NodeStatus>,
     /// How long ago the node was last ready, in ms. Not reported by versions before 0.12.0.
     pub unready_ms: u64,
+    /// The clients that use a password that has been replaced. Not reported by versions before
+    /// 0.12.0.
+    pub old_passwords: Option<Vec<OldPasswordUse>>,
 }
 
 /// A client that was rejected because of its credentials or permissions, or a process that was
@@ -223,6 +228,7 @@ pub fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     findings.extend(takeover::examine(cluster));
     findings.extend(certificates::examine(cluster));
     findings.extend(clients::examine(cluster));
+    findings.extend(old_passwords::examine(cluster));
     findings.extend(state::examine(cluster));
     findings.extend(exposure::examine(cluster));
     findings.extend(patterns::examine(cluster));

@@ -181,7 +181,7 @@ fn check_snapshots(cluster: &Cluster<'_>) -> Vec<Finding> {
     let findings = cluster.reported_facts().filter_map(|(node, facts)| {
         let reason = facts.snapshot_failure.as_ref()?;
         let message = format!("node {node} cannot write a snapshot, so its log keeps growing: {reason}");
-        let remedy = "free up space on the data directory's disk. The node retries automatically, but \
+        let remedy = "fix the reported cause in the data directory. The node retries automatically, but \
              will stop if its log fills the disk";
         Some(Finding::new(Urgency::Critical, "snapshot", message, remedy).of_nodes(vec![node]))
     });
@@ -222,8 +222,7 @@ fn check_stalls(cluster: &Cluster<'_>) -> Option<Finding> {
         stalled.map(|(node, percent)| (node, format!("node {node} for {percent} % of the time")));
 
     let what = "processes stalled during the last minute";
-    let remedy = "the machine is overloaded, or a hypervisor or debugger paused the process: give the \
-         node dedicated CPU time";
+    let remedy = "find out what pauses these processes, and give them dedicated CPU time";
     about_nodes(Urgency::Warning, "stalled", what, nodes, remedy)
 }
 

@@ -55,26 +55,6 @@ pub fn service_at(tree: &Tree, path: &str) -> String {
     list.map_or_else(|| path.to_owned(), |list| full_name(list.namespace, &list.service))
 }
 
-/// The remedy for missing providers while clients are being rejected, since the rejections are the
-/// likely cause.
-const REJECTED_CLIENTS_REMEDY: &str = "some clients are being rejected (see the separate finding), and these instances may be \
-     among them. They will return once you give them valid credentials or a valid certificate, \
-     or correct the policy. Do not close their sessions";
-
-/// The same while clients are blocked.
-const BLOCKED_CLIENTS_REMEDY: &str = "some clients are blocked (see the separate finding). If these instances are among them, they \
-     return when the block ends, or after `roost access unblock CLIENT`. Otherwise, check their hosts";
-
-/// Returns the remedy for missing providers if the cluster itself may be keeping them out.
-fn remedy_for_excluded_clients(cluster: &Cluster<'_>) -> Option<&'static str> {
-    if cluster.tree.access().blocks().any(|_| true) {
-        return Some(BLOCKED_CLIENTS_REMEDY);
-    }
-    let mut clients = cluster.reported_facts().flat_map(|(_, facts)| &facts.refused);
-    let has_rejected = clients.any(|client| client.contested_path().is_none());
-    has_rejected.then_some(REJECTED_CLIENTS_REMEDY)
-}
-
 /// Builds a finding that affects services. `details` maps each service name to its part of the
 /// message. Returns `None` if `details` is empty.
 pub fn about_services(
@@ -130,10 +110,8 @@ fn check_lost_providers(cluster: &Cluster<'_>) -> Vec<Finding> {
         };
     }
 
-    let remedy = remedy_for_excluded_clients(cluster).unwrap_or(
-        "check the hosts of these instances for the cause. Instances that shut down cleanly \
-             deregister and are not counted",
-    );
+    let remedy = "check the hosts of these instances for the cause. Instances that shut down cleanly \
+         deregister and are not counted";
     let summary = "services whose last instance expired";
     let emptied = about_services(Urgency::Critical, "no_providers", summary, emptied, remedy);
     let summary = "services with expired instances that have not returned";
@@ -154,11 +132,9 @@ fn check_suspects(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let summary = "services whose unresponsive instances stay registered because too many would be \
              removed at once";
-    let remedy = remedy_for_excluded_clients(cluster).unwrap_or(
-        "if the instances are running, check the network between them and the nodes. If they \
-             are all down, close their sessions: `roost protection ls` lists them, and `roost \
-             protection confirm --all --reason 'the hosts are down'` closes them",
-    );
+    let remedy = "if the instances are running, check their logs and the network between them and the \
+         nodes. If they are all down, close their sessions: `roost protection ls` lists them, and \
+         `roost protection confirm --all --reason 'the hosts are down'` closes them";
     about_services(Urgency::Warning, "suspects", summary, map_of(details), remedy)
 }
 

@@ -221,7 +221,7 @@ fn certificate_problems_are_reported_with_the_reason() {
 }
 
 #[test]
-fn rejected_clients_are_reported_and_blamed_for_lost_providers() {
+fn rejected_clients_are_reported_but_not_blamed_for_lost_providers() {
     let tree = tree(&[
         ("/services", Vec::new()),
         ("/services/web", Vec::new()),
@@ -246,7 +246,22 @@ fn rejected_clients_are_reported_and_blamed_for_lost_providers() {
     let message = "clients are being rejected: 10.0.0.5 (the password is wrong; 7 times, most recently 2 min ago)";
     assert_eq!(single_finding(&findings, "refused_clients").message, message);
     let remedy = single_finding(&findings, "no_providers").remedy;
-    assert!(remedy.contains("valid credentials") && remedy.contains("Do not close"), "{remedy}");
+    assert!(remedy.starts_with("check the hosts"), "{remedy}");
+}
+
+#[test]
+fn a_learner_is_not_blamed_for_the_loss_of_the_quorum() {
+    for is_voter in [true, false] {
+        let mut members = three_members();
+        let answer = FactsResponse::Nothing("its certificate has expired".to_owned());
+        members.push(CheckedMember { node: 4, is_voter, lag: None, answer });
+
+        let obstacle = Some("there is no leader".to_owned());
+        let tree = &Tree::new();
+        let cluster = Cluster { tree, authority: &[], now_ms: NOW_MS, obstacle, members };
+        let remedy = single_finding(&examine(&cluster), "no_writes").remedy;
+        assert_eq!(remedy.contains("certificate"), is_voter, "{remedy}");
+    }
 }
 
 #[test]

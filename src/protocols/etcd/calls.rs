@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use roost_cluster::fair_limit::Permit;
 use roost_cluster::node::{Node, Work};
-use roost_core::identity::{Credentials, Peer};
+use roost_core::identity::{Credentials, Peer, client_address};
 use roost_core::types::{self, AclId};
 
 use super::error::{EtcdError, service_error_status};
@@ -120,7 +120,7 @@ impl EtcdClient {
 
             let _token_use = match &credentials {
                 Some(Credentials::Token(token)) => {
-                    server.0.tokens.record_use(&server.0.node, token)
+                    server.0.tokens.record_use(&server.0.node, client_address(&authority), token)
                 }
                 _ => None,
             };

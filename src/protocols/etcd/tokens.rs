@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use roost_cluster::node::{Node, on_behalf};
+use roost_cluster::node::{Node, PasswordUse, on_behalf};
 use roost_core::access::TOKENS;
 use roost_core::tree::{Lifetime, Tree};
 use roost_core::types::{Code, Data, Failure, Op, Reply, SessionId, Txn, ZnodePath};
@@ -54,27 +54,28 @@ pub(super) async fn issue(
 
 /// Marks a token as in use until it is dropped.
 pub(super) struct TokenUse {
-    _count: Arc<()>,
+    _count: Arc<Option<PasswordUse>>,
 }
 
 /// The valid tokens that this node's clients have used since the last sweep.
 #[derive(Default)]
 pub(super) struct ActiveTokens {
     /// The tokens by id. Each call that is still in progress holds a clone of the value.
-    by_id: Mutex<BTreeMap<String, Arc<()>>>,
+    by_id: Mutex<BTreeMap<String, Arc<Option<PasswordUse>>>>,
     urgent: Notify,
 }
 
 impl ActiveTokens {
-    /// Records that a call uses `token`. Returns `None` if the token is not valid.
-    pub(super) fn record_use(&self, node: &Node, token: &str) -> Option<TokenUse> {
+    /// Records that a call from `peer` uses `token`. Returns `None` if the token is not valid.
+    pub(super) fn record_use(&self, node: &Node, peer: &str, token: &str) -> Option<TokenUse> {
         let id = node.access().id_of_token(token)?;
 
         let mut by_id = self.by_id.lock();
         if let Some(count) = by_id.get(id) {
             return Some(TokenUse { _count: count.clone() });
         }
-        let count = by_id.entry(id.to_owned()).or_default().clone();
+        let count = Arc::new(track_password(node, peer, id));
+        by_id.insert(id.to_owned(), count.clone());
         drop(by_id);
 
         if extend_op(node, &node.local(), id, node.cluster_ms() + URGENT_BELOW_MS).is_some() {
@@ -119,6 +120,15 @@ impl ActiveTokens {
             }
         }
     }
+}
+
+/// Counts the client as using the password behind the token `id`, which expires along with it.
+fn track_password(node: &Node, peer: &str, id: &str) -> Option<PasswordUse> {
+    let tree = node.local();
+    let record: Value =
+        serde_json::from_slice(tree.get(&format!("{TOKENS}/{id}"))?.data()?).ok()?;
+    let fingerprint = record.get(PASSWORD_FINGERPRINT)?.as_str()?.to_owned();
+    Some(node.access().track_fingerprint(peer, &tree.access().token(id)?.user, fingerprint))
 }
 
 fn is_missing_token(result: &Result<Reply, Failure>) -> bool {

@@ -43,13 +43,13 @@ pub(super) fn wait_for_memory(node: Node, bytes: usize) -> BackgroundTask {
 /// Verifies a password, or applies the throttling for credentials that have already been verified.
 pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) -> BackgroundTask {
     Box::pin(async move {
-        let result = match identity {
+        let result = match &identity {
             ClaimedIdentity::Password(name, password) => {
-                node.access().log_in(&peer, &name, &password).await
+                node.access().log_in(&peer, name, password).await
             }
             ClaimedIdentity::Checked { name, proved } => {
                 let is_valid = proved.is_some();
-                node.access().throttle_login(&peer, &name, is_valid).await.map(|()| is_valid)
+                node.access().throttle_login(&peer, name, is_valid).await.map(|()| is_valid)
             }
         };
 
@@ -57,7 +57,14 @@ pub(super) fn authenticate(node: Node, peer: String, identity: ClaimedIdentity) 
             Error::Busy { .. } => "too many concurrent authentication attempts",
             _ => NOT_SERVING,
         })?;
-        Ok(Box::new(move |state: &mut ConnectionState| state.complete_auth(is_valid))
+
+        let password_use = match &identity {
+            ClaimedIdentity::Password(name, password) if is_valid => {
+                node.access().track_password(&peer, name, password).await
+            }
+            _ => None,
+        };
+        Ok(Box::new(move |state: &mut ConnectionState| state.complete_auth(is_valid, password_use))
             as TaskCompletion)
     })
 }

@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use roost_cluster::blocking::in_place;
 use roost_cluster::fair_limit::{ClientNetwork, Permit};
 use roost_cluster::node::{
-    Channel, ClientUsage, CloseReason, Inbox, TxnResult as WriteAnswer, Work, WorkTurn,
-    attribute_request,
+    Channel, ClientUsage, CloseReason, Inbox, PasswordUse, TxnResult as WriteAnswer, Work,
+    WorkTurn, attribute_request,
 };
 use roost_core::access::USER_SCHEME;
 use roost_core::identity::ClientId;
@@ -66,6 +66,8 @@ pub(super) struct ConnectionState {
     sasl: SaslExchange,
     /// The users that the client has authenticated as, each with the zxid of its creation.
     users: Vec<(String, Zxid)>,
+    /// The last password of a user that the client has sent with `addauth`.
+    password_use: Option<PasswordUse>,
     /// What the requests have cost since the last report to the node. Pings are not counted.
     usage: ClientUsage,
     /// The latest read that has been answered since that report.
@@ -98,6 +100,7 @@ impl ConnectionState {
             is_closing: false,
             sasl: SaslExchange::default(),
             users: Vec::new(),
+            password_use: None,
             usage: ClientUsage::default(),
             last_read: None,
             stats,
@@ -229,7 +232,9 @@ impl ConnectionState {
     }
 
     /// Applies the result of the credential check at the head of the queue.
-    pub(super) fn complete_auth(&mut self, is_valid: bool) {
+    pub(super) fn complete_auth(&mut self, is_valid: bool, password_use: Option<PasswordUse>) {
+        self.password_use = password_use.or(self.password_use.take());
+
         let Some(request) = self.pending.front_mut() else { return };
         let PendingWork::Authenticate(identity) = &request.work else { return };
 
@@ -306,7 +311,8 @@ impl ConnectionState {
             .map_or(size_of::<PendingRequest>(), |decoded| estimate_memory(decoded, frame.len()));
         let task = match request {
             Ok(Request::Sasl(token)) => {
-                self.sasl.step(&self.server, token.as_deref().unwrap_or_default())
+                let peer = client_address(&self.channel);
+                self.sasl.step(&self.server, peer, token.as_deref().unwrap_or_default())
             }
             Ok(request) => classify(&self.server, &mut self.channel, request),
             Err(error) => match error.code() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use subtle::ConstantTimeEq;
 
-use roost_cluster::node::{SASL_REALM, md5, new_secret};
+use roost_cluster::node::{PasswordUse, SASL_REALM, md5, new_secret};
 use roost_core::access::USER_SCHEME;
 use roost_core::jute::Response;
 use roost_core::types::{AclId, Data};
@@ -15,17 +15,19 @@ use super::intake::ready_reply;
 use super::pending::{ClaimedIdentity, PendingWork};
 
 /// The state of a connection's SASL exchange.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct SaslExchange {
     /// The nonce of the challenge that awaits the client's response.
     nonce: Option<String>,
+    /// The password that the client has proved to know.
+    password_use: Option<PasswordUse>,
 }
 
 impl SaslExchange {
     /// Handles the client's next SASL message. The first gets a challenge, and the second is
     /// verified as the response to it. The final reply proves to the client that the server knows
     /// the password too.
-    pub(super) fn step(&mut self, server: &ZkServer, token: &[u8]) -> PendingWork {
+    pub(super) fn step(&mut self, server: &ZkServer, peer: &str, token: &[u8]) -> PendingWork {
         let Some(nonce) = self.nonce.take() else {
             let nonce = new_secret();
             let challenge = format!(
@@ -39,10 +41,14 @@ impl SaslExchange {
             std::str::from_utf8(token).ok().and_then(parse_directives).unwrap_or_default();
         let name = response.get("username").cloned().unwrap_or_default();
         let mut passwords = server.node.access().passwords_of(&name).into_iter();
-        let proof =
-            passwords.find_map(|password| verify_response(&response, &nonce, &password.md5?));
+        let verified = passwords.find_map(|stored| {
+            Some((verify_response(&response, &nonce, stored.md5.as_ref()?)?, stored))
+        });
+        if let Some((_, stored)) = &verified {
+            self.password_use = server.node.access().track_stored_password(peer, &name, stored);
+        }
 
-        let proved = proof.map(|proof| {
+        let proved = verified.map(|(proof, _)| {
             let token = Some(Data::new(proof.as_bytes()));
             (vec![AclId::new(USER_SCHEME, &name)], Response::Token(token))
         });

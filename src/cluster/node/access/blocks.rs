@@ -1,6 +1,6 @@
 //! Enforces the blocks of `roost access block`, and finds the sessions of a blocked client.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use roost_core::access::{BlockTarget, USERS};
 use roost_core::types::{AclId, Error, SessionId};
 
 use super::anonymous_clients::AccessChange;
+use super::login::uses::PasswordUse;
 use crate::blocking;
 use crate::node::NodeAccess;
 
@@ -21,12 +22,16 @@ pub const BLOCKED_DELAY: Duration = Duration::from_secs(1);
 /// The users that have authenticated on one connection. There cannot be more of them than the
 /// cluster has had users, and there is rarely more than one.
 #[derive(Default)]
-pub struct ConnectionUsers(Mutex<BTreeSet<Arc<str>>>);
+pub struct ConnectionUsers {
+    names: Mutex<BTreeSet<Arc<str>>>,
+    /// The password that each user has presented last.
+    pub(super) passwords: Mutex<BTreeMap<String, PasswordUse>>,
+}
 
 impl ConnectionUsers {
     /// Records the user `name`, and returns a shared copy of the name.
     pub(crate) fn insert(&self, name: &str) -> Arc<str> {
-        let mut users = self.0.lock();
+        let mut users = self.names.lock();
         if let Some(known) = users.get(name) {
             return known.clone();
         }
@@ -91,7 +96,7 @@ impl NodeAccess<'_> {
             while changes.changed().await.is_ok() {
                 let blocks = changes.borrow_and_update().clone();
                 let applies = |target: &BlockTarget| match target {
-                    BlockTarget::User(name) => users.0.lock().contains(name.as_str()),
+                    BlockTarget::User(name) => users.names.lock().contains(name.as_str()),
                     BlockTarget::Network(network) => network.contains(address),
                 };
                 if blocks.any(|target| applies(target) && !known.any(|old| old == target)) {

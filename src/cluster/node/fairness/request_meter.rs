@@ -98,6 +98,11 @@ impl Drop for RunningMeter<'_> {
     }
 }
 
+/// Returns the users of the connection whose request is being handled on this thread.
+pub(in crate::node) fn current_connection() -> Option<Arc<ConnectionUsers>> {
+    CURRENT.with_borrow(|reading| reading.as_ref()?.connection_users.clone())
+}
+
 /// Charges a client for the CPU time of a connection, or of work on another thread.
 pub struct ClientMeter {
     node: Node,

@@ -9,8 +9,8 @@ use futures::future::join_all;
 
 use roost_core::api::{DigestAnswer, NodeStatus};
 use roost_core::checkup::{
-    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, Urgency,
-    adapt_to_kubernetes, check_curator_view, check_digests, check_heavy_clients, examine,
+    COUNTED, Certificate, CheckedMember, Checkup, Cluster, Facts, FactsResponse, RejectedClient,
+    Urgency, adapt_to_kubernetes, check_curator_view, check_digests, check_heavy_clients, examine,
     round_trip_ms_max,
 };
 use roost_core::identity::superuser;
@@ -121,6 +121,25 @@ impl<'a> NodeMonitoring<'a> {
     /// Collects the facts that each member reports about itself.
     pub async fn members(self) -> Vec<CheckedMember> {
         self.collect_facts(&self.node.cluster().local_status().members).await
+    }
+
+    /// Returns the clients that the members have rejected recently. To stay quick during an outage,
+    /// it does not ask the `unresponsive` members, or any other while this node is not ready.
+    pub async fn rejected_clients(self, unresponsive: &[NodeId]) -> Vec<RejectedClient> {
+        let mut rejected = self.node.inner.access.refusals.latest(self.node.wall_ms());
+        if self.node.check_ready().is_err() {
+            return rejected;
+        }
+
+        let members = self.node.cluster().local_status().members;
+        let mut others: Vec<NodeId> = members.iter().map(|status| status.member.node).collect();
+        others.retain(|node| *node != self.node.id() && !unresponsive.contains(node));
+        for response in join_all(others.into_iter().map(|node| self.query_facts(node))).await {
+            if let FactsResponse::Facts(facts, _) = response {
+                rejected.extend(facts.refused);
+            }
+        }
+        rejected
     }
 
     async fn collect_facts(self, members: &[MemberStatus]) -> Vec<CheckedMember> {
@@ -241,6 +260,7 @@ impl<'a> NodeMonitoring<'a> {
             link_round_trips_ms: map_of(round_trips_ms.filter_map(|(to, ms)| Some((to, ms?)))),
             broken_links: self.node.cluster().broken_links(),
             status: Some(self.own_status()),
+            old_passwords: Some(self.node.access().old_password_uses()),
             unready_ms: self.node.inner.health.vitals.unready_ms(self.node.now_ms()),
         }
     }

@@ -1,7 +1,7 @@
 //! Lists the recent versions of values with their authors, and purges them.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 use utoipa::IntoParams;
@@ -31,6 +31,8 @@ pub(crate) struct EditsParams {
     /// Return only edits that overwrote a value.
     #[serde(default)]
     overwrites: bool,
+    /// Return only this many of the latest edits of each znode. Default: all of them.
+    per_path: Option<usize>,
     /// Include the values. Default: true.
     data: Option<bool>,
     /// The maximum number of edits, from 1 to 10000. Default: 100. A response with large values may
@@ -69,10 +71,20 @@ pub(crate) async fn get_edits(
         !hidden.contains(&edit.path)
     };
 
+    let counts = RefCell::new(BTreeMap::<ZnodePath, usize>::new());
+    let is_among_latest = |edit: &node::Edit| {
+        let Some(per_path) = params.per_path else { return true };
+        let mut counts = counts.borrow_mut();
+        let count = counts.entry(edit.path.clone()).or_default();
+        *count += 1;
+        *count <= per_path
+    };
+
     let is_wanted = |edit: &node::Edit| {
         is_at_path(edit)
             && is_visible(edit)
             && (!params.overwrites || edit.kind == EventKind::DataChanged)
+            && is_among_latest(edit)
     };
     let (found, since_ms) = server.node().monitoring().find_edits(is_wanted, limit);
 

@@ -11,7 +11,7 @@ use roost_core::access::{
     self, Grant, Grantee, Right, StoredPassword, USER_SCHEME, check_name, is_valid_token_id,
 };
 use roost_core::api::{
-    Access, AccessClient, AccessClients, AccessGrant, AccessToken, AccessUser, CreateToken, Done,
+    AccessClient, AccessClients, AccessGrant, AccessToken, AccessUser, CreateToken, Done,
     PermittedPattern, SetGrant, SetLogins, SetUser, TokenCreated, UserSet, WhoAmI,
 };
 use roost_core::identity::{client_display_name, is_super};
@@ -23,6 +23,7 @@ use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Failure, Feature, Op, ZnodePath, Zxid, znode_pattern,
 };
 
+use super::old_passwords::{self, OldPassword};
 use crate::http::policies::unmatched::grant_warnings;
 use crate::http::request::read;
 use crate::http::{
@@ -37,13 +38,34 @@ const SECRET_NOT_IDEMPOTENT: &str = "this request does not support Idempotency-K
 /// The default lifetime of a token in seconds (90 days).
 const DEFAULT_TOKEN_TTL_S: u64 = 90 * 86_400;
 
+/// Users, tokens and permissions.
+// The released `api::Access` cannot gain a field.
+#[derive(Debug, Serialize, ToSchema)]
+#[schema(as = Access)]
+pub(crate) struct AccessBody {
+    /// Whether clients must authenticate. If false, every client may do everything.
+    logins_required: bool,
+    /// The users, sorted by name.
+    users: Vec<AccessUser>,
+    /// The tokens, sorted by ID.
+    tokens: Vec<AccessToken>,
+    /// The grants, sorted by name.
+    grants: Vec<AccessGrant>,
+    /// The passwords that have been replaced but are still valid. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    old_passwords: Vec<OldPassword>,
+    /// The zxid of the state that the response reflects.
+    zxid: u64,
+}
+
 /// Lists all users, tokens and grants.
 #[utoipa::path(get, path = "/v1/access", tag = "access", params(ReadParams),
-    responses((status = 200, description = "Users, tokens and permissions", body = Access)))]
+    responses((status = 200, description = "Users, tokens and permissions", body = AccessBody)))]
 pub(crate) async fn get_access(
     ReadRequest { server, consistency: fresh, .. }: ReadRequest,
 ) -> HttpResult {
     let view = fresh.view(&server).await?;
+    let old_passwords = old_passwords::list(server.node(), &view.tree).await;
     let access = view.tree.access();
 
     let users = access.users().map(|(name, user)| AccessUser {
@@ -64,11 +86,12 @@ pub(crate) async fn get_access(
     });
 
     let zxid = view.tree.zxid();
-    let body = Access {
+    let body = AccessBody {
         logins_required: access.are_logins_required(),
         users: users.collect(),
         tokens: tokens.collect(),
         grants: grants.collect(),
+        old_passwords,
         zxid: zxid.0,
     };
     read::respond(&view, &body)

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use utoipa::ToSchema;
 
 use roost_cluster::node::{Node, trial_intent};
@@ -99,7 +99,7 @@ pub(crate) async fn test_access(
         allowed: grant.is_some(),
         grant: grant.map(str::to_owned),
         rule: denial.as_ref().and_then(|err| err.details().rule.clone()),
-        reason: denial.map(ServiceError::into_message),
+        reason: denial.map(|err| trial.explain(err)),
         logins_required,
     };
     answer::ok(tree.zxid(), &tested)
@@ -130,6 +130,21 @@ struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
+    /// Returns the reason for `denial`. A policy finds no labels in malformed JSON, and would
+    /// report them as missing.
+    fn explain(&self, denial: ServiceError) -> String {
+        if matches!(self.right, Right::Register | Right::Write)
+            && let Some(rule) = &denial.details().rule
+            && let Some(data) = self.data.as_ref().filter(|data| data.trim_start().starts_with('{'))
+            && let Err(error) = serde_json::from_str::<Value>(data)
+        {
+            return format!(
+                "the data is not valid JSON ({error}), and the policy {rule} denies this request"
+            );
+        }
+        denial.into_message()
+    }
+
     fn check_login(&self, tester: &Caller) -> Result<(), ServiceError> {
         if matches!(self.who, Grantee::User(_))
             && let Some(warning) =

@@ -4,6 +4,7 @@
 pub(crate) mod access;
 pub(crate) mod access_trial;
 pub(crate) mod backup;
+mod old_passwords;
 pub(crate) mod operation;
 
 use std::collections::BTreeMap;

@@ -15,14 +15,14 @@ use roost_cluster::node::{AuditLine, Node, ServiceLoss};
 use roost_core::api::{Cause, Checkup, Condition, Finding, IncidentAction, Urgency};
 use roost_core::checkup::join_with_and;
 use roost_core::system::{IncidentRecord, Remark};
-use roost_core::types::NodeId;
 
 use super::long_reads::run_blocking;
 use super::{
     Caller, HttpResult, HttpServer, ReadParams, ReadRequest, ServiceError, answer, long_read,
 };
 use crate::services::incidents::{
-    self, Fleet, Incident, Outages, PriorChange, ServiceCondition, changes_before, prior_change,
+    self, Evidence, Fleet, Incident, Outages, PriorChange, ServiceCondition, changes_before,
+    prior_change,
 };
 use overview::ServiceTotals;
 
@@ -168,18 +168,17 @@ pub(crate) struct CountedPlace<'a> {
 }
 
 impl<'a> IncidentBody<'a> {
-    /// Converts `incidents` to their JSON form. `unresponsive` lists the cluster members that do
-    /// not respond.
+    /// Converts `incidents` to their JSON form.
     fn from_incidents(
         node: &Node,
         fleet: &'a Fleet<'_>,
         incidents: &'a [Incident],
-        unresponsive: &[NodeId],
+        evidence: &Evidence,
     ) -> Vec<IncidentBody<'a>> {
         let changes = changes_before(node, fleet, incidents);
         incidents
             .iter()
-            .map(|incident| IncidentBody::new(node, fleet, incident, &changes, unresponsive))
+            .map(|incident| IncidentBody::new(node, fleet, incident, &changes, evidence))
             .collect()
     }
 
@@ -188,11 +187,11 @@ impl<'a> IncidentBody<'a> {
         fleet: &'a Fleet<'_>,
         incident: &'a Incident,
         changes: &[Arc<AuditLine>],
-        unresponsive: &[NodeId],
+        evidence: &Evidence,
     ) -> IncidentBody<'a> {
         let (change, revert) = prior_change(changes, fleet, incident).unzip();
-        let lost = fleet.lost_node(incident, unresponsive);
-        let mut actions = fleet.actions(node, incident, lost);
+        let obstacle = evidence.obstacle(node, fleet.tree, incident);
+        let mut actions = fleet.actions(node, incident, obstacle.as_ref());
         actions.extend(revert.flatten());
         actions.extend(fleet.retire_actions(incident));
 
@@ -218,7 +217,7 @@ impl<'a> IncidentBody<'a> {
             id: &incident.id,
             message,
             full_summary,
-            advice: fleet.advice(node, incident, lost),
+            advice: fleet.advice(node, incident, obstacle.as_ref()),
             actions,
             change: change.map(PriorChangeBody::from),
             acknowledged,
@@ -345,25 +344,17 @@ fn counted_places(places: &[(String, u64)]) -> Vec<CountedPlace<'_>> {
 /// which add causes and suggested actions.
 ///
 /// Findings that only other nodes know about are kept, as are those for services that the caller
-/// may not see. While clients are being rejected, incidents about dead or unresponsive providers
-/// are left out, so that nobody is advised to close their sessions.
+/// may not see.
 fn merge_incidents(
     checkup: &mut Checkup,
     outages: &mut Outages,
     node: &Node,
     fleet: &Fleet<'_>,
-    unresponsive: &[NodeId],
+    evidence: &Evidence,
 ) {
-    let is_rejecting_clients =
-        checkup.findings.iter().any(|finding| finding.code == "refused_clients");
+    // Instances that deregistered themselves, and on which no client depends, are not a problem.
     let mut incidents = fleet.incidents();
-    incidents.retain(|incident| match incident.cause {
-        // These instances deregistered themselves and no client depends on them, so they are not a
-        // problem.
-        Cause::Left => false,
-        Cause::Died | Cause::Silent => !is_rejecting_clients,
-        _ => true,
-    });
+    incidents.retain(|incident| incident.cause != Cause::Left);
 
     let service_names = |incident: &Incident| -> Vec<String> {
         incident.services.iter().map(|impact| fleet.services[impact.index].full_name()).collect()
@@ -377,7 +368,7 @@ fn merge_incidents(
     });
     outages.retain(|(service, _), _| !covered.contains(service));
 
-    let bodies = IncidentBody::from_incidents(node, fleet, &incidents, unresponsive);
+    let bodies = IncidentBody::from_incidents(node, fleet, &incidents, evidence);
     let explained = bodies.iter().zip(&incidents).map(|(body, incident)| {
         body.to_finding(
             node.wall_ms(),
@@ -416,7 +407,7 @@ impl HttpServer {
         let server = self.clone();
         let site = caller.client_network();
         self.node().monitoring().wait_for_histories().await;
-        let unresponsive = self.node().cluster().unresponsive_members().await;
+        let evidence = Evidence::collect(self.node()).await;
 
         let merge = move || {
             let node = server.node();
@@ -426,7 +417,7 @@ impl HttpServer {
             let mut outages = incidents::find_outages(node, &tree, authority, overviews);
             let fleet = Fleet::new(node, &tree, authority, overviews);
 
-            merge_incidents(&mut checkup, &mut outages, node, &fleet, &unresponsive);
+            merge_incidents(&mut checkup, &mut outages, node, &fleet, &evidence);
             checkup.findings.extend(incidents::outage_finding(outages));
             checkup.findings.extend(incidents::unparsable_finding(&fleet));
             let unknown = incidents::unknown_incidents(node, &tree, overviews);
@@ -447,13 +438,13 @@ pub(crate) async fn get_incidents(
 ) -> HttpResult {
     server.node().monitoring().wait_for_histories().await;
     let view = fresh.view(&server).await?;
-    let unresponsive = server.node().cluster().unresponsive_members().await;
+    let evidence = Evidence::collect(server.node()).await;
 
     long_read(server.node().clone(), caller.client_network(), view, None, move |tree| {
         let node = server.node();
         let fleet = Fleet::new(node, tree, &caller.authority, &server.0.overviews);
         let incidents = fleet.incidents();
-        let mut bodies = IncidentBody::from_incidents(node, &fleet, &incidents, &unresponsive);
+        let mut bodies = IncidentBody::from_incidents(node, &fleet, &incidents, &evidence);
 
         // A record names services, so it is only shown to those who may read it.
         let mut unknown = incidents::unknown_incidents(node, tree, &server.0.overviews);

@@ -13,7 +13,7 @@ use roost_core::types::{ClusterMode, NodeId, Op, SessionId, Txn};
 use super::{TestApi, advance_until};
 use crate::http::{DeliveryError, WebhookSender};
 use crate::services::Caller;
-use crate::services::incidents::{Fleet, Reporter, recorded_incidents};
+use crate::services::incidents::{Evidence, Fleet, Reporter, recorded_incidents};
 
 /// Registers `instances`, given as service and host, in a new session. A host's zone is the third
 /// number of its address.
@@ -320,14 +320,38 @@ async fn advice_names_an_unresponsive_node_if_the_providers_were_connected_to_it
     let inspect = move |fleet: &Fleet<'_>| {
         let incident = &fleet.incidents()[0];
         [vec![], vec![3], vec![3, 1]].map(|unresponsive: Vec<NodeId>| {
-            let lost = fleet.lost_node(incident, &unresponsive);
-            let actions = fleet.actions(&node, incident, lost);
+            let evidence = Evidence { unresponsive, rejected: Vec::new() };
+            let obstacle = evidence.obstacle(&node, fleet.tree, incident);
+            let actions = fleet.actions(&node, incident, obstacle.as_ref());
             let can_confirm = actions.iter().any(|action| action.label == "Confirm 2 as dead");
-            (fleet.advice(&node, incident, lost).contains("bring back node 1"), can_confirm)
+            (
+                fleet.advice(&node, incident, obstacle.as_ref()).contains("bring back node 1"),
+                can_confirm,
+            )
         })
     };
     let found = api.server.with_fleet(&caller, inspect).await.unwrap();
     assert_eq!(found, [(false, true), (false, true), (true, false)]);
+}
+
+#[tokio::test]
+async fn only_a_rejection_at_the_address_of_an_instance_changes_the_advice() {
+    let api = TestApi::new().await;
+    register(&api, 4_000, &[("db", "10.0.3.1")]).await;
+    let is_gone = || api.node.monitoring().departures().len() == 1;
+    advance_until(&api.node, "db is gone", is_gone).await;
+
+    for (address, is_related) in [("10.0.9.9", false), ("10.0.3.1", true)] {
+        api.node.access().login_failed(address, "the password is wrong");
+        let incidents = api.get("/v1/incidents").await.json();
+        let checkup = api.get("/v1/cluster/checkup").await.json();
+        let mut findings = checkup["findings"].as_array().unwrap().iter();
+        let finding = findings.find(|finding| finding["code"] == "no_providers").unwrap();
+
+        for advice in [&incidents["incidents"][0]["advice"], &finding["remedy"]] {
+            assert_eq!(advice.as_str().unwrap().contains("rejected"), is_related, "{advice}");
+        }
+    }
 }
 
 /// Posts a remark on an incident or a service, and returns the status code.

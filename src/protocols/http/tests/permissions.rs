@@ -431,6 +431,11 @@ async fn an_old_password_works_for_keep_old_s() {
     api.node.advance_time(30_000).await;
     assert_eq!(statuses().await, [401, 200, 200]);
 
+    // Only the old password that is still valid is listed.
+    let access = api.send("GET /v1/access", &admin, "").await.json();
+    let [old] = &access["old_passwords"].as_array().unwrap()[..] else { panic!("{access}") };
+    assert_eq!(old["clients"][0]["address"], "127.0.0.1", "{access}");
+
     set(json!({"password": passwords[2]})).await;
     assert_eq!(statuses().await, [401, 401, 200]);
 

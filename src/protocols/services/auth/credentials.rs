@@ -115,6 +115,12 @@ async fn verify_credentials(
                     return Err(wrong_password_error(password));
                 }
             }
+
+            if is_user
+                && let Some(used) = node.access().track_password(address, name, password).await
+            {
+                used.keep_with_connection();
+            }
             is_user.then(|| name.to_owned())
         }
     };

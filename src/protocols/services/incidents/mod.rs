@@ -5,6 +5,7 @@
 //! | `condition` | the condition of each service, and the problems of individual instances |
 //! | `grouping` | groups those problems by cause |
 //! | `sentence`, `remedy` | describe what happened, and what operators can do about it |
+//! | `evidence` | finds a block, a rejection or a lost node that keeps the applications out |
 //! | `prior_change` | finds the change that may have caused an incident |
 //! | `reporter` | the leader's task, which records incidents and calls the webhook |
 //! | `unknown` | open incidents from before a gap in this node's history |
@@ -15,6 +16,7 @@
 
 mod callers;
 mod condition;
+mod evidence;
 mod grouping;
 mod outage;
 mod overview;
@@ -27,6 +29,7 @@ mod unknown;
 
 pub(crate) use callers::Callers;
 pub(crate) use condition::{Fleet, ServiceCondition};
+pub(crate) use evidence::Evidence;
 pub(crate) use grouping::{
     INCIDENT_GAP_MS_MAX, Incident, LABELS, cause_from_id, effect_reason, recorded_incidents,
 };

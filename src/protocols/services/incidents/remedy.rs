@@ -5,13 +5,14 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use roost_cluster::node::Node;
-use roost_core::access::{BlockTarget, Right};
+use roost_core::access::Right;
 use roost_core::api::{ActionRequest, Cause, Condition, IncidentAction};
 use roost_core::checkup::{format_command, format_option, shell_quote};
 use roost_core::policy::{Kind, Pattern};
-use roost_core::types::{NodeId, ZnodePath, display_path, map_of};
+use roost_core::types::{ZnodePath, display_path, map_of};
 
 use super::condition::Fleet;
+use super::evidence::Obstacle;
 use super::grouping::{Incident, ServiceImpact};
 use crate::services::admin;
 
@@ -30,20 +31,6 @@ const MERGED_ACTIONS_MAX: usize = 20;
 const RETIRED_MAX: usize = 3;
 
 impl Fleet<'_> {
-    /// Returns the node that should be brought back first, if the incident was probably caused by
-    /// the loss of a node.
-    ///
-    /// That is the case if most of the incident's sessions were connected to one of the
-    /// `unreachable` members, or to an unknown node.
-    pub(crate) fn lost_node(&self, incident: &Incident, unreachable: &[NodeId]) -> Option<NodeId> {
-        let first = *unreachable.first()?;
-        let nodes = incident.sessions.iter().map(|session| self.tree.node_of(*session));
-        let lost = nodes
-            .filter(|connected_to| connected_to.is_none_or(|node| unreachable.contains(&node)));
-        let is_majority = 2 * lost.clone().count() > incident.sessions.len();
-        is_majority.then(|| lost.flatten().next().unwrap_or(first))
-    }
-
     /// Returns whether the incident is only about suspect failover instances.
     pub(crate) fn is_in_other_sites(&self, incident: &Incident) -> bool {
         let mut znodes = incident.instances.iter().map(|path| self.tree.get(path.as_str()));
@@ -51,79 +38,24 @@ impl Fleet<'_> {
             && znodes.all(|znode| znode.is_some_and(|znode| znode.site().is_some()))
     }
 
-    /// Returns the blocks that may keep out the incident's applications: those of their hosts,
-    /// or else those of users, because a session does not record its user.
-    fn blocks_behind(&self, incident: &Incident) -> Vec<&BlockTarget> {
-        if !matches!(incident.cause, Cause::Silent | Cause::Removed) {
-            return Vec::new();
-        }
-
-        let hosts = incident.hosts.iter().filter_map(|(host, _)| host.parse().ok());
-        let sources = incident.sessions.iter().filter_map(|id| self.tree.session(*id)?.source());
-        let addresses = hosts.chain(sources);
-        let blocks = || self.tree.access().blocks().iter().map(|block| &block.target);
-
-        let of_hosts: Vec<_> =
-            blocks().filter(|target| addresses.clone().any(|ip| target.contains(ip))).collect();
-        if of_hosts.is_empty() && incident.cause == Cause::Silent {
-            return blocks().filter(|target| matches!(target, BlockTarget::User(_))).collect();
-        }
-        of_hosts
-    }
-
-    /// Returns advice on what to investigate first. `lost` is the node that has to be brought back
-    /// before anything else.
-    pub(crate) fn advice(&self, node: &Node, incident: &Incident, lost: Option<NodeId>) -> String {
+    /// Returns advice on what to investigate first.
+    pub(crate) fn advice(
+        &self,
+        node: &Node,
+        incident: &Incident,
+        obstacle: Option<&Obstacle>,
+    ) -> String {
         if self.is_in_other_sites(incident) {
             return "these instances run in another site: check the link with `roost sites`, and \
                     run `roost incidents` in that site"
                 .to_owned();
         }
 
-        match self.blocks_behind(incident).first() {
-            Some(target @ BlockTarget::Network(_)) => {
-                return format!(
-                    "an operator has blocked {target}, so these applications cannot register or \
-                     send heartbeats until the block ends. `roost access unblock {target}` lifts it"
-                );
-            }
-            Some(BlockTarget::User(_)) => {
-                return "an operator has blocked a user (see `roost access blocks`). If these \
-                        applications use it, they return when the block ends. Otherwise, check \
-                        their hosts and the network between them and the roost nodes"
-                    .to_owned();
-            }
-            None => {}
-        }
-
-        // A silent application may still be running: its credentials may have been rejected, or its
-        // only node may be down.
-        let has_rejected_clients = node.access().has_recent_rejections();
-        if incident.cause == Cause::Silent
-            && !has_rejected_clients
-            && let Some(first) = lost
-        {
-            let suffix = if incident.registered > 0 {
-                format!(
-                    ". Only if the applications' hosts are down as well, run `{}`",
-                    confirm_command(incident)
-                )
-            } else {
-                String::new()
-            };
-            return format!(
-                "first bring back node {first}, which is not responding. Applications that \
-                     know no other node cannot send heartbeats, even though they are still \
-                     running{suffix}"
-            );
+        if let Some(obstacle) = obstacle {
+            return obstacle_advice(obstacle, incident);
         }
 
         let advice = match incident.cause {
-            Cause::Silent if has_rejected_clients => {
-                "some clients are being rejected (see `roost doctor`), and these \
-                     applications may be among them: give them valid credentials or \
-                     certificates, and they will reconnect. Do not expire their sessions"
-            }
             Cause::Died => {
                 "check the logs of these applications: they exited without deregistering \
                      their instances"
@@ -157,13 +89,13 @@ impl Fleet<'_> {
 
     /// Returns the actions that can resolve the incident, best first.
     ///
-    /// `lost` is the node that has to be brought back first. Its clients may still be running, so
-    /// closing their sessions is not suggested.
+    /// Applications that face an `obstacle` may still be running, so closing their sessions is not
+    /// suggested.
     pub(crate) fn actions(
         &self,
         node: &Node,
         incident: &Incident,
-        lost: Option<NodeId>,
+        obstacle: Option<&Obstacle>,
     ) -> Vec<IncidentAction> {
         if self.is_in_other_sites(incident) {
             return Vec::new();
@@ -173,11 +105,7 @@ impl Fleet<'_> {
         let mut actions = Vec::new();
         let first: Vec<String> = self.shown_instances(incident).take(1).collect();
 
-        // An application also stops renewing if its credentials are rejected, it is blocked, or its
-        // only node is down.
-        let is_blocked = !self.blocks_behind(incident).is_empty();
-        let may_be_running = node.access().has_recent_rejections() || is_blocked || lost.is_some();
-        if *cause == Cause::Silent && *registered > 0 && !may_be_running {
+        if *cause == Cause::Silent && *registered > 0 && obstacle.is_none() {
             actions.push(confirm_dead_action(incident, first.clone()));
         }
         if matches!(cause, Cause::Silent | Cause::Unhealthy) && *registered > 0 {
@@ -346,6 +274,36 @@ impl Fleet<'_> {
             .filter(move |problem| problem.service == index)
             .map(|problem| &problem.path)
     }
+}
+
+fn obstacle_advice(obstacle: &Obstacle, incident: &Incident) -> String {
+    let mut advice = match obstacle {
+        Obstacle::BlockedAddress(target) => format!(
+            "an operator has blocked {target}, so applications there cannot register or send \
+             heartbeats until the block ends. `roost access unblock {target}` lifts it"
+        ),
+        Obstacle::BlockedUser => {
+            "an operator has blocked the user of an affected session, so its applications cannot \
+             register or send heartbeats until the block ends. See `roost access blocks`"
+                .to_owned()
+        }
+        Obstacle::LostNode(node) => format!(
+            "first bring back node {node}, which is not responding. Affected applications were \
+             connected to it, and cannot send heartbeats if they know no other node"
+        ),
+        Obstacle::Rejected => {
+            "a client at the address of an affected application was rejected, and `roost doctor` \
+             shows why. If it is that application, fix the cause. Otherwise, check the affected \
+             hosts and the network between them and the roost nodes"
+                .to_owned()
+        }
+    };
+
+    if incident.cause == Cause::Silent && incident.registered > 0 {
+        let command = confirm_command(incident);
+        advice += &format!(". Only if the applications' hosts are down, run `{command}`");
+    }
+    advice
 }
 
 /// Returns the IDs of the deletions that removed an incident's instances, as far as this node still

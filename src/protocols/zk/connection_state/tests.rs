@@ -187,7 +187,7 @@ async fn sasl_response_is_queued_like_a_password_and_blocks_later_requests() {
     assert!(connection.output().is_empty() && !connection.accepts_requests());
     assert!(connection.background_task().is_some());
 
-    connection.complete_auth(false);
+    connection.complete_auth(false, None);
     assert!(connection.advance(0).is_err());
     // ZooKeeper's Java client always reads a token after the header, so the reply must contain a
     // null one.

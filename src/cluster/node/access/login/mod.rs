@@ -19,6 +19,7 @@ mod fingerprint;
 mod memory;
 pub(crate) mod password;
 mod queue;
+pub(crate) mod uses;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,6 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use md5::Md5;
+use parking_lot::Mutex;
 use rand::RngCore;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -42,6 +44,7 @@ use crate::peer::Secret;
 use memory::{LoginCache, LoginFact};
 use password::{HashCost, find_match, hash_password, new_secret};
 use queue::Queue;
+use uses::PasswordUses;
 
 /// The prefix of every token, which lets people and secret scanners recognize one.
 const TOKEN_PREFIX: &str = "roost_";
@@ -61,11 +64,12 @@ impl LoginSource {
     }
 }
 
-/// The node's authentication state: the credential cache, the hashing queue and a failure counter.
+/// The node's authentication state.
 #[derive(Default)]
 pub(crate) struct Logins {
     memory: Arc<LoginCache>,
     queue: Arc<Queue>,
+    uses: Arc<Mutex<PasswordUses>>,
     failed: AtomicU64,
 }
 

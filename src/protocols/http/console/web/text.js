@@ -357,7 +357,7 @@ export const text = {
     name: 'Service',
     state: 'State',
     instances: 'Instances',
-    consumers: 'Consumers',
+    consumers: 'Registered consumers',
     problems: 'Problems',
     versions: 'Versions',
     grid: 'Each cell counts healthy instances, including those that receive no traffic. “2 of 5” means that the other three are lost, suspect or unhealthy.',

@@ -91,9 +91,20 @@ const deed = ({ who, what, reason }) => html`
   ${badge('moving', '')}
   <span>${who} ${what} <small class="quiet">${reason ? text.changes.because(reason) : ''}</small></span>`;
 
+/** Keeps only the latest of a client's repeated writes to one path, which would otherwise fill the list. */
+function withoutRepeats(latestFirst) {
+  const seen = new Set();
+  return latestFirst.filter(({ who, op, path, reason }) => {
+    const key = [who, op, path, reason].join('\n');
+    const isRepeat = seen.has(key) && op === 'set' && !path.startsWith('/roost/');
+    seen.add(key);
+    return !isRepeat;
+  });
+}
+
 /** Merges changes and lines of the audit log into one list, the latest first. */
 function merged(changes, lines, limit, changeView) {
-  const all = [...changes, ...deeds(lines)].sort((a, b) => b.at_ms - a.at_ms);
+  const all = [...changes, ...withoutRepeats(deeds(lines))].sort((a, b) => b.at_ms - a.at_ms);
   const view = (one) => (one.lines ? deed(one) : changeView(one));
   return html`<ol class="timeline">${all.slice(0, limit).map((one) => html`<li>${moment(one.at_ms)} ${view(one)}</li>`)}</ol>`;
 }
