@@ -491,12 +491,16 @@ impl ClientSocket {
         let node = &server.node;
         let frame_bytes_max = server.section.frame_bytes_max;
         let has_more = |socket: &ClientSocket, state: &ConnectionState| {
-            (socket.has_frame(frame_bytes_max) || state.has_writes_left())
-                && !state.has_deleted_user()
-                && !node.access().is_blocked(state.channel().authority())
+            socket.has_frame(frame_bytes_max) || state.has_writes_left()
         };
 
-        while has_more(self, state) {
+        while !state.has_deleted_user() && !node.access().is_blocked(state.channel().authority()) {
+            // If a failed send has revealed the close, the last requests are still in the socket.
+            if !has_more(self, state) {
+                read_more(&mut self.stream, &mut self.input).await?;
+                continue;
+            }
+
             self.parse_frames(state, frame_bytes_max, node.now_micros())?;
             state.advance(node.now_micros())?;
 
@@ -504,7 +508,7 @@ impl ClientSocket {
             state.output().clear();
             self.sent = 0;
             if !has_more(self, state) {
-                break;
+                continue;
             }
 
             match state.background_task() {

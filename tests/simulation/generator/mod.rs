@@ -28,6 +28,8 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     118,
     // A node did not notice that a client had left, because it had pipelined more requests.
     1270,
+    // A notification could not be sent, and the `closeSession` in the socket was never read.
+    100_015,
 ];
 
 #[test]
