@@ -92,6 +92,9 @@ pub(super) struct NacosClient {
     pub(super) topics: ChangeSubscriber<Arc<Topic>>,
     /// How long the client's instances outlive its connection.
     pub(super) timeout_ms: u32,
+    /// Whether the client accepts a list with the same `lastRefTime` as the one that it has. Java
+    /// clients do, but Python clients log a warning.
+    accepts_same_time: bool,
 }
 
 #[derive(Default)]
@@ -111,18 +114,23 @@ struct ClientState {
 struct SubscriptionState {
     /// The last list that was pushed.
     latest: Option<ServiceList>,
-    /// The `lastRefTime` of the last list that was sent, whether pushed or in a response.
-    last_ref_ms: u64,
+    /// The last list that was sent, whether pushed or in a response, with its `lastRefTime`.
+    last_sent: Option<ServiceList>,
     /// Accounts for the subscription's memory.
     _permit: Permit,
 }
 
 impl SubscriptionState {
-    /// Returns the `lastRefTime` for the next list, whose state has the time `ms`. The result
-    /// always increases, because clients ignore a list that is not newer than theirs.
-    fn next_ref_time(&mut self, ms: u64) -> u64 {
-        self.last_ref_ms = ms.max(self.last_ref_ms + 1);
-        self.last_ref_ms
+    /// Sets the `lastRefTime` of a list that is about to be sent. It increases, because clients
+    /// ignore a list that is not newer than theirs. A repeated list keeps its time if possible,
+    /// because a push can overtake a response, which the client would then log as out of date.
+    fn stamp(&mut self, list: &mut ServiceList, accepts_same_time: bool) {
+        if let Some(last) = &self.last_sent {
+            let keeps_time = accepts_same_time && last.list.has_same_content(&list.list);
+            list.time_ms =
+                if keeps_time { last.time_ms } else { list.time_ms.max(last.time_ms + 1) };
+        }
+        self.last_sent = Some(list.clone());
     }
 }
 
@@ -148,6 +156,7 @@ impl NacosClient {
             owner: OwningConnection::new(server.now_ms()),
             topics,
             timeout_ms: instance_timeout_ms(version),
+            accepts_same_time: version.starts_with("Nacos-Java"),
         });
 
         if let Some(connection) = connection {
@@ -280,7 +289,7 @@ impl NacosClient {
         }
         state.subscriptions.insert(
             topic.clone(),
-            SubscriptionState { latest: None, last_ref_ms: 0, _permit: permit },
+            SubscriptionState { latest: None, last_sent: None, _permit: permit },
         );
         Ok(())
     }
@@ -309,7 +318,7 @@ impl NacosClient {
             // A newer state may have been pushed while this one was being read.
             let latest = subscription.latest.as_ref().filter(|latest| latest.zxid > list.zxid);
             list = latest.cloned().unwrap_or(list);
-            list.time_ms = subscription.next_ref_time(list.time_ms);
+            subscription.stamp(&mut list, self.accepts_same_time);
         }
         list.list.service_info(&name.service, name, filter, (list.time_ms, CACHE_MS))
     }
@@ -351,7 +360,7 @@ impl NacosClient {
             return None;
         }
 
-        list.time_ms = subscription.next_ref_time(list.time_ms);
+        subscription.stamp(&mut list, self.accepts_same_time);
         Some(list_push(name, clusters, subscription.latest.insert(list)))
     }
 }

@@ -24,7 +24,7 @@
 //!   registration. A node that lags or has no leader must not make all its clients re-register.
 //! - Clients ignore a list unless its `lastRefTime` is later than that of the list they have. The
 //!   field is therefore the time of the state that the list shows, and it increases with every list
-//!   of a service that a client receives.
+//!   of a service that a client receives. Only Java clients get a repeated list with the same time.
 //! - The work after a change is proportional to what changed and to the number of its subscribers,
 //!   who share one encoded list.
 

@@ -1,5 +1,5 @@
 //! Replays the requests of Java clients field by field, based on the sources of alibaba/nacos,
-//! Spring Cloud Alibaba and Dubbo. The real clients cannot be installed everywhere.
+//! Spring Cloud Alibaba and Dubbo. It covers what the applications in `examples/` do not send.
 
 use std::time::Duration;
 
@@ -128,6 +128,21 @@ async fn provider_registers_batches_and_repeats_everything_after_a_reconnect() {
     consumer.wait_for_ports(&[8081]).await;
     provider.must_succeed(batch(json!([])), "BatchInstanceResponse").await;
     consumer.wait_for_ports(&[]).await;
+    server.stop().await;
+}
+
+#[tokio::test]
+async fn response_and_first_push_have_the_same_time_only_for_java() {
+    let server = NacosTestServer::start(Node::in_memory().await);
+    for (version, is_same) in [("Nacos-Java-Client:v2.5.1", true), ("Nacos-Python-Client", false)] {
+        let mut client = connect(&server, version).await;
+        let subscribe = request("SubscribeServiceRequest", "shop", &[]);
+        let response = client.must_succeed(subscribe, "SubscribeServiceResponse").await;
+        let (_, push) = client.next_push().await;
+
+        let times = [response, push].map(|it| it["serviceInfo"]["lastRefTime"].as_u64().unwrap());
+        assert_eq!(times[0] == times[1], is_same, "{version}: {times:?}");
+    }
     server.stop().await;
 }
 
