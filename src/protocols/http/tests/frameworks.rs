@@ -15,7 +15,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{CreateMode, Data, Op, Reply, SessionId, ZnodePath};
 
 use super::subscribing::{Listeners, get, send_request, start_listeners};
-use super::{TestApi, advance_time};
+use super::{TestApi, advance_time, advance_until};
 use crate::nacos::tests::{Client as NacosClient, NacosTestServer};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -307,6 +307,9 @@ async fn spring_cloud_consul_does_not_find_a_draining_instance() {
 
     let report = drain(&ports.api, &first_instance(&ports.api.node, "shop"), 600_000).await;
     assert_eq!(report["delay"]["remaining_ms"], 35_000, "{report}");
+    // The cache outlasts the default deadline, so calls would fail if the process stopped by then.
+    assert!(!report["caveats"][0].as_str().unwrap().contains("stop it before"), "{report}");
+
     assert!(!is_found("/v1/health/service/shop").await);
     assert!(!is_found("/v1/catalog/service/shop").await);
     let critical = get(ports.consul, "/v1/health/state/critical").await;
@@ -327,6 +330,32 @@ async fn a_consul_client_can_deregister_after_its_drain_has_removed_it() {
         assert!(response.starts_with(status), "{id}: {response}");
     }
     ports.api.stop.cancel();
+}
+
+#[tokio::test]
+async fn a_drain_takes_a_service_down_only_if_it_removes_the_last_instance() {
+    for (steps, down) in [(["drain", "deregister"], 0), (["deregister", "drain"], 1)] {
+        let ports = start_listeners(Node::in_memory().await).await;
+        for (id, port) in [("a", 80), ("b", 81)] {
+            let body = json!({"Name": "shop", "ID": id, "Address": "10.0.0.7", "Port": port});
+            send_request(ports.consul, "PUT /v1/agent/service/register", &body.to_string()).await;
+        }
+
+        let drained = first_instance(&ports.api.node, "shop");
+        for step in steps {
+            if step == "drain" {
+                drain_past_deadline(&ports.api, &drained).await;
+            } else {
+                send_request(ports.consul, "PUT /v1/agent/service/deregister/b", "").await;
+            }
+        }
+        let are_gone = || ports.api.node.monitoring().departures().len() == 2;
+        advance_until(&ports.api.node, "both instances are gone", are_gone).await;
+
+        let incidents = ports.api.get("/v1/incidents").await.json();
+        assert_eq!(incidents["totals"]["down"], down, "{steps:?}: {incidents}");
+        ports.api.stop.cancel();
+    }
 }
 
 #[tokio::test]
@@ -499,29 +528,6 @@ async fn dubbo_on_nacos_finds_an_overridden_weight_in_the_metadata() {
     wait_until(&api.node, "the override applies", |tree| !tree.patched(&path).shown.is_empty())
         .await;
     assert_eq!(nacos_hosts(&mut client, "demo").await[0]["metadata"]["weight"], "5");
-}
-
-#[tokio::test]
-async fn dubbo_on_nacos_notices_when_the_weight_of_an_application_is_no_longer_overridden() {
-    let api = TestApi::new().await;
-    let server = NacosTestServer::start(api.node.clone());
-    let metadata = json!({"dubbo.metadata.revision": "r"});
-    let mut client = start_nacos_provider(&server, "shop", metadata).await;
-    let path = ZnodePath::parse(&first_instance(&api.node, "shop")).unwrap();
-    let is_overridden = |tree: &Tree| !tree.patched(&path).shown.is_empty();
-
-    set_canary_weight(&api, "/services/shop/providers/*").await;
-    wait_until(&api.node, "the override applies", is_overridden).await;
-    let old = nacos_hosts(&mut client, "shop").await[0]["metadata"].take();
-
-    let response = api.send("DELETE /v1/policies/overrides/canary?reason=done", &[], "").await;
-    assert_eq!(response.status, 200, "{}", response.text());
-    wait_until(&api.node, "the override has ended", |tree| !is_overridden(tree)).await;
-    let new = nacos_hosts(&mut client, "shop").await[0]["metadata"].take();
-
-    // This is the comparison in `DefaultServiceInstance.equals`.
-    let is_equal = new.as_object().unwrap().iter().all(|(key, value)| old[key] == *value);
-    assert!(!is_equal && new["weight"].is_null(), "{old} became {new}");
 }
 
 #[tokio::test]

@@ -12,9 +12,10 @@ use crate::services::registration::{declared_registration, is_drained};
 const ENDS_WITH_REGISTRATION: &str = "roost cannot tell whether this client has restarted, so the \
     drain ends if it registers again";
 const ENDS_AT_DEADLINE: &str = "roost cannot tell whether this client has restarted, so it gets \
-    traffic if it registers again after the deadline: stop it before then";
-const OUTLASTS_RESTART: &str = "roost cannot tell whether this client has restarted: stop it \
-    before the deadline, and if it does not deregister, run `roost drain --end` before you start it";
+    traffic if it registers again after the deadline: choose one that leaves time to stop it";
+const OUTLASTS_RESTART: &str = "roost cannot tell whether this client has restarted, so it gets \
+    traffic if it registers again after the deadline. If it stops without deregistering, wait for \
+    the deadline or run `roost drain --end` before you start it";
 
 /// Returns what to expect if roost cannot tell a restart of the provider at `path` from a repeated
 /// registration.

@@ -339,6 +339,8 @@ impl<'a> Fleet<'a> {
             by_name.extend(names.zip(0..));
         }
 
+        // The services in which an instance has deregistered since. The newest departure is first.
+        let mut deregistered = BTreeSet::new();
         for departure in departures {
             let cause = match departure.what {
                 Happened::Expired if departure.has_died => Cause::Died,
@@ -374,6 +376,13 @@ impl<'a> Fleet<'a> {
             let Some(service) = service else { continue };
             if known.is_none() {
                 lists.insert(Cow::from(list.to_owned()), service);
+            }
+
+            // A removal has not emptied the service if another instance has left by itself later.
+            if departure.what == Happened::Left {
+                deregistered.insert(service);
+            } else if departure.what == Happened::Removed && deregistered.contains(&service) {
+                continue;
             }
 
             let Departure { zxid, at_ms, path, session, data, acl, by, reason, .. } = &**departure;
