@@ -220,7 +220,7 @@ pub(super) async fn execute(context: &Context, command: AccessCommand) -> Result
             sasl,
             how: ForceArgs { force, why },
         } => {
-            let password = password_file.map(|file| read_password(&file)).transpose()?;
+            let password = password_file.map(|file| read_password(&file, &name)).transpose()?;
             let groups = (!groups.is_empty()).then_some(groups);
             let has_new_password = new_password || password.is_some();
             let replacement = json!({ "groups": groups, "new_password": has_new_password, "keep_old_s": keep_old_s });
@@ -532,18 +532,26 @@ fn default_name(permission: &str, pattern: &str, to: &[String]) -> String {
 }
 
 /// Reads a password from `file`, or from stdin for `-`, and strips the trailing newline.
-fn read_password(file: &Path) -> Result<String, CliError> {
+fn read_password(file: &Path, user: &str) -> Result<String, CliError> {
     let mut input = Vec::new();
     let read = if file.as_os_str() == "-" {
         std::io::stdin().read_to_end(&mut input).and_then(|_| text::decode(&input))
     } else {
         text::read(file)
     };
-    let text =
-        read.map_err(path_error(format!("cannot read the password from {}", file.display())))?;
+    let name = text::secret_file_name(file, "the file");
+    let text = read.map_err(path_error(format!("cannot read the password from {name}")))?;
 
     let password = text.trim_end_matches(['\r', '\n']);
     warn_password_whitespace(password);
+
+    // A password may contain a colon, so this cannot be rejected or corrected.
+    if password.starts_with(&format!("{user}:")) {
+        eprintln!(
+            "roost: warning: the password starts with the user's name and a colon, which count as \
+             part of it: --password-file takes only the password, not NAME:PASSWORD"
+        );
+    }
     Ok(password.to_owned())
 }
 

@@ -29,9 +29,12 @@ pub struct TlsArgs {
     ca: Option<PathBuf>,
     /// Client certificate, for nodes that require one.
     #[arg(long, global = true, env = TlsFiles::CERTIFICATE, value_name = "FILE")]
+    // If the PEM text is given by mistake, neither the help nor a usage error may print it.
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     cert: Option<PathBuf>,
     /// Private key for the client certificate, if it is in a separate file.
     #[arg(long, global = true, env = TlsFiles::KEY, value_name = "FILE")]
+    #[arg(hide_env_values = true, allow_hyphen_values = true)]
     key: Option<PathBuf>,
 }
 

@@ -41,6 +41,7 @@ mod manual;
 mod mirror;
 mod mode;
 mod output;
+mod own_host;
 mod owner;
 mod parse;
 mod path_style;

@@ -14,6 +14,7 @@ use roost_client::client::KubernetesObject;
 use roost_cluster::file_access::{BACKUP_CREDENTIAL, METRICS_CREDENTIAL};
 use roost_cluster::node::{Founder, Purpose, generate_password};
 use roost_net::clock::Clock;
+use roost_net::text::secret_file_name;
 use roost_net::tls::{Authority, Subject, check_name};
 
 use super::args::GlobalArgs;
@@ -71,8 +72,9 @@ pub(super) async fn execute(args: &PrepareSecretArgs, global: &GlobalArgs) -> Re
     let before = decode(&object);
     let mut entries = before.clone();
     if let Some(path) = &args.login_file {
+        let file = secret_file_name(path, "the login file");
         let login = std::fs::read_to_string(path)
-            .map_err(|err| local(format!("cannot read {}: {err}", path.display())))?;
+            .map_err(|err| local(format!("cannot read {file}: {err}")))?;
         entries.insert("login".to_owned(), login);
     }
     if let Some(user) = &args.mirror_user {

@@ -1,7 +1,6 @@
 //! `roost service`: inspects services, and registers and deregisters instances.
 
-use std::io::{self, ErrorKind};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::IpAddr;
 
 use clap::ArgGroup;
 use serde_json::Value;
@@ -12,6 +11,7 @@ use roost_client::sdk::ServiceProvider;
 
 use super::args::{RegisterArgs, ServiceCommand};
 use super::output::{CliError, service_table};
+use super::own_host::OwnHost;
 use super::parse;
 use super::{Context, confirm, explain, fleet};
 
@@ -46,46 +46,20 @@ pub struct InstanceArgs {
 }
 
 impl InstanceArgs {
-    pub(super) fn registration(&self, node: &str) -> Result<Registration, CliError> {
-        let (host, port) = match (&self.addr, self.port) {
-            (Some(addr), _) => addr.clone(),
-            (None, port) => (local_address(node)?, port.unwrap_or_default()),
-        };
-        Ok(Registration {
+    /// Returns the registration. With `--port`, its host is `own_ip`, or empty while that is
+    /// unknown.
+    pub(super) fn registration(&self, own_ip: Option<IpAddr>) -> Registration {
+        let own_host = own_ip.map(|ip| ip.to_string()).unwrap_or_default();
+        let (host, port) = self.addr.clone().unwrap_or((own_host, self.port.unwrap_or_default()));
+        Registration {
             id: self.id.clone(),
             host,
             port,
             weight: self.weight,
             metadata: self.meta.iter().cloned().collect(),
             ..Registration::default()
-        })
+        }
     }
-}
-
-/// Returns the local IP address that this machine uses to reach `node`.
-fn local_address(node: &str) -> Result<String, CliError> {
-    let authority = node.split_once("://").map_or(node, |(_, rest)| rest);
-    let authority = authority.split('/').next().unwrap_or(authority);
-
-    let find_route = || {
-        let resolved = authority.to_socket_addrs().or_else(|_| (authority, 80).to_socket_addrs());
-        let node = resolved?.next().ok_or(ErrorKind::NotFound)?;
-        let any: IpAddr = match node {
-            SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-            SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-        };
-
-        // Connecting a UDP socket sends nothing, but makes the kernel pick a route.
-        let socket = UdpSocket::bind((any, 0))?;
-        socket.connect(node)?;
-        Ok(socket.local_addr()?.ip().to_string())
-    };
-
-    find_route().map_err(|err: io::Error| {
-        CliError::Usage(format!(
-            "cannot find a route to {authority} ({err}): use --addr HOST:PORT instead of --port"
-        ))
-    })
 }
 
 pub(super) async fn execute(
@@ -151,7 +125,16 @@ async fn preview_removal(client: &Client, service: &str, id: &str) -> Result<Val
 async fn register(context: &mut Context, args: &RegisterArgs) -> Result<(), CliError> {
     let client = context.client_with(args.session.as_deref()).await?;
     let client = client.in_namespace(&args.of.namespace);
-    let registration = args.instance.registration(client.endpoint())?;
+
+    let mut own_ip = None;
+    if args.instance.addr.is_none() {
+        let endpoints = [&[client.endpoint().to_owned()], client.endpoints()].concat();
+        let advise =
+            |err| CliError::Usage(format!("{err}: use --addr HOST:PORT instead of --port"));
+        own_ip = Some(OwnHost::new(&endpoints).find().await.map_err(advise)?);
+    }
+
+    let registration = args.instance.registration(own_ip);
     let provider = ServiceProvider::new(&args.name, registration);
     let token = args.session.as_deref().or(context.held_token()).unwrap_or_default();
 

@@ -12,6 +12,7 @@ use roost_client::client::model::{
     InviteSite, LinkSite, LinkState, LinkedSite, SiteEvacuation, Sites, full_name,
 };
 use roost_core::sites::{INVITATION_PREFIX, Invitation};
+use roost_net::text::secret_file_name;
 
 use super::output::{CliError, counted, escape_controls, local, path_error, table_with_heading};
 use super::{Context, parse};
@@ -185,7 +186,11 @@ fn read_token(argument: &str) -> Result<String, CliError> {
     let text = match argument {
         token if Invitation::unwrap_token(token).starts_with(INVITATION_PREFIX) => token.to_owned(),
         "-" => io::read_to_string(io::stdin()).map_err(path_error("standard input"))?,
-        file => roost_net::text::read(Path::new(file)).map_err(path_error(file))?,
+        file => {
+            let file = Path::new(file);
+            let name = secret_file_name(file, "the invitation file");
+            roost_net::text::read(file).map_err(path_error(name))?
+        }
     };
 
     // Nodes before version 0.8.0 do not unwrap the token themselves.

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use roost_client::zk_client::{self, SharedConnection};
 use roost_core::jute::{Auth, ConnectRequest, ConnectResponse, Request, Response};
 use roost_core::types::Data;
+use roost_net::dial;
 use roost_net::tls::{Connector, Duplex, TlsFiles};
 
 use super::files::Contents;
@@ -107,7 +107,7 @@ impl Side {
     }
 
     async fn connect(&self, address: &str) -> Result<Box<dyn Duplex>> {
-        let socket = TcpStream::connect(address).await;
+        let socket = dial::connect(address).await;
         let socket = socket.map_err(|err| MirrorError::Lost(err.to_string()))?;
         // This only affects speed, so ignore errors.
         let _ = socket.set_nodelay(true);

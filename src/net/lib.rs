@@ -8,6 +8,8 @@ pub mod allocator;
 #[cfg(feature = "server")]
 pub mod clock;
 mod compat;
+pub mod dial;
+pub mod listening;
 #[cfg(feature = "server")]
 pub mod log_queue;
 #[cfg(feature = "server")]

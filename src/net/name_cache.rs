@@ -6,14 +6,15 @@
 //! Each caller decides how long to wait, and whether an earlier result will do.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::net::lookup_host;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
 use roost_core::limits::PEER_ADDRESSES_MAX;
@@ -56,6 +57,8 @@ pub struct ResolvedName {
     pub resolved_at: Instant,
     /// How long the name server took.
     pub delay: Duration,
+    /// Whether a later lookup has failed.
+    is_outdated: bool,
 }
 
 /// The lookups in progress, by name. Each holds a thread.
@@ -81,6 +84,12 @@ impl Default for NameCache {
 }
 
 impl NameCache {
+    /// Creates a cache whose lookups have threads of their own. A runtime waits for its blocking
+    /// pool when it shuts down, so a lookup there could keep an application from exiting.
+    pub fn detached() -> NameCache {
+        NameCache::with_name_server(|host| Box::pin(query_system_detached(host)))
+    }
+
     /// Creates a cache that calls `query` instead of the system's resolver.
     pub fn with_name_server(
         query: impl Fn(String) -> NameQuery + Send + Sync + 'static,
@@ -95,6 +104,12 @@ impl NameCache {
 
     /// Returns the result of the last finished lookup of `host`, unless that lookup failed.
     pub fn latest(&self, host: &str) -> Option<ResolvedName> {
+        self.last_success(host).filter(|name| !name.is_outdated)
+    }
+
+    /// Returns the result of the last successful lookup of `host`. Its addresses may have gone to
+    /// other machines since, so the caller has to check who responds there.
+    pub fn last_success(&self, host: &str) -> Option<ResolvedName> {
         self.0.results.lock().get(host).cloned()
     }
 
@@ -156,23 +171,40 @@ impl NameCache {
 impl Inner {
     fn record(&self, host: &str, result: &LookupResult, delay: Duration) {
         let mut results = self.results.lock();
-        results.remove(host);
-        let Ok(addresses) = result.clone() else { return };
+        let Ok(addresses) = result.clone() else {
+            if let Some(name) = results.get_mut(host) {
+                name.is_outdated = true;
+            }
+            return;
+        };
 
+        results.remove(host);
         if results.len() >= RESULTS_MAX {
             let oldest = results.iter().min_by_key(|(_, name)| name.resolved_at);
             let oldest = oldest.map(|(host, _)| host.clone()).unwrap_or_default();
             results.remove(&oldest);
         }
 
-        let resolved_at = Instant::now();
-        results.insert(host.to_owned(), ResolvedName { addresses, resolved_at, delay });
+        let name =
+            ResolvedName { addresses, resolved_at: Instant::now(), delay, is_outdated: false };
+        results.insert(host.to_owned(), name);
     }
 }
 
 async fn query_system(host: String) -> LookupResult {
     let addresses = lookup_host((host, 0)).await.map_err(|err| err.to_string())?;
     Ok(addresses.collect())
+}
+
+async fn query_system_detached(host: String) -> LookupResult {
+    let (sender, result) = oneshot::channel();
+    thread::Builder::new()
+        .name("roost lookup".to_owned())
+        .spawn(move || drop(sender.send((host, 0).to_socket_addrs())))
+        .map_err(|err| err.to_string())?;
+
+    let addresses = result.await.map_err(|err| err.to_string())?;
+    Ok(addresses.map_err(|err| err.to_string())?.collect())
 }
 
 #[cfg(test)]

@@ -40,6 +40,33 @@ pub fn read(path: &Path) -> io::Result<String> {
     decode(&std::fs::read(path)?)
 }
 
+/// What a message says in place of a file name that may be a secret.
+const HIDDEN_NAME: &str = "(name not shown, because it may be the secret itself instead of a path)";
+/// The extensions by which the name of a missing file is told from a password.
+const FILE_EXTENSIONS: [&str; 12] =
+    ["age", "auth", "conf", "crt", "json", "key", "login", "pem", "token", "txt", "yaml", "yml"];
+
+/// Returns how a message should refer to `path`, which is meant to hold a secret. People often set
+/// such a setting to the secret itself, so only what clearly is a path is shown. Otherwise, the
+/// message gets `description`, such as "the password file".
+pub fn secret_file_name(path: &Path, description: &str) -> String {
+    let name = path.to_string_lossy();
+
+    // Logins, PEM text and Base64 contain these. The path of a Windows drive has a colon too.
+    let rest = if path.is_absolute() { name.replacen(":\\", "", 1) } else { name.to_string() };
+    let resembles_secret = rest.contains([':', '\n', '+', '=']) || rest.contains("-----");
+
+    let resembles_path = ["/", "./", "../", "~/"].iter().any(|prefix| name.starts_with(prefix))
+        || path.parent().is_some_and(Path::is_dir)
+        || FILE_EXTENSIONS.iter().any(|known| path.extension().is_some_and(|own| own == *known));
+
+    if path.exists() || resembles_path && !resembles_secret {
+        name.into_owned()
+    } else {
+        format!("{description} {HIDDEN_NAME}")
+    }
+}
+
 /// Formats a syntax error in `text`, and adds a hint if it points at a no-break space. `line` and
 /// `column` start at 1, and the column counts bytes.
 pub fn syntax_error(err: &dyn Display, text: &[u8], line: usize, column: usize) -> String {
@@ -69,7 +96,25 @@ pub fn password_whitespace_hint(password: &str) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{decode, password_whitespace_hint};
+    use super::{decode, password_whitespace_hint, secret_file_name};
+
+    #[test]
+    fn only_what_clearly_is_a_path_is_shown() {
+        for path in ["/run/secrets/roost", "./login", "web.key", "certs/web.pem"] {
+            assert_eq!(secret_file_name(path.as_ref(), "the file"), path);
+        }
+
+        for secret in [
+            "hunter2",
+            "bob:hunter2.key",
+            "roost_1.hunter2",
+            "/hunter2+Zg==",
+            "-----BEGIN PRIVATE KEY-----\nhunter2/a\n-----END PRIVATE KEY-----",
+        ] {
+            let shown = secret_file_name(secret.as_ref(), "the file");
+            assert!(shown.starts_with("the file ") && !shown.contains("hunter2"), "{shown}");
+        }
+    }
 
     #[test]
     fn decodes_text_with_and_without_bom() {

@@ -232,3 +232,46 @@ async fn secret_is_rotated_as_the_manual_says_while_clients_use_the_cluster() {
         assert!(!output.contains(new) && !output.contains(&old), "node {}: {output}", node.id);
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_secret_in_place_of_its_file_name_is_not_printed() {
+    const KEY: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----";
+    const LOGIN: &str = "bob:hunter2";
+    let cluster = Cluster::start(1).await;
+    let plain = cluster.endpoints();
+    let secure = format!("https://{}", plain.trim_start_matches("http://"));
+
+    for (endpoint, env, args) in [
+        (&secure, &[("ROOST_KEY", KEY)][..], &["ls", "/"][..]),
+        (&secure, &[("ROOST_CERT", KEY)], &["ls", "/"]),
+        (&secure, &[], &["ls", "/", "--key", KEY]),
+        (&plain, &[("ROOST_AUTH_FILE", LOGIN)], &["ls", "/"]),
+        (&plain, &[], &["ls", "/", "--auth-file", LOGIN]),
+        (&plain, &[], &["access", "user", "bob", "--password-file", "hunter2"]),
+        (&plain, &[], &["site", "link", "hunter2"]),
+    ] {
+        let output = roost_with(endpoint, env, args).await;
+        assert!(output.code != 0 && output.err.contains("name not shown"), "{args:?}: {output:?}");
+        assert!(!output.err.contains("hunter2"), "{args:?}: {output:?}");
+    }
+
+    let help = roost_with(&plain, &[("ROOST_KEY", KEY)], &["ls", "--help"]).await;
+    assert!(help.out.contains("ROOST_KEY") && !help.out.contains("hunter2"), "{help:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_whole_login_in_a_password_file_gets_a_warning() {
+    let cluster = Cluster::start(1).await;
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let args = ["access", "user", "bob", "--password-file", file.path().to_str().unwrap()];
+
+    for (text, warns) in [("bob:a long password\n", true), ("another:long password\n", false)] {
+        fs::write(&file, text).unwrap();
+        let output = roost(&cluster.endpoints(), &args).await;
+        assert_eq!(
+            (output.code, output.err.contains("not NAME:PASSWORD")),
+            (0, warns),
+            "{output:?}"
+        );
+    }
+}

@@ -188,7 +188,7 @@ impl RestartDetector {
 }
 
 /// Runs `check` periodically and publishes the health state to `report`. Logs each state change
-/// through `log`. Returns once `report` has no receivers.
+/// through `log`. Never returns.
 pub(super) async fn run_checks(
     check: Check,
     mut health: CheckHealth,
@@ -204,7 +204,7 @@ pub(super) async fn run_checks(
     // Whether the port was closed during the current series of failed checks.
     let mut was_closed = false;
 
-    while !report.is_closed() {
+    loop {
         ticks.tick().await;
         let result = check.run(check_timeout).await;
         let is_healthy = health.record(result.is_ok());

@@ -24,7 +24,7 @@ pub(super) mod check;
 mod keys;
 mod lines;
 pub(super) mod lock;
-mod port;
+mod placement;
 pub(super) mod render;
 mod rendered;
 pub(super) mod run;
@@ -44,6 +44,9 @@ use super::warn_secret_in_args;
 /// Builds a registry client for the cluster and namespace given on the command line.
 fn registry(namespace_args: &NamespaceArgs, global: &GlobalArgs) -> Result<Registry, Error> {
     let registry = Registry::new("registry", &global.endpoint)?.with_tls(global.tls.files());
+    // The commands report outages themselves, as JSON if necessary.
+    let registry = registry.with_warnings(|_| {});
+
     // Credentials in the environment need no handling here, because the registry reads them itself.
     let registry = match (global.credentials()?, &global.auth_file) {
         (Some(credentials), _) if global.auth.is_some() => {

@@ -2,6 +2,7 @@
 //! command.
 
 use std::io::{Write, stderr};
+use std::net::IpAddr;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
@@ -13,21 +14,25 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use tokio::sync::watch;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
-use roost_client::client::{Error, encode_element};
+use roost_client::client::Error;
 use roost_client::sdk::{
-    Left, Registrar, RegistrarOptions, RegistrationState, Registry, ServiceProvider, SessionStore,
+    Left, Registrar, RegistrarOptions, Registration, RegistrationState, Registry, ServiceProvider,
     ShutdownOptions,
 };
+use roost_net::listening;
 use roost_net::threads::spawn;
 
 use super::super::args::GlobalArgs;
 use super::super::output::{CliError, escape_controls, local};
+use super::super::own_host::OwnHost;
 use super::args::RunArgs;
+use super::placement::Placement;
 use super::signals::{ReceivedSignal, Signals, TERMINATION_SIGNALS, pass_on_interrupt};
-use super::{check, port, registry};
+use super::{check, registry};
 
 /// The longest that a termination signal is delayed after the drain, while the command is being
 /// deregistered.
@@ -37,6 +42,8 @@ const HURRIED_EXIT_TIMEOUT: Duration = Duration::from_millis(250);
 /// If the command still accepts connections this long after a termination signal, it is registered
 /// again. Some applications merely reload on that signal.
 const REREGISTER_DELAY: Duration = Duration::from_secs(60);
+/// The longest that a slow name server delays the start of the command.
+const HOST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The exit status that shells use for a command that cannot be started.
 pub(super) const EXIT_NOT_STARTED: u8 = 127;
 
@@ -44,13 +51,12 @@ pub(super) const EXIT_NOT_STARTED: u8 = 127;
 /// it.
 pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Result<u8, CliError> {
     let registry = registry(&args.of, global)?;
-    let registration = args.instance.registration(&global.endpoint[0])?;
-    let restarts = Arc::new(check::RestartDetector::new(&registration.host, registration.port));
-    let check =
-        args.check.as_ref().map(|check| check.resolve(&registration.host, registration.port));
-    let check = check.transpose().map_err(CliError::Usage)?;
-    let service = ServiceProvider { name: args.service.clone(), registration };
-    let sessions = open_session_store(&args, &service)?;
+    let args = Arc::new(args);
+    let own_host = OwnHost::new(&global.endpoint);
+    let own_ip = find_own_ip(&args, &own_host).await;
+
+    // Mistakes in the arguments are reported before the command starts.
+    let placement = Placement::new(&args, own_ip.clone().unwrap_or_default())?;
 
     let mut signals = Signals::listen()?;
     let mut child = match Command::new(&args.command[0]).args(&args.command[1..]).spawn() {
@@ -64,11 +70,12 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
     signals.include_hangup();
     signals.watch_group(getpgrp());
 
-    let as_json = global.json;
     let command = Arc::new(RegisteredCommand {
-        service,
-        as_json,
-        restarts: restarts.clone(),
+        service: watch::Sender::new(placement.service.clone()),
+        as_json: global.json,
+        // Without a check, the command counts as healthy from the start. So it does without a host,
+        // so that `--exit-if-cannot-register` applies.
+        health: watch::Sender::new(args.check.is_none() || own_ip.is_err()),
         drain: ShutdownOptions { drain: args.drain_timeout, grace: args.drain_grace },
         stop: CancellationToken::new(),
         skips_drain: watch::Sender::new(false),
@@ -76,32 +83,17 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
         is_registered: watch::Sender::new(false),
         outcome: watch::Sender::new(Err("the registry has not responded".to_owned())),
     });
-    let ttl = Duration::from_millis(args.timeout_ms);
-    let options = RegistrarOptions { ttl, sessions, ..RegistrarOptions::default() };
-
-    // Without a check, the command counts as healthy from the start.
-    let (report, health) = watch::channel(args.check.is_none());
-    let check_task = check.map(|check| {
-        let health = check::CheckHealth::new(args.check_pass, args.check_fail);
-        spawn(check::run_checks(
-            check,
-            health,
-            args.check_interval,
-            args.check_timeout,
-            report.clone(),
-            restarts,
-            move |line, text| log_to_stderr(as_json, line, text),
-        ))
-    });
-
-    if args.check.is_none() {
-        spawn(command.clone().warn_if_listed_too_early());
+    if let Err(reason) = own_ip {
+        let text = format!("cannot register the command yet: {reason}; the command keeps running");
+        command.log_event("failed", Some(&Error::Unreachable(reason.clone())), &text);
+        command.outcome.send_modify(|outcome| *outcome = Err(reason));
     }
 
+    let health = command.health.subscribe();
     let registered = command.outcome.subscribe();
-    let deadline_missed =
-        registration_deadline(args.exit_if_cannot_register, health.clone(), registered);
-    let registration_task = spawn(command.clone().maintain_registration(registry, options, health));
+    let deadline_missed = registration_deadline(args.exit_if_cannot_register, health, registered);
+    let registration_task =
+        spawn(command.clone().follow_host(args.clone(), registry, own_host, placement));
 
     let mut registration_error = None;
     let status = tokio::select! {
@@ -128,10 +120,6 @@ pub(in crate::cli) async fn execute(args: RunArgs, global: &GlobalArgs) -> Resul
             command.log_event("left_behind", None, &text);
         }
     }
-    if let Some(check_task) = check_task {
-        check_task.abort();
-    }
-    drop(report);
 
     let code = exit_code(status?);
     match registration_error {
@@ -145,22 +133,16 @@ pub(super) fn exit_code(status: ExitStatus) -> u8 {
     u8::try_from(code).unwrap_or(1)
 }
 
-/// Opens the store that persists the session. Each registration gets its own subdirectory, because
-/// several may share `--state-dir`.
-fn open_session_store(args: &RunArgs, service: &ServiceProvider) -> Result<SessionStore, CliError> {
-    let Some(dir) = &args.state_dir else { return Ok(SessionStore::default()) };
-    let name = match &*args.of.namespace {
-        "" => format!("{}~{}", service.name, service.id()),
-        namespace => format!("{namespace}~{}~{}", service.name, service.id()),
-    };
+/// Returns this machine's address, if the registration needs it.
+async fn find_own_ip(args: &RunArgs, own_host: &OwnHost) -> Result<Option<IpAddr>, String> {
+    if args.instance.addr.is_some() {
+        return Ok(None);
+    }
 
-    let dir = dir.join(encode_element(&name));
-    SessionStore::open(&dir).map_err(|err| {
-        local(format!(
-            "cannot store the session in {}: {err}; choose another --state-dir",
-            dir.display()
-        ))
-    })
+    match timeout(HOST_TIMEOUT, own_host.find()).await {
+        Ok(found) => found.map(Some).map_err(|err| err.to_string()),
+        Err(_) => Err("the name server has not responded in time".to_owned()),
+    }
 }
 
 /// Resolves with an error if the command is not registered within `limit` of first becoming
@@ -192,9 +174,10 @@ type RegistrationResult = Result<(), String>;
 
 /// The registration state of the running command.
 struct RegisteredCommand {
-    service: ServiceProvider,
+    /// The instance at its current address.
+    service: watch::Sender<ServiceProvider>,
     as_json: bool,
-    restarts: Arc<check::RestartDetector>,
+    health: watch::Sender<bool>,
     drain: ShutdownOptions,
     /// Ends the registration permanently.
     stop: CancellationToken,
@@ -251,14 +234,25 @@ impl RegisteredCommand {
         left
     }
 
-    /// Warns if the command's port is still closed when the command is first registered.
-    async fn warn_if_listed_too_early(self: Arc<RegisteredCommand>) {
+    /// Warns if the command is registered at an address that refuses connections.
+    async fn warn_if_unreachable(self: Arc<RegisteredCommand>, has_check: bool) {
         // The sender is a field of `self`, so the wait cannot fail.
         let _ = self.outcome.subscribe().wait_for(Result::is_ok).await;
 
-        let host = self.service.registration.host.clone();
-        let port = self.service.registration.port;
-        let is_closed = tokio::task::spawn_blocking(move || port::is_closed(&host, port)).await;
+        let ServiceProvider { name, registration } = self.service.borrow().clone();
+        let Registration { host, port, .. } = registration;
+        if !has_check {
+            self.warn_if_listed_too_early(host.clone(), port).await;
+        }
+        if let Some(warning) = listening::check_advertised(&name, &host, port).await {
+            self.log_event("address_refused", None, &format!("warning: {warning}"));
+        }
+    }
+
+    /// Warns if the command's port is still closed.
+    async fn warn_if_listed_too_early(&self, host: String, port: u16) {
+        let is_closed =
+            tokio::task::spawn_blocking(move || listening::is_closed(&host, port)).await;
         if is_closed.unwrap_or(false) && !self.stop.is_cancelled() {
             let text = format!(
                 "warning: the instance is listed, but nothing listens on port {port} yet, so calls \
@@ -270,7 +264,7 @@ impl RegisteredCommand {
 
     /// Registers the command again if it still accepts connections, and returns whether it does.
     async fn reregister_if_listening(&self) -> bool {
-        let registration = &self.service.registration;
+        let registration = self.service.borrow().registration.clone();
         let connecting = TcpStream::connect((registration.host.as_str(), registration.port));
         let accepts =
             timeout(DEREGISTER_TIMEOUT, connecting).await.is_ok_and(|socket| socket.is_ok());
@@ -281,38 +275,98 @@ impl RegisteredCommand {
         accepts
     }
 
-    /// Keeps the instance registered while it is healthy and not terminating, until `stop` is
+    /// Keeps the instance registered at this machine's current address, until `stop` is cancelled.
+    async fn follow_host(
+        self: Arc<RegisteredCommand>,
+        args: Arc<RunArgs>,
+        registry: Registry,
+        own_host: OwnHost,
+        mut placement: Placement,
+    ) {
+        let mut run_id = rand::random();
+        loop {
+            let ended = self.stop.child_token();
+            let registering = async {
+                if placement.has_host() {
+                    let _checks = self.start_checks(&args, &placement);
+                    let ttl = Duration::from_millis(args.timeout_ms);
+                    self.maintain_registration(&registry, ttl, &placement, &mut run_id, &ended)
+                        .await;
+                }
+            };
+            let moving = ended.run_until_cancelled(async {
+                let next = placement.next(&args, &own_host).await;
+                ended.cancel();
+                next
+            });
+
+            let ((), Some(next)) = tokio::join!(registering, moving) else { return };
+            self.service.send_replace(next.service.clone());
+            placement = next;
+        }
+    }
+
+    /// Starts the checks of the instance at its address. They stop when the result is dropped.
+    fn start_checks(
+        self: &Arc<RegisteredCommand>,
+        args: &RunArgs,
+        placement: &Placement,
+    ) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(self.clone().warn_if_unreachable(placement.check.is_some()));
+
+        if let Some(check) = placement.check.clone() {
+            let as_json = self.as_json;
+            self.health.send_replace(false);
+            tasks.spawn(check::run_checks(
+                check,
+                check::CheckHealth::new(args.check_pass, args.check_fail),
+                args.check_interval,
+                args.check_timeout,
+                self.health.clone(),
+                placement.restarts.clone(),
+                move |line, text| log_to_stderr(as_json, line, text),
+            ));
+        }
+        tasks
+    }
+
+    /// Keeps the instance registered while it is healthy and not terminating, until `ended` is
     /// cancelled.
     async fn maintain_registration(
-        self: Arc<RegisteredCommand>,
-        registry: Registry,
-        options: RegistrarOptions,
-        mut health: watch::Receiver<bool>,
+        &self,
+        registry: &Registry,
+        ttl: Duration,
+        placement: &Placement,
+        run_id: &mut u64,
+        ended: &CancellationToken,
     ) {
+        let sessions = placement.sessions.clone();
+        let options = RegistrarOptions { ttl, sessions, ..RegistrarOptions::default() };
+        let mut health = self.health.subscribe();
         let mut terminating = self.is_terminating.subscribe();
-        let mut run_id = rand::random();
         loop {
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = ended.cancelled() => return,
                 () = wait_until_registrable(&mut health, &mut terminating) => {}
             }
 
-            if self.restarts.take_restart() {
-                run_id = rand::random();
+            if placement.restarts.take_restart() {
+                *run_id = rand::random();
             }
 
             // Stay registered until one of the conditions no longer holds.
             self.is_registered.send_replace(true);
-            let services = vec![self.service.clone()];
+            let services = vec![placement.service.clone()];
             let registrar = Registrar::start_with_run_id(
-                std::slice::from_ref(&registry),
+                std::slice::from_ref(registry),
                 services,
                 &options,
-                run_id,
+                *run_id,
             );
             tokio::select! {
-                () = self.stop.cancelled() => {}
+                () = ended.cancelled() => {}
                 _ = health.wait_for(|is_healthy| !*is_healthy) => {}
                 _ = terminating.wait_for(|is_terminating| *is_terminating) => {}
                 () = self.report_states(registrar.states()) => {}
@@ -322,7 +376,7 @@ impl RegisteredCommand {
             let is_terminating = *terminating.borrow();
             let withdrawals = if is_terminating && !self.stop.is_cancelled() {
                 // A command that outlives its signal has reloaded, which counts as a restart.
-                run_id = rand::random();
+                *run_id = rand::random();
                 self.drain(registrar).await
             } else {
                 registrar.withdraw().await
@@ -338,7 +392,7 @@ impl RegisteredCommand {
                         self.log_event("left_behind", Some(&error), &text);
                     }
                     None if !self.stop.is_cancelled() && !*terminating.borrow() => {
-                        let text = format!("deregistered {}", self.service.id());
+                        let text = format!("deregistered {}", self.service.borrow().id());
                         self.log_event("deregistered", None, &text);
                     }
                     None => {}
@@ -359,8 +413,8 @@ impl RegisteredCommand {
                 Some(RegistrationState::Registered { .. }) => {
                     self.outcome.send_modify(|outcome| *outcome = Ok(()));
                     if reported.replace(String::new()) != Some(String::new()) {
-                        let id = self.service.id();
-                        let name = &self.service.name;
+                        let id = self.service.borrow().id();
+                        let name = self.service.borrow().name.clone();
                         let text = format!("registered {id} as an instance of {name}");
                         self.log_event("registered", None, &text);
                     }
@@ -391,8 +445,8 @@ impl RegisteredCommand {
     }
 
     fn log_event(&self, event: &str, error: Option<&Error>, text: &str) {
-        let id = self.service.id();
-        let name = &self.service.name;
+        let id = self.service.borrow().id();
+        let name = self.service.borrow().name.clone();
         let mut line = json!({ "event": event, "service": name, "id": id });
         if let Some(error) = error {
             line["code"] = error.code().into();

@@ -10,6 +10,7 @@ use serde_json::json;
 use roost_cluster::backup::age::{Identity, MAGIC, Recipient};
 use roost_core::types::ensure;
 use roost_net::clock::Clock;
+use roost_net::text::secret_file_name;
 
 use super::is_stdio;
 use crate::cli::cert;
@@ -111,13 +112,13 @@ fn parse_recipient(text: &str) -> Result<Recipient, String> {
     })
 }
 
-/// Returns whether `text` looks like a secret key, even a mistyped one.
+/// Returns whether `text` looks like a secret key, even a mistyped one, or a whole key file.
 fn is_secret(text: &str) -> bool {
-    text.trim_start().to_ascii_uppercase().starts_with(SECRET_KEY_PREFIX)
+    text.split_whitespace().any(|word| word.to_ascii_uppercase().starts_with(SECRET_KEY_PREFIX))
 }
 
 fn read_text(path: &Path) -> Result<String, String> {
-    let name = path.display();
+    let name = secret_file_name(path, "the key file");
     let mut bytes = Vec::new();
     File::open(path)
         .and_then(|file| file.take(KEY_FILE_BYTES_MAX).read_to_end(&mut bytes))

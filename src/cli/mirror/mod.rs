@@ -207,8 +207,8 @@ fn load_lifetimes(
 /// argument.
 fn read_credentials(given: Option<&String>, file: Option<&Path>) -> Result<Vec<String>, CliError> {
     let Some(file) = file else { return Ok(given.cloned().into_iter().collect()) };
-    let file_error =
-        |reason: &dyn std::fmt::Display| local(format!("{}: {reason}", file.display()));
+    let name = text::secret_file_name(file, "the credentials file");
+    let file_error = |reason: &dyn std::fmt::Display| local(format!("{name}: {reason}"));
     let text = text::read(file).map_err(|err| file_error(&err))?;
 
     let lines = text.lines().filter(|line| !line.trim().is_empty());

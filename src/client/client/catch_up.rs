@@ -5,6 +5,7 @@ use std::future::ready;
 use serde::Deserialize;
 
 use super::call::Call;
+use super::cluster_check::CLUSTER_HEADER;
 use super::error::Error;
 use super::model::{Change, Snapshot};
 use super::request::Client;
@@ -49,7 +50,7 @@ impl Client {
 
         let response = self.execute(&call, |response| ready(Ok(response))).await;
         let (head, mut body) = response.map_err(Error::for_subscription)?.into_parts();
-        let cluster = head.headers.get("roost-cluster").and_then(|id| id.to_str().ok());
+        let cluster = head.headers.get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
         if head.headers.contains_key("roost-stale") {
             self.fail_over(self.target(), true);
         }

@@ -113,7 +113,7 @@ impl Credentials {
 
     /// Reads credentials from a file. Fails if the file cannot be read or is malformed.
     pub fn from_file(path: &std::path::Path) -> Result<Credentials, Error> {
-        let name = path.display().to_string();
+        let name = text::secret_file_name(path, "the credentials file");
         let text = text::read(path);
         let text = text.map_err(|err| Error::Invalid(format!("cannot read {name}: {err}")))?;
 

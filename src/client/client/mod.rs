@@ -35,6 +35,7 @@ mod call;
 mod catch_up;
 pub(crate) mod clock;
 mod cluster;
+mod cluster_check;
 mod connector;
 mod credentials;
 mod endpoint;

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use hyper::Request;
 use hyper::body::Bytes;
 use hyper::http::request::Builder;
+use hyper::{HeaderMap, Request};
+use parking_lot::Mutex;
 use rand::Rng;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
@@ -16,6 +17,7 @@ use roost_net::probe::{authorization_from_url, strip_credentials};
 use roost_net::tls::TlsFiles;
 
 use super::call::{Call, encode_element};
+use super::cluster_check::{CLUSTER_HEADER, ClusterCheck};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
 use super::fence::{LockStatus, WriteFence};
@@ -82,6 +84,10 @@ struct Endpoints {
     seen_zxid: AtomicU64,
     /// The cluster's ID, once a fence has needed it.
     cluster_id: OnceCell<Option<String>>,
+    /// The cluster's ID according to the latest response.
+    seen_cluster: Mutex<Option<Arc<str>>>,
+    /// Whether the names of all endpoints have been looked up.
+    are_prefetched: AtomicBool,
 }
 
 impl Endpoints {
@@ -116,6 +122,8 @@ impl Endpoints {
             current: AtomicUsize::new(0),
             seen_zxid: AtomicU64::new(0),
             cluster_id: OnceCell::new(),
+            seen_cluster: Mutex::default(),
+            are_prefetched: AtomicBool::new(false),
         }))
     }
 }
@@ -288,6 +296,11 @@ impl Client {
         let scheme = if self.address().starts_with("https:") { "https" } else { "http" };
         let login = self.endpoints.authorizations[self.endpoint_index()].as_ref();
         let endpoints = Endpoints::new(&endpoints, scheme, login)?;
+
+        // An unrelated list of endpoints may belong to another cluster.
+        if endpoints.addresses.iter().any(|address| self.endpoints.addresses.contains(address)) {
+            endpoints.seen_cluster.lock().clone_from(&self.endpoints.seen_cluster.lock());
+        }
         Ok(Client { endpoints, ..self.clone() })
     }
 
@@ -346,6 +359,19 @@ impl Client {
         &self.endpoints.cluster_id
     }
 
+    /// Records which cluster has sent a response with `headers`. The first time, this also looks up
+    /// the other endpoints, because the name server may be down when they are needed.
+    pub(super) fn record_cluster(&self, headers: &HeaderMap) {
+        let Some(Ok(id)) = headers.get(CLUSTER_HEADER).map(|id| id.to_str()) else { return };
+        *self.endpoints.seen_cluster.lock() = Some(Arc::from(id));
+
+        if !self.endpoints.are_prefetched.swap(true, Ordering::Relaxed) {
+            for address in &self.endpoints.addresses {
+                self.http.resolver().prefetch(address);
+            }
+        }
+    }
+
     /// Returns where the next request goes.
     pub(super) fn target(&self) -> AttemptTarget {
         AttemptTarget {
@@ -394,6 +420,9 @@ impl Client {
         }
         if self.token.is_some() && call.is_session_upkeep() {
             request = request.extension(SessionUpkeep);
+        }
+        if let Some(cluster_id) = self.endpoints.seen_cluster.lock().clone() {
+            request = request.extension(ClusterCheck { endpoint: endpoint.to_owned(), cluster_id });
         }
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }

@@ -9,16 +9,13 @@
 //! server keeps their order, every new connection would otherwise go to that node again.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::task::{Context, Poll};
 use std::time::Duration;
-use std::{io, vec};
 
-use hyper_util::client::legacy::connect::dns::Name;
-use tower::Service;
+use url::{Host, Url};
 
+use roost_net::dial::alternate_families;
 use roost_net::name_cache::{LookupResult, NameCache};
 
 /// How long a connection waits for a lookup if its caller retries, or has other servers to try.
@@ -37,12 +34,12 @@ pub(super) struct RotatingResolver {
 
 impl RotatingResolver {
     pub(super) fn new(patience: Duration) -> RotatingResolver {
-        RotatingResolver { names: NameCache::default(), failures: Arc::default(), patience }
+        RotatingResolver { names: NameCache::detached(), failures: Arc::default(), patience }
     }
 
     #[cfg(test)]
     pub(super) fn with_look_up(
-        query: fn(String) -> roost_net::name_cache::NameQuery,
+        query: impl Fn(String) -> roost_net::name_cache::NameQuery + Send + Sync + 'static,
     ) -> RotatingResolver {
         let names = NameCache::with_name_server(query);
         RotatingResolver { names, ..RotatingResolver::new(LOOKUP_PATIENCE) }
@@ -62,42 +59,38 @@ impl RotatingResolver {
     }
 
     /// Returns the addresses of `name`. If the last lookup was late, it does not wait for the next.
-    async fn resolve(&self, name: &str) -> LookupResult {
-        let lookup = self.names.look_up(name);
-        if let Some(latest) = self.names.latest(name)
-            && latest.delay >= LOOKUP_PATIENCE
-            && latest.resolved_at.elapsed() < LATE_RESULT_TTL
-        {
-            return Ok(latest.addresses);
+    pub(super) async fn resolve(&self, name: &str) -> LookupResult {
+        if let Ok(ip) = name.trim_matches(['[', ']']).parse() {
+            return Ok(vec![SocketAddr::new(ip, 0)]);
         }
-        lookup.wait().await
-    }
-}
 
-/// Rotates the addresses of the preferred family. The others usually belong to the same nodes.
-fn rotate(addresses: &mut [SocketAddr], steps: usize) {
-    let is_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
-    let count = addresses.iter().take_while(|addr| addr.is_ipv4() == is_ipv4).count();
-    addresses[..count].rotate_left(steps % count.max(1));
-}
+        let rotation = self.generation();
+        let lookup = self.names.look_up(name);
+        let late_result = self.names.latest(name).filter(|latest| {
+            latest.delay >= LOOKUP_PATIENCE && latest.resolved_at.elapsed() < LATE_RESULT_TTL
+        });
 
-impl Service<Name> for RotatingResolver {
-    type Response = vec::IntoIter<SocketAddr>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<Self::Response>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
+        let addresses = match late_result {
+            Some(latest) => latest.addresses,
+            None => lookup.wait().await?,
+        };
+        Ok(alternate_families(&addresses, rotation))
     }
 
-    fn call(&mut self, name: Name) -> Self::Future {
-        let steps = self.failures.load(Relaxed);
-        let resolver = self.clone();
-        Box::pin(async move {
-            let mut addresses = resolver.resolve(name.as_str()).await.map_err(io::Error::other)?;
-            rotate(&mut addresses, steps);
-            Ok(addresses.into_iter())
-        })
+    /// Returns the addresses that `name` had when it was last resolved, however long ago that was.
+    pub(super) fn old_addresses(&self, name: &str) -> Option<Vec<SocketAddr>> {
+        let last = self.names.last_success(name)?;
+        Some(alternate_families(&last.addresses, self.generation()))
+    }
+
+    /// Looks up the host of `url` in the background, unless it has been resolved before.
+    pub(super) fn prefetch(&self, url: &str) {
+        let Ok(url) = Url::parse(url) else { return };
+        if let Some(Host::Domain(name)) = url.host()
+            && self.names.last_success(name).is_none()
+        {
+            self.names.look_up(name);
+        }
     }
 }
 
@@ -124,18 +117,5 @@ mod tests {
 
         sleep(DELAY + LATE_RESULT_TTL + LOOKUP_PATIENCE).await;
         assert!(!resolves().await);
-    }
-
-    #[test]
-    fn each_failure_puts_the_next_address_of_the_preferred_family_first() {
-        let first_port = |steps| {
-            let mut addresses =
-                ["10.0.0.1:1", "10.0.0.2:2", "[::1]:3"].map(|addr| addr.parse().unwrap());
-            rotate(&mut addresses, steps);
-            addresses[0].port()
-        };
-
-        assert_eq!([0, 1, 2, 3].map(first_port), [1, 2, 1, 2]);
-        rotate(&mut [], 1);
     }
 }

@@ -297,6 +297,7 @@ impl Client {
                 let response =
                     sent.inspect_err(|error| log.lock().record_failure(number, error))?;
 
+                self.record_cluster(response.headers());
                 let head = ResponseHead::new(&response);
                 if let Some(zxid) = head.zxid {
                     self.seen_zxid().store(zxid, Relaxed);

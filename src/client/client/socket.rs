@@ -4,8 +4,10 @@
 //! write that has failed during a partition would thus arrive afterwards, and could undo a newer
 //! one. Resetting the connection discards those bytes.
 
-use std::future::poll_fn;
+use std::future::{Ready, poll_fn, ready};
 use std::io::{self, IoSlice};
+use std::iter::{Once, once};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -15,6 +17,7 @@ use hyper::Uri;
 use hyper::http::Extensions;
 use hyper::rt::{Read, ReadBufCursor, Write};
 use hyper_util::client::legacy::ResponseFuture;
+use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::client::legacy::connect::{
     CaptureConnection, Connected, Connection, HttpConnector,
 };
@@ -22,30 +25,51 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tower::Service;
-use tower::timeout::Timeout;
 
-use super::resolver::RotatingResolver;
+/// The timeout for the connect. Nodes are nearby, so a longer wait means that the machine is down.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The TCP keepalive interval. Without keepalives, calls that have no timeout, such as a restore,
+/// would wait forever for a dead machine.
+const KEEPALIVE: Duration = Duration::from_secs(10);
+/// The number of unanswered keepalives after which the connection is closed.
+const KEEPALIVES_MAX: u32 = 3;
 
-type TcpConnector = HttpConnector<Timeout<RotatingResolver>>;
 /// Holds a connection until it is reset.
 type SocketSlot = Mutex<Option<TokioIo<TcpStream>>>;
 
-/// Opens connections.
-#[derive(Clone, Debug)]
-pub(super) struct Sockets(pub(super) TcpConnector);
+/// Connects to `address`, at the port of `uri`.
+pub(super) async fn open_socket(address: SocketAddr, uri: &Uri) -> io::Result<ResettableSocket> {
+    let mut sockets = HttpConnector::new_with_resolver(ChosenAddress(address));
+    sockets.enforce_http(false);
+    sockets.set_nodelay(true);
+    sockets.set_connect_timeout(Some(CONNECT_TIMEOUT));
 
-impl Service<Uri> for Sockets {
-    type Response = ResettableSocket;
-    type Error = <TcpConnector as Service<Uri>>::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<ResettableSocket, Self::Error>> + Send>>;
+    sockets.set_keepalive(Some(KEEPALIVE));
+    sockets.set_keepalive_interval(Some(KEEPALIVE));
+    sockets.set_keepalive_retries(Some(KEEPALIVES_MAX));
+    // Apply the same limit to unacknowledged data, which keepalives do not cover.
+    #[cfg(target_os = "linux")]
+    sockets.set_tcp_user_timeout(Some(KEEPALIVE * KEEPALIVES_MAX));
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(context)
+    let stream = sockets.call(uri.clone()).await.map_err(io::Error::other)?;
+    Ok(ResettableSocket(Arc::new(Mutex::new(Some(stream)))))
+}
+
+/// A resolver that returns the same address for every name.
+#[derive(Clone)]
+struct ChosenAddress(SocketAddr);
+
+impl Service<Name> for ChosenAddress {
+    type Response = Once<SocketAddr>;
+    type Error = io::Error;
+    type Future = Ready<io::Result<Self::Response>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let connecting = self.0.call(uri);
-        Box::pin(async move { Ok(ResettableSocket(Arc::new(Mutex::new(Some(connecting.await?))))) })
+    fn call(&mut self, _: Name) -> Self::Future {
+        ready(Ok(once(self.0)))
     }
 }
 
@@ -61,6 +85,21 @@ impl ResettableSocket {
             Some(stream) => poll(Pin::new(stream)),
             None => Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         }
+    }
+}
+
+/// hyper-rustls only adds TLS to a connector, so an open socket acts as one that returns itself.
+impl Service<Uri> for ResettableSocket {
+    type Response = ResettableSocket;
+    type Error = io::Error;
+    type Future = Ready<io::Result<ResettableSocket>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, _: Uri) -> Self::Future {
+        ready(Ok(ResettableSocket(self.0.clone())))
     }
 }
 

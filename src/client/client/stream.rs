@@ -12,6 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::call::Call;
+use super::cluster_check::CLUSTER_HEADER;
 use super::error::Error;
 use super::request::{AttemptTarget, Client, retry_delay};
 use super::sse::{SseMessage, SseParser};
@@ -331,7 +332,7 @@ impl<E> Stream<E> {
     /// Records which cluster has sent `response`. A node that does not say so is assumed to be an
     /// older member of the same cluster.
     fn record_cluster(&mut self, response: &Response<Incoming>) {
-        let id = response.headers().get("roost-cluster").and_then(|id| id.to_str().ok());
+        let id = response.headers().get(CLUSTER_HEADER).and_then(|id| id.to_str().ok());
         self.connected_cluster = id.map(str::to_owned).or_else(|| self.cluster.clone());
         if self.cluster.is_none() {
             self.cluster.clone_from(&self.connected_cluster);

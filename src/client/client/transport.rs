@@ -11,24 +11,21 @@ use hyper::header::LOCATION;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::client::legacy::Client as Pool;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector, capture_connection};
+use hyper_util::client::legacy::connect::{Connect, capture_connection};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
-use tower::timeout::Timeout;
 use tower::timeout::error::Elapsed;
 use url::Url;
 
 use roost_net::probe::{Body, describe};
 use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
-use super::connector::{Connector, IS_SESSION_UPKEEP};
+use super::connector::{ConnectionPurpose, Connector, PURPOSE};
 use super::error::Error;
 use super::resolver::{LOOKUP_PATIENCE, RotatingResolver};
-use super::socket::{RetractableWrite, Sockets};
+use super::socket::RetractableWrite;
 
-/// The timeout for the connect. Nodes are nearby, so a longer wait means that the machine is down.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for the DNS lookup if there is nothing else to try.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The end of the error message if a connection has stopped waiting for its lookup.
@@ -36,11 +33,6 @@ pub(super) const SLOW_LOOKUP: &str = "the name server has not responded in time"
 /// How long an idle connection stays in the pool. This is shorter than the node's idle timeout, so
 /// that a request cannot race with the node closing the connection.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The TCP keepalive interval. Without keepalives, calls that have no timeout, such as a restore,
-/// would wait forever for a dead machine.
-const KEEPALIVE: Duration = Duration::from_secs(10);
-/// The number of unanswered keepalives after which the connection is closed.
-const KEEPALIVES_MAX: u32 = 3;
 /// A streaming response is abandoned after this long without data. An idle node sends a keepalive
 /// every 10 s.
 const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,8 +76,9 @@ struct UsedPool {
 }
 
 type Connections = Pool<Connector, Body>;
-/// Loads the TLS files, and adds TLS to a TCP connector.
-type TlsSetup = Box<dyn Fn(&TlsFiles, Sockets) -> Result<Connector, TlsError> + Send + Sync>;
+/// Loads the TLS files, and builds a connector that uses them.
+type TlsSetup =
+    Box<dyn Fn(&TlsFiles, RotatingResolver) -> Result<Connector, TlsError> + Send + Sync>;
 
 /// Sends requests over plaintext or TLS. Clones share their connections.
 #[derive(Clone, Debug)]
@@ -151,8 +144,9 @@ impl Transport {
         setup: TlsSetup,
         resolver: RotatingResolver,
     ) -> Transport {
-        let no_tls = TlsFiles::default().configure(None).expect("it reads no files");
-        let plain_connector = Connector::new((tcp_connector(resolver.clone()), no_tls));
+        let no_tls = Arc::new(TlsFiles::default().configure(None).expect("it reads no files"));
+        let plain_connector =
+            Connector::new(resolver.clone(), move |socket| (socket, no_tls.clone()).into());
         let loader = TlsLoader { files, setup, resolver, state: Mutex::default() };
         Transport::from_parts(Arc::new(plain_connector), Arc::new(loader))
     }
@@ -237,8 +231,11 @@ impl Transport {
         &self,
         mut request: Request<Body>,
     ) -> Pin<Box<dyn Future<Output = Result<Response<Incoming>, Error>> + Send + '_>> {
-        let is_upkeep = request.extensions().get::<SessionUpkeep>().is_some();
-        Box::pin(IS_SESSION_UPKEEP.scope(is_upkeep, async move {
+        let purpose = ConnectionPurpose {
+            is_session_upkeep: request.extensions().get::<SessionUpkeep>().is_some(),
+            check: request.extensions_mut().remove(),
+        };
+        Box::pin(PURPOSE.scope(purpose, async move {
             let mut connection = None;
             if request.method() != Method::GET
                 && request.extensions().get::<MayArriveLate>().is_none()
@@ -288,22 +285,6 @@ fn classify_error(is_connect_error: bool, err: &(dyn StdError + 'static)) -> Err
         None if is_connect_error => Error::Unreachable(describe(err)),
         None => Error::Timeout(describe(err)),
     }
-}
-
-fn tcp_connector(resolver: RotatingResolver) -> Sockets {
-    let patience = resolver.patience;
-    let mut sockets = HttpConnector::new_with_resolver(Timeout::new(resolver, patience));
-    sockets.enforce_http(false);
-    sockets.set_nodelay(true);
-    sockets.set_connect_timeout(Some(CONNECT_TIMEOUT));
-
-    sockets.set_keepalive(Some(KEEPALIVE));
-    sockets.set_keepalive_interval(Some(KEEPALIVE));
-    sockets.set_keepalive_retries(Some(KEEPALIVES_MAX));
-    // Apply the same limit to unacknowledged data, which keepalives do not cover.
-    #[cfg(target_os = "linux")]
-    sockets.set_tcp_user_timeout(Some(KEEPALIVE * KEEPALIVES_MAX));
-    Sockets(sockets)
 }
 
 fn pool<C: Connect + Clone>(connector: C) -> Pool<C, Body> {
@@ -360,7 +341,7 @@ impl TlsLoader {
     }
 
     fn build_connector(&self) -> Result<Arc<Connector>, TlsError> {
-        (self.setup)(&self.files, tcp_connector(self.resolver.clone())).map(Arc::new)
+        (self.setup)(&self.files, self.resolver.clone()).map(Arc::new)
     }
 }
 

@@ -15,6 +15,7 @@ use super::instance::{Entries, Instance, hidden_paths};
 use super::list::{Origin, ServiceList};
 use super::registry::Registry;
 use super::subscription::SubscriptionState;
+use super::warnings::StaleWarning;
 use crate::client::model::{ServiceEvent, Versions};
 use crate::client::{Client, Error, FollowedEvent, StreamUpdate, stale_node_error};
 
@@ -44,6 +45,7 @@ pub(super) async fn run_subscriber(
     let mut subscriber = RegistrySubscriber {
         compared_at: now,
         compare_at: now + compare_delay(&shared),
+        warning: StaleWarning::new(&registry.warnings),
         shared,
         index,
         registry,
@@ -81,6 +83,7 @@ struct RegistrySubscriber {
     index: usize,
     registry: Registry,
     backoff: Backoff,
+    warning: StaleWarning,
     compared_at: Instant,
     compare_at: Instant,
     /// The services that this client may not read. They are skipped until a comparison shows that
@@ -105,6 +108,7 @@ impl RegistrySubscriber {
         positions: Positions,
         wanted: &mut watch::Receiver<Vec<String>>,
     ) -> Positions {
+        self.warning.set_subjects(services);
         let mut feed = self.open(services, &positions);
         loop {
             if let Some(receipts) = self.shared.receipts(self.index) {
@@ -125,7 +129,7 @@ impl RegistrySubscriber {
                         // without it.
                         if !(error.is("no_auth") && self.exclude_forbidden(services).await) {
                             let wait = reopen_delay(&error, &mut self.backoff, rand::random());
-                            self.shared.mark_down(self.index, error);
+                            self.mark_down(error);
                             tokio::select! {
                                 _ = wanted.changed() => return feed.positions(),
                                 () = sleep(wait) => self.registry.learn_members().await,
@@ -221,12 +225,21 @@ impl RegistrySubscriber {
                 }
                 self.apply_event(event, is_strict, feed.is_up());
             }
-            StreamUpdate::Stale { .. } => self.shared.mark_down(self.index, stale_node_error()),
+            StreamUpdate::Stale { .. } => self.mark_down(stale_node_error()),
             StreamUpdate::Current => {
                 self.shared.update(self.index, feed.is_up(), "", |_| false);
             }
         }
+
+        if feed.is_up() {
+            self.warning.record_success();
+        }
         Ok(())
+    }
+
+    fn mark_down(&mut self, error: Error) {
+        self.warning.record_failure(&error);
+        self.shared.mark_down(self.index, error);
     }
 
     /// Checks that a snapshot of `service` at `zxid` may replace the current list. An older one may

@@ -8,6 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use roost_core::limits::REGISTRATION_UPDATES_MAX;
+use roost_net::listening::check_advertised;
 
 use super::backoff::{Backoff, renew_after};
 use super::incarnations::Incarnations;
@@ -17,6 +18,7 @@ use super::registrar::{
 };
 use super::registry::Registry;
 use super::sessions::SessionStore;
+use super::warnings::{WarningHandler, summarize};
 use crate::client::model::{DrainReport, Registered, Registration};
 use crate::client::{Client, Error, Refusal, Renewal};
 
@@ -95,6 +97,8 @@ struct ProviderEntry {
     backoff: Backoff,
     /// The callers that are waiting for the outcome of an update.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
+    /// The task that checks the provider's address. It stays here when it has finished.
+    address_check: JoinSet<()>,
 }
 
 impl ProviderEntry {
@@ -108,6 +112,7 @@ impl ProviderEntry {
             // within one TTL.
             backoff: Backoff::up_to(ttl / 5),
             waiting: Vec::new(),
+            address_check: JoinSet::new(),
         }
     }
 
@@ -135,6 +140,21 @@ impl ProviderEntry {
         (self.is_registered, self.accepted) = (true, Some(registration));
         self.backoff.succeeded();
         self.notify_waiters(&Ok(()));
+    }
+
+    /// Warns if the provider is listed as up, but its address refuses connections.
+    fn check_address(&mut self, warnings: WarningHandler) {
+        let ServiceProvider { name, registration } = self.provider.clone();
+        if registration.status.as_ref().is_some_and(|status| !status.eq_ignore_ascii_case("up")) {
+            self.address_check = JoinSet::new();
+        } else if self.address_check.is_empty() {
+            self.address_check.spawn(async move {
+                let Registration { host, port, .. } = registration;
+                if let Some(warning) = check_advertised(&name, &host, port).await {
+                    warnings.warn(&warning);
+                }
+            });
+        }
     }
 
     /// Handles a rejected registration. If a change to an accepted registration is rejected
@@ -365,6 +385,7 @@ impl Keeper {
                 self.zxid = response.zxid;
                 self.incarnations.record(&provider.name, response.incarnation);
                 self.entries[index].accept(provider.registration);
+                self.entries[index].check_address(self.registry.warnings.clone());
                 if self.entries.iter().all(|entry| entry.is_registered) {
                     // Any other registrations of the previous sessions are no longer ours, and
                     // expire with those sessions.
@@ -431,6 +452,19 @@ impl Keeper {
 
     fn set_state(&self, state: RegistrationState) {
         let (states, index) = &self.states;
+        let was_lost = matches!(states.borrow()[*index].1, RegistrationState::Lost(_));
+        let services = || summarize(self.entries.iter().map(|entry| &entry.provider.name));
+        match &state {
+            RegistrationState::Lost(error) if !was_lost => self.registry.warnings.warn(&format!(
+                "{} may no longer be registered, but the client keeps trying: {error}",
+                services()
+            )),
+            RegistrationState::Registered { .. } if was_lost => {
+                self.registry.warnings.warn(&format!("registered {} again", services()));
+            }
+            _ => {}
+        }
+
         states.send_if_modified(|states| {
             let is_changed = states[*index].1 != state;
             states[*index].1 = state;

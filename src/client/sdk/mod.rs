@@ -47,6 +47,7 @@ mod shared_watch;
 mod stale_start;
 mod subscription;
 mod value;
+mod warnings;
 
 #[cfg(test)]
 mod tests;

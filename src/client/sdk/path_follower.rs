@@ -11,8 +11,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::backoff::Backoff;
 use super::registry::Registry;
 use super::shared_watch::WatchShare;
+use super::warnings::StaleWarning;
 use crate::client::model::{Change, Snapshot, WatchEvent};
-use crate::client::{Error, PollResponse, Watch, WatchFilter, WatchKind, WatchPosition};
+use crate::client::{
+    Error, PollResponse, Watch, WatchFilter, WatchKind, WatchPosition, stale_node_error,
+};
 
 /// How long a follower waits for others to catch up, before it uses another connection.
 const TURN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -41,6 +44,7 @@ pub(super) struct PathFollower {
     /// What remains of the latest response, whose size the node limits.
     ready: VecDeque<PathUpdate>,
     backoff: Backoff,
+    warning: StaleWarning,
     has_started: bool,
     pub(super) may_share: bool,
     pub(super) allows_stale: bool,
@@ -50,9 +54,14 @@ pub(super) struct PathFollower {
 
 impl PathFollower {
     pub(super) fn new(registry: &Registry, kind: WatchKind, path: &str) -> PathFollower {
+        let filter = WatchFilter { kind, path: path.to_owned() };
+        let mut warning = StaleWarning::new(&registry.warnings);
+        warning.set_subjects([&filter.path]);
+
         PathFollower {
             registry: registry.clone(),
-            filter: WatchFilter { kind, path: path.to_owned() },
+            filter,
+            warning,
             phase: FollowerPhase::Starting,
             ready: VecDeque::new(),
             backoff: Backoff::up_to(RETRY_DELAY_MAX),
@@ -102,7 +111,7 @@ impl PathFollower {
                     self.registry.learn_members().await;
                     self.watch_alone(None, None);
                 }
-                FollowerPhase::Alone(watch) => match watch.next().await {
+                FollowerPhase::Alone(watch) => match self.warning.next_event(watch).await {
                     Ok(WatchEvent::Snapshot(state)) => return Ok(PathUpdate::Snapshot(state)),
                     Ok(WatchEvent::Change(change)) => return Ok(PathUpdate::Change(change)),
                     Ok(_) => self.backoff.succeeded(),
@@ -119,6 +128,7 @@ impl PathFollower {
                             if is_rejection(&error) {
                                 return Err(error);
                             }
+                            self.warning.record_failure(&error);
                         }
                     }
                 }
@@ -153,6 +163,11 @@ impl PathFollower {
         self.ready.extend(snapshot.map(PathUpdate::Snapshot));
         self.ready.extend(changes.into_iter().map(PathUpdate::Change));
         self.is_stale = stale;
+        if stale {
+            self.warning.record_failure(&stale_node_error());
+        } else {
+            self.warning.record_success();
+        }
 
         let since = WatchPosition { cluster, zxid };
         if stale {

@@ -24,6 +24,8 @@ use crate::client::{Error, Probe};
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(10);
 /// The default number of instances that a request tries (see [`ServicePool::with_attempts`]).
 const ATTEMPTS_DEFAULT: usize = 3;
+/// The shortest time between two warnings of a pool about ejected instances.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Settings for how a pool detects failing instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +70,7 @@ struct Inner {
     options: PoolOptions,
     created_at: Instant,
     state: Mutex<PoolState>,
+    warned_at: Mutex<Option<Instant>>,
     /// Wakes the probe task when an instance is ejected or the pool is dropped.
     wake_prober: Arc<Notify>,
 }
@@ -204,6 +207,7 @@ impl ServicePool {
             options,
             created_at: Instant::now(),
             state: Mutex::new(PoolState { revision: 0, balancer: Balancer::new(options.accrual) }),
+            warned_at: Mutex::default(),
             wake_prober: failed.clone(),
         });
 
@@ -402,7 +406,28 @@ impl Inner {
         let now_ms = self.now_ms();
         if self.state.lock().balancer.report(called, is_ok, now_ms) && !is_ok {
             self.wake_prober.notify_one();
+            self.warn_of_ejection(&called.addr());
         }
+    }
+
+    fn warn_of_ejection(&self, addr: &str) {
+        let ListSource::Registry(subscription) = &self.source else { return };
+        let mut warned_at = self.warned_at.lock();
+        if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+
+        // An instance that is leaving has no more calls to lose.
+        if !self.callable().iter().any(|instance| instance.addr() == addr) {
+            return;
+        }
+        *warned_at = Some(Instant::now());
+        drop(warned_at);
+
+        let service = &self.service;
+        let failures = self.options.accrual.failures.max(1);
+        let line = format!("avoiding {addr} of {service} after {failures} failed calls in a row");
+        subscription.warnings().warn(&line);
     }
 }
 

@@ -449,7 +449,8 @@ impl Registry {
         registration: impl Into<Registration>,
     ) -> Registrar {
         let mut registrar = self.start_registrar(service, registration);
-        let print = |line: String| eprintln!("roost: {line}");
+        let warnings = self.warnings.clone();
+        let print = move |line: String| warnings.warn(&line);
         let reporting = report_delay(registrar.states(), service.to_owned(), print);
         registrar.observer = Some(spawn(reporting).abort_handle());
         registrar

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::pool::{PoolOptions, ServicePool};
 use super::shared_watch::SharedWatches;
 use super::subscription::{Subscription, SubscriptionOptions};
+use super::warnings::WarningHandler;
 use crate::client::model::Cluster;
 use crate::client::{Client, Credentials, Error, ReadOptions, TlsFiles};
 
@@ -25,6 +26,7 @@ pub struct Registry {
     current: Arc<Mutex<CurrentClient>>,
     allows_stale: bool,
     pub(super) watches: Arc<SharedWatches>,
+    pub(super) warnings: WarningHandler,
 }
 
 /// The client for the latest known addresses, and when to refresh them.
@@ -80,6 +82,7 @@ impl Registry {
             current: CurrentClient::shared(client),
             allows_stale: true,
             watches: Arc::default(),
+            warnings: WarningHandler::default(),
         })
     }
 
@@ -124,6 +127,12 @@ impl Registry {
     /// In strict mode, these subscriptions also keep no expired instances after an outage.
     pub fn without_stale_lists(&self) -> Registry {
         Registry { allows_stale: false, ..self.clone() }
+    }
+
+    /// Returns a handle to the same cluster that passes its warnings to `handler`, instead of
+    /// printing them to stderr. The handler must not block.
+    pub fn with_warnings(&self, handler: impl Fn(&str) + Send + Sync + 'static) -> Registry {
+        Registry { warnings: WarningHandler(Arc::new(handler)), ..self.clone() }
     }
 
     /// Returns a handle to the same cluster that reads with the consistency `reads`.

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use roost_net::threads::spawn;
 
 use super::registry::Registry;
+use super::warnings::StaleWarning;
 use crate::client::model::{Change, WatchEvent, ZnodeChange};
 use crate::client::{Error, Watch, WatchFilter, WatchKind, WatchPosition, encode_path};
 
@@ -199,7 +200,10 @@ impl Drop for SharedWatchReader {
 
 impl SharedWatchReader {
     async fn run(self) {
+        let mut warning = StaleWarning::new(&self.registry.warnings);
         while let Some(mut watch) = self.prepare_request() {
+            warning.set_subjects(self.stream.recipients.lock().iter().map(|it| &it.filter.path));
+
             // Followers that keep arriving must not keep a slow node from ever responding.
             if watch.connect().await.is_err_and(|error| is_final(&error)) {
                 return;
@@ -210,7 +214,7 @@ impl SharedWatchReader {
                 sleep(REOPEN_DELAY).await;
             };
             tokio::select! {
-                () = self.forward_changes(&mut watch) => return,
+                () = self.forward_changes(&mut watch, &mut warning) => return,
                 () = reopening_is_due => {}
             }
         }
@@ -236,9 +240,9 @@ impl SharedWatchReader {
     }
 
     /// Returns once `watch` cannot continue with changes.
-    async fn forward_changes(&self, watch: &mut Watch) {
+    async fn forward_changes(&self, watch: &mut Watch, warning: &mut StaleWarning) {
         loop {
-            let (zxid, changes) = match watch.next().await {
+            let (zxid, changes) = match warning.next_event(watch).await {
                 Ok(WatchEvent::Change(Change { zxid, changes })) => (zxid, changes),
                 Ok(WatchEvent::Progress { zxid }) => (zxid, Vec::new()),
                 // The stream backs off by itself.

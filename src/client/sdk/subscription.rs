@@ -22,6 +22,7 @@ use super::merged_list::MergedList;
 use super::receipts::Receipts;
 use super::registry::Registry;
 use super::stale_start;
+use super::warnings::WarningHandler;
 use crate::client::Error;
 
 /// Whether starting a subscription waits for the instance lists.
@@ -138,6 +139,12 @@ struct StreamState {
 }
 
 impl Subscription {
+    /// Returns where the first registry sends its warnings.
+    pub(super) fn warnings(&self) -> WarningHandler {
+        let first = self.shared.registries.first();
+        first.map(|registry| registry.warnings.clone()).unwrap_or_default()
+    }
+
     /// Subscribes to `services` at `registries`, which are given in order of priority. Must be
     /// called within a tokio runtime.
     ///

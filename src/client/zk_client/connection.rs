@@ -6,13 +6,14 @@ use std::io::{self, ErrorKind};
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::net::{TcpStream, ToSocketAddrs};
+use tokio::net::ToSocketAddrs;
 use tokio::time::Instant;
 
 use roost_core::jute::{
     ConnectRequest, ConnectResponse, Jute, Reader, ReplyHeader, Request, RequestHeader, Response,
     WatcherEvent, Writer, append_frame, append_message, opcodes, split_frame, xids,
 };
+use roost_net::dial;
 use roost_net::tls::Duplex;
 
 /// The largest frame accepted from a server. It is enough for a list of a million children.
@@ -72,7 +73,7 @@ impl Connection {
         server: impl ToSocketAddrs,
         hello: &ConnectRequest,
     ) -> io::Result<Connection> {
-        let socket = TcpStream::connect(server).await?;
+        let socket = dial::connect(server).await?;
         socket.set_nodelay(true)?;
         Connection::open(Box::new(socket), hello).await
     }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use roost_core::limits::{PEER_CONNECT_MS_MAX, PEER_CONNECTIONS_MAX, PEER_HANDSHAKE_MS_MAX};
 use roost_core::types::parse_address;
+use roost_net::dial;
 use roost_net::process::ConnectionClass;
 use roost_net::tls::{Duplex, Port, Tls, TlsMode};
 
@@ -245,7 +246,7 @@ impl Net for TcpNet {
 
 async fn dial(targets: &[SocketAddr]) -> io::Result<TcpStream> {
     let connect_timeout = Duration::from_millis(PEER_CONNECT_MS_MAX);
-    let stream = timeout(connect_timeout, TcpStream::connect(targets)).await??;
+    let stream = timeout(connect_timeout, dial::connect(targets)).await??;
     // Frames are already batched, so Nagle's algorithm would only add latency.
     stream.set_nodelay(true)?;
     Ok(stream)

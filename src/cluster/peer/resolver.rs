@@ -16,13 +16,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use roost_core::limits::{PEER_ADDRESSES_MAX, PEER_CONNECT_MS_MAX};
+use roost_net::dial::HEAD_START;
 use roost_net::name_cache::NameCache;
 
 use crate::blocking;
-
-/// How long a connection waits for a lookup if an earlier address is known. An election has to open
-/// connections, so this is well below the election timeout.
-const LOOKUP_PATIENCE: Duration = Duration::from_millis(100);
 
 /// What is known about one `host:port`.
 #[derive(Default)]
@@ -74,7 +71,7 @@ impl Resolver {
         if self.fallback(addr).is_some() {
             let (host, _) = split_port(addr)?;
             let lookup = self.cache.look_up(host);
-            let _ = timeout_at(lookup.started_at + LOOKUP_PATIENCE, lookup.wait()).await;
+            let _ = timeout_at(lookup.started_at + HEAD_START, lookup.wait()).await;
             if let Some(addresses) = self.fallback(addr) {
                 return Ok(addresses);
             }
@@ -250,7 +247,7 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(connect(&resolver).await, at(1));
         }
-        assert_eq!((started.elapsed(), server.lookups.load(Relaxed)), (LOOKUP_PATIENCE, 2));
+        assert_eq!((started.elapsed(), server.lookups.load(Relaxed)), (HEAD_START, 2));
 
         // This sleeps in simulated time.
         tokio::time::sleep(delay).await;

@@ -35,9 +35,9 @@ use base64::prelude::BASE64_STANDARD;
 use hyper::Request;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST, TE};
 use percent_encoding::percent_decode_str;
-use tokio::net::TcpStream;
 use url::{Position, Url};
 
+use crate::dial;
 use crate::tls::Duplex;
 use exchange::read_prefix;
 
@@ -164,7 +164,7 @@ impl Probe {
         let has_port = split_port(&server).1.is_some();
         let addr = if has_port { server.clone() } else { format!("{server}:80") };
         let socket =
-            TcpStream::connect(addr).await.map_err(|err| ProbeFailure::from_error(self, &err))?;
+            dial::connect(addr).await.map_err(|err| ProbeFailure::from_error(self, &err))?;
         self.run_over(Box::new(socket), "http", &server).await
     }
 

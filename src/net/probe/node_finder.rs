@@ -6,11 +6,11 @@ use hyper::Request;
 use hyper::header::HOST;
 use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::describe;
 use super::exchange::{Body, HttpConnection, read_prefix};
+use crate::dial;
 use crate::tls::{Duplex, TlsFiles, connect_unverified};
 
 /// The timeout for identifying the node at an address.
@@ -82,7 +82,7 @@ async fn find(is_zk: bool, addr: String, identity: TlsFiles) -> Result<FoundNode
 async fn connect(addr: &str, tls: Option<&TlsFiles>) -> Result<Box<dyn Duplex>, String> {
     match tls {
         Some(identity) => connect_unverified(addr, identity).await.map_err(|err| err.to_string()),
-        None => Ok(Box::new(TcpStream::connect(addr).await.map_err(|err| err.to_string())?)),
+        None => Ok(Box::new(dial::connect(addr).await.map_err(|err| err.to_string())?)),
     }
 }
 

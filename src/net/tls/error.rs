@@ -7,13 +7,14 @@ use rustls::pki_types::InvalidDnsNameError;
 use rustls::server::VerifierBuilderError;
 
 use super::reason;
+use crate::text::secret_file_name;
 use crate::threads::ThreadsError;
 
 /// Why TLS could not be set up from a set of PEM files.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file could not be read.
-    #[error("{path}: {cause}")]
+    #[error("{}: {cause}", secret_file_name(path, "the key or certificate file"))]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -55,7 +56,7 @@ pub enum TlsError {
     EncryptedKey(PathBuf),
 
     /// A client was given this key file, but no certificate.
-    #[error("{0}: a client key requires a client certificate")]
+    #[error("{}: a client key requires a client certificate", secret_file_name(.0, "the key file"))]
     KeyWithoutCertificate(PathBuf),
 
     /// The private key does not belong to the certificate, or one of them is not supported.

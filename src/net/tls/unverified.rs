@@ -7,9 +7,9 @@ use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, Server
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
-use tokio::net::TcpStream;
 
 use super::{Connector, Duplex, TlsFiles, is_server_only};
+use crate::dial;
 
 /// Opens a TLS connection to `addr` without verifying the certificate. Only use this to identify
 /// the node behind an address.
@@ -21,7 +21,7 @@ pub(crate) async fn connect_unverified(
     let is_unusable = identity.certificate.as_deref().is_some_and(is_server_only);
     let identity = if is_unusable { &anonymous } else { identity };
 
-    let socket = TcpStream::connect(addr).await?;
+    let socket = dial::connect(addr).await?;
     let connector = Connector::unverified(identity).map_err(io::Error::other)?;
     connector.handshake(socket, addr).await.map_err(io::Error::other)
 }

@@ -10,6 +10,7 @@ use super::HttpResult;
 /// The response header with the zxid of the state that was read, or of the write that was applied.
 pub(crate) const ZXID: HeaderName = HeaderName::from_static("roost-zxid");
 pub(crate) const NODE: HeaderName = HeaderName::from_static("roost-node");
+pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("roost-cluster");
 pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("roost-age-ms");
 /// The response header that marks a subscription as stale.
 pub(crate) const STALE: HeaderName = HeaderName::from_static("roost-stale");

@@ -144,6 +144,8 @@ struct Inner {
     extras: Arc<HttpExtras>,
     /// The serialized OpenAPI document. Set when the router is built.
     document: OnceLock<Bytes>,
+    /// The value of `Roost-Cluster`. A node that has joined a cluster stays in it.
+    cluster_header: OnceLock<axum::http::HeaderValue>,
     /// The memory budget for request bodies, derived from [`HTTP_BODIES_BYTES_MAX`].
     bodies: FairLimit,
     connections: FairLimit,
@@ -173,6 +175,7 @@ impl HttpServer {
             stop,
             extras,
             document: OnceLock::new(),
+            cluster_header: OnceLock::new(),
             bodies: FairLimit::new(memory_budget(HTTP_BODIES_BYTES_MAX)),
             connections: http_server::connection_limit(HTTP_CONNECTIONS_MAX),
             backups: Arc::new(Semaphore::new(BACKUPS_AT_ONCE_MAX)),

@@ -3,6 +3,7 @@
 use hyper::header::{AUTHORIZATION, HeaderValue};
 
 use roost_client::client::Credentials;
+use roost_net::text::secret_file_name;
 
 use crate::cli::bench::args::{DeployArgs, DeployProtocol};
 use crate::cli::bench::connection::BenchHost;
@@ -23,7 +24,7 @@ pub(super) fn load(args: &DeployArgs, default: BenchLogin) -> Result<Vec<BenchLo
         return Err(CliError::Usage("--logins does not work with --protocol etcd".to_owned()));
     }
 
-    let file = path.display();
+    let file = secret_file_name(path, "the file of logins");
     let text =
         std::fs::read_to_string(path).map_err(|err| local(format!("cannot read {file}: {err}")))?;
     let logins: Option<Vec<_>> = text.lines().map(|line| parse(line, &default.hosts)).collect();

@@ -17,7 +17,7 @@ use roost_net::tls::{CA_ADVICE, TlsFiles};
 
 use crate::client::Error;
 use crate::client::connector::Connector;
-use crate::client::socket::Sockets;
+use crate::client::resolver::RotatingResolver;
 use crate::client::transport::Transport;
 
 /// What to do if the API server's CA is not trusted.
@@ -57,8 +57,10 @@ roost_core::opaque!(Kubeconfig);
 impl Kubeconfig {
     /// Reads `context` from `file`, or else the file's current context.
     pub(super) fn load(file: &Path, context: Option<&str>) -> Result<Kubeconfig, Error> {
-        let text = text::read(file)
-            .map_err(|err| Error::Invalid(format!("cannot read {}: {err}", file.display())))?;
+        let text = text::read(file).map_err(|err| {
+            let name = text::secret_file_name(file, "the kubeconfig file");
+            Error::Invalid(format!("cannot read {name}: {err}"))
+        })?;
         Kubeconfig::parse(&text, file, context)
             .map_err(|reason| Error::Invalid(format!("cannot use {}: {reason}", file.display())))
     }
@@ -101,9 +103,12 @@ impl Kubeconfig {
         };
 
         let embedded = self.embedded.clone();
-        let setup = move |files: &TlsFiles, sockets: Sockets| {
-            let config = files.load_with_contents(&embedded)?;
-            Ok(Connector::new(HttpsConnector::new(sockets, config, true, server_name.clone())))
+        let setup = move |files: &TlsFiles, resolver: RotatingResolver| {
+            let config = Arc::new(files.load_with_contents(&embedded)?);
+            let server_name = server_name.clone();
+            Ok(Connector::new(resolver, move |socket| {
+                HttpsConnector::new(socket, config.clone(), true, server_name.clone())
+            }))
         };
         Ok(Transport::with_tls_setup(self.tls.clone(), Box::new(setup)))
     }

@@ -391,6 +391,9 @@ fn read_account_file(name: &str) -> Result<String, Error> {
 fn read_trimmed(path: &Path) -> Result<String, Error> {
     match text::read(path) {
         Ok(text) => Ok(text.trim().to_owned()),
-        Err(err) => Err(Error::Invalid(format!("cannot read {}: {err}", path.display()))),
+        Err(err) => {
+            let name = text::secret_file_name(path, "the token file");
+            Err(Error::Invalid(format!("cannot read {name}: {err}")))
+        }
     }
 }

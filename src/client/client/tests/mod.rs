@@ -2,6 +2,7 @@
 
 mod balancer;
 mod late_writes;
+mod names;
 mod slow_nodes;
 
 use std::collections::VecDeque;

@@ -113,8 +113,9 @@ async fn expired_session_is_replaced_and_providers_are_registered_again() {
     let first = (Arc::from("test"), RegistrationState::Registering(None));
     let (states, receiver) = watch::channel(vec![first]);
     let services = vec![service("web"), service("api")];
+    let (sender, warnings) = std::sync::mpsc::channel();
     let mut keeper = Keeper::new(
-        registry(&fake.endpoint),
+        registry(&fake.endpoint).with_warnings(move |line| sender.send(line.to_owned()).unwrap()),
         services,
         &RegistrarOptions { ttl: Duration::from_secs(5), ..RegistrarOptions::default() },
         (states, 0),
@@ -159,6 +160,10 @@ async fn expired_session_is_replaced_and_providers_are_registered_again() {
         "registered",
     ];
     assert_eq!(history, expected);
+
+    let warnings: Vec<String> = warnings.try_iter().collect();
+    assert!(warnings[0].starts_with("web and 1 more may no longer be registered"), "{warnings:?}");
+    assert_eq!(warnings[1..], ["registered web and 1 more again"]);
 }
 
 #[tokio::test]

@@ -20,7 +20,8 @@ use super::extract::{SESSION, move_last_event_id, parse_query, with_fingerprint}
 use super::fields::from_query;
 use super::read::NoParams;
 use super::{guards, login_expiry, origin};
-use crate::http::answer::{NODE, ZXID, zxid_value};
+use crate::http::answer::{CLUSTER, NODE, ZXID, zxid_value};
+use crate::http::cluster::format_cluster_id;
 use crate::http::error::{self, PermissionDenied};
 use crate::http::metrics::RouteMeter;
 use crate::http::watch::events;
@@ -372,11 +373,22 @@ pub(crate) async fn fallback(server: HttpServer, request: Request) -> Response {
     response
 }
 
-/// Adds `Roost-Node`, and `Roost-Zxid` unless the handler has set it.
+/// Adds `Roost-Node` and `Roost-Cluster`, and `Roost-Zxid` unless the handler has set it.
 fn add_node_headers(server: &HttpServer, response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(NODE, HeaderValue::from(server.node().id()));
+    if let Some(cluster) = cluster_header(server) {
+        headers.insert(CLUSTER, cluster.clone());
+    }
     if !headers.contains_key(ZXID) {
         headers.insert(ZXID, zxid_value(server.node().local().zxid()));
     }
+}
+
+fn cluster_header(server: &HttpServer) -> Option<&HeaderValue> {
+    let cached = &server.0.cluster_header;
+    cached.get().or_else(|| {
+        let id = HeaderValue::try_from(format_cluster_id(server.node().cluster_id()?)).ok()?;
+        Some(cached.get_or_init(|| id))
+    })
 }

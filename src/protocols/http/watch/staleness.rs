@@ -147,7 +147,7 @@ impl Staleness {
         if let Some(age_ms) = self.reported_age_ms() {
             headers.insert(AGE_MS, HeaderValue::from(age_ms));
         }
-        self.headers.confirm(&self.server, &mut headers);
+        self.headers.confirm(&mut headers);
         headers
     }
 

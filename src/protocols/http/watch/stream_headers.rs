@@ -12,12 +12,12 @@ use utoipa::IntoParams;
 
 use roost_core::limits::{STREAM_KEEP_ALIVE_MS_MIN, STREAM_SIGN_MS_MAX};
 
+use crate::http::answer::CLUSTER;
 use crate::http::cluster::format_cluster_id;
 use crate::http::request::extract::header;
 use crate::http::{HttpServer, ServiceError};
 
 const KEEP_ALIVE_MS: HeaderName = HeaderName::from_static("roost-keep-alive-ms");
-const CLUSTER: HeaderName = HeaderName::from_static("roost-cluster");
 
 /// The optional headers of a request for a subscription.
 #[derive(Debug, Default, IntoParams)]
@@ -56,21 +56,13 @@ impl StreamHeaders {
 
     /// Returns whether the client's position comes from another cluster, and so means nothing here.
     pub(crate) fn is_from_other_cluster(&self, server: &HttpServer) -> bool {
-        self.cluster.is_some() && self.cluster != cluster_id(server)
+        self.cluster.is_some() && self.cluster != server.node().cluster_id().map(format_cluster_id)
     }
 
-    /// Adds the cluster's ID to the `headers` of a response, and the keep-alive interval if the
-    /// client has chosen one.
-    pub(crate) fn confirm(&self, server: &HttpServer, headers: &mut HeaderMap) {
-        if let Some(id) = cluster_id(server).and_then(|id| HeaderValue::try_from(id).ok()) {
-            headers.insert(CLUSTER, id);
-        }
+    /// Adds the keep-alive interval to the `headers` of a response, if the client has chosen one.
+    pub(crate) fn confirm(&self, headers: &mut HeaderMap) {
         if let Some(ms) = self.keep_alive_ms {
             headers.insert(KEEP_ALIVE_MS, HeaderValue::from(ms));
         }
     }
-}
-
-fn cluster_id(server: &HttpServer) -> Option<String> {
-    server.node().cluster_id().map(format_cluster_id)
 }
