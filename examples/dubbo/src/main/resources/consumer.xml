@@ -9,7 +9,8 @@
   <bean class="org.springframework.context.support.PropertySourcesPlaceholderConfigurer"/>
 
   <dubbo:application name="greeter-consumer" qos-enable="false"/>
-  <dubbo:registry address="${REGISTRY}"/>
+  <dubbo:registry address="${REGISTRY}"
+      username="${dubbo.registry.username:}" password="${dubbo.registry.password:}"/>
 
   <!-- With check="false", the consumer starts even if no provider has registered yet. -->
   <dubbo:reference id="providers" interface="com.example.greeter.Greeter" check="false"/>

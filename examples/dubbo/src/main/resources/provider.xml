@@ -9,7 +9,8 @@
   <bean class="org.springframework.context.support.PropertySourcesPlaceholderConfigurer"/>
 
   <dubbo:application name="greeter" qos-enable="false"/>
-  <dubbo:registry address="${REGISTRY}"/>
+  <dubbo:registry address="${REGISTRY}"
+      username="${dubbo.registry.username:}" password="${dubbo.registry.password:}"/>
   <dubbo:protocol name="dubbo" port="${PORT:20880}"/>
 
   <bean id="implementation" class="com.example.greeter.provider.PortGreeter"/>
