@@ -18,6 +18,8 @@ from .week import FAULTS, OPERATIONS, Week
 # Each has a module with the functions `build` and `applications`.
 FRAMEWORKS = ("go", "spring", "dubbo")
 STEPS = (*FAULTS, *OPERATIONS)
+# How many applications share a cluster in the long week. With more, a JVM needs minutes to start on two cores.
+BATCH_SIZE = 5
 
 
 def parse_options() -> argparse.Namespace:
@@ -31,7 +33,8 @@ def parse_options() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def run_week(frameworks: list[ModuleType], kind: str, options: argparse.Namespace, report: Report) -> None:
+def run_week(frameworks: list[ModuleType], kind: str, options: argparse.Namespace, report: Report, first: int = 0) -> None:
+    """Runs the selected applications from index `first` on. The long week starts a new cluster for each batch."""
     with contextlib.ExitStack() as cleanup:
         if options.logs:
             options.logs.mkdir(parents=True, exist_ok=True)
@@ -42,9 +45,14 @@ def run_week(frameworks: list[ModuleType], kind: str, options: argparse.Namespac
         cluster = Cluster(pathlib.Path(directory).resolve(), cleanup, is_secured=kind == "secured")
 
         applications = [each for framework in frameworks for each in framework.applications(cluster, options.long)]
-        deployments = [Deployment(each, options.long) for each in applications if re.search(options.only, each.name)]
+        selected = [each for each in applications if re.search(options.only, each.name)]
+        end = first + BATCH_SIZE if options.long else len(selected)
+        deployments = [Deployment(each, options.long) for each in selected[first:end]]
         if deployments:
             Week(cluster, deployments, report, options.long).run(options.steps)
+
+    if end < len(selected):
+        run_week(frameworks, kind, options, report, first=end)
 
 
 def main() -> None:
