@@ -39,7 +39,7 @@ class Application:
         raise NotImplementedError
 
     def expected_complaints(self) -> Mapping[str, str]:
-        """Maps a step, or `*` for all, to a pattern of the complaints that the original server causes too."""
+        """Maps a step, or `*` for all, to a pattern of the complaints that are no fault of roost."""
         return {}
 
     def drain(self, port: int, options: str = "") -> None:

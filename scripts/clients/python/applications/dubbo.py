@@ -12,6 +12,7 @@ from dataclasses import dataclass
 
 from .application import Application
 from .cluster import Cluster
+from .complaints import LOST_NACOS, LOST_ZOOKEEPER
 from .deployment import Deployment
 from .process import ROOT, WORK, Command, environment_with
 
@@ -54,34 +55,37 @@ TEST_OPTIONS = (
 )
 
 # What Dubbo and its clients log about their own situation.
-NO_PROVIDER = r"No provider available|received empty address list|Received url with EMPTY protocol|empty url list"
+NO_PROVIDER = r"No provider available|Received url with EMPTY protocol|Received empty url (address )?list"
 # Two providers that start together compete to publish their interface's mapping.
 SAME_MAPPING = r"ZNode /dubbo/mapping/\S+ already exists|publishConfigCas failed"
-PROVIDER_GONE = (
-    r" (Netty\w+|AsyncRpcResult|FilterChainBuilder\S+|DefaultFuture|ReconnectTimerTask"
-    r"|ReferenceCountInvokerWrapper|InvokerInvocationHandler): "
+PROVIDER_GONE = r" Netty\w+: .*(Failed to connect|Channel error|has exception)|ReconnectTimerTask: .*Fail to connect"
+FAILED_CALL = (
+    r" (AsyncRpcResult|FilterChainBuilder\S+|DefaultFuture|ReferenceCountInvokerWrapper|InvokerInvocationHandler): "
 )
 # A provider that shuts down still receives events for the watches and services that it has closed.
-SHUTTING_DOWN = r"NodeCache: $|exporterMap can not be null|unregister shutdown hook failed"
+SHUTTING_DOWN = (
+    r"-provider-\d+: .*(NodeCache: $|exporterMap can not be null|unregister shutdown hook failed"
+    r"|Wait global executor service terminated)"
+)
 HARMLESS = (
-    r"MeterRegistry: This \w+ has been already registered|trigger empty protection|keyStore.location not specified"
-    # On Nacos, a provider subscribes to its own interface before it registers, and a push can overtake a response.
-    r"|Received empty url address list|Duplicate subscribe|out of date data received"
+    r"MeterRegistry: This \w+ has been already registered|keyStore.location not specified"
+    # A consumer mistakes every change of a rule, such as a drain, for an empty list of providers.
+    r"|no EMPTY protocol set, trigger empty protection"
+    # On Nacos, a provider subscribes to rules, and finds none in each list of its own interface.
+    r"|-provider-\d+: .*Received empty url address list|Duplicate subscribe"
     # A busy machine can take longer for a first connection than Dubbo's 3 s. Dubbo then tries again.
     r"|Client-side .*timeout|ignore and retry later"
 )
 RECONNECTING = {
     "zookeeper": (
-        r" (ClientCnxn\w*|ConnectionState\w*|ExponentialBackoffRetry|Failed\w+Task): |Background .*retry gave up|Curator zookeeper (conn|sess)"
+        rf"{LOST_ZOOKEEPER}|Failed to execute task retry|Curator zookeeper (conn|sess)|Ignore empty notify urls"
         r"|New session created|Trying to (fetch|re-register)|will be deleted from registry soon"
         # Curator recreates its znode when it reconnects, which both providers can do at the same moment.
         r"|Received empty url list"
     ),
     "nacos": (
-        r" GrpcClient: |Send request fail|Execute listen config change error|login http request failed"
-        r"|mark to redo|Redo \w+ operation|Connection is unregistered|Failed to request nacos naming server"
-        r"|skip current redo task|failed to update serviceName|[Ff]ail to (re-)?connect|DefaultPromise: .*grpc"
-        r"|\[NA\] failed to request"
+        rf"{LOST_NACOS}|Execute listen config change error|Failed to request nacos naming server"
+        r"|failed to update serviceName|DefaultPromise: .*grpc|\[NA\] failed to request"
     ),
 }
 
@@ -186,7 +190,7 @@ class Dubbo(Application):
             "start": f"{NO_PROVIDER}|{SAME_MAPPING}",
             "leader": RECONNECTING[self.variant.registry],
             "deploy": f"{SHUTTING_DOWN}|{PROVIDER_GONE}",
-            "kill": PROVIDER_GONE,
+            "kill": f"{PROVIDER_GONE}|{FAILED_CALL}",
         }
 
     def check_features(self, deployment: Deployment) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Mapping
 
 from .application import Application
 from .cluster import NODES, Cluster
+from .complaints import LOST_NACOS, LOST_ZOOKEEPER
 from .deployment import Deployment
 from .load import get
 from .process import Command
@@ -25,10 +26,13 @@ SHORT_TIMERS = {
 NO_PROVIDER = r"No servers available for service|No instances available for|Unable to find instance for"
 FAILED_LOOKUP = r"occurred while retrieving instances"
 FAILED_HEALTH = r"[Hh]ealth check failed|DiscoveryClientHealthIndicator"
-# A missing client certificate, a mismatch between Nacos and Logback, and a slow health endpoint on a busy machine.
-HARMLESS = r"keyStore.location not specified|Configuration of Nacos fail|No appenders present|took \d+ms to respond"
+# A missing client certificate, and a slow health endpoint on a busy machine.
+HARMLESS = r"keyStore.location not specified|took \d+ms to respond"
 # A provider interrupts its own background tasks when it shuts down. The older Alibaba starter closes its client twice.
-SHUTDOWN = r"TimedSupervisorTask|HttpClientBeanHolder|NotifyCenter|ThreadPoolManager|NacosGracefulShutdownDelegate"
+SHUTDOWN = (
+    r"task supervisor shutting down|Request was interrupted"
+    r"|NotifyCenter +: Event listener exception|NacosGracefulShutdownDelegate|'close' on bean with name 'nacosService"
+)
 DEAD_PROVIDER = r"I/O error on GET request for \"http://[^/]*/hello"
 
 
@@ -69,6 +73,9 @@ class Spring(Application):
 
         # Tomcat and the Nacos client leave files in these directories.
         options = [f"-Duser.home={self.cluster.directory}/home-{port}", f"-Djava.io.tmpdir={self.cluster.directory}"]
+        # The Nacos client would otherwise keep its complaints in files of its own.
+        options.append("-Dnacos.logging.default.config.enabled=false")
+
         variables = {"PORT": port}
         if self.cluster.is_secured:
             setup = self._setup(name)
@@ -107,7 +114,7 @@ class Spring(Application):
 class Eureka(Spring):
     registry = "eureka"
     lost_server = (
-        r"Request execution failed with message|Request execution failure with status code 503"
+        r"Request execution failed with message: (I/O error|503|null)|Request execution failure with status code 503"
         r"|was unable to send heartbeat|registration failed (Retry limit|Cannot execute)|task supervisor timed out"
         r"|problem with the instance info replicator"
     )
@@ -129,7 +136,7 @@ class Gateway(Eureka):
 
 class ZooKeeper(Spring):
     registry = "zookeeper"
-    lost_server = rf"ClientCnxn|ExponentialBackoffRetry|ConnectionState|retry gave up|{FAILED_LOOKUP}|{FAILED_HEALTH}"
+    lost_server = rf"{LOST_ZOOKEEPER}|{FAILED_LOOKUP}|{FAILED_HEALTH}"
     # Curator deletes and recreates its znode whenever it reconnects.
     is_drained_during_restart = True
 
@@ -143,7 +150,8 @@ class ZooKeeper(Spring):
 class Consul(Spring):
     registry = "consul"
     lost_server = (
-        r"ConsulAutoConfiguration +: (?!Permission denied)|Error watching Consul CatalogServices|ConfigWatch"
+        r"ConsulAutoConfiguration +: No cluster leader|Error watching Consul CatalogServices"
+        r"|Error querying consul .*(No cluster leader|I/O error|javax?\.net\.|NoHttpResponse)|Fail fast is set"
         # ConfigWatch also throws its error to the scheduler.
         rf"|Unexpected error occurred in scheduled task|{FAILED_LOOKUP}|{FAILED_HEALTH}"
     )
@@ -171,11 +179,7 @@ class Consul(Spring):
 
 class Nacos(Spring):
     registry = "nacos"
-    lost_server = (
-        r"remote\.client|Grpc Connection is disconnect|mark to redo|Redo \w+ operation|login http request failed"
-        # The health indicator lists all services, and a push can overtake the response to a new subscription.
-        r"|get service name from nacos server failed|out of date data received"
-    )
+    lost_server = rf"{LOST_NACOS}|get service name from nacos server failed"
 
     def manual_addresses(self) -> Mapping[str, str]:
         return self._node_addresses("nacos", 8848)
