@@ -237,7 +237,7 @@ DIFFERENCES = [
     ([{"status": "OUT_OF_SERVICE"}, {}], "status", "OUT_OF_SERVICE", "UP"),
     ([{"overriddenStatus": "OUT_OF_SERVICE"}], "status", "OUT_OF_SERVICE", "UP"),
     ([{"status": "STARTING"}, "PUT ?status=UP&lastDirtyTimestamp=1000"], "status", "STARTING", "UP"),
-    ([{}, "PUT /metadata?color=red", {}], "metadata", {}, {"color": "red"}),
+    ([{}, "PUT /metadata?zone=b", {"metadata": {"zone": "a"}}], "metadata", {"zone": "a"}, {"zone": "b"}),
     ([{"securePort": None}], "securePort", {"$": 7002, "@enabled": "false"}, {"$": 443, "@enabled": "false"}),
     ([{"appGroupName": "store"}], "appGroupName", "STORE", "store"),
     ([{"sid": "na"}], "sid", None, "na"),
@@ -265,7 +265,7 @@ class ComparedTest(unittest.TestCase):
 
     def send_to_both(self, request):
         responses = [server.send(request) for server in self.servers]
-        return [{"status": status, "body": normalize(body)} for status, body in responses]
+        return [{"status": status, "body": body} for status, body in responses]
 
     def test_random_requests_get_the_same_responses(self):
         rng = random.Random(SEED)
@@ -277,7 +277,7 @@ class ComparedTest(unittest.TestCase):
         for step in range(STEPS):
             recent.append(rng.choice(instances).next_request())
             context = f"Eureka (-) and roost (+) at step {step} of seed {SEED}, after:\n" + "\n".join(map(str, recent))
-            self.assertEqual(*self.send_to_both(recent[-1]), context)
+            self.assertEqual(*map(normalize, self.send_to_both(recent[-1])), context)
 
             for interval, (eureka, roost) in pollers.items():
                 if step % interval == 0:
