@@ -22,10 +22,9 @@ use crate::history::kv::{KvCall, KvOp, KvResponse};
 use crate::history::registry::{Event, RequestOutcome, TimedEvent};
 use crate::history::{Op, Outcome, Request};
 use crate::run::RunResult;
-use crate::workload::registry::slowdown;
 use crate::workload::{
-    Workload, lock as locks, mixed, progress as writers, register, session as sessions,
-    set as sets, watch as watches,
+    lock as locks, mixed, progress as writers, register, session as sessions, set as sets,
+    watch as watches,
 };
 
 /// A run with fewer responses per second than this is inconclusive.
@@ -140,10 +139,7 @@ impl RunResult {
 
     fn judge_activity(&mut self, requests: &[Request], has_other_activity: bool) {
         // Clients that were slowed down are judged as if the run had been that much shorter.
-        let factor = match self.workload {
-            Workload::Registry => slowdown(self.frame.timeout_us / 1_000),
-            _ => 1,
-        };
+        let factor = self.slowdown();
         let scale = |us: u64| us / u64::from(factor);
         let scaled = requests.iter().map(|it| Request { start_us: scale(it.start_us), ..*it });
         let requests: Vec<Request> = scaled.collect();

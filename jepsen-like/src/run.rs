@@ -88,6 +88,14 @@ impl RunResult {
         self.timer_lag_ms.quantile(0.99).unwrap_or(0.0)
     }
 
+    /// Returns by what factor the workload spaced out its calls, lookups and probes.
+    pub(crate) fn slowdown(&self) -> u32 {
+        match self.workload {
+            Workload::Registry => registry::slowdown(self.frame.timeout_us / 1_000),
+            _ => 1,
+        }
+    }
+
     /// Returns whether every guarantee of the system definitely held.
     pub fn is_success(&self) -> bool {
         let mut promised =

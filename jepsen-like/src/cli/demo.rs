@@ -28,6 +28,14 @@ at 7s for 12s partition leader | follower
 at 25s for 12s kill leader follower
 at 43s for 12s partition leader c-leader | rest
 ";
+/// The same faults with the kill at the end. JVMs that were still starting would otherwise turn the
+/// next fault into a worse one for Eureka alone.
+const EUREKA_SCHEDULE: &str = "\
+schedule seed 1 nodes 3 duration 70s
+at 7s for 12s partition leader | follower
+at 25s for 12s partition leader c-leader | rest
+at 43s for 12s kill leader follower
+";
 /// One partition, with the deployments and crashes of `zone-cut`.
 const TIMELINE_SCHEDULE: &str = "\
 schedule seed 1 nodes 3 duration 39s scenario zone-cut
@@ -48,7 +56,8 @@ Each registry has three nodes in three zones, and goes through three outages of 
 ";
 const EUREKA_INTRODUCTION: &str = "\
 Round 1 also has eureka-tuned: real Eureka servers without self-preservation or a stale cache,
-and Netflix's client. A killed server refuses lookups until its JVM has started again.
+and Netflix's client. A killed server refuses lookups until its JVM has started again,
+so outages 2 and 3 swap places.
 ";
 
 const ROUNDS: [(Workload, &str); 2] = [
@@ -68,7 +77,8 @@ pub(super) async fn demo(
     with_eureka: bool,
     out: &Path,
 ) -> Result<bool, String> {
-    let schedule: Schedule = SCHEDULE.parse()?;
+    let schedule_text = if with_eureka { EUREKA_SCHEDULE } else { SCHEDULE };
+    let schedule: Schedule = schedule_text.parse()?;
     let mut systems = Vec::from(systems(roost)?);
     if with_eureka {
         Eureka::check_usable(TIMEOUT_MS)?;
@@ -76,7 +86,7 @@ pub(super) async fn demo(
     }
 
     std::fs::create_dir_all(out).map_err(|err| format!("{}: {err}", out.display()))?;
-    write_file(&out.join("schedule.txt"), SCHEDULE)?;
+    write_file(&out.join("schedule.txt"), schedule_text)?;
     println!("{INTRODUCTION}");
     if with_eureka {
         println!("{EUREKA_INTRODUCTION}");

@@ -48,9 +48,10 @@ pub(super) struct Attempts {
     pub(super) failures: Vec<String>,
 }
 
-/// Returns whether the machine was too busy for `result` to count.
+/// Returns whether the machine was too busy for `result` to count. A run whose clients were
+/// slowed down measures correspondingly longer times, so it tolerates more lag.
 pub(super) fn has_late_timers(result: &RunResult) -> bool {
-    result.lag_ms() > LAG_MS_MAX
+    result.lag_ms() > LAG_MS_MAX * f64::from(result.slowdown())
 }
 
 /// Returns whether to repeat a run. One that broke a promise always counts, so that repeating it
