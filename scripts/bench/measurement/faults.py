@@ -133,7 +133,7 @@ class Faults(Section):
         return {"error": "; ".join([f"exit status {suite.returncode}", *errors])}
 
     def publish(self, bench: Bench, directory: pathlib.Path) -> Figures:
-        """Replaces FAULTS.jsonl, the page and the chart that are generated from it, and the README's timeline."""
+        """Replaces FAULTS.jsonl, and the page and the chart that are generated from it."""
         if missing := [run.test for run in (BASELINE, *COMPARISONS) if not self.results.figures(run)]:
             return {"error": f"the results do not count until these steps pass: {', '.join(missing)}"}
 
@@ -149,10 +149,6 @@ class Faults(Section):
         path.parent.mkdir(exist_ok=True)
         path.write_text("".join(lines))
         subprocess.run([str(bench.suite), "render", path], check=True)
-
-        timeline = [str(bench.suite), "timeline", str(path.resolve().with_name("partition.svg")), "--roost", ROOST]
-        if status := subprocess.run(timeline, cwd=directory, check=False).returncode:
-            return {"error": f"the run for the timeline ended with exit status {status}"}
         return {"lines": len(lines)}
 
     def problems(self) -> list[str]:
