@@ -24,7 +24,7 @@ export class Names {
   clusterId;
   /** @type {Map<string, string[]>} */
   #lastAddresses = new Map();
-  /** @type {Map<string, Promise<string[]>>} */
+  /** @type {Map<string, {result: Promise<string[]>, repeat?: () => void}>} */
   #lookups = new Map();
   #isPrefetching = false;
 
@@ -58,8 +58,22 @@ export class Names {
    */
   async lookUp(host) {
     if (net.isIP(host)) return [host];
-    if (!this.#lookups.has(host)) this.#lookups.set(host, this.#resolve(host).finally(() => this.#lookups.delete(host)));
-    return this.#lookups.get(host);
+
+    const running = this.#lookups.get(host);
+    if (running) {
+      // With nothing to fall back on, a second query makes up for a lost packet. Further ones would queue up in the thread pool.
+      if (!this.oldAddresses(host).length) running.repeat?.();
+      running.repeat = undefined;
+      return running.result;
+    }
+
+    let query = () => {};
+    const result = new Promise((resolve, reject) => {
+      query = () => void this.#resolve(host).then(resolve, reject);
+    }).finally(() => this.#lookups.delete(host));
+    this.#lookups.set(host, { result, repeat: query });
+    query();
+    return result;
   }
 
   /** @type {(host: string) => Promise<string[]>} */

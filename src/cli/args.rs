@@ -225,7 +225,8 @@ pub enum Command {
     /// lines of {"event", "service", "id"}, plus "code" and "message" after a failure. The events
     /// are registered, failed, deregistered, left_behind (deregistration failed), not_drained (some
     /// consumers may not have been notified), address_refused (the command does not listen at its
-    /// address), check_passes, check_fails and check_not_yet.
+    /// address), moved (the machine's address has changed), check_passes, check_fails and
+    /// check_not_yet.
     Run(RunArgs),
     /// Render a template with service instances and keys, and keep the file up to date.
     ///

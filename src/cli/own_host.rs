@@ -2,9 +2,11 @@
 
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use hyper::Uri;
+use nix::ifaddrs::getifaddrs;
 use tokio::time::{sleep, timeout};
 
 use roost_client::client::Client;
@@ -20,6 +22,8 @@ pub(super) struct OwnHost {
     /// The URLs of the nodes, in order of preference.
     endpoints: Vec<String>,
     names: NameCache,
+    /// The first address that was found. An application may listen only there.
+    original: OnceLock<IpAddr>,
 }
 
 impl OwnHost {
@@ -28,24 +32,48 @@ impl OwnHost {
             Some(Client::new(vec![endpoint.clone()]).ok()?.address().to_owned())
         };
         let endpoints = endpoints.iter().filter_map(normalize).collect();
-        OwnHost { endpoints, names: NameCache::detached() }
+        OwnHost { endpoints, names: NameCache::detached(), original: OnceLock::new() }
     }
 
     /// Returns the local address of the route to the first endpoint that has one. The cluster does
     /// not have to be running.
     pub(super) async fn find(&self) -> io::Result<IpAddr> {
-        let find_route = |endpoint: String| async move {
-            let route = self.find_route(&endpoint).await;
-            route.map_err(|err| {
-                io::Error::other(format!("cannot find a route to {endpoint} ({err})"))
-            })
+        // A later endpoint on this machine would give an address that other machines cannot use.
+        let found = match self.find_first(|index, ip| index == 0 || !ip.is_loopback()).await {
+            Ok(found) => found,
+            Err(_) => self.find_first(|_, _| true).await?,
         };
-        first_success(self.endpoints.clone(), find_route).await
+
+        self.original.get_or_init(|| found);
+        Ok(found)
     }
 
-    /// Waits until this machine has lost the address `current`, if any, and returns its new one.
+    /// Returns the first local address that `accepts` allows, given the index of its endpoint.
+    async fn find_first(&self, accepts: fn(usize, IpAddr) -> bool) -> io::Result<IpAddr> {
+        let find_route = |index: usize| async move {
+            let endpoint = &self.endpoints[index];
+            match self.find_route(endpoint).await {
+                Ok(ip) if accepts(index, ip) => Ok(ip),
+                Ok(_) => Err(ErrorKind::AddrNotAvailable.into()),
+                Err(err) => {
+                    Err(io::Error::other(format!("cannot find a route to {endpoint} ({err})")))
+                }
+            }
+        };
+        first_success((0..self.endpoints.len()).collect(), find_route).await
+    }
+
+    /// Waits until this machine has lost the address `current`, if any, or has regained its
+    /// original one. Returns the address to use instead.
     pub(super) async fn replacement(&self, current: Option<IpAddr>) -> IpAddr {
         loop {
+            if let Some(&original) = self.original.get()
+                && Some(original) != current
+                && !is_lost(original)
+            {
+                return original;
+            }
+
             if current.is_none_or(is_lost)
                 && let Ok(found) = self.find().await
                 && Some(found) != current
@@ -103,13 +131,21 @@ fn source_for(node: SocketAddr) -> io::Result<IpAddr> {
     Ok(socket.local_addr()?.ip())
 }
 
+/// Returns whether no interface has `ip`. A test with `bind` would not do, because the hosts of
+/// load balancers often allow binding to any address.
 fn is_lost(ip: IpAddr) -> bool {
-    UdpSocket::bind((ip, 0)).is_err_and(|err| err.kind() == ErrorKind::AddrNotAvailable)
+    let Ok(interfaces) = getifaddrs() else { return false };
+    !interfaces.filter_map(|interface| interface.address).any(|address| {
+        address.as_sockaddr_in().is_some_and(|ipv4| ip == ipv4.ip())
+            || address.as_sockaddr_in6().is_some_and(|ipv6| ip == ipv6.ip())
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::future::ready;
+
+    use futures::FutureExt;
 
     use super::*;
 
@@ -118,7 +154,11 @@ mod tests {
         let mut host = OwnHost::new(&["gone:1", "slow:1", "http://a:b@up:1/"].map(String::from));
         host.names = NameCache::with_name_server(|name| match name.as_str() {
             "up" => Box::pin(ready(Ok(vec!["127.0.0.1:0".parse().unwrap()]))),
-            "slow" => Box::pin(pending()),
+            "slow" => Box::pin(async {
+                // This sleeps in simulated time.
+                sleep(Duration::from_secs(5)).await;
+                Err("timed out".to_owned())
+            }),
             _ => Box::pin(ready(Err("no such host".to_owned()))),
         });
 
@@ -126,5 +166,14 @@ mod tests {
         assert_eq!(found, Ipv4Addr::LOCALHOST);
         assert!(timeout(CHECK_INTERVAL * 10, host.replacement(Some(found))).await.is_err());
         assert_eq!(host.replacement("192.0.2.1".parse().ok()).await, found);
+    }
+
+    #[tokio::test]
+    async fn the_original_address_is_used_again_once_it_is_back() {
+        let host = OwnHost::new(&[]);
+        host.original.set(Ipv4Addr::LOCALHOST.into()).unwrap();
+
+        let replacement = host.replacement(Some(Ipv6Addr::LOCALHOST.into()));
+        assert_eq!(replacement.now_or_never(), Some(Ipv4Addr::LOCALHOST.into()));
     }
 }

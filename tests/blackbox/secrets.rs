@@ -255,6 +255,9 @@ async fn a_secret_in_place_of_its_file_name_is_not_printed() {
         assert!(!output.err.contains("hunter2"), "{args:?}: {output:?}");
     }
 
+    let serve = roost(&plain, &["serve", "--config", "[cluster]\nsecret = 'hunter2'"]).await;
+    assert!(serve.err.contains("its contents") && !serve.err.contains("hunter2"), "{serve:?}");
+
     let help = roost_with(&plain, &[("ROOST_KEY", KEY)], &["ls", "--help"]).await;
     assert!(help.out.contains("ROOST_KEY") && !help.out.contains("hunter2"), "{help:?}");
 }

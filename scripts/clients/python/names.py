@@ -339,6 +339,30 @@ class Lookups(NamesTest):
         """
         self.check(python(textwrap.dedent(source)))
 
+    def test_a_first_lookup_that_gets_no_response_is_repeated(self):
+        source = """
+            import socket, threading
+            resolve, asked = socket.getaddrinfo, set()
+
+            def lose_first(host, *args, **options):
+                if host not in asked:
+                    asked.add(host)
+                    threading.Event().wait()
+                return resolve(host, *args, **options)
+
+            socket.getaddrinfo = lose_first
+            roost.Client().get("/")
+        """
+        self.check(python(textwrap.dedent(source)))
+
+        source = """
+            import dns from "node:dns";
+            const resolve = dns.lookup, asked = new Set();
+            dns.lookup = (host, ...rest) => (asked.has(host) ? resolve(host, ...rest) : asked.add(host));
+            await new roost.Client().get("/")
+        """
+        self.check(javascript(source))
+
     def test_javascript_calls_share_a_hung_lookup(self):
         source = """
             import assert from "node:assert";

@@ -302,6 +302,8 @@ impl RegisteredCommand {
 
             let ((), Some(next)) = tokio::join!(registering, moving) else { return };
             self.service.send_replace(next.service.clone());
+            let text = format!("this machine's address is now {}", next.service.registration.host);
+            self.log_event("moved", None, &text);
             placement = next;
         }
     }

@@ -20,6 +20,10 @@ pub enum ConfigError {
 impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // The text of a configuration contains the cluster's secret.
+            ConfigError::Unreadable(path, _) if path.to_string_lossy().contains('\n') => {
+                f.write_str("expected the path of a configuration file, but got its contents")
+            }
             ConfigError::Unreadable(path, err) | ConfigError::Encoding(path, err) => {
                 write!(f, "cannot read the configuration file {}: {err}", path.display())
             }

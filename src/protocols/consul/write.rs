@@ -11,12 +11,12 @@ use axum::extract::{FromRequest, Request};
 use axum::http::StatusCode;
 use serde_json::Value;
 
-use roost_cluster::node::Happened;
+use roost_cluster::node::{Consistency, Happened};
 use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::identity::Network;
 use roost_core::registry::{CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE};
-use roost_core::types::{Code, Feature, escape_name};
+use roost_core::types::{Code, Feature, Zxid, escape_name};
 use roost_net::text::{strip_bom, syntax_error};
 
 use super::ConsulServer;
@@ -220,6 +220,11 @@ pub(super) async fn maintenance(request: ConsulRequest) -> Result<StatusCode, Co
     let enable = request.options.param("enable").filter(|value| !value.is_empty());
     let enable = enable.ok_or_else(|| ConsulError::bad_request("Missing value for enable"))?;
     let enable = parse_bool("enable", enable).map_err(ConsulError::bad_request)?;
+
+    // The override that this request undoes may have been set through another node.
+    if !enable {
+        request.server.node.read(Consistency::Linearizable, Zxid(0)).await?;
+    }
 
     let registration = require(&request, IdKind::Service, &request.path_param).await?;
     let reason = request.options.param("reason").filter(|reason| !reason.is_empty());

@@ -36,6 +36,7 @@ class Lookup:
     def __init__(self, addresses: Sequence[str] = ()) -> None:
         self.addresses = addresses
         self.error = ""
+        self.is_repeated = False
         self.pid = os.getpid()
         self.ended = Cancellation(self.is_done)
 
@@ -66,6 +67,11 @@ class Name:
         if self._is_address:
             return Lookup(self.last_addresses)
         if (lookup := self._lookup) is not None and not lookup.is_done() and lookup.pid == os.getpid():
+            # With nothing to fall back on, a second query makes up for a lost packet.
+            if may_block and not lookup.is_repeated and not self.last_addresses:
+                lookup.is_repeated = True
+                with contextlib.suppress(RuntimeError):
+                    start_thread("roost lookup", self._resolve, lookup)
             return lookup
 
         lookup = self._lookup = Lookup()
@@ -87,7 +93,8 @@ class Name:
                 raise OSError("it has no address")
             self.last_addresses = lookup.addresses = [str(entry[4][0]) for entry in entries]
         except Exception as error:  # noqa: BLE001 (gevent and eventlet have their own resolvers)
-            lookup.error = f"cannot look up {self._host}: {error}"
+            if not lookup.is_done():
+                lookup.error = f"cannot look up {self._host}: {error}"
         lookup.ended.notify()
 
 

@@ -116,17 +116,19 @@ impl NodeAccess<'_> {
         PasswordUse { uses: shared.clone(), client }
     }
 
-    /// Returns this node's clients whose passwords have been replaced, but are still valid. One
-    /// client can have two entries.
+    /// Returns this node's clients whose passwords have been replaced, but are still valid.
     pub(in crate::node) fn old_password_uses(self) -> Vec<OldPasswordUse> {
-        let wall_ms = self.node.wall_ms();
+        let uses = &self.node.inner.access.logins.uses;
 
-        // Search without the lock, which every login needs.
-        let uses = self.node.inner.access.logins.uses.lock();
-        let open = uses.open.keys().map(|client| (client.clone(), wall_ms));
-        let clients: Vec<_> = open.chain(uses.old.clone()).collect();
-        drop(uses);
+        // Search without the lock, which every login needs. A client that is connected now stays
+        // on record after it has disconnected.
+        let mut open: Vec<_> = uses.lock().open.keys().cloned().collect();
+        open.retain(|client| self.old_password_until_ms(client).is_some());
+        for client in open.into_iter().take(OLD_USES_MAX) {
+            uses.lock().record_old(client, self.node.wall_ms());
+        }
 
+        let clients = uses.lock().old.clone();
         let old = clients.into_iter().filter_map(|(client, last_ms)| {
             Some(OldPasswordUse {
                 until_ms: self.old_password_until_ms(&client)?,
@@ -135,7 +137,7 @@ impl NodeAccess<'_> {
                 last_ms,
             })
         });
-        old.take(OLD_USES_MAX).collect()
+        old.collect()
     }
 
     /// Returns when the client's password expires, or `None` if it is current or no longer valid.
