@@ -30,6 +30,8 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     1270,
     // A notification could not be sent, and the `closeSession` in the socket was never read.
     100_015,
+    // Each of many leader changes added up to two ticks to the life of a dead session.
+    112_022,
 ];
 
 #[test]

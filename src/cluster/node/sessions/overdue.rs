@@ -346,6 +346,8 @@ async fn inherit(node: &Node, term: u64) {
             None => tokio::time::sleep(RETRY_INTERVAL).await,
         }
     };
+    let collected_at = node.monotonic_time();
+
     while applier.expiry.lock().last_valid().is_none_or(|(valid_in, _)| valid_in != term) {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -358,6 +360,7 @@ async fn inherit(node: &Node, term: u64) {
     let allowance_ms = if has_limits { 0 } else { OUTAGE_ALLOWANCE_MS };
     let limits = merge(&responses, quorum, membership);
 
+    let age_ms = deductible_ms(node, collected_at);
     let now = node.monotonic_time();
     let mut expiry = applier.expiry.lock();
     if let Some(list) = responses.iter().find_map(|response| response.handed_over.as_ref()) {
@@ -366,8 +369,31 @@ async fn inherit(node: &Node, term: u64) {
         }
     }
     for (session, (remaining_ms, zxid)) in limits {
-        expiry.inherit_limit(session, remaining_ms.saturating_add(allowance_ms), zxid, now);
+        let remaining_ms = remaining_ms.saturating_sub(age_ms).saturating_add(allowance_ms);
+        expiry.inherit_limit(session, remaining_ms, zxid, now);
     }
+}
+
+/// Returns what to deduct from remaining times that were worked out at `then`. That is usually less
+/// than a tick, but would add up over many leader changes. A long time may have been an outage.
+fn deductible_ms(node: &Node, then: MonotonicTime) -> u32 {
+    let age_ms = node.monotonic_time().ms_since(then);
+    let counts = age_ms <= COUNTED_OUTAGE_MS && node.local().has(Feature::SessionLimits);
+    if counts { age_ms as u32 } else { 0 }
+}
+
+/// Returns the overdue sessions, with the time that they have left now.
+fn overdue_sessions(node: &Node) -> Vec<(SessionId, u32)> {
+    let expiry = node.inner.applier.expiry.lock();
+    let mut overdue = expiry.overdue(OVERDUE_SESSIONS_MAX);
+    let last_valid = expiry.last_valid();
+    drop(expiry);
+
+    let age_ms = last_valid.map_or(0, |(_, last_tick)| deductible_ms(node, last_tick));
+    for (_, remaining_ms) in &mut overdue {
+        *remaining_ms = remaining_ms.saturating_sub(age_ms);
+    }
+    overdue
 }
 
 /// Returns the time that each session has left according to a quorum of the published lists, and
@@ -409,11 +435,8 @@ async fn publish(node: &Node, term: u64) -> bool {
         let mut published = published.lock();
 
         // In a storm, thousands of live sessions look overdue. An empty list is always safe.
-        let overdue = if node.sessions().is_in_storm() {
-            Vec::new()
-        } else {
-            node.inner.applier.expiry.lock().overdue(OVERDUE_SESSIONS_MAX)
-        };
+        let overdue =
+            if node.sessions().is_in_storm() { Vec::new() } else { overdue_sessions(node) };
         if overdue.is_empty() && published.sessions.is_empty() && published.settled_in == Some(term)
         {
             return true;

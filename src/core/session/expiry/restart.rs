@@ -144,7 +144,9 @@ impl ExpiryQueue {
     ) {
         let term = self.term;
         let limit_ms = self.uptime_ms(now_ms) + u64::from(remaining_ms);
-        let deadline_ms = self.deadline(remaining_ms, now_ms);
+
+        // The next leader inherits this deadline, so rounding it up would add a tick for each one.
+        let deadline_ms = self.counted_time(now_ms).saturating_add(remaining_ms.into());
 
         self.update(session, |entry| {
             if !entry.may_inherit(term, zxid) {
