@@ -59,6 +59,7 @@ pub(super) async fn execute(args: &ServeArgs, global: &GlobalArgs) -> u8 {
     // Report the error here, so that the process exits even if standard error blocks.
     let status = status.unwrap_or(error.exit_code());
     let as_json = global.json;
+    log_queue::close();
     log_queue::finish(move || error.report(as_json));
     status
 }

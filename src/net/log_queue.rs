@@ -30,6 +30,8 @@ struct Backlog {
     text: Vec<u8>,
     /// Whether the thread is busy with text that it has taken out.
     is_writing: bool,
+    /// Whether new lines are discarded.
+    is_closed: bool,
     dropped: u64,
     /// How many of the dropped lines the log has mentioned.
     reported: u64,
@@ -45,6 +47,9 @@ impl LogQueue {
 
     fn push(&self, line: &[u8]) {
         let mut backlog = self.backlog.lock();
+        if backlog.is_closed {
+            return;
+        }
         if backlog.text.len() >= STDERR_QUEUE_BYTES_MAX {
             backlog.dropped += 1;
             return;
@@ -117,6 +122,14 @@ impl Write for QueuedStderr {
 /// Returns the number of lines that have been dropped since the process started.
 pub fn dropped_lines() -> u64 {
     STDERR.get().map_or(0, |queue| queue.backlog.lock().dropped)
+}
+
+/// Discards all further lines. Tasks keep running until the process exits, and their lines would
+/// otherwise follow the reason for the exit.
+pub fn close() {
+    if let Some(queue) = STDERR.get() {
+        queue.backlog.lock().is_closed = true;
+    }
 }
 
 /// Writes the queued lines before the process exits, and then calls `print_last_lines`. Gives up if
