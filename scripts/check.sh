@@ -334,7 +334,7 @@ clients() {
     local frameworks=(frameworks:gunicorn-flask frameworks:express)
     [ -z "$long" ] || frameworks=(frameworks)
     beside scripts/clients.sh roost-python roost-javascript locks manual "${frameworks[@]}" rolling tree calls behaviours roles \
-        environments released-tests
+        environments names diagnostics released-tests
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
     beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
     local fleet=nacos:fleet-without-rust
@@ -342,7 +342,7 @@ clients() {
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login ${long:+openapi} xds xds:other etcd:programs $fleet
     # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
-    beside scripts/clients.sh guarantees sites wrappers names diagnostics
+    beside scripts/clients.sh guarantees sites wrappers
     beside scripts/clients.sh consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 

@@ -5,7 +5,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use hyper::Uri;
 use nix::ifaddrs::getifaddrs;
 use tokio::time::{sleep, timeout};
 
@@ -100,9 +99,11 @@ impl OwnHost {
 
     /// Returns the addresses of `endpoint`. Old ones will do, because no request is sent to them.
     async fn resolve(&self, endpoint: &str) -> io::Result<Vec<SocketAddr>> {
-        let uri: Uri = endpoint.parse().map_err(io::Error::other)?;
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let default_port = if uri.scheme_str() == Some("https") { 443 } else { 80 };
+        let authority = endpoint.split('/').nth(2).unwrap_or_default();
+        let with_port = authority.rsplit_once(':').filter(|_| !authority.ends_with(']'));
+        let (host, port) = with_port.unwrap_or((authority, ""));
+        let host = host.trim_matches(['[', ']']);
+        let default_port = if endpoint.starts_with("https:") { 443 } else { 80 };
 
         let lookup = self.names.look_up(host);
         let _ = timeout(HEAD_START, lookup.clone().wait()).await;
@@ -112,7 +113,7 @@ impl OwnHost {
         };
 
         for address in &mut addresses {
-            address.set_port(uri.port_u16().unwrap_or(default_port));
+            address.set_port(port.parse().unwrap_or(default_port));
         }
         Ok(addresses)
     }

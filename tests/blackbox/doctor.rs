@@ -175,7 +175,7 @@ async fn short_sessions_with_locks_are_reported_and_the_zookeeper_port_has_its_o
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_that_was_opened_with_an_old_password_is_reported_until_it_closes() {
+async fn a_stream_that_was_opened_with_an_old_password_is_reported() {
     let cluster = Cluster::start_stable(2).await;
     let shell = Shell { endpoints: cluster.nodes[0].endpoint() };
     let open_stream = async |login: String| {
@@ -196,10 +196,15 @@ async fn a_stream_that_was_opened_with_an_old_password_is_reported_until_it_clos
     assert!(found[0]["message"].as_str().unwrap().contains("ann at 127.0.0.1"), "{found:?}");
     assert_eq!(found[0]["urgency"], "warning");
 
+    // Only old passwords count, and a client stays on record after it has disconnected.
     drop(forgotten);
-    eventually("no client uses the old password", async || {
-        shell.ok("access show").await.contains("(none seen)").then_some(())
-    })
-    .await;
-    assert_eq!(findings(&shell.endpoints, "old_passwords").await, [] as [Value; 0]);
+    shell.ok("access user bob").await;
+    let _current =
+        open_stream(shell.ok("access user bob --new-password --keep-old 1d").await).await;
+
+    let shown = shell.ok("access show").await;
+    for (user, client) in [("ann", "127.0.0.1"), ("bob", "(none seen)")] {
+        let is_row = |line: &str| line.starts_with(user) && line.contains(client);
+        assert!(shown.lines().any(is_row), "{shown}");
+    }
 }

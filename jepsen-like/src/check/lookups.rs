@@ -93,10 +93,10 @@ pub(super) fn measure(
         }
 
         if let Some(round) = round {
-            // A long run skips rounds, which get the result of the next lookup.
+            // A long run skips rounds, which keep the result of the previous lookup.
             let result = is_running.then_some(freshness);
             let row = lookups.by_node.entry(node).or_default();
-            row.resize(row.len().max(round as usize + 1), result);
+            row.resize(row.len().max(round as usize + 1), row.last().copied().flatten());
             row[round as usize] = result;
             rounds.entry(round).or_default().push(lookup);
         }

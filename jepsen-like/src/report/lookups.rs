@@ -273,7 +273,9 @@ mod tests {
         let text = report.to_text();
         assert!(text.contains("faults    ====\n  node 1  ....xxxmSSSS........\n"), "{text}");
         assert!(report.to_html().contains("<td>silently stale</td><td>4</td>"));
-        assert_eq!(report.to_svg().matches("<title>refused</title>").count(), 3);
+
+        // Consecutive refusals form one bar.
+        assert_eq!(report.to_svg().matches("<title>refused</title>").count(), 1);
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use axum::extract::Request;
 
 use roost_cluster::node::{Consistency, Node};
-use roost_core::policy::Kind;
 use roost_core::registry::{STATUS_DEFAULT, to_native_path};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
@@ -256,8 +255,7 @@ async fn put_back_in_service(node: &Node, caller: &Caller, path: &ZnodePath) -> 
 
     let patched = tree.patched(path);
     let Some(name) = patched.by.get("/status") else { return true };
-    let policy = tree.policies().get(Kind::Overrides, name);
-    let is_from_eureka = policy.is_some_and(|policy| policy.reason == OVERRIDE_REASON);
+    let is_from_eureka = services::has_override_reason(&tree, name, OVERRIDE_REASON);
     is_from_eureka && services::set_status(node, caller, path, None).await.is_ok()
 }
 

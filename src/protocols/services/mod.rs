@@ -44,7 +44,7 @@ pub(crate) mod registration;
 pub(crate) mod stored_response;
 pub(crate) mod write;
 
-pub(crate) use admin::{check_may_close, set_status, set_values};
+pub(crate) use admin::{check_may_close, has_override_reason, set_status, set_values};
 pub(crate) use auth::{Caller, Login};
 pub(crate) use discovery::{
     Catalogue, ChangeSubscriber, IndexedService, PackedLabels, Projection, Registered, Selection,

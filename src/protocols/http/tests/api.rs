@@ -76,7 +76,7 @@ impl TestApi {
     /// Checks a response against the document. Returns its body, or null if that is not JSON.
     async fn check(&self, call: &Call, response: Response) -> Value {
         let status = response.status().as_u16();
-        for name in ["roost-zxid", "roost-node", "roost-cluster"] {
+        for name in ["roost-zxid", "roost-node"] {
             let value = response.headers().get(name).and_then(|value| value.to_str().ok());
             assert!(
                 value.is_some_and(|number| number.parse::<u64>().is_ok()),

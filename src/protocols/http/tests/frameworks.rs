@@ -337,7 +337,7 @@ async fn a_drain_takes_a_service_down_only_if_it_removes_the_last_instance() {
     for (steps, down) in [(["drain", "deregister"], 0), (["deregister", "drain"], 1)] {
         let ports = start_listeners(Node::in_memory().await).await;
         for (id, port) in [("a", 80), ("b", 81)] {
-            let body = json!({"Name": "shop", "ID": id, "Address": "10.0.0.7", "Port": port});
+            let body = json!({"Name": "shop", "ID": id, "Address": "127.0.0.1", "Port": port});
             send_request(ports.consul, "PUT /v1/agent/service/register", &body.to_string()).await;
         }
 

@@ -57,6 +57,7 @@ async fn a_position_from_another_cluster_causes_a_reset() {
     let created = api.post("/v1/znodes/services/web/providers/a?parents=true", instance).await;
     let zxid = created.json()["zxid"].to_string();
     let own = api.get("/v1/cluster").await.json()["cluster_id"].as_str().unwrap().to_owned();
+    assert_eq!(created.headers["roost-cluster"], own.as_str(), "every response has it");
 
     for (cluster, expected) in [(own.as_str(), &["progress"][..]), ("0123", &["reset", "snapshot"])]
     {

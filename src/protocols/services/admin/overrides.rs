@@ -176,6 +176,11 @@ pub(crate) async fn set_status(
     Ok(())
 }
 
+/// Returns whether the override `name` exists, and was set for `reason`.
+pub(crate) fn has_override_reason(tree: &Tree, name: &str, reason: &str) -> bool {
+    tree.policies().get(Kind::Overrides, name).is_some_and(|policy| policy.reason == reason)
+}
+
 async fn clear_status(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
     let tree = node.local();
     let names = status_overrides(&tree, path)?;
