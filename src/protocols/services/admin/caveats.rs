@@ -12,7 +12,7 @@ use crate::services::registration::{declared_registration, is_drained};
 const ENDS_WITH_REGISTRATION: &str = "roost cannot tell whether this client has restarted, so the \
     drain ends if it registers again";
 const ENDS_AT_DEADLINE: &str = "roost cannot tell whether this client has restarted, so it gets \
-    traffic if it registers again after the deadline: choose one that leaves time to stop it";
+    traffic if it registers again after the deadline: stop it before then";
 const OUTLASTS_RESTART: &str = "roost cannot tell whether this client has restarted, so it gets \
     traffic if it registers again after the deadline. If it stops without deregistering, wait for \
     the deadline or run `roost drain --end` before you start it";
