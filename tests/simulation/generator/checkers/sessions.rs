@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use roost::tree::Tree;
-use roost::types::SessionId;
+use roost::types::{Feature, SessionId};
 
 use crate::check::Checker;
 use crate::faults::Conditions;
@@ -37,6 +37,8 @@ pub(crate) struct Sessions {
     last_commit: (u64, u64),
     /// The time up to that commit, as guarantee 15 counts it.
     uptime_us: u64,
+    /// The last commit at a feature level at which each new leader still adds time.
+    unbounded_until_us: u64,
 }
 
 impl Sessions {
@@ -79,6 +81,9 @@ impl Sessions {
         }
         self.uptime_us = self.uptime_at(now_us);
         self.last_commit = (zxid, now_us);
+        if !latest.has(Feature::SessionLimits) {
+            self.unbounded_until_us = now_us;
+        }
 
         self.sessions.retain(|id, Session { opened, timeout_us, state }| {
             let exists = zxid < *opened || latest.session(*id).is_some();
@@ -97,7 +102,7 @@ impl Sessions {
                     let is_overdue = if conditions.is_calm(since_us) {
                         now_us - since_us > *timeout_us + CALM_MARGIN_US
                     } else {
-                        self.uptime_us > uptime_us + bound_us
+                        self.unbounded_until_us < since_us && self.uptime_us > uptime_us + bound_us
                     };
                     if is_overdue && conditions.majority_remembers(since_us) {
                         let (session, since) = (describe(), seconds(since_us));
