@@ -49,8 +49,9 @@ class Manual(unittest.TestCase):
             )
 
             def text():
-                output.seek(0)
-                return output.read()
+                # The program shares the file's offset, so a seek would make it overwrite its own output.
+                size = os.fstat(output.fileno()).st_size
+                return os.pread(output.fileno(), size, 0).decode(errors="replace")
 
             try:
                 wait_for(lambda: expected in text() or running.poll() is not None, f"{command[0]} prints {expected}")
