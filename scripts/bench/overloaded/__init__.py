@@ -1,0 +1,1 @@
+"""The parts of overload.py, which compares roost binaries under more load than they can serve."""
