@@ -11,7 +11,7 @@ if [ "${1:-}" != inside ]; then
         echo "package-test: not root: the installation of packages is skipped"
         exit 0
     fi
-    for tool in unshare ip dpkg-deb apt-get python3 strip objdump; do
+    for tool in unshare ip dpkg-deb apt-get python3 npm strip objdump; do
         command -v "$tool" >/dev/null || { echo "package-test: $tool is not installed: the installation of packages is skipped"; exit 0; }
     done
     dir=$(mktemp -d)
@@ -22,6 +22,8 @@ if [ "${1:-}" != inside ]; then
     scripts/package.sh --out "$dir/packages" crate
     tar --directory="$dir" -xzf "$dir"/packages/*.crate
     (cd "$dir"/roost-*/ && cargo metadata --locked --format-version 1 >/dev/null)
+
+    scripts/package-test/contents.sh "$roost" tar crate npm
 
     # All processes and mounts end with the first process.
     unshare --mount --net --pid --fork --kill-child --mount-proc "$0" inside "$dir"

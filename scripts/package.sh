@@ -3,12 +3,16 @@
 #
 #     scripts/package.sh                    those of the server: deb tar crate
 #     scripts/package.sh deb                only a Debian package
-#     scripts/package.sh wheel npm          the libraries for Python and JavaScript
+#     scripts/package.sh sdk wheel npm      the libraries for Rust, Python and JavaScript
+#     scripts/package.sh image chart        the container image and the Helm chart
 #
 #     --program FILE    packages this program, instead of building one
 #     --out DIR         writes the packages to this directory
 #
-# A package appears under its name only when it is complete.
+#     ROOST_REPOSITORY  the repository's URL on GitHub, for the links in the libraries' READMEs
+#     ROOST_REGISTRY    the HOST/NAMESPACE from which the chart pulls the image
+#
+# Packages take only the files that Git tracks. A package appears under its name only when it is complete.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -32,7 +36,7 @@ while [ $# -gt 0 ]; do
         if [ "$1" = --out ]; then out=$2; else program=$2 level=-1; fi
         shift
         ;;
-    deb | tar | crate | wheel | npm) kinds+=("$1") ;;
+    deb | tar | crate | sdk | wheel | npm | image | chart) kinds+=("$1") ;;
     *) usage "unknown argument '$1'" ;;
     esac
     shift
@@ -44,8 +48,10 @@ for tool in cargo gzip tar $(if has deb; then echo dpkg-deb; fi) $(if has deb ||
 done
 if has wheel; then python3 -m pip --version >/dev/null || fail "pip is not installed"; fi
 if has npm; then command -v npm >/dev/null || fail "npm is not installed"; fi
+if has image; then command -v docker >/dev/null || fail "docker is not installed"; fi
+if has chart; then command -v helm >/dev/null || fail "helm is not installed"; fi
 
-version=$(sed -n '/^\[workspace\.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' Cargo.toml)
+version=$(scripts/package/version.sh)
 [ -n "$version" ] || fail "Cargo.toml has no version"
 # The same source gives the same package.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
@@ -68,6 +74,10 @@ pack() { # pack ARCHIVE DIRECTORY
         gzip --no-name $level >"$scratch/$1"
 }
 
+source=$scratch/roost-$version libraries=$scratch/libraries
+scripts/package/copy-source.sh "$source"
+if has sdk || has wheel || has npm; then scripts/package/prepare-libraries.sh "$libraries" "$version"; fi
+
 if has deb || has tar; then
     if [ -z "$program" ]; then
         cargo build --locked --profile dist --bin roost
@@ -76,6 +86,7 @@ if has deb || has tar; then
     [ -x "$program" ] || fail "$program is not a program"
     # The names of functions stay, for the backtrace of a panic.
     strip --strip-debug -o "$scratch/roost" "$program"
+    scripts/package/notices.sh "$scratch/notices"
 fi
 
 # Everything that does not depend on where the program is installed, below a prefix such as /usr.
@@ -89,8 +100,8 @@ install_files() { # install_files DIRECTORY
     "$scratch/roost" completions zsh >"$share/zsh/vendor-completions/_roost"
     "$scratch/roost" completions fish >"$share/fish/vendor_completions.d/roost.fish"
     "$scratch/roost" manual --site "$doc/manual" >/dev/null
-    cp CHANGELOG.md "$doc"
-    cp -r config "$doc/examples"
+    cp "$source/CHANGELOG.md" "$scratch/notices"/* "$doc"
+    cp -r "$source/config" "$doc/examples"
 }
 
 make_deb() {
@@ -148,30 +159,47 @@ make_tar() {
 # The source, for `cargo install --path`. `cargo package` would leave out all crates but one.
 make_crate() {
     local name=roost-$version
-    mkdir "$scratch/$name"
-    # `roost dev`, `roost prepare` and `roost cert` keep secrets here. The packages may be here, too.
-    tar --exclude={./target,./data,./cluster,./certs,./ca.key,./.git,./fuzz,node_modules} \
-        --exclude="./$(realpath --relative-to=. "$out")" --create . | tar --directory="$scratch/$name" --extract
     pack "$name.crate" "$name"
     finish "$name.crate"
 }
 
-# The libraries are built from a copy, because their tools leave files beside the source.
-copy_library() { # copy_library LANGUAGE
-    cp -r "clients/$1" "$scratch/$1"
-    cp LICENSE "$scratch/$1"
+# scripts/package-test/release.sh compiles these crates.
+make_sdk() {
+    local crate
+    cargo package --quiet --locked --no-verify --allow-dirty --manifest-path "$libraries/Cargo.toml" --target-dir "$scratch/cargo" \
+        --package=roost-{core,net,client}
+    for crate in roost-{core,net,client}-"$version.crate"; do
+        mv "$scratch/cargo/package/$crate" "$scratch"
+        finish "$crate"
+    done
 }
 
 make_wheel() {
-    copy_library python
-    python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$scratch" "$scratch/python"
+    python3 -m pip wheel --quiet --disable-pip-version-check --no-deps --wheel-dir "$scratch" "$libraries/clients/python"
     finish "roost_registry-$version-py3-none-any.whl"
 }
 
 make_npm() {
-    copy_library javascript
-    (cd "$scratch" && npm pack --loglevel=error ./javascript >/dev/null)
+    (cd "$scratch" && npm pack --loglevel=error "$libraries/clients/javascript" >/dev/null)
     finish "roost-registry-$version.tgz"
+}
+
+make_image() {
+    local name
+    name=roost-$version-image-$(uname -m).tar.gz
+    docker build --file "$source/packaging/container/Dockerfile" --tag "roost:$version" "$source"
+    docker run --rm "roost:$version" --version >&2
+    docker save "roost:$version" | gzip --no-name $level >"$scratch/$name"
+    finish "$name"
+}
+
+# The packaged chart has the version of roost, and installs the image of that version.
+make_chart() {
+    cp -r "$source/packaging/helm/roost" "$scratch/chart"
+    sed -i -e "s|^  repository: roost$|  repository: ${ROOST_REGISTRY:+$ROOST_REGISTRY/}roost|" \
+        -e "s|^  tag: latest$|  tag: $version|" "$scratch/chart/values.yaml"
+    helm package "$scratch/chart" --version "$version" --app-version "$version" --destination "$scratch" >/dev/null
+    finish "roost-$version.tgz"
 }
 
 for kind in "${kinds[@]}"; do "make_$kind"; done

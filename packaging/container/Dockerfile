@@ -1,12 +1,13 @@
 # An image with the program alone. In a clone of the repository:
 #
-#   docker build --file packaging/container/Dockerfile --tag roost .
+#   git archive HEAD | docker build --file packaging/container/Dockerfile --tag roost -
 #
 # docs/INSTALL.md says how to run it.
 FROM rust:1-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist --bin roost && strip --strip-debug target/dist/roost
+RUN scripts/package/notices.sh /notices && cp LICENSE /notices
 
 FROM debian:trixie-slim
 # The CA certificates, for HTTPS webhooks and health checks.
@@ -15,6 +16,7 @@ RUN groupadd --gid 10001 roost \
     && useradd --uid 10001 --gid roost --home-dir /var/lib/roost --no-create-home --shell /usr/sbin/nologin roost \
     && install --directory --owner=roost --group=roost --mode=700 /var/lib/roost
 COPY --from=build /source/target/dist/roost /usr/bin/roost
+COPY --from=build /notices /usr/share/doc/roost
 COPY --chmod=755 packaging/container/healthy /usr/lib/roost/healthy
 # A number, so that Kubernetes can see that it is not root.
 USER 10001:10001

@@ -1,0 +1,134 @@
+# Publishes a version when its tag is pushed. A run that is started by hand is a dry run, and uploads
+# nothing but the workflow's own artifacts. CONTRIBUTING.md lists the settings that a release needs.
+name: release
+on:
+  push:
+    tags: ["v*"]
+  workflow_dispatch:
+permissions:
+  contents: read
+env:
+  ROOST_REPOSITORY: ${{ github.server_url }}/${{ github.repository }}
+  ROOST_REGISTRY: ${{ vars.ROOST_REGISTRY }}
+
+jobs:
+  # An upload cannot be taken back, so these mistakes have to be found before the first one.
+  preconditions:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - name: The tag names the version of the source, which the changelog lists as released
+        if: github.event_name == 'push'
+        run: |
+          version=$(scripts/package/version.sh)
+          test "$GITHUB_REF_NAME" = "v$version"
+          grep -Fx "## $version" CHANGELOG.md
+      - name: All variables and secrets are set
+        if: github.event_name == 'push'
+        env:
+          COMPLETE: >-
+            ${{ vars.ROOST_REGISTRY != '' && vars.REGISTRY_USER != '' && secrets.REGISTRY_PASSWORD != ''
+            && secrets.CARGO_REGISTRY_TOKEN != '' && secrets.PYPI_TOKEN != '' && secrets.NPM_TOKEN != '' }}
+        run: test "$COMPLETE" = true
+
+  gate:
+    needs: preconditions
+    uses: ./.github/workflows/gate.yml
+
+  binaries:
+    needs: preconditions
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    # The packages need the C library of this system or a newer one.
+    container: rust:1.95.0-bookworm
+    steps:
+      - uses: actions/checkout@v4
+      # The packages take their timestamps from the commit.
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: scripts/package.sh deb tar
+      - uses: actions/upload-artifact@v4
+        with:
+          name: binaries-${{ matrix.runner }}
+          path: target/packages/roost*
+          if-no-files-found: error
+
+  image:
+    needs: preconditions
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/package.sh image
+      - uses: actions/upload-artifact@v4
+        with:
+          name: image-${{ matrix.runner }}
+          path: target/packages/roost*
+          if-no-files-found: error
+
+  # The packages that are the same for every processor. The runner comes with Cargo, pip, npm and Helm.
+  sources:
+    needs: preconditions
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - run: scripts/package.sh crate sdk wheel npm chart
+      - uses: actions/upload-artifact@v4
+        with:
+          name: sources
+          path: target/packages/roost*
+          if-no-files-found: error
+
+  test:
+    needs: [binaries, image, sources]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/packages
+          merge-multiple: true
+      - run: scripts/package-test/release.sh target/packages
+      - run: scripts/package/publish.sh --dry-run target/packages sdk wheel npm image chart github
+
+  # Each destination has a job of its own, which gets only its secret and can be repeated alone.
+  publish:
+    if: github.event_name == 'push'
+    needs: [gate, test]
+    strategy:
+      fail-fast: false
+      matrix:
+        destination: [sdk, wheel, npm, image chart]
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/packages
+          merge-multiple: true
+      - run: scripts/package/publish.sh --upload target/packages ${{ matrix.destination }}
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ matrix.destination == 'sdk' && secrets.CARGO_REGISTRY_TOKEN || '' }}
+          PYPI_TOKEN: ${{ matrix.destination == 'wheel' && secrets.PYPI_TOKEN || '' }}
+          NPM_TOKEN: ${{ matrix.destination == 'npm' && secrets.NPM_TOKEN || '' }}
+          REGISTRY_PASSWORD: ${{ matrix.destination == 'image chart' && secrets.REGISTRY_PASSWORD || '' }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER }}
+
+  # This comes last, because it notifies the users who watch the repository.
+  announce:
+    needs: publish
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          path: target/packages
+          merge-multiple: true
+      - run: scripts/package/publish.sh --upload target/packages github
+        env:
+          GH_TOKEN: ${{ github.token }}
