@@ -2,13 +2,14 @@
 """Runs `roost bench deploy` against three new servers, and adds their CPU time and memory to its reports.
 
     scripts/bench/deploy.py --providers 6000 --consumers 4000
-    scripts/bench/deploy.py --server zookeeper --deployments 3
+    scripts/bench/deploy.py --server zookeeper --protocol curator --deployments 3
     scripts/bench/deploy.py --secure
     scripts/bench/deploy.py --protocol etcd --batch-percent 25 --drain
     scripts/bench/deploy.py --binary OLD_ROOST --generator target/dist/roost --restart after
 
 roost runs in strict mode, and all servers have their default settings. Any option that is not listed
-below is passed on to `roost bench deploy`.
+below is passed on to `roost bench deploy`. ZooKeeper is the version in zookeeper/pom.xml, which Maven
+downloads, unless ZOOKEEPER_JARS names the libraries of another.
 
 With --secure, roost is set up as in INSTALL.md: TLS on all ports, and a user, a generated password,
 grants and an owner policy for each service. ZooKeeper gets TLS for its clients, and a digest login
@@ -42,13 +43,19 @@ from typing import Any
 
 import prepared
 from measurement.running import find_descendants, read_parents
-from servers import Servers, cpu_s
+from servers import Servers, cpu_s, use_current_zookeeper
 
 Report = dict[str, Any]
 
 COUNTS = ("lost_sessions", "left_to_expire", "resets", "connections", "copies", "idle_cores")
 # The variable of ensemble.py with roost's addresses for each protocol.
-ADDRESSES = {"http": "ROOST_HTTP", "http-0.9": "ROOST_HTTP", "zookeeper": "ROOST_ZK", "etcd": "ROOST_ETCD"}
+ADDRESSES = {
+    "http": "ROOST_HTTP",
+    "http-0.9": "ROOST_HTTP",
+    "zookeeper": "ROOST_ZK",
+    "curator": "ROOST_ZK",
+    "etcd": "ROOST_ETCD",
+}
 # The pause before a deployment, in which the servers finish the work of the previous phase.
 REST_S = 2
 RESTART_DELAY_S = 1
@@ -266,10 +273,12 @@ def main() -> int:
     args, options = parser.parse_known_args()
 
     protocol = args.protocol or ("http" if args.server == "roost" else args.server)
-    if args.server not in ("roost", protocol):
+    if args.server not in ("roost", "zookeeper" if protocol == "curator" else protocol):
         parser.error(f"{args.server} only serves its own protocol")
     if args.secure and protocol == "etcd":
         parser.error("--secure does not work with the etcd protocol")
+    if args.server == "zookeeper":
+        use_current_zookeeper()
 
     # Every client needs a socket on its server.
     files_max = resource.getrlimit(resource.RLIMIT_NOFILE)[1]

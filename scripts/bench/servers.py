@@ -1,5 +1,6 @@
 """Three servers to be measured, and the programs in C that load them."""
 
+import hashlib
 import os
 import pathlib
 import re
@@ -13,6 +14,31 @@ HERE = pathlib.Path(__file__).resolve().parent
 # Where the libraries of ZooKeeper are; see ensemble.py.
 JARS = os.environ.get("ZOOKEEPER_JARS", "/usr/share/java")
 START_S = 120
+ZOOKEEPER_POM = HERE / "zookeeper/pom.xml"
+
+
+def use_current_zookeeper() -> None:
+    """Makes later servers run the ZooKeeper of ZOOKEEPER_POM, unless ZOOKEEPER_JARS names another.
+
+    The first call downloads it with Maven, into the user's cache.
+    """
+    if "ZOOKEEPER_JARS" in os.environ:
+        return
+
+    cache = pathlib.Path(os.environ.get("XDG_CACHE_HOME") or pathlib.Path.home() / ".cache") / "roost/zookeeper"
+    jars = cache / hashlib.sha256(ZOOKEEPER_POM.read_bytes()).hexdigest()[:16]
+    if not jars.exists():
+        if not shutil.which("mvn"):
+            raise SystemExit("bench: install Maven, or set ZOOKEEPER_JARS to a directory with ZooKeeper's libraries")
+
+        cache.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=cache) as project:
+            shutil.copy(ZOOKEEPER_POM, project)
+            command = ["mvn", "--batch-mode", "--quiet", "dependency:copy-dependencies", "-Dmdep.stripVersion"]
+            subprocess.run(command, cwd=project, stdout=sys.stderr, check=True)
+            pathlib.Path(project, "target/dependency").rename(jars)
+
+    os.environ["ZOOKEEPER_JARS"] = str(jars)
 
 
 class Servers:

@@ -67,6 +67,8 @@ PR_SET_PDEATHSIG = 1
 GRPC_ABOVE = APART
 # Where the packages of Debian have ZooKeeper and its libraries. The variable is for another version, which is unpacked and not installed.
 JARS = os.environ.get("ZOOKEEPER_JARS", "/usr/share/java")
+# Unlike Debian's zookeeper.jar, the one from Maven does not name its libraries.
+OTHER_JARS = f":{JARS}/*" if "ZOOKEEPER_JARS" in os.environ else ""
 
 
 def digest_id(name_and_password):
@@ -274,7 +276,7 @@ class ZooKeeper(Ensemble):
             "-Dzookeeper.enforceQuota=true",
             "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn",
             "-cp",
-            ":".join(f"{JARS}/{jar}.jar" for jar in self.jars),
+            ":".join(f"{JARS}/{jar}.jar" for jar in self.jars) + OTHER_JARS,
             "org.apache.zookeeper.server.quorum.QuorumPeerMain",
             str(self.home(server) / "zoo.cfg"),
         ]

@@ -17,7 +17,7 @@ async fn start_node(protocol: &str) -> (Cluster, Shell) {
     let mut cluster = Cluster::configure(1..=1, |_, _| {});
     let mut endpoints = cluster.endpoints();
     if !protocol.starts_with("http") {
-        let section = if protocol == "zookeeper" { "zk" } else { protocol };
+        let section = if protocol == "etcd" { protocol } else { "zk" };
         endpoints = format!("127.0.0.1:{}", cluster.ports.get(20));
         cluster.nodes[0].more += &format!("[{section}]\nlisten = \"{endpoints}\"\n");
     }
@@ -78,7 +78,7 @@ async fn deploy_and_restart(protocol: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deployment_replaces_every_provider_and_survives_a_restart_in_each_protocol() {
-    join_all(["http", "http-0.9", "zookeeper", "etcd"].map(deploy_and_restart)).await;
+    join_all(["http", "http-0.9", "zookeeper", "curator", "etcd"].map(deploy_and_restart)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

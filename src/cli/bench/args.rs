@@ -170,6 +170,8 @@ pub enum DeployProtocol {
     OlderHttp,
     /// Ephemeral znodes and child watches. Consumers read only the names.
     Zookeeper,
+    /// The same znodes. Consumers also read each instance's data, like Apache Curator.
+    Curator,
     /// Keys with leases, and prefix watches.
     Etcd,
 }

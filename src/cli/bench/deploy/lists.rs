@@ -129,6 +129,11 @@ impl ConsumerLists {
         self.set_reported(None);
     }
 
+    /// Reports that the consumer still waits for the data of a listed instance, and is not current.
+    pub(super) fn report_missing_data(&mut self) {
+        self.set_reported(None);
+    }
+
     fn set_reported(&mut self, release: Option<Release>) {
         if self.reported != release {
             self.progress.move_consumer(self.reported, release);

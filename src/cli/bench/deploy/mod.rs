@@ -14,6 +14,7 @@
 //! only the IDs of the instances from what it receives.
 
 mod client;
+mod curator;
 mod etcd;
 mod http;
 mod lists;
@@ -226,6 +227,7 @@ async fn run_consumer(run: Arc<DeployRun>, number: u32, services: Vec<BenchServi
     let task = match run.args.protocol {
         DeployProtocol::Http | DeployProtocol::OlderHttp => spawn(http::consume(client, lists)),
         DeployProtocol::Zookeeper => spawn(zookeeper::consume(client, lists)),
+        DeployProtocol::Curator => spawn(curator::consume(client, lists)),
         DeployProtocol::Etcd => spawn(etcd::consume(client, lists)),
     };
     subscribed.cancelled().await;
@@ -252,7 +254,9 @@ impl RunningProvider {
             DeployProtocol::Http | DeployProtocol::OlderHttp => {
                 spawn(http::provide(client, control))
             }
-            DeployProtocol::Zookeeper => spawn(zookeeper::provide(client, control)),
+            DeployProtocol::Zookeeper | DeployProtocol::Curator => {
+                spawn(zookeeper::provide(client, control))
+            }
             DeployProtocol::Etcd => spawn(etcd::provide(client, control)),
         };
         registered.cancelled().await;

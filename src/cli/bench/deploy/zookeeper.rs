@@ -1,7 +1,7 @@
 //! Providers and consumers with the timeouts and retries of ZooKeeper's Java client.
 //!
 //! A provider creates an ephemeral znode in Apache Curator's layout. A consumer reads the names of
-//! a service's children whenever its watch fires. Unlike Curator, it does not read their data.
+//! a service's children whenever its watch fires. Like Dubbo's, it does not read their data.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -25,7 +25,7 @@ use crate::cli::bench::reconnect::{EPHEMERAL, EXPIRED, ZOOKEEPER_SPIN_DELAY};
 
 const ROOT: &str = "/services";
 
-fn service_path(service: BenchService) -> String {
+pub(super) fn service_path(service: BenchService) -> String {
     format!("{ROOT}/{}", service.name())
 }
 
@@ -43,13 +43,13 @@ fn create_owned(client: &DeployClient, path: &str, data: &[u8], flags: i32) -> W
     WriteOp::Create(create)
 }
 
-fn error_code(number: i32) -> String {
+pub(super) fn error_code(number: i32) -> String {
     format!("zk{number}")
 }
 
 /// A session, which outlives its connections.
-struct JavaSession<'a> {
-    client: &'a DeployClient,
+pub(super) struct JavaSession<'a> {
+    pub(super) client: &'a DeployClient,
     handshake: Option<ConnectResponse>,
     connection: Option<Connection>,
     last_zxid: i64,
@@ -63,7 +63,7 @@ struct JavaSession<'a> {
 }
 
 impl<'a> JavaSession<'a> {
-    fn new(client: &'a DeployClient) -> JavaSession<'a> {
+    pub(super) fn new(client: &'a DeployClient) -> JavaSession<'a> {
         JavaSession {
             client,
             handshake: None,
@@ -77,7 +77,7 @@ impl<'a> JavaSession<'a> {
     }
 
     /// Opens or resumes the session. After [`EXPIRED`], the next call opens a new one.
-    async fn connect(&mut self) -> Result<(), String> {
+    pub(super) async fn connect(&mut self) -> Result<(), String> {
         let client = self.client;
         let hello = match &self.handshake {
             Some(handshake) => handshake.resume_request(self.last_zxid),
@@ -111,7 +111,7 @@ impl<'a> JavaSession<'a> {
     }
 
     /// Closes the connection after a failure, and waits until the next server may be tried.
-    async fn fail_over(&mut self, activity: ClientActivity, code: &str) {
+    pub(super) async fn fail_over(&mut self, activity: ClientActivity, code: &str) {
         self.connection = None;
         self.client.fail_over(activity, code).await;
         if self.client.host_index() == self.last_host_index {
@@ -120,14 +120,14 @@ impl<'a> JavaSession<'a> {
     }
 
     /// Queues `request`, and returns its xid.
-    fn push(&mut self, request: &Request) -> Result<i32, String> {
+    pub(super) fn push(&mut self, request: &Request) -> Result<i32, String> {
         self.sent_at = Instant::now();
         Ok(self.connection.as_mut().ok_or(CONNECTION_LOST)?.push(request))
     }
 
     /// Returns the next message. Pings after a third of the session timeout without a request, and
     /// fails after two thirds without a message. Cancel safe.
-    async fn next(&mut self) -> Result<Message, String> {
+    pub(super) async fn next(&mut self) -> Result<Message, String> {
         loop {
             let connection = self.connection.as_mut().ok_or(CONNECTION_LOST)?;
             let third = Duration::from_millis(connection.session.timeout_ms as u64) / 3;
