@@ -83,6 +83,9 @@ class Deployment:
     # None, during or after.
     restart: str | None = None
     directory: pathlib.Path | None = None
+    rest_s: float = REST_S
+    # Whether the providers deregister at the end, so that the servers can be used again.
+    should_deregister: bool = False
 
     def services(self) -> list[str]:
         return [f"bench-deploy-{number}" for number in range(math.ceil(self.providers / self.service_size))]
@@ -164,8 +167,9 @@ def run_clients(cluster: Cluster, deployment: Deployment) -> Iterator[Report]:
         with subprocess.Popen(command, env={}, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as generator:
             try:
                 yield from run_phases(generator, cluster, deployment)
+                if deployment.should_deregister:
+                    generator.wait()
             finally:
-                # Deregistering the clients would only take time.
                 generator.kill()
 
 
@@ -195,7 +199,7 @@ def run_phases(generator: subprocess.Popen[bytes], cluster: Cluster, deployment:
     for phase in ("start", *["deploy"] * deployment.deployments, "verify"):
         idle = {}
         if phase == "deploy":
-            time.sleep(REST_S)
+            time.sleep(deployment.rest_s)
         elif phase == "verify" and deployment.idle_s:
             idle["idle_cores"] = measure_idle_cores(cluster, deployment.idle_s)
         cpu_before_s = cpu_s(cluster.pids)

@@ -2,7 +2,7 @@
 """How many clients get a session per second, and how many return, when they all come at once.
 
     cargo build --profile dist
-    scripts/bench/storm.py --zookeeper --etcd --secure --svg docs/storm.svg
+    scripts/bench/storm.py --zookeeper --etcd --secure --svg storm.svg
 
 Starts three servers that share the given processors (--cpus, as for taskset), so that the result says something about a
 machine of that size whatever this one has. The clients have the others, if there are any. For each number of clients it measures

@@ -1,273 +1,194 @@
 #!/usr/bin/env python3
-"""Tests how measure.py resumes, repeats and compares runs. No test starts a server."""
+"""Tests how measure.py resumes, repeats and publishes runs. No test starts a server."""
 
 import contextlib
 import io
-import json
+import math
 import pathlib
 import tempfile
 import unittest
-import unittest.mock
+from unittest import mock
 
-from measurement import page
-from measurement.deployments import Deployments, format_rounds
-from measurement.failovers import Failovers
-from measurement.faults import BASELINE, COMPARISONS, Faults
-from measurement.overview import Overview
-from measurement.results import ATTEMPTS_MAX, OtherSetupError, Results, Run, Status
-from measurement.running import Bench, run_in_sequence
-from measurement.storms import Storms
-from measurement.tables import Comparison
+from measurement import deployments, page, runner
+from measurement.deployments import READING_DATA, READING_NAMES, Deployments
+from measurement.results import OtherSetupError, Results, Run
+from measurement.storms import CURATOR, Storms
+from measurement.systems import REAL_ETCD, ROOST_HTTP, ROOST_SECURED, Bench
+from measurement.throughput import Throughput
 
 SETUP = {
     "commit": "c" * 40,
-    "current": {"version": "0.9.0", "sha256": "9"},
-    "previous": {"version": "0.8.0", "sha256": "8", "commit": "bbbbbbb"},
-    "older": {"version": "0.7.0", "sha256": "7", "commit": "aaaaaaa"},
-    "zookeeper": "3.8.0",
+    "profile": "release",
+    "roost": {"version": "0.9.0", "sha256": "9"},
+    "zookeeper": "3.9.0",
+    "java": "17",
     "etcd": "3.7.2",
     "machine": {"cores": 2, "cpu": "A CPU", "memory_gib": 8, "kernel": "Linux 6.1"},
 }
-OTHER_BINARY = {"current": {"version": "0.9.0", "sha256": "another"}}
-RUN = Run("killed", "current")
+OTHER_BINARY = {"roost": {"version": "0.9.0", "sha256": "another"}}
+RUN = Run("storm", ROOST_HTTP.name)
+USUAL_LOOPS_MS = [50, 50]
 
 
 class WithResults(unittest.TestCase):
     def setUp(self):
-        directory = tempfile.TemporaryDirectory()
-        self.addCleanup(directory.cleanup)
-        self.out = pathlib.Path(directory.name)
-        (self.out / "docs").mkdir()
+        self.out = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
 
-    def start(self, section=Failovers, **changes):
+    def start(self, section=Storms, **changes):
         """Opens the section's file, as a new invocation would."""
         results = Results(page.results_path(self.out, section))
-        results.begin({**SETUP, "sizes": section.FULL, **changes}, cpu_load=0.01)
+        results.begin({**SETUP, "sizes": section.FULL, **changes})
         return section(results)
 
-    def finish_failovers(self, **pauses_ms):
-        section = self.start()
+    def finish(self, kind, figures_of=lambda run: {}, skipped=()):
+        """Records every run. A figure is 1 unless `figures_of` returns it."""
+        section = self.start(kind)
+        defaults = {metric.figure: 1 for metric in kind.METRICS} | {"jit_share": 0}
         for run in section.plan():
-            section.results.record(run, Status.OK, {"pause_ms": pauses_ms.get(run.system, 100) + run.round})
+            if run not in skipped:
+                section.results.record(run, defaults | figures_of(run), USUAL_LOOPS_MS)
         return section
 
-    def rendered_page(self):
-        return page.render(self.out)[self.out / page.PAGE]
+    def rendered(self, name=page.PAGE):
+        return page.render(self.out)[self.out / name]
 
 
-class Resuming(WithResults):
-    def test_finished_runs_are_not_repeated(self):
-        section = self.start()
-        first, *others = section.plan()
-        section.results.record(first, Status.OK, {"pause_ms": 1})
-
-        self.assertEqual(self.start().due_runs(), others)
-
+class Storing(WithResults):
     def test_results_of_another_binary_are_not_added(self):
         self.start()
 
-        with self.assertRaisesRegex(OtherSetupError, "current"):
+        with self.assertRaisesRegex(OtherSetupError, "roost"):
             self.start(**OTHER_BINARY)
 
     def test_a_line_that_was_cut_short_is_dropped(self):
         path = self.start().results.path
         with path.open("a") as file:
-            file.write('{"test":"kil')
+            file.write('{"test":"sto')
 
-        self.start().results.record(RUN, Status.OK, {"pause_ms": 1})
+        self.start().results.record(RUN, {"time_s": 1}, USUAL_LOOPS_MS)
 
-        self.assertEqual(Results(path).figures(RUN), {"pause_ms": 1})
-
-    def test_a_storm_series_ends_when_its_system_collapses(self):
-        section = self.start(Storms)
-        section.results.record(Run("5000", "etcd"), Status.OK, {"clients": 5000, "came": 2499})
-
-        sizes = [run.test for run in self.start(Storms).plan() if run.system == "etcd"]
-
-        self.assertEqual(sizes, ["2000", "5000"])
+        self.assertEqual(Results(path).figures(RUN), {"time_s": 1})
 
 
-class Repeating(WithResults):
-    def test_an_overloaded_attempt_is_kept_but_does_not_count(self):
-        results = self.start().results
-        results.record(RUN, Status.OVERLOADED, {"pause_ms": 900})
-        self.assertTrue(results.is_due(RUN))
+class Running(WithResults):
+    def setUp(self):
+        super().setUp()
+        self.enterContext(contextlib.redirect_stdout(io.StringIO()))
+        self.enterContext(mock.patch.object(runner, "wait_until_idle"))
+        self.enterContext(mock.patch.object(Bench, "cluster", return_value=mock.Mock(pids=[])))
+        self.enterContext(mock.patch.object(Storms, "rest_s", return_value=0))
+        self.loop = self.enterContext(mock.patch.object(runner, "time_loop_ms", return_value=50))
+        self.warm_up = self.enterContext(mock.patch.object(Storms, "warm_up"))
+        self.measure = self.enterContext(mock.patch.object(Storms, "measure", return_value={"time_s": 1}))
 
-        results.record(RUN, Status.OK, {"pause_ms": 100})
+    def resume(self, limit_s=math.inf):
+        section = self.start()
+        runner.Runner(Bench(self.out, self.out), limit_s, 0).run_sections([section])
+        return section.results
 
-        _header, *lines = map(json.loads, results.path.read_text().splitlines())
-        self.assertEqual([(line["attempt"], line["status"]) for line in lines], [(1, "overloaded"), (2, "ok")])
-        self.assertEqual(results.rounds(RUN.test, RUN.system), [{"pause_ms": 100}])
+    def measure_last_run(self, loops_ms, times_s):
+        """Makes attempts at the only run that is missing, each with a time of the loop and a result."""
+        self.finish(Storms, skipped=[RUN])
+        self.loop.side_effect = [time_ms for time_ms in loops_ms for _ in ("before", "after")]
+        self.measure.side_effect = [{"time_s": time_s} for time_s in times_s]
+        return self.resume()
 
-    def test_repeats_are_bounded(self):
-        results = self.start().results
-        for _ in range(ATTEMPTS_MAX):
-            results.record(RUN, Status.OVERLOADED, {"pause_ms": 900})
+    def test_each_system_is_warmed_up_once_and_runs_first_once(self):
+        self.resume()
 
-        self.assertFalse(results.is_due(RUN))
+        systems = [call.args[2] for call in self.measure.call_args_list]
+        self.assertEqual(systems[::3], [ROOST_HTTP, ROOST_SECURED, CURATOR])
+        self.assertEqual(self.warm_up.call_count, 3)
 
-    def test_a_failure_is_recorded_without_paths_and_the_next_run_follows(self):
-        def measure(run, _clusters):
-            if run == RUN:
-                raise SystemExit("see /home/someone/servers/log")
-            return {"pause_ms": 1}
+    def test_the_warm_up_continues_while_the_jvm_compiles(self):
+        self.finish(Storms, skipped=[RUN])
+        with mock.patch.object(runner.jit.CompilerMeter, "share", side_effect=[0.4, 0.1, 0.04, 0.03]):
+            self.resume()
 
-        results = self.start().results
-        other = Run("silent", "current")
-        with contextlib.redirect_stdout(io.StringIO()):
-            run_in_sequence(results, [RUN, other], measure)
+        self.assertEqual(self.warm_up.call_count, 3)
 
-        self.assertEqual(results.attempts[RUN][0]["figures"], {"error": "see log"})
-        self.assertEqual([results.is_due(RUN), results.is_due(other)], [True, False])
+    def test_a_valid_run_is_not_repeated_however_bad_its_result(self):
+        results = self.measure_last_run([55], [None])
 
+        self.assertIsNone(results.figures(RUN)["time_s"])
+        self.assertEqual(self.measure.call_count, 1)
 
-class Comparing(WithResults):
-    def test_overlapping_rounds_are_not_slower(self):
-        rounds = {"current": [10, 12, 15], "previous": [10, 11, 12], "older": [20, 21, 22]}
-        self.assertFalse(Comparison("pause", rounds).is_slower())
+    def test_a_run_on_an_unusually_fast_machine_is_replaced_even_by_a_worse_one(self):
+        results = self.measure_last_run([30, 50], [1, 9])
 
-    def test_one_outlier_does_not_hide_a_loss(self):
-        rounds = {"current": [9, 13, 14, 14, 15], "previous": [10, 10, 11, 12, 16], "older": [20]}
-        self.assertTrue(Comparison("pause", rounds).is_slower())
+        self.assertEqual(results.figures(RUN)["time_s"], 9)
+        self.assertFalse(results.is_invalid(RUN))
 
-    def test_a_negligible_loss_does_not_count_even_if_it_is_steady(self):
-        rounds = {"current": [862, 862, 862], "previous": [860, 860, 860], "older": [860, 860, 860]}
-        self.assertFalse(Comparison("pause", rounds).is_slower())
+    def test_a_run_on_a_slow_machine_is_repeated_only_once(self):
+        self.measure_last_run([70, 90], [9, 1])
 
-    def test_the_better_release_counts_even_if_it_is_the_older_one(self):
-        rounds = {"current": [13, 14, 15], "previous": [20, 21, 22], "older": [10, 11, 12]}
-        self.assertTrue(Comparison("pause", rounds).is_slower())
+        results = self.resume()
 
-    def test_a_lower_rate_is_slower(self):
-        rounds = {"current": [13, 14, 15], "previous": [20, 21, 22], "older": [10, 11, 12]}
-        self.assertTrue(Comparison("rate", rounds, is_higher_better=True).is_slower())
+        self.assertEqual(len(results.attempts[RUN]), 2)
+        self.assertEqual(results.figures(RUN)["time_s"], 9)
+        self.assertTrue(results.is_invalid(RUN))
 
-        rounds["current"] = [23, 24, 25]
-        self.assertFalse(Comparison("rate", rounds, is_higher_better=True).is_slower())
+    def test_a_failure_is_recorded_without_paths_and_retried_after_a_new_warm_up(self):
+        self.finish(Storms, skipped=[RUN])
+        self.measure.side_effect = [SystemExit("see /home/someone/servers/log"), {"time_s": 1}]
 
-    def test_a_slower_version_is_reported_and_shown(self):
-        section = self.finish_failovers(current=200)
+        results = self.resume()
 
-        self.assertIn("slower than a release: Pause when the leader hangs (ms)", section.problems())
-        self.assertIn(
-            "| 203 (202 to 204) | 103 (102 to 104) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page()
-        )
+        self.assertEqual([attempt.get("error") for attempt in results.attempts[RUN]], ["see log", None])
+        self.assertEqual(self.warm_up.call_count, 2)
 
-    def test_the_older_release_can_be_left_out(self):
-        with unittest.mock.patch.dict(SETUP):
-            del SETUP["older"]
-            section = self.finish_failovers(current=200)
+    def test_nothing_starts_when_the_time_is_up(self):
+        with self.assertRaises(runner.OutOfTime):
+            self.resume(limit_s=0)
 
-        self.assertNotIn("older", [run.system for run in section.plan()])
-        self.assertIn("(ms) | 203 (202 to 204) | 103 (102 to 104) | 1.97 | **yes** |", self.rendered_page())
-
-
-class RunningTheSuite(WithResults):
-    def test_the_suite_never_gets_more_jobs_than_it_accepts(self):
-        section = self.start(Faults, rnacos=None)
-
-        for wanted, expected in {8: ["8", "8", "16"], 20: ["20", "20", "32"], 256: ["32", "32", "32"]}.items():
-            bench = Bench({}, None, self.out, self.out, fault_jobs=wanted, link_jobs=1)
-            commands = [section.arguments(bench, run) for run in (BASELINE, *COMPARISONS)]
-            self.assertEqual([command[command.index("--jobs") + 1] for command in commands], expected)
+        self.warm_up.assert_not_called()
 
 
 class Rendering(WithResults):
-    NOT_MEASURED = f"| {Failovers.TITLE} |\n|---|\n| {page.NOT_MEASURED} |\n"
-
     def test_only_the_table_is_replaced(self):
-        self.finish_failovers()
-        (self.out / page.PAGE).write_text(f"Before.\n\n| {Failovers.TITLE} | old |\n|---|---|\n| a | b |\n\nAfter.\n")
+        self.finish(Storms)
+        path = self.out / page.PAGE
+        path.parent.mkdir()
+        path.write_text(f"Before.\n\n| {Storms.TITLE} | old |\n|---|---|\n| a | b |\n\nAfter.\n")
 
-        text = self.rendered_page()
+        text = self.rendered()
 
-        self.assertTrue(text.startswith(f"Before.\n\n| {Failovers.TITLE} | roost 0.9.0 |"), text)
-        self.assertIn("| hangs | 103 (101 to 105) | 102 (101 to 103) | 102 (101 to 103) |\n\nAfter.\n", text)
-        (self.out / page.PAGE).write_text(text)
-        self.assertEqual(self.rendered_page(), text)
+        self.assertTrue(text.startswith(f"Before.\n\n| {Storms.TITLE} | roost, HTTP |"), text)
+        self.assertIn("| 3 | 3 | 3 |\n\nAfter.\n", text)
+        path.write_text(text)
+        self.assertEqual(self.rendered(), text)
 
-    def test_an_incomplete_section_has_not_been_measured(self):
-        self.start().results.record(RUN, Status.OK, {"pause_ms": 1})
+    def test_a_cell_needs_all_its_rounds(self):
+        self.finish(Storms, skipped=[RUN])
 
-        self.assertIn(self.NOT_MEASURED, self.rendered_page())
+        self.assertIn("at once (s) | no result | 1.0 (1.0 to 1.0) |", self.rendered())
 
-    def test_a_section_of_an_earlier_binary_has_not_been_measured(self):
-        self.finish_failovers()
-        self.start(Storms, **OTHER_BINARY)
+    def test_a_section_of_an_earlier_binary_is_not_shown(self):
+        self.finish(Storms)
+        self.start(Throughput, **OTHER_BINARY).results.record_failure(RUN, "stopped")
 
-        self.assertIn(self.NOT_MEASURED, self.rendered_page())
+        self.assertIn(f"| {Storms.TITLE} |\n|---|\n| {page.NOT_MEASURED} |\n", self.rendered())
 
+    def test_a_lower_rate_is_a_loss_and_a_tie_is_not(self):
+        self.finish(Throughput, lambda run: {"reads_per_s": {ROOST_HTTP.name: 5, REAL_ETCD.name: 7}.get(run.system, 9)})
 
-class Deploying(WithResults):
-    def finish_deployments(self, **changes):
-        section = self.start(Deployments, current={"version": "0.10.0"}, commit="d" * 40, profile="release")
-        report = {"current_ms": 1000, "elapsed_ms": 2000, "server_cpu_ms": 3000, "timeouts": {"heartbeat": 4}}
-        report |= {"errors": {"registration/connection_lost": 3}, "is_complete": True, "lost_sessions": 0}
-        for run in section.plan():
-            section.results.record(run, Status.OK, {"start": report, "deploy": report, "verify": report | changes})
-        return section
+        rows = self.rendered(page.COMPARED).strip().splitlines()[2:]
 
-    def test_deployments_of_another_binary_are_published_with_their_own_setup(self):
-        self.finish_failovers()
-        self.assertEqual(self.finish_deployments().problems(), [])
+        self.assertEqual(rows, ["| Reads per second | HTTP: 5 | ZooKeeper 3.9.0: 9; etcd 3.7.2: 7 |"])
 
-        text = self.rendered_page()
+    def test_the_readme_shows_the_failures_of_every_system_and_unfinished_runs(self):
+        def figures_of(run):
+            phase = {"is_complete": True, "server_cpu_ms": 1, "server_memory_mib": 1, "left_to_expire": 0}
+            phase |= {"timeouts": {"drain": 1}, "errors": {"registration/busy": 2}, "lost_sessions": 1}
+            phase["current_ms"] = run.round * (500 if run.system == READING_NAMES.name else 1000)
+            verification = phase | {"is_complete": (run.system, run.round) != (READING_DATA.name, 1)}
+            return deployments.summarize([phase, phase, verification], providers=1)
 
-        self.assertIn(f"| {page.SETUP_TITLE} | |\n|---|---|\n| roost | 0.9.0, commit `cccccccc` |", text)
-        self.assertIn(f"| {page.DEPLOYMENTS_SETUP_TITLE} | |\n|---|---|\n| roost | 0.10.0, commit `dddddddd` |", text)
-        self.assertIn("| Build profile | `release` |", text)
-        self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", text)
-        self.assertIn("all at once | 1.0 / 3.0 (7 failed) |", text)
-        self.assertIn("all servers restart | 2.0 / 3.0 (7 failed) |", text)
+        self.finish(Deployments, figures_of)
 
-    def test_a_repeated_deployment_shows_its_median_unless_a_round_went_wrong(self):
-        report = {"server_cpu_ms": 3000, "timeouts": {}, "errors": {}, "is_complete": True, "lost_sessions": 0}
-        rounds = [{"deploy": report | {"current_ms": time_ms}} for time_ms in (9000, 1000, 2000)]
-        self.assertEqual(format_rounds("large", rounds), "2.0 / 3.0; range 1.0 to 9.0")
-
-        rounds[0]["deploy"]["lost_sessions"] = 5
-        self.assertEqual(format_rounds("large", rounds), "9.0 / 3.0 (5 expired)")
-
-    def test_a_deployment_that_fails_its_verification_gets_no_time(self):
-        section = self.finish_deployments(is_complete=False)
-
-        self.assertIn("all at once | `verify` incomplete after 2 s |", self.rendered_page())
-        self.assertIn("incomplete: large, roost, round 1", section.problems())
-
-
-class Summarizing(WithResults):
-    def record(self, system, times_s, **last):
-        report = {"phase": "deploy", "is_complete": True, "elapsed_ms": 100_000, "server_cpu_ms": 6000}
-        report |= {"timeouts": {"drain": 1}, "errors": {"registration/busy": 2}}
-        report |= {"copies": 0, "lost_sessions": 0, "left_to_expire": 0, "idle_cores": 0.5, "server_peak_memory_mib": 9}
-        phases = [report | {"phase": "start"}, *(report | {"current_ms": time_s * 1000} for time_s in times_s)]
-        phases[-1] |= last
-
-        section = self.start(Overview, profile="release", **OTHER_BINARY)
-        section.results.record(Run("open", system), Status.OK, {"phases": phases})
-        return section
-
-    def rendered_readme(self):
-        return page.render(self.out)[self.out / page.README]
-
-    def test_the_readme_shows_warm_servers_and_the_page_counts_every_failure(self):
-        self.finish_failovers()
-        self.record("zookeeper", [90, 80, 22, 20, 21])
-
-        self.assertIn("consumers, open | no result | 21.0 s |", self.rendered_readme())
-        self.assertIn("| 5 | 90.0 | 21.0 (20.0 to 22.0) | 6.0 (6.0 to 6.0) | 18 |", self.rendered_page())
-        self.assertIn(f"| {Failovers.TITLE} | roost 0.9.0 |", self.rendered_page())
-
-    def test_a_run_that_breaks_down_gets_no_time(self):
-        self.record("current", [5, 5, 5, 5], is_complete=False, current_ms=None)
-
-        self.assertIn("open | deployment 4 incomplete after 100 s |", self.rendered_readme())
-
-    def test_lost_sessions_are_shown_and_reported(self):
-        section = self.record("current", [5, 5, 5], lost_sessions=2, left_to_expire=1)
-
-        self.assertIn("open | 5.0 s (2 sessions lost", self.rendered_readme())
-        self.assertLessEqual({"lost sessions: open", "left to expire: open"}, set(section.problems()))
+        for times in ("2.0 (1.0 to 3.0)", "1.0 (0.5 to 1.5)", "3.0 (2.0 to unfinished)"):
+            self.assertIn(f"| {times}; 27 failed requests, 9 lost sessions |", self.rendered(page.README))
+        self.assertIn("logins: 2.0 | ZooKeeper 3.9.0, reading names: 1.0 |", self.rendered(page.COMPARED))
 
 
 if __name__ == "__main__":

@@ -1,143 +1,98 @@
-"""Providers that are all replaced while many consumers watch them, measured by deploy.py."""
+"""Providers that are all replaced at once while consumers watch, measured by deploy.py."""
 
-from functools import partial
+import dataclasses
+import time
 from typing import ClassVar
 
 import deploy
 
-from .programs import CURRENT, PREVIOUS
-from .results import Figures, Run
-from .running import Bench, Clusters, run_in_sequence, take_turns
+from .results import Figures
 from .section import Section, Sizes
-from .tables import NO_RESULT, Table, system_name
+from .systems import ROOST, ROOST_HTTP, ROOST_SECURED, ZOOKEEPER, Bench, System
+from .tables import Metric, Table
 
-# The server and the protocol of each column.
-SERIES = {
-    "roost": (CURRENT, "http"),
-    "previous roost": (PREVIOUS, "http"),
-    "roost as zookeeper": (CURRENT, "zookeeper"),
-    "zookeeper": ("zookeeper", "zookeeper"),
-    "roost as etcd": (CURRENT, "etcd"),
-    "etcd": ("etcd", "etcd"),
-}
-PROTOCOL_NAMES = {"http": "HTTP", "zookeeper": "ZooKeeper protocol", "etcd": "etcd API"}
+READING_NAMES = System(ZOOKEEPER, "zookeeper", "ZooKeeper {zookeeper}, reading names")
+READING_DATA = System(ZOOKEEPER, "curator", "ZooKeeper {zookeeper}, reading names and data")
 
-ONE_SERVICE = "one service"
-RESTART = "restart"
-LABELS = {
-    "small": "all at once",
-    "large": "all at once",
-    ONE_SERVICE: "one service, rolling with drains",
-    RESTART: "all servers restart",
-}
-# One run is too noisy to compare these cells.
-REPEATED_TEST = "large"
-REPEATED_SERIES = ("roost", "previous roost", "zookeeper")
-ROUNDS = 3
+# How long the servers take to expire a client: its session timeout, and a tick of ZooKeeper.
+EXPIRY_S = 15 + 2
+
+TEST = "deployment"
+TIME = Metric("Replacing {providers:,} providers under {consumers:,} consumers (s)", TEST, "time_s", 1)
+FAILED = Metric("Failed requests in all deployments", TEST, "failed", is_total=True)
+LOST = Metric("Lost sessions in all deployments", TEST, "lost_sessions", is_total=True)
+MEMORY = Metric("Memory of the largest server after a deployment (MiB)", TEST, "memory_mib")
+CAPACITY_METRICS = (
+    Metric("CPU time to start {providers:,} providers and {consumers:,} consumers (s)", TEST, "start_cpu_s", 1),
+    Metric("Cores to keep them connected", TEST, "idle_cores", 2),
+    Metric("CPU time to replace a provider and tell its consumers (ms)", TEST, "cpu_ms_per_provider", 1),
+    MEMORY,
+)
 
 
-def count_lost_sessions(figures: Figures) -> int:
-    return sum(report["lost_sessions"] for report in figures.values())
+def summarize(phases: list[deploy.Report], providers: int) -> Figures:
+    """Returns the figures of a run. It has no time unless all phases are complete."""
+    figures: Figures = {
+        "failed": sum(sum(phase[kind].values()) for phase in phases for kind in ("timeouts", "errors")),
+        "lost_sessions": sum(phase["lost_sessions"] for phase in phases),
+        "left_to_expire": sum(phase["left_to_expire"] for phase in phases),
+        "memory_mib": phases[-1]["server_memory_mib"],
+        "idle_cores": phases[-1].get("idle_cores"),
+        "phases": phases,
+    }
+    if not phases[-1]["is_complete"]:
+        return figures | dict.fromkeys(("time_s", "cpu_s", "cpu_ms_per_provider", "start_cpu_s"))
 
-
-def count_failures(report: Figures) -> int:
-    """Returns how many attempts in a phase timed out, lost their connection or were rejected."""
-    return int(sum(report["timeouts"].values()) + sum(report["errors"].values()))
-
-
-def format_deployment(test: str, figures: Figures | None) -> str:
-    """Formats a run. Its `figures` are the reports of its phases, by name."""
-    if figures is None:
-        return NO_RESULT
-
-    for phase, report in figures.items():
-        if not report["is_complete"]:
-            return f"`{phase}` incomplete after {report['elapsed_ms'] / 1000:.0f} s"
-
-    # After a restart, the providers have to return too, although they are still listed.
-    report = figures["verify" if test == RESTART else "deploy"]
-    time_ms = report["elapsed_ms" if test == RESTART else "current_ms"]
-    counts = {"failed": count_failures(report), "expired": count_lost_sessions(figures)}
-    notes = ", ".join(f"{count:,} {name}" for name, count in counts.items() if count)
-    return f"{time_ms / 1000:.1f} / {report['server_cpu_ms'] / 1000:.1f}" + (f" ({notes})" if notes else "")
-
-
-def format_rounds(test: str, rounds: list[Figures]) -> str:
-    """Formats the round with the median time, and the range of the times. A round that went wrong is shown instead."""
-    for figures in rounds:
-        if count_lost_sessions(figures) or not all(report["is_complete"] for report in figures.values()):
-            return format_deployment(test, figures)
-    if len(rounds) <= 1:
-        return format_deployment(test, rounds[0] if rounds else None)
-
-    rounds = sorted(rounds, key=lambda figures: figures["deploy"]["current_ms"])
-    fastest, *_, slowest = (figures["deploy"]["current_ms"] / 1000 for figures in rounds)
-    return f"{format_deployment(test, rounds[len(rounds) // 2])}; range {fastest:.1f} to {slowest:.1f}"
+    start, deployment, _ = phases
+    return figures | {
+        "time_s": deployment["current_ms"] / 1000,
+        "cpu_s": deployment["server_cpu_ms"] / 1000,
+        "cpu_ms_per_provider": round(deployment["server_cpu_ms"] / providers, 2),
+        "start_cpu_s": start["server_cpu_ms"] / 1000,
+    }
 
 
 class Deployments(Section):
     NAME = "deploy"
-    TITLE = "Providers × consumers"
-    # Each test has a number of providers and a number of consumers.
-    FULL: ClassVar[Sizes] = {
-        "tests": {"small": [3_000, 2_000], "large": [6_000, 4_000], ONE_SERVICE: [1_000, 200], RESTART: [6_000, 4_000]},
-        "batch_percent": 25,
-        "limit_s": 90,
-    }
-    QUICK: ClassVar[Sizes] = {"tests": {ONE_SERVICE: [8, 4], RESTART: [40, 10]}, "batch_percent": 50, "limit_s": 60}
+    TITLE = "Mass deployment"
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {TEST: (ROOST_HTTP, ROOST_SECURED, READING_NAMES, READING_DATA)}
+    METRICS = (
+        TIME,
+        Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1),
+        MEMORY,
+        FAILED,
+        LOST,
+        Metric("Providers left to expire in all deployments", TEST, "left_to_expire", is_total=True),
+    )
+    # The clients are idle for one interval between heartbeats.
+    FULL: ClassVar[Sizes] = {"rounds": 3, "providers": 1_800, "consumers": 1_200, "idle_s": 3.75, "warm_up_s": 80}
+    QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 60, "consumers": 20, "idle_s": 0.5, "warm_up_s": 0}
 
-    def plan(self) -> list[Run]:
-        runs = [Run(test, name) for test in self.sizes["tests"] for name in SERIES]
-        if REPEATED_TEST in self.sizes["tests"]:
-            for number in range(2, ROUNDS + 1):
-                runs += [Run(REPEATED_TEST, name, number) for name in take_turns(REPEATED_SERIES, number)]
-        return runs
-
-    def measure(self, bench: Bench, runs: list[Run]) -> None:
-        run_in_sequence(self.results, runs, partial(self.measure_run, bench))
-
-    def measure_run(self, bench: Bench, run: Run, _: Clusters) -> Figures:
-        providers, consumers = self.sizes["tests"][run.test]
-        options = [f"--consumers={consumers}", f"--limit={self.sizes['limit_s']}s"]
-        if run.test == ONE_SERVICE:
-            options += [f"--batch-percent={self.sizes['batch_percent']}", "--drain"]
-
-        system, protocol = SERIES[run.system]
-        deployment = deploy.Deployment(
-            server="roost" if system in bench.binaries else system,
-            protocol=protocol,
-            binary=bench.binaries.get(system, bench.binaries[CURRENT]),
-            # The current binary provides the clients for all systems, so that only the servers differ.
-            generator=bench.binaries[CURRENT],
-            options=options,
-            providers=providers,
-            service_size=providers if run.test == ONE_SERVICE else deploy.SERVICE_SIZE,
-            restart="after" if run.test == RESTART else None,
-            directory=bench.scratch,
+    def run_clients(self, bench: Bench, system: System, deployments: int, idle_s: float) -> list[deploy.Report]:
+        deployment = dataclasses.replace(
+            bench.deployment(system),
+            options=[f"--consumers={self.sizes['consumers']}", "--limit=60s"],
+            providers=self.sizes["providers"],
+            deployments=deployments,
+            idle_s=idle_s,
+            should_deregister=True,
         )
-        return {report["phase"]: report for report in deploy.run(deployment)}
+        phases = list(deploy.run_clients(bench.cluster(system), deployment))
+        if not phases[-1]["is_complete"]:
+            time.sleep(EXPIRY_S)
+        return phases
 
-    def table(self) -> Table:
-        header = [""]
-        for system, protocol in SERIES.values():
-            name = system_name(self.results.setup, system)
-            header.append(name if system == protocol else f"{name}, {PROTOCOL_NAMES[protocol]}")
+    def warm_up(self, bench: Bench, system: System) -> None:
+        self.run_clients(bench, system, deployments=1 if system.server == ROOST else 2, idle_s=0)
 
-        table = [header]
-        for test, (providers, consumers) in self.sizes["tests"].items():
-            cells = [format_rounds(test, self.results.rounds(test, name)) for name in SERIES]
-            table.append([f"{providers:,} × {consumers:,}, {LABELS[test]}", *cells])
-        return table
+    def measure(self, bench: Bench, test: str, system: System) -> Figures:
+        idle_s = self.sizes["idle_s"] if system.server == ROOST else 0
+        return summarize(self.run_clients(bench, system, deployments=1, idle_s=idle_s), self.sizes["providers"])
 
-    def problems(self) -> list[str]:
-        problems = super().problems()
-        for run in self.plan():
-            figures = self.results.figures(run)
-            if not figures or SERIES[run.system][0] != CURRENT:
-                continue
 
-            if not all(report["is_complete"] for report in figures.values()):
-                problems.append(f"incomplete: {run}")
-            if count_lost_sessions(figures):
-                problems.append(f"lost sessions: {run}")
-        return problems
+def capacity_table(section: Section) -> Table:
+    table = [["", "Open", "Secured"]]
+    for metric in CAPACITY_METRICS:
+        cells = [section.cell(metric, system) for system in (ROOST_HTTP, ROOST_SECURED)]
+        table.append([metric.label.format(**section.sizes), *cells])
+    return table

@@ -9,19 +9,20 @@ import json
 import tempfile
 import time
 from collections.abc import Iterator
-from functools import partial
 from typing import Any, ClassVar
 
 import failover
 from failover import ensemble  # type: ignore[attr-defined]
 
-from .programs import CURRENT, VERSIONS
-from .results import Figures, Run
-from .running import Bench, Clusters, run_in_sequence, take_turns
+from .library_failover import connect_to_leader
+from .results import Figures
 from .section import Section, Sizes
-from .tables import Comparison, Table, format_spread, system_name, values_by_version
+from .systems import REAL_ETCD, REAL_ZOOKEEPER, ROOST, Bench, System
+from .tables import Metric
 
-PEERS = ("zookeeper", "etcd")
+ROOST_NODES = System(ROOST, "zookeeper", "roost")
+AT_FOLLOWER = "client at a follower"
+AT_LEADER = "library at the leader"
 # What happens to the leader, by its name in failover.py.
 FAULTS = {"killed": "is killed", "stopped": "shuts down gracefully", "silent": "hangs"}
 
@@ -83,8 +84,8 @@ class EtcdEnsemble(ensemble.Etcd):  # type: ignore[misc]
 def start_cluster(bench: Bench, system: str) -> Iterator[Any]:
     """Runs three servers with their default settings."""
     with tempfile.TemporaryDirectory(dir=bench.scratch) as directory:
-        if system in VERSIONS:
-            cluster = ensemble.Roost(directory, True, bench.binaries[system])
+        if system == ROOST:
+            cluster = ensemble.Roost(directory, True, bench.binary)
         else:
             cluster = (EtcdEnsemble if system == "etcd" else ensemble.ZooKeeper)(directory, True)
 
@@ -96,44 +97,34 @@ def start_cluster(bench: Bench, system: str) -> Iterator[Any]:
             cluster.reserved.release()
 
 
-def measure_run(bench: Bench, run: Run, clusters: Clusters) -> Figures:
-    cluster = clusters.get(run.system, partial(start_cluster, bench, run.system))
-
+def measure_pause_ms(cluster: Any, fault: str, client_type: Any) -> float:
     # ensemble.py takes a graceful shutdown for a crash, and prints the server's log.
     with contextlib.redirect_stderr(io.StringIO()):
-        pause_s = failover.measure(cluster, run.test, EtcdClient if run.system == "etcd" else failover.Client)
-    return {"pause_ms": round(pause_s * 1000, 1)}
+        return round(float(failover.measure(cluster, fault, client_type)) * 1000, 1)
 
 
 class Failovers(Section):
     NAME = "failover"
-    TITLE = "Pause in writes (ms) when the leader"
-    FULL: ClassVar[Sizes] = {"rounds": 5, "peer_rounds": 3}
-    QUICK: ClassVar[Sizes] = {"rounds": 1, "peer_rounds": 1}
+    TITLE = "Failover"
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {
+        AT_FOLLOWER: (ROOST_NODES, REAL_ZOOKEEPER, REAL_ETCD),
+        AT_LEADER: (ROOST_NODES,),
+    }
+    METRICS = (
+        *(Metric(f"Pause when the leader {label} (ms)", AT_FOLLOWER, fault) for fault, label in FAULTS.items()),
+        Metric("Pause when the leader hangs, and is the caller's own node (ms)", AT_LEADER, "silent"),
+    )
+    FULL: ClassVar[Sizes] = {"rounds": 3}
+    QUICK: ClassVar[Sizes] = {"rounds": 1}
+    # A server that has been killed comes back cold anyway.
+    USES_WARM_CLUSTERS = False
+    RUN_TIMEOUT_S = 120
 
-    def plan(self) -> list[Run]:
-        runs = []
-        for number in range(1, self.sizes["rounds"] + 1):
-            systems = take_turns(self.versions, number)
-            if number <= self.sizes["peer_rounds"]:
-                systems += PEERS
-            runs += [Run(fault, system, number) for fault in FAULTS for system in systems]
-        return runs
+    def measure(self, bench: Bench, test: str, system: System) -> Figures:
+        with start_cluster(bench, system.server) as cluster:
+            if test == AT_LEADER:
+                client = connect_to_leader(cluster)
+                return {"silent": measure_pause_ms(cluster, "silent", lambda _: client)}
 
-    def measure(self, bench: Bench, runs: list[Run]) -> None:
-        run_in_sequence(self.results, runs, partial(measure_run, bench))
-
-    def table(self) -> Table:
-        systems = (CURRENT, *PEERS)
-        table = [["", *(system_name(self.results.setup, system) for system in systems)]]
-
-        for fault, label in FAULTS.items():
-            pauses = [[figures["pause_ms"] for figures in self.results.rounds(fault, system)] for system in systems]
-            table.append([label, *(format_spread(values, 0) for values in pauses)])
-        return table
-
-    def comparisons(self) -> list[Comparison]:
-        return [
-            Comparison(f"Pause when the leader {label} (ms)", values_by_version(self.results, fault, "pause_ms"))
-            for fault, label in FAULTS.items()
-        ]
+            client_type = EtcdClient if system == REAL_ETCD else failover.Client
+            return {fault: measure_pause_ms(cluster, fault, client_type) for fault in FAULTS}

@@ -5,27 +5,22 @@ programs and the machine. Each attempt at a run then appends one line, and no li
 """
 
 import dataclasses
-import enum
 import json
 import pathlib
 import re
+import statistics
 import time
 from typing import Any
 
-Figures = dict[str, Any]
+from .calibration import SPEED_FACTOR_MAX, speed_factor
 
-# The number of attempts at a run. A run is never repeated because its figures are bad.
-ATTEMPTS_MAX = 3
+Figures = dict[str, Any]
+Attempt = dict[str, Any]
+
+# How often an invalid run is measured in all. A run is never repeated because its figures are bad.
+ATTEMPTS_MAX = 2
 # The directories of an absolute path, which say nothing to the readers of an error message.
 DIRECTORIES = re.compile(r"(?<![\w:/])/(?:[^\s/'\"]+/)+")
-
-
-class Status(str, enum.Enum):
-    OK = "ok"
-    # The run has figures, but a lack of CPU time may have caused them.
-    OVERLOADED = "overloaded"
-    # The run has no figures.
-    FAILED = "failed"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -54,7 +49,7 @@ class Results:
     def __init__(self, path: pathlib.Path) -> None:
         self.path = path
         self.headers: list[dict[str, Any]] = []
-        self.attempts: dict[Run, list[dict[str, Any]]] = {}
+        self.attempts: dict[Run, list[Attempt]] = {}
 
         for line in self.read_complete_lines().splitlines():
             self.index(json.loads(line))
@@ -86,38 +81,46 @@ class Results:
         if differences:
             raise OtherSetupError(f"the results in {self.path} differ from this run in: {', '.join(differences)}")
 
-    def begin(self, setup: dict[str, Any], **details: object) -> None:
-        """Appends a header. Unlike `setup`, the `details` may differ from those of earlier ones."""
+    def begin(self, setup: dict[str, Any]) -> None:
+        """Appends a header."""
         self.check_setup(setup)
 
         self.path.parent.mkdir(parents=True, exist_ok=True)
         with self.path.open("ab") as file:
             file.truncate(len(self.read_complete_lines()))
-        self.append({"at": now(), "setup": setup, **details})
+        self.append({"at": now(), "setup": setup})
 
-    def record(self, run: Run, status: Status, figures: Figures) -> None:
-        """Appends an attempt. The figures of a failed one consist of its `error`."""
-        if status is Status.FAILED:
-            figures = {"error": DIRECTORIES.sub("", figures["error"])}
+    def record(self, run: Run, figures: Figures, loops_ms: list[float]) -> None:
+        """Appends an attempt, with the times of the calibration loop if its figures depend on them."""
+        self.append({**dataclasses.asdict(run), "at": now(), "loops_ms": loops_ms, "figures": figures})
 
-        attempt = len(self.attempts.get(run, [])) + 1
-        line = {**dataclasses.asdict(run), "attempt": attempt, "status": status.value, "at": now()}
-        self.append({**line, "commit": self.setup["commit"], "figures": figures})
+    def record_failure(self, run: Run, error: str) -> None:
+        self.append({**dataclasses.asdict(run), "at": now(), "error": DIRECTORIES.sub("", error)})
 
-    def count(self, run: Run, status: Status) -> int:
-        return sum(attempt["status"] == status for attempt in self.attempts.get(run, []))
+    def measured(self, run: Run) -> list[Attempt]:
+        return [attempt for attempt in self.attempts.get(run, []) if "figures" in attempt]
 
-    def is_due(self, run: Run) -> bool:
-        """Returns whether `run` needs an attempt.
+    def usual_loop_ms(self) -> float | None:
+        """Returns the median time of the loop. Repeats do not count, so they cannot move the standard."""
+        first_attempts = [attempt for run in self.attempts for attempt in self.measured(run)[:1]]
+        times = [time_ms for attempt in first_attempts for time_ms in attempt["loops_ms"]]
+        return statistics.median(times) if times else None
 
-        A run that has only failed stays due, so that resuming retries it after its cause is fixed.
-        """
-        return not self.count(run, Status.OK) and self.count(run, Status.OVERLOADED) < ATTEMPTS_MAX
+    def deviation(self, attempt: Attempt) -> float:
+        """Returns by what factor the machine's speed differed from its usual one."""
+        usual_ms = self.usual_loop_ms()
+        return speed_factor(statistics.mean(attempt["loops_ms"]), usual_ms) if usual_ms else 1
+
+    def is_invalid(self, run: Run) -> bool:
+        return min(map(self.deviation, self.measured(run)), default=1) > SPEED_FACTOR_MAX
+
+    def needs_repeat(self, run: Run) -> bool:
+        return self.is_invalid(run) and len(self.measured(run)) < ATTEMPTS_MAX
 
     def figures(self, run: Run) -> Figures | None:
-        """Returns the figures of the last attempt that has any."""
-        usable = [attempt for attempt in self.attempts.get(run, []) if attempt["status"] != Status.FAILED]
-        return usable[-1]["figures"] if usable else None
+        """Returns the figures of the attempt in which the machine was closest to its usual speed."""
+        attempts = self.measured(run)
+        return min(attempts, key=self.deviation)["figures"] if attempts else None
 
     def rounds(self, test: str, system: str) -> list[Figures]:
         """Returns the figures of each round that has any."""

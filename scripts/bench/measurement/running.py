@@ -4,50 +4,20 @@ import contextlib
 import os
 import pathlib
 import signal
-import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
 
-from .results import Figures, Results, Run, Status
-
-# The longest run is a storm whose two halves both reach their time limit.
-RUN_TIMEOUT_S = 240
 # How long processes get to end in order, before they are killed.
 TERMINATE_S = 3
 POLL_INTERVAL_S = 0.05
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM)
-IDLE_SAMPLE_S = 2
+IDLE_SAMPLE_S = 0.25
 # The machine is idle if its CPUs are busy for at most this share of the time.
-IDLE_BUSY_SHARE_MAX = 0.1
-
-
-@dataclass(frozen=True)
-class Bench:
-    """The programs and the settings of this invocation."""
-
-    # The roost binaries, by the names in `programs.VERSIONS`.
-    binaries: dict[str, pathlib.Path]
-    suite: pathlib.Path | None
-    # The root of the repository, or the directory that receives the results in its place.
-    out: pathlib.Path
-    # A directory on the disk that is measured. It is removed at the end.
-    scratch: pathlib.Path
-    fault_jobs: int
-    link_jobs: int
+IDLE_BUSY_SHARE_MAX = 0.2
 
 
 def log(message: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {message}", flush=True)
-
-
-def record(results: Results, run: Run, status: Status, figures: Figures) -> None:
-    """Stores an attempt, and prints its main figures."""
-    results.record(run, status, figures)
-
-    shown = [f"{name}={round(value, 3)}" for name, value in figures.items() if isinstance(value, int | float)]
-    log(f"{results.path.stem}: {run}: {status.value} {figures.get('error') or ' '.join(shown)}".rstrip())
 
 
 def take_turns(systems: Sequence[str], round_number: int) -> list[str]:
@@ -63,17 +33,16 @@ def read_cpu_ticks() -> tuple[int, int]:
     return sum(ticks) - idle - waiting_for_io, sum(ticks)
 
 
-def wait_until_idle(timeout_s: float) -> float:
-    """Returns the share of the time that the CPUs were busy in the last sample."""
+def wait_until_idle(timeout_s: float) -> None:
     deadline = time.monotonic() + timeout_s
     while True:
         busy_before, total_before = read_cpu_ticks()
         time.sleep(IDLE_SAMPLE_S)
         busy, total = read_cpu_ticks()
 
-        share = (busy - busy_before) / (total - total_before)
+        share = (busy - busy_before) / max(total - total_before, 1)
         if share <= IDLE_BUSY_SHARE_MAX or time.monotonic() > deadline:
-            return round(share, 3)
+            return
 
 
 def read_parents() -> dict[int, int]:
@@ -123,18 +92,6 @@ def handle_stop_signals(handler: Callable[..., None]) -> None:
         signal.signal(number, handler)
 
 
-@contextlib.contextmanager
-def on_interrupt(event: threading.Event) -> Iterator[None]:
-    """Makes a stop signal set `event`, and postpones its usual effect until the block has ended."""
-    handle_stop_signals(lambda *_: event.set())
-    try:
-        yield
-    finally:
-        handle_stop_signals(interrupt)
-        if event.is_set():
-            interrupt()
-
-
 class RunTimeout(BaseException):
     """A run has missed its deadline. The clients retry after an OSError, such as TimeoutError."""
 
@@ -152,37 +109,3 @@ def time_limit(seconds: int) -> Iterator[None]:
         yield
     finally:
         signal.alarm(0)
-
-
-class Clusters:
-    """Clusters that start when a run first needs them, and keep running for the later runs."""
-
-    def __init__(self) -> None:
-        self.stack = contextlib.ExitStack()
-        self.running: dict[str, Any] = {}
-
-    def get(self, name: str, start: Callable[[], contextlib.AbstractContextManager[Any]]) -> Any:
-        if name not in self.running:
-            self.running[name] = self.stack.enter_context(start())
-        return self.running[name]
-
-    def close(self) -> None:
-        self.running.clear()
-        self.stack.close()
-
-
-def run_in_sequence(
-    results: Results, runs: Iterable[Run], measure: Callable[[Run, Clusters], Figures], limit_s: int = RUN_TIMEOUT_S
-) -> None:
-    """Measures and records `runs`, one at a time. After a failure, the next run gets new clusters."""
-    with contextlib.closing(Clusters()) as clusters:
-        for run in runs:
-            try:
-                with time_limit(limit_s):
-                    figures = measure(run, clusters)
-            # The older scripts report their failures with SystemExit.
-            except (Exception, SystemExit, RunTimeout) as err:  # noqa: BLE001
-                record(results, run, Status.FAILED, {"error": str(err) or type(err).__name__})
-                clusters.close()
-            else:
-                record(results, run, Status.OK, figures)

@@ -1,24 +1,33 @@
 """The interface between measure.py and its sections."""
 
 import abc
+import math
 from typing import Any, ClassVar
 
-from .programs import measured_versions
-from .results import Results, Run
-from .running import Bench
-from .tables import Comparison, Table
+from .results import Figures, Results, Run
+from .running import take_turns
+from .systems import ROOST, Bench, System
+from .tables import NO_RESULT, Metric, Table
 
 Sizes = dict[str, Any]
 
 
 class Section(abc.ABC):
-    """A benchmark with its raw results. Only `measure` depends on anything but these results."""
+    """A benchmark with its raw results. Its tables depend on nothing but these results."""
 
     NAME: str
     # The first cell of the section's table, by which the table is found in the page.
-    TITLE: str | None = None
+    TITLE: str
+    # The systems that take part in each test. The first test has all of them.
+    TESTS: ClassVar[dict[str, tuple[System, ...]]]
+    METRICS: tuple[Metric, ...] = ()
     FULL: ClassVar[Sizes]
     QUICK: ClassVar[Sizes]
+
+    # Whether the runs use the warm clusters of the bench, or start their own.
+    USES_WARM_CLUSTERS = True
+    DEPENDS_ON_SPEED = True
+    RUN_TIMEOUT_S = 300
 
     def __init__(self, results: Results) -> None:
         self.results = results
@@ -28,34 +37,65 @@ class Section(abc.ABC):
         return dict(self.results.setup["sizes"])
 
     @property
-    def versions(self) -> list[str]:
-        return measured_versions(self.results.setup)
+    def systems(self) -> dict[str, System]:
+        return {system.name: system for systems in self.TESTS.values() for system in systems}
 
     @abc.abstractmethod
+    def measure(self, bench: Bench, test: str, system: System) -> Figures:
+        """Makes one run. A figure is None if the system did not finish the work in time."""
+
+    def warm_up(self, bench: Bench, system: System) -> None:
+        """Puts the load on a system once, without measuring it."""
+        self.measure(bench, next(iter(self.TESTS)), system)
+
+    def rest_s(self) -> float:
+        """Returns for how long after a run its servers still have work to do."""
+        return 0
+
     def plan(self) -> list[Run]:
         """Returns all runs of the section, in order."""
+        return [
+            Run(test, name, number)
+            for test, systems in self.TESTS.items()
+            for number in range(1, self.sizes["rounds"] + 1)
+            for name in take_turns([system.name for system in systems], number)
+        ]
 
-    @abc.abstractmethod
-    def measure(self, bench: Bench, runs: list[Run]) -> None:
-        """Makes one attempt at each of `runs`, and records it."""
+    def heading(self, system: System) -> str:
+        return system.heading.format(**self.results.setup)
+
+    def values(self, metric: Metric, system: System) -> list[float]:
+        """Returns the value of each round, or nothing unless all rounds have been measured."""
+        rounds = self.results.rounds(metric.test, system.name)
+        if not rounds or len(rounds) < self.sizes["rounds"]:
+            return []
+        return [math.inf if figures[metric.figure] is None else figures[metric.figure] for figures in rounds]
+
+    def cell(self, metric: Metric, system: System) -> str:
+        if system not in self.TESTS[metric.test]:
+            return ""
+        values = self.values(metric, system)
+        return metric.cell(values) if values else NO_RESULT
 
     def table(self) -> Table:
         """Returns the table, in which the page replaces the first cell with `TITLE`."""
-        return []
+        systems = self.systems.values()
+        table = [["", *map(self.heading, systems)]]
+        for metric in self.METRICS:
+            table.append([metric.label.format(**self.sizes), *(self.cell(metric, system) for system in systems)])
+        return table
 
-    def comparisons(self) -> list[Comparison]:
-        """Returns the figures in which roost must not be slower than its releases."""
-        return []
+    def losses(self, metric: Metric) -> Table:
+        """Returns the columns of roost that another system beats, grouped by the systems that do."""
+        values = {system: found for system in self.systems.values() if (found := self.values(metric, system))}
+        costs = {system: metric.cost(found) for system, found in values.items()}
 
-    def due_runs(self) -> list[Run]:
-        return [run for run in self.plan() if self.results.is_due(run)]
+        def describe(system: System) -> str:
+            return f"{self.heading(system).removeprefix('roost, ')}: {metric.format(metric.summarize(values[system]))}"
 
-    def is_complete(self) -> bool:
-        """Returns whether every run has been attempted."""
-        return bool(self.results.setup) and all(run in self.results.attempts for run in self.plan())
-
-    def problems(self) -> list[str]:
-        """Returns the reasons why the results should not be published as they are."""
-        missing = [f"no result for {run}" for run in self.plan() if not self.results.figures(run)]
-        slower = [f"slower than a release: {figure.label}" for figure in self.comparisons() if figure.is_slower()]
-        return missing + slower
+        beaten: dict[str, list[str]] = {}
+        for system, cost in costs.items():
+            winners = [describe(other) for other in costs if other.server != ROOST and costs[other] < cost]
+            if system.server == ROOST and winners:
+                beaten.setdefault("; ".join(winners), []).append(describe(system))
+        return [[metric.label.format(**self.sizes), "; ".join(own), others] for others, own in beaten.items()]

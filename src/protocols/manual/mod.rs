@@ -128,8 +128,8 @@ macro_rules! files {
 /// The files that pages embed or link to. The site serves them by file name, without their
 /// directories.
 static FILES: &[Asset] = files! {
-    "docs/console.png" "docs/design.svg" "docs/concepts.svg" "docs/storm.svg"
-    "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg" "docs/warm-storm.svg"
+    "docs/console.png" "docs/design.svg" "docs/concepts.svg"
+    "docs/FAULTS.svg" "docs/FAULTS.jsonl" "docs/partition.svg"
     "src/protocols/manual/web/search.js" "src/protocols/manual/web/style.css"
     "config/node.toml" "config/cluster-3/1.toml" "config/nginx-upstream.conf.j2"
     "config/envoy-endpoints.json.j2"
