@@ -37,7 +37,7 @@ class MemoryGrowth(Section):
     NAME = "growth"
     TITLE = "Deployments so far"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {NAME: (ROOST_HTTP,)}
-    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 3_000, "consumers": 100, "deployments": 50, "per_row": 5}
+    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 50, "per_row": 5}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 4, "per_row": 2}
     USES_WARM_CLUSTERS = False
     DEPENDS_ON_SPEED = False

@@ -27,7 +27,7 @@ class Section(abc.ABC):
     # Whether the runs use the warm clusters of the bench, or start their own.
     USES_WARM_CLUSTERS = True
     DEPENDS_ON_SPEED = True
-    RUN_TIMEOUT_S = 300
+    RUN_TIMEOUT_S = 400
 
     def __init__(self, results: Results) -> None:
         self.results = results

@@ -100,7 +100,7 @@ class Throughput(Section):
         Metric("Stale reads at a follower right after a write (%)", STALE_READS, "stale_percent"),
         Metric("A change reaches half of {subscribers:,} subscribers (ms)", NOTIFICATION, "median_ms"),
     )
-    FULL: ClassVar[Sizes] = {"rounds": 3, "subscribers": 2_000, "warm_up_s": 50}
+    FULL: ClassVar[Sizes] = {"rounds": 3, "subscribers": 2_000, "warm_up_s": 80}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "subscribers": 30, "warm_up_s": 0}
 
     def warm_up(self, bench: Bench, system: System) -> None:
