@@ -241,6 +241,10 @@ pub fn evaluate_write(policies: &Policies, proposed: &WriteRequest<'_>) -> Verdi
     let is_parent = !is_ephemeral && data.is_none_or(<[u8]>::is_empty);
     let mut cached_claim = None;
     let mut mismatch = |rule: &Rule, side: Side| {
+        if !rule.has_registration_conditions() {
+            return None;
+        }
+
         let claim = cached_claim.get_or_insert_with(|| layouts.read_claim(path, data));
         if !is_parent || !claim.addresses.is_empty() {
             rule.mismatch(side, authority, claim)

@@ -9,6 +9,7 @@
 //! is always clear who wrote a value. When an override is set or removed, the leader finds the
 //! affected instances and proposes [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides).
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use serde_json::Value;
@@ -65,13 +66,15 @@ impl Tree {
         let is_new = incarnation.czxid == self.zxid;
         let is_owner = incarnation.owner == Some(writer) && !self.has_written_effect(path);
         let is_import = self.has(Feature::VerbatimJson) && self.is_from_other_site(path);
-        let is_mirror = self.has(Feature::EndpointCopies)
-            && !self.has_written_effect(path)
-            && self.layouts().is_endpoint_copy(path.as_str(), data.as_deref());
+        let is_mirror = || {
+            self.has(Feature::EndpointCopies)
+                && !self.has_written_effect(path)
+                && self.layouts().is_endpoint_copy(path.as_str(), data.as_deref())
+        };
         if !is_new
             && !is_owner
             && !is_import
-            && !is_mirror
+            && !is_mirror()
             && let Some(record) = self.effect_record(path)
         {
             own.restore(&record);
@@ -111,9 +114,14 @@ impl Tree {
     /// Returns whether [`Op::ApplyOverrides`](crate::types::Op::ApplyOverrides) would change
     /// anything for the znode at `path`.
     pub fn has_outdated_overrides(&self, path: &ZnodePath) -> bool {
+        self.is_behind_overlay(path, self.current_overlay(path).as_ref())
+    }
+
+    /// Returns whether the znode at `path` or its effect record differs from `overlay`.
+    fn is_behind_overlay(&self, path: &ZnodePath, overlay: Option<&Overlay>) -> bool {
         let current = self.effect_record(path);
 
-        match self.current_overlay(path) {
+        match overlay {
             Some(overlay) => {
                 !overlay.matches_record(current.as_ref()) || self.differs_from(path, &overlay.json)
             }
@@ -124,11 +132,12 @@ impl Tree {
     /// Updates the znode at `path` to reflect exactly the overrides and the drain that currently
     /// apply to it.
     pub(in crate::tree) fn apply_overrides(&mut self, path: &ZnodePath) {
-        if !self.has_outdated_overrides(path) {
+        let overlay = self.current_overlay(path);
+        if !self.is_behind_overlay(path, overlay.as_ref()) {
             return;
         }
 
-        let Some(overlay) = self.current_overlay(path) else {
+        let Some(overlay) = overlay else {
             self.remove_effect(path);
             return;
         };
@@ -255,7 +264,7 @@ impl Tree {
         entry: &StoredEntry<'_>,
         role: EntryRole,
     ) -> Vec<(String, Overrides)> {
-        let claim = self.layouts().read_claim(entry.path, entry.data);
+        let claim = LazyCell::new(|| self.layouts().read_claim(entry.path, entry.data));
         let is_confirmed = role == EntryRole::Instance;
 
         let mut by_precedence = BTreeMap::new();
