@@ -78,12 +78,13 @@ impl Tree {
     ///
     /// Takes O(identities · log lists + networks in lists).
     pub fn read_identities(&self, authority: &[AclId]) -> BTreeSet<AclId> {
+        // The superuser can also read a list that names no reader.
+        if may_subscribe_to_all(authority) {
+            return BTreeSet::from([superuser()]);
+        }
         let readers = &self.acls.readers;
         if readers.is_empty() {
             return BTreeSet::new();
-        }
-        if may_subscribe_to_all(authority) {
-            return BTreeSet::from([superuser()]);
         }
 
         let first = AclId::new("ip", "");
@@ -124,5 +125,14 @@ mod tests {
             release(&mut tree.acls, list);
         }
         assert!(tree.read_identities(&ann).is_empty());
+    }
+
+    #[test]
+    fn a_list_without_readers_distinguishes_the_superuser() {
+        let mut tree = Tree::new();
+        let list = intern(&mut tree.acls, vec![Acl::everyone(Perms::WRITE)]);
+
+        assert!(permits(&list, &[superuser()], Perms::READ) && !permits(&list, &[], Perms::READ));
+        assert_ne!(tree.read_identities(&[superuser()]), tree.read_identities(&[]));
     }
 }
