@@ -1,6 +1,6 @@
 //! Tracks, for each drain, which of this node's consumers have not been notified of it yet.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,8 @@ pub(crate) struct LocalDrainProgress {
 
 /// The delivery progress of one drain.
 struct PendingConsumers {
+    /// The path and creation zxid of the drained instance.
+    instance: (ZnodePath, Zxid),
     /// The transaction that started the drain.
     zxid: Zxid,
 
@@ -39,10 +41,10 @@ struct PendingConsumers {
 /// The drains that this node tracks. Protected by the subscriber lock.
 #[derive(Default)]
 pub(crate) struct Drains {
-    /// Keyed by the path and creation zxid of the drained instance.
-    waiting: HashMap<(ZnodePath, Zxid), PendingConsumers>,
-    /// The keys of `waiting`, oldest first.
-    order: VecDeque<(ZnodePath, Zxid)>,
+    /// The drains, numbered in the order in which they started.
+    waiting: BTreeMap<u64, PendingConsumers>,
+    /// The keys of `waiting`, by the path and creation zxid of the drained instance.
+    numbers: BTreeMap<(ZnodePath, Zxid), u64>,
 }
 
 impl Drains {
@@ -70,8 +72,12 @@ impl Drains {
             if events.iter().any(is_renewed) {
                 continue;
             }
-            self.waiting.retain(|(target, _), _| *target != path);
-            self.order.retain(|(target, _)| *target != path);
+
+            let incarnations = (path.clone(), Zxid(0))..=(path, Zxid(u64::MAX));
+            let ended = Vec::from_iter(self.numbers.range(incarnations).map(|(_, number)| *number));
+            for drain in ended.iter().filter_map(|number| self.waiting.remove(number)) {
+                self.numbers.remove(&drain.instance);
+            }
         }
 
         for event in events.iter().filter(|event| event.kind == EventKind::Created) {
@@ -79,15 +85,15 @@ impl Drains {
             let drain = event.data.as_deref().and_then(Drain::read);
             let Some(czxid) = drain.map(|drain| Zxid(drain.czxid)) else { continue };
             let key = (path, czxid);
-            if self.waiting.contains_key(&key) {
+            if self.numbers.contains_key(&key) {
                 // Only the drain's deadline has changed.
                 continue;
             }
 
-            if self.order.len() == DRAINS_MAX
-                && let Some(oldest) = self.order.pop_front()
+            if self.waiting.len() == DRAINS_MAX
+                && let Some((_, oldest)) = self.waiting.pop_first()
             {
-                self.waiting.remove(&oldest);
+                self.numbers.remove(&oldest.instance);
             }
 
             // Service streams learn about changes other than an instance's data through its health
@@ -122,28 +128,30 @@ impl Drains {
                 }
             }
 
-            self.order.push_back(key.clone());
-            let channels = notified;
-            let streams = streams.into_iter().collect();
-            let receipts = HashSet::new();
-            self.waiting
-                .insert(key, PendingConsumers { zxid, notified: 0, streams, channels, receipts });
+            let number = self.waiting.last_key_value().map_or(0, |(newest, _)| newest + 1);
+            self.numbers.insert(key.clone(), number);
+            let pending = PendingConsumers {
+                instance: key,
+                zxid,
+                notified: 0,
+                streams: streams.into_iter().collect(),
+                channels: notified,
+                receipts: HashSet::new(),
+            };
+            self.waiting.insert(number, pending);
         }
 
         debug_assert_eq!(
-            self.order.len(),
+            self.numbers.len(),
             self.waiting.len(),
-            "every tracked drain is in the eviction order exactly once"
+            "every tracked drain has exactly one number"
         );
     }
 
     /// Makes the drains that started at `zxid` wait for the receipts of the streams that send them,
     /// instead of for the delivery.
     pub(crate) fn await_receipts(&mut self, zxid: Zxid, receipts: &Receipts) {
-        for key in self.order.iter().rev() {
-            let Some(waiting) = self.waiting.get_mut(key).filter(|it| it.zxid == zxid) else {
-                return;
-            };
+        for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid == zxid) {
             waiting.receipts.extend(waiting.streams.iter().filter_map(|id| receipts.id(*id)));
             waiting.streams.retain(|id| receipts.id(*id).is_none());
         }
@@ -152,12 +160,9 @@ impl Drains {
     /// Makes the drains in `lists` that started after `since` wait for a receipt with `id`. Its
     /// client has just connected, and may have been away when they started. Cost: O(drains).
     pub(crate) fn await_late_receipt(&mut self, id: u64, since: Zxid, lists: &HashSet<&str>) {
-        for key in self.order.iter().rev() {
-            let Some(waiting) = self.waiting.get_mut(key).filter(|it| it.zxid > since) else {
-                return;
-            };
-
-            let is_subscribed = key.0.parent_str().is_some_and(|list| lists.contains(list));
+        for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid > since) {
+            let (path, _) = &waiting.instance;
+            let is_subscribed = path.parent_str().is_some_and(|list| lists.contains(list));
             if is_subscribed && waiting.receipts.len() < SUBSCRIPTIONS_MAX {
                 waiting.receipts.insert(id);
             }
@@ -166,8 +171,7 @@ impl Drains {
 
     /// Handles a receipt with `id` for the changes up to `zxid`. Cost: O(drains).
     pub(crate) fn on_receipt(&mut self, id: u64, zxid: Zxid) {
-        for key in &self.order {
-            let Some(waiting) = self.waiting.get_mut(key) else { continue };
+        for waiting in self.waiting.values_mut() {
             if waiting.zxid <= zxid && waiting.receipts.remove(&id) {
                 waiting.notified += 1;
             }
@@ -178,11 +182,7 @@ impl Drains {
     /// everything up to `upto`. It counts as notified of the drains in that range, which matters
     /// for polling clients. Cost: O(drains since `joined`).
     pub(crate) fn on_unsubscribe(&mut self, id: SubscriberId, joined: Zxid, upto: Zxid) {
-        for key in self.order.iter().rev() {
-            let Some(waiting) = self.waiting.get_mut(key) else { continue };
-            if waiting.zxid <= joined {
-                return;
-            }
+        for waiting in self.waiting.values_mut().rev().take_while(|it| it.zxid > joined) {
             let was_notified = waiting.zxid <= upto && waiting.streams.remove(&id);
             waiting.notified += u64::from(was_notified);
         }
@@ -198,7 +198,7 @@ impl Drains {
         channels: &ChannelTable,
         receipts: &Receipts,
     ) -> Option<LocalDrainProgress> {
-        let waiting = self.waiting.get_mut(&(path.clone(), czxid))?;
+        let waiting = self.waiting.get_mut(self.numbers.get(&(path.clone(), czxid))?)?;
         let zxid = waiting.zxid;
 
         // A consumer that has disconnected no longer needs to be notified.
