@@ -467,8 +467,8 @@ pub const REGISTRATION_UPDATES_MAX: usize = 64;
 /// wait.
 pub const PROBES_AT_ONCE_MAX: usize = 16;
 
-/// Maximum number of recent changes that are scanned for instances removed from a service. If there
-/// are more, the response contains the full list.
+/// Maximum number of changes in the cluster that a delta of a service can span. If there are more,
+/// the response contains the full list.
 pub const DELTA_CHANGES_MAX: usize = 8_192;
 /// Maximum number of service entries that one filtered request examines. The page then ends, and
 /// the next page resumes from there.

@@ -1,12 +1,15 @@
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::AffectedService;
+use super::{AffectedService, ServiceName};
 use crate::codec;
 use crate::limits::RING_OVERSIZED_MS_MAX;
-use crate::types::{Event, Stat, Zxid};
+use crate::types::{Event, Stat, Zxid, hash};
+
+/// The index key of a change that can affect any service.
+const ANY_SERVICE: u64 = 0;
 
 /// This node's recent changes, in zxid order.
 ///
@@ -19,6 +22,8 @@ pub struct Ring {
     /// The zxids of `changes`. A search of the changes themselves would miss the CPU's cache at
     /// each step.
     zxids: VecDeque<Zxid>,
+    /// The zxids of `changes`, by the hash of each service that they affect.
+    by_service: BTreeSet<(u64, Zxid)>,
     bytes: usize,
     floor: Zxid,
     last: Zxid,
@@ -37,6 +42,7 @@ impl Ring {
         Ring {
             changes: VecDeque::new(),
             zxids: VecDeque::new(),
+            by_service: BTreeSet::new(),
             bytes: 0,
             floor,
             last: floor,
@@ -84,6 +90,15 @@ impl Ring {
         Some(self.changes.range(start..))
     }
 
+    /// Returns the retained changes after `zxid` that may affect one of `services`, oldest first.
+    /// Takes O(log changes) for each service and each result.
+    pub fn affecting(&self, services: &[ServiceName], zxid: Zxid) -> Vec<Arc<Change>> {
+        let keys = services.iter().map(hash).chain([ANY_SERVICE]);
+        let found = keys.flat_map(|key| self.by_service.range((key, zxid)..=(key, Zxid(u64::MAX))));
+        let later: BTreeSet<Zxid> = found.map(|(_, at)| *at).filter(|at| *at > zxid).collect();
+        later.into_iter().filter_map(|at| self.get(at).cloned()).collect()
+    }
+
     /// Returns the change for `zxid`, or `None` if that transaction had no events or has been
     /// evicted. Takes O(log changes).
     pub fn get(&self, zxid: Zxid) -> Option<&Arc<Change>> {
@@ -107,6 +122,10 @@ impl Ring {
     fn evict_oldest(&mut self) -> Option<Arc<Change>> {
         let oldest = self.changes.pop_front()?;
         self.zxids.pop_front();
+        for entry in oldest.index_entries() {
+            self.by_service.remove(&entry);
+        }
+
         self.bytes -= oldest.bytes();
         self.floor = oldest.zxid();
         self.is_full = true;
@@ -124,6 +143,7 @@ impl Ring {
         self.advance(change.zxid());
         self.bytes += change.bytes();
         self.zxids.push_back(change.zxid());
+        self.by_service.extend(change.index_entries());
         self.changes.push_back(change);
 
         while self.changes.len() > 1
@@ -159,6 +179,7 @@ impl Ring {
             }
             self.bytes = bytes;
             self.zxids.push_front(change.zxid());
+            self.by_service.extend(change.index_entries());
             self.changes.push_front(Arc::new(change));
         }
     }
@@ -182,6 +203,8 @@ pub struct Change {
     pub(super) events: Vec<Event>,
     /// The service that each event affects. Empty if no event affects a service.
     pub(super) services: Vec<Option<AffectedService>>,
+    /// See [`Change::affecting_any_service`].
+    pub(super) affects_any_service: bool,
     /// A lazily filled cache of each event's encoding for znode streams.
     pub(super) encoded: OnceLock<Box<[OnceLock<Bytes>]>>,
     /// When this node published the change.
@@ -198,6 +221,7 @@ impl Change {
             zxid,
             events,
             services: Vec::new(),
+            affects_any_service: false,
             encoded: OnceLock::new(),
             published_ms: 0,
             is_spread: false,
@@ -208,6 +232,11 @@ impl Change {
     pub fn with_services(self, services: Vec<Option<AffectedService>>) -> Change {
         let has_any = services.iter().any(Option::is_some);
         Change { services: if has_any { services } else { Vec::new() }, ..self }
+    }
+
+    /// Makes [`Ring::affecting`] return the change for every service.
+    pub fn affecting_any_service(self) -> Change {
+        Change { affects_any_service: true, ..self }
     }
 
     /// Returns the transaction's zxid.
@@ -223,6 +252,12 @@ impl Change {
     /// Returns the service that the event at `index` affects, if any.
     pub fn affected_service(&self, index: usize) -> Option<&AffectedService> {
         self.services.get(index)?.as_ref()
+    }
+
+    /// Iterates over the change's entries in the ring's index of services.
+    fn index_entries(&self) -> impl Iterator<Item = (u64, Zxid)> {
+        let keys = self.services.iter().flatten().map(|affected| hash(&affected.service));
+        keys.chain(self.affects_any_service.then_some(ANY_SERVICE)).map(|key| (key, self.zxid))
     }
 
     /// Returns the cached encoding of the event at `index`. `encode` runs only for the first
@@ -398,5 +433,32 @@ mod tests {
         );
         assert_eq!(indexes(Selection::new(vec![0, 1, 2], 3)).len(), 3);
         assert_eq!(Selection::new(vec![0, 1, 2], 3), Selection::All);
+    }
+
+    #[test]
+    fn the_index_has_exactly_the_retained_changes_of_each_service() {
+        let [web, db] = ["web", "db"].map(|name| ServiceName::new("", name));
+        let of = |zxid, service: &ServiceName| {
+            let affected = AffectedService { service: service.clone(), is_list: false };
+            Change::new(Zxid(zxid), vec![event(Created, "/a")]).with_services(vec![Some(affected)])
+        };
+        let layout = Change::new(Zxid(5), vec![event(Deleted, "/roost/policies/layout/ours")]);
+
+        let mut ring = Ring::new(Zxid(2), 5, usize::MAX);
+        for change in [of(3, &db), of(4, &web), layout.affecting_any_service()] {
+            ring.push(Arc::new(change));
+        }
+        ring.prepend((Zxid(0), Zxid(2)), vec![of(1, &web), of(2, &db)], Zxid(0));
+
+        let found = |services: &[ServiceName], since| {
+            Vec::from_iter(ring.affecting(services, Zxid(since)).iter().map(|it| it.zxid().0))
+        };
+        assert_eq!(found(std::slice::from_ref(&web), 0), [1, 4, 5]);
+        assert_eq!(found(&[web, db], 1), [2, 3, 4, 5]);
+
+        for zxid in 6..=10 {
+            ring.push(change(zxid));
+        }
+        assert!(ring.by_service.is_empty());
     }
 }

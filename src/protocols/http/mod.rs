@@ -157,6 +157,8 @@ struct Inner {
     lists: ResponseCache<Bytes>,
     /// The first lists and the latest deltas of the streams of changes.
     service_events: Arc<ResponseCache<services::stream_events::EncodedEvent>>,
+    /// The instances in those deltas.
+    providers: services::provider_cache::ProviderCache,
     /// The latest events of the streams of complete lists.
     list_events: Arc<ResponseCache<services::list_stream::ListEvent>>,
 }
@@ -169,6 +171,7 @@ impl HttpServer {
         HttpServer(Arc::new(Inner {
             lists: ResponseCache::new(node.sessions().read_memory()),
             service_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
+            providers: ResponseCache::new(node.sessions().read_memory()),
             list_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
             node,
             meters: Meters::default(),

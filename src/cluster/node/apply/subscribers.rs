@@ -152,7 +152,12 @@ pub(super) fn changes_policy(events: &[Event], kind: Kind) -> bool {
 /// node and shared by all service subscribers.
 pub(crate) fn annotate_with_services(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
     let concerned = events.iter().map(|event| affected_service(layouts, event)).collect();
-    Change::new(zxid, events).with_services(concerned)
+    let change = Change::new(zxid, events).with_services(concerned);
+    if changes_policy(change.events(), Kind::Layout) {
+        change.affecting_any_service()
+    } else {
+        change
+    }
 }
 
 /// Returns the service that `event` affects, if any.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use roost_core::limits::DELTA_CHANGES_MAX;
 use roost_core::tree::Replay;
 use roost_core::types::{AclId, Code, Event, EventKind, KeyTxn, KeyTxnReply, ZnodePath, Zxid};
-use roost_core::watch::Change;
+use roost_core::watch::{Change, Ring, ServiceName};
 
 use crate::node::NodeWatching;
 use crate::node::apply::applier::Progress;
@@ -33,18 +33,35 @@ impl NodeWatching<'_> {
         since: Zxid,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Option<Vec<RecentChange>> {
-        let changes: Vec<Arc<Change>> = {
+        let select = |ring: &Ring| ring.since(since).into_iter().flatten().cloned().collect();
+        self.selected_events(since, select, is_wanted)
+    }
+
+    /// Like [`Self::events_since`], but examines only the transactions that may affect `services`.
+    pub fn service_events_since(
+        self,
+        services: &[ServiceName],
+        since: Zxid,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Option<Vec<RecentChange>> {
+        self.selected_events(since, |ring| ring.affecting(services, since), is_wanted)
+    }
+
+    fn selected_events(
+        self,
+        since: Zxid,
+        select: impl FnOnce(&Ring) -> Vec<Arc<Change>>,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Option<Vec<RecentChange>> {
+        let changes = {
             let subscribers = self.node.inner.applier.subscribers.lock();
             let ring = subscribers.hub.ring();
-            if since < ring.restored_permission_change() {
+            let is_too_old = ring.since(since)?.nth(DELTA_CHANGES_MAX).is_some();
+            if is_too_old || since < ring.restored_permission_change() {
                 return None;
             }
-            let changes = ring.since(since)?;
-            changes.take(DELTA_CHANGES_MAX + 1).cloned().collect()
+            select(ring)
         };
-        if changes.len() > DELTA_CHANGES_MAX {
-            return None;
-        }
 
         let mut events = Vec::new();
         for change in &changes {

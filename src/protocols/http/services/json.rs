@@ -1,8 +1,10 @@
 //! The JSON representation of a service, with its instances and consumers, and of changes to it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::Serialize;
+use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
 use roost_cluster::node::RecentChange;
@@ -12,6 +14,7 @@ use roost_core::registry::{Category, CheckedService, Health, Instance};
 use roost_core::types::{ClusterMode, Stat, ZnodePath, Zxid, map_of};
 
 use super::lazy_array::LazyArray;
+use super::provider_cache::{DeltaInstance, ProviderCache};
 use crate::services::Registered;
 use crate::services::discovery::delta::{Delta, RecentChanges};
 use crate::services::discovery::view::ListEntry;
@@ -278,7 +281,7 @@ pub(crate) struct ServiceDelta<'a> {
     pub(crate) full: bool,
     /// New and changed registrations, sorted by list and ID.
     #[schema(value_type = Vec<Provider>)]
-    upsert: LazyArray<'a, Provider>,
+    upsert: LazyArray<'a, UpsertedProvider>,
     /// New and changed registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
     /// The paths of deleted registrations.
@@ -299,15 +302,27 @@ pub(crate) struct ServiceDelta<'a> {
     sign: String,
 }
 
+#[derive(Serialize)]
+#[serde(untagged)]
+enum UpsertedProvider {
+    Shared(Arc<RawValue>),
+    Own(Box<Provider>),
+}
+
 impl<'a> ServiceDelta<'a> {
+    /// Computes a [`Delta`], and shares the JSON of its instances through `cache`.
     pub(crate) fn new(
         service: &'a ServiceView<'_>,
         since: Option<Zxid>,
         past: Option<&'a RecentChanges>,
         to: Zxid,
+        cache: Option<&ProviderCache>,
     ) -> ServiceDelta<'a> {
+        let mut budget = LabelBudget::default();
+        let read = |entry: &ListEntry<'a>| DeltaInstance::read(service, entry, cache, &mut budget);
         let Delta { is_full, changed, removed: gone, revision, checksum: sign } =
-            Delta::new(service, since, past, to);
+            Delta::new(service, since, past, to, read);
+
         let mut body = ServiceDelta {
             full: is_full,
             revision: revision.0,
@@ -324,8 +339,13 @@ impl<'a> ServiceDelta<'a> {
         }
 
         body.upsert = LazyArray::new(parsed.into_iter().map(move |(entry, instance)| {
-            let instance = instance.map_or_else(|| service.parse_again(&entry), |kept| *kept);
-            to_provider(entry.path, &entry.stat(), entry.health, instance)
+            let instance = match instance {
+                DeltaInstance::Shared(json) => return UpsertedProvider::Shared(json),
+                DeltaInstance::Parsed(instance) => *instance,
+                DeltaInstance::Dropped => service.parse_again(&entry),
+            };
+            let provider = to_provider(entry.path, &entry.stat(), entry.health, instance);
+            UpsertedProvider::Own(Box::new(provider))
         }));
         body.with_removals(gone)
     }

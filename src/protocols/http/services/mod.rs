@@ -12,6 +12,7 @@ pub(crate) mod list_stream;
 pub(crate) mod live;
 pub(crate) mod metadata;
 pub(crate) mod mirrors;
+pub(crate) mod provider_cache;
 pub(crate) mod prune;
 pub(crate) mod receipts;
 pub(crate) mod registrations;

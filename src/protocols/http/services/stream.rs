@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription};
 use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
-use roost_core::registry::{Layouts, List, health_record_target, native_directory};
+use roost_core::registry::{Layouts, health_record_target, native_directory};
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::Message;
@@ -349,10 +349,8 @@ impl ServicesStream {
         // Send deltas if the history reaches back far enough. Otherwise announce a reset.
         let oldest = self.services.iter().filter_map(|(_, since)| *since).min();
         let past = oldest.filter(|since| *since <= zxid).and_then(|since| {
-            let is_watched = |list: &List<'_>| {
-                self.services.iter().any(|(selection, _)| selection.includes_list(list))
-            };
-            RecentChanges::since(self.server.node(), &tree, since, is_watched).map(Arc::new)
+            let services = Vec::from_iter(self.services.iter().map(|(selection, _)| &**selection));
+            RecentChanges::since(self.server.node(), &tree, since, &services).map(Arc::new)
         });
         let gap = match oldest {
             Some(since) if since > zxid => Some(ResetReason::NotReached),
@@ -384,7 +382,8 @@ impl ServicesStream {
     /// Returns the next event about the service with `index`.
     fn event(&mut self, index: usize, tree: Arc<Tree>, to: Zxid) -> ServiceEvent {
         let (selection, since) = self.services[index].clone();
-        let visibility = self.visibility.get(&tree, &self.authority, &selection.namespace);
+        let services = self.services.iter().map(|(selection, _)| &**selection);
+        let visibility = self.visibility.get(&tree, &self.authority, services)[index];
         ServiceEvent { tree, authority: self.authority.clone(), visibility, selection, since, to }
     }
 

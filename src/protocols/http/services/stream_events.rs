@@ -44,7 +44,7 @@ impl CachedResponse for EncodedEvent {
 pub(super) struct ServiceEvent {
     pub(super) tree: Arc<Tree>,
     pub(super) authority: Arc<[AclId]>,
-    /// A hash of what the client can see in the service's namespace.
+    /// A hash of what the client can see of the service.
     pub(super) visibility: u64,
     pub(super) selection: Arc<Selection>,
     /// The zxid up to which the client has the service's changes, if it has its list.
@@ -72,7 +72,7 @@ impl ServiceEvent {
                     (position, (self.request_hash(None), service.version()), service.entry_count())
                 }
                 _ => {
-                    out.extend_from_slice(&self.encode(service, past).text);
+                    out.extend_from_slice(&self.encode(server, service, past).text);
                     return Ok(position);
                 }
             }
@@ -84,7 +84,7 @@ impl ServiceEvent {
                 let selections = slice::from_ref(&*self.selection);
                 let bytes = view::estimate_large_response_bytes(&self.tree, selections);
                 let cost = BuildCost { items, bytes: bytes * BUILD_MEMORY_FACTOR };
-                self.build(server, key, cost, |event| event.encode(event.view(), None)).await?
+                self.build(server, key, cost, None).await?
             }
         };
 
@@ -115,8 +115,7 @@ impl ServiceEvent {
         // The subscriber's mailbox limits the size of a delta, so it needs no reservation.
         let cost = BuildCost { items: changes.len(), bytes: 0 };
         let past = RecentChanges { changes, is_complete: true };
-        let encode = move |event: &ServiceEvent| event.encode(event.view(), Some(&past));
-        self.build(server, key, cost, encode).await
+        self.build(server, key, cost, Some(past)).await
     }
 
     fn view(&self) -> ServiceResult<'_> {
@@ -134,29 +133,36 @@ impl ServiceEvent {
         server: &HttpServer,
         key: (u64, u64),
         cost: BuildCost,
-        encode: impl FnOnce(&ServiceEvent) -> EncodedEvent + Send + 'static,
+        past: Option<RecentChanges>,
     ) -> Result<EncodedEvent, ServiceError> {
         let cache = &server.0.service_events;
         if cost.items <= SMALL_MAX {
-            return Ok(cache.insert(key, encode(self)));
+            return Ok(cache.insert(key, self.encode(server, self.view(), past.as_ref())));
         }
 
         let site = ClientNetwork::parse_lossy(client_address(&self.authority));
-        let event = self.clone();
-        let encode = Box::new(move || encode(&event));
+        let (event, owner) = (self.clone(), server.clone());
+        let encode = Box::new(move || event.encode(&owner, event.view(), past.as_ref()));
         // Box the future, because every stream would have to carry it.
         Box::pin(cache.clone().build_for_stream((server.node().clone(), site), key, cost, encode))
             .await
     }
 
     /// Encodes the event, which is empty if the service has not changed.
-    fn encode(&self, service: ServiceResult<'_>, past: Option<&RecentChanges>) -> EncodedEvent {
+    fn encode(
+        &self,
+        server: &HttpServer,
+        service: ServiceResult<'_>,
+        past: Option<&RecentChanges>,
+    ) -> EncodedEvent {
         let (selection, since, to) = (&*self.selection, self.since, self.to);
         let position = position_after(&service, to);
         let mut out = Vec::new();
 
+        // A complete list is cached as a whole.
+        let providers = past.map(|_| &server.0.providers);
         let delta = match (&service, past) {
-            (Ok(service), _) => ServiceDelta::new(service, since, past, to),
+            (Ok(service), _) => ServiceDelta::new(service, since, past, to, providers),
             (Err(err), Some(past)) if err.has_code(Code::NoNode) && past.is_complete => {
                 ServiceDelta::for_deleted_service(selection, since, to, &past.changes)
             }

@@ -9,6 +9,7 @@ use roost_cluster::node::Node;
 use roost_cluster::node::testing::{create, path, put, with_session};
 use roost_core::tree::looked_up;
 use roost_core::types::{Op, SessionId};
+use roost_core::watch::ServiceName;
 
 use super::TestApi;
 use crate::services::admin::drain_warning;
@@ -49,6 +50,21 @@ async fn a_delta_reads_only_the_changed_registrations() {
 
     assert_eq!((&delta["full"], &delta["upsert"][0]["id"]), (&json!(false), &json!("i1000")));
     assert!(lookups < 200, "{lookups} lookups");
+}
+
+#[tokio::test]
+async fn resuming_examines_no_change_of_another_service() {
+    let node = node_with_instances(1).await;
+    let since = node.local().zxid();
+    for n in 1..=5 {
+        node.submit_ok(SessionId::NONE, create(&format!("/services/other{n}"), "")).await;
+        register(&node, n).await;
+    }
+
+    let found =
+        node.watching().service_events_since(&[ServiceName::new("", "web")], since, |_| true);
+    let paths = Vec::from_iter(found.unwrap().iter().map(|change| change.path.to_string()));
+    assert_eq!(paths, Vec::from_iter((1..=5).map(instance_path)));
 }
 
 #[tokio::test]

@@ -5,11 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::{Node, RecentChange};
 use roost_core::policy::{self, Kind};
-use roost_core::registry::{Category, Instance, Layouts, List, health_record_target, is_etcd_path};
+use roost_core::registry::{Category, Layouts, List, health_record_target, is_etcd_path};
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
 
-use super::labels::LabelBudget;
 use super::selection::Selection;
 use super::view::{ListEntry, ServiceView};
 
@@ -17,12 +16,12 @@ use super::view::{ListEntry, ServiceView};
 ///
 /// A client updates its copy of the list by upserting the changed registrations and removing the
 /// deleted ones. Its copy then has the checksum `sign`.
-pub(crate) struct Delta<'a> {
+pub(crate) struct Delta<'a, T> {
     /// Whether this is the full list, which replaces the client's copy.
     pub(crate) is_full: bool,
     /// The new and changed registrations, sorted by list and ID. Each has its instance, or the
     /// reason that it could not be parsed.
-    pub(crate) changed: Vec<(ListEntry<'a>, Result<KeptInstance, String>)>,
+    pub(crate) changed: Vec<(ListEntry<'a>, Result<T, String>)>,
     /// The paths of the removed registrations. The value is true if the instance stopped sending
     /// heartbeats, and false if it was deregistered.
     pub(crate) removed: BTreeMap<&'a str, bool>,
@@ -32,10 +31,6 @@ pub(crate) struct Delta<'a> {
     /// The checksum of the list after applying the delta.
     pub(crate) checksum: u64,
 }
-
-/// An instance, or `None` if a large delta has left it to [`ServiceView::parse_again`] in order to
-/// save memory.
-type KeptInstance = Option<Box<Instance>>;
 
 /// The recent changes from which a delta is computed.
 #[derive(Clone, Debug)]
@@ -47,16 +42,19 @@ pub(crate) struct RecentChanges {
 }
 
 impl RecentChanges {
-    /// Collects the changes after `zxid` to the lists that satisfy `is_wanted`. Returns `None` if
+    /// Collects the changes after `zxid` to `services`, which must be resolved. Returns `None` if
     /// the node no longer retains them.
     pub(crate) fn since(
         node: &Node,
         tree: &Tree,
         zxid: Zxid,
-        is_wanted: impl Fn(&List<'_>) -> bool,
+        services: &[&Selection],
     ) -> Option<RecentChanges> {
-        let is_relevant = |event: &Event| is_needed_for_delta(event, tree.layouts(), &is_wanted);
-        let changes = node.watching().events_since(zxid, is_relevant)?;
+        let is_wanted = |list: &List<'_>| services.iter().any(|it| it.includes_list(list));
+        let is_relevant = |event: &Event| is_needed_for_delta(event, tree.layouts(), is_wanted);
+
+        let names = Vec::from_iter(services.iter().flat_map(|it| it.watched_names()));
+        let changes = node.watching().service_events_since(&names, zxid, is_relevant)?;
         Some(RecentChanges { changes, is_complete: false })
     }
 
@@ -87,7 +85,8 @@ impl RecentChanges {
             }
         };
 
-        let mut changes = node.watching().events_since(zxid, is_relevant)?;
+        let names = Vec::from_iter(selection.watched_names());
+        let mut changes = node.watching().service_events_since(&names, zxid, is_relevant)?;
         for change in &mut changes {
             if changes_membership(&change.path) {
                 return None;
@@ -139,8 +138,9 @@ pub(crate) fn is_layout_policy(path: &ZnodePath) -> bool {
     policy::parse_path(path.as_str()).is_some_and(|(kind, _)| kind == Kind::Layout)
 }
 
-impl<'a> Delta<'a> {
-    /// Computes the changes after `since`, up to and including `to`.
+impl<'a, T> Delta<'a, T> {
+    /// Computes the changes after `since`, up to and including `to`. `read` returns the instance
+    /// of a changed entry, or `None` if the selection leaves it out.
     ///
     /// The result is the full list if `since` or `past` is missing, or if the rules for which
     /// instances belong to the service may have changed. Runs in O(entries), or O(changes) if
@@ -150,7 +150,8 @@ impl<'a> Delta<'a> {
         since: Option<Zxid>,
         past: Option<&'a RecentChanges>,
         to: Zxid,
-    ) -> Delta<'a> {
+        mut read: impl FnMut(&ListEntry<'a>) -> Result<Option<T>, String>,
+    ) -> Delta<'a, T> {
         let selection = &service.selection;
         let is_between = |since: Zxid, zxid: Zxid| since < zxid && zxid <= to;
 
@@ -173,7 +174,6 @@ impl<'a> Delta<'a> {
         // Find the new and changed entries. With a complete history, only the entries that it
         // mentions have to be examined.
         let mut unlisted = Vec::new();
-        let mut budget = LabelBudget::default();
         let touched = baseline.filter(|(_, past)| past.is_complete).map(|(_, past)| {
             let mut paths = Vec::from_iter(past.paths());
             paths.sort_by_key(|&path| (path.parent_str(), path.name()));
@@ -192,18 +192,12 @@ impl<'a> Delta<'a> {
                 continue;
             }
 
-            let instance = service.instance(&entry).map(|shown| shown.instance);
-            if instance.as_ref().is_ok_and(|instance| !selection.matches(instance)) {
+            match read(&entry).transpose() {
+                Some(instance) => delta.changed.push((entry, instance)),
                 // The instance may have matched the selected group or label before this change.
-                if baseline.is_some() {
-                    unlisted.push((entry.path.as_str(), false));
-                }
-                continue;
+                None if baseline.is_some() => unlisted.push((entry.path.as_str(), false)),
+                None => {}
             }
-
-            let keep =
-                |instance: Instance| budget.admits(&instance.metadata).then(|| Box::new(instance));
-            delta.changed.push((entry, instance.map(keep)));
         }
 
         // Deleted registrations are no longer in the tree, so they come from the history.

@@ -60,8 +60,13 @@ impl Selection {
 
     /// Returns the watches needed to observe the selected instances. Call `resolve` first.
     pub(crate) fn watches(&self) -> Vec<Watched> {
+        self.watched_names().map(Watched::Service).collect()
+    }
+
+    /// Iterates over the names of the service and its applications. Call `resolve` first.
+    pub(super) fn watched_names(&self) -> impl Iterator<Item = ServiceName> {
         let names = [&self.service].into_iter().chain(&self.applications);
-        names.map(|name| Watched::Service(ServiceName::new(&self.namespace, name))).collect()
+        names.map(|name| ServiceName::new(&self.namespace, name))
     }
 
     /// Returns the error for a service that does not exist.
