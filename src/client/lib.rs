@@ -7,3 +7,5 @@ pub mod client;
 mod compat;
 pub mod sdk;
 pub mod zk_client;
+
+pub use roost_core::api;
