@@ -204,6 +204,8 @@ documents() {
 
     # A cluster from the Debian package.
     beside scripts/package-test.sh
+    # A release without its uploads. It compiles the SDK once more.
+    [ -z "$long" ] || beside scripts/package/dry-run.sh --program "$target/debug/roost"
     # The examples of the SDK, with the programs that the tests have built.
     beside scripts/examples.sh
     # scripts/clients/install.sh installs it.

@@ -19,5 +19,7 @@ packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 
 scripts/package.sh "$@" --out "$packages" deb tar crate sdk wheel npm chart "${image[@]}"
+tar --directory="$packages" --strip-components=1 --wildcards -xzf "$packages"/roost-*-linux-*.tar.gz '*/bin/roost'
+scripts/package-test/contents.sh "$packages/bin/roost" deb tar crate sdk wheel npm chart
 scripts/package-test/release.sh "$packages"
 scripts/package/publish.sh --dry-run "$packages" sdk wheel npm "${image[@]}" chart github
