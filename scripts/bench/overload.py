@@ -12,18 +12,19 @@ cases:
   open        6,000 providers are replaced under 4,000 consumers.
   secured     The same with TLS and a user for each service. Then all nodes restart.
   storm-zk, storm-zk-tls, storm-http, storm-etcd
-              10,000 clients connect at once, lose their connections, and return.
-  dead-lock   200 clients look up a service at a follower with a quarter of a core, each time on a
+              10,000 clients (4,000 with TLS) connect at once, lose their connections, and return.
+  dead-lock   200 clients send stale lookups to a follower with a quarter of a core, each time on a
               new connection. A lock holder that only used the leader dies. The follower also serves
               a probe and 40 sessions of 3 s, half of which reconnect for each heartbeat.
   readers     The same with 4,000 readers that keep their connections, and half a core.
-  newcomers   500 clients connect to a follower with a quarter of a core, which 64 readers keep busy.
+  newcomers   500 clients connect to a follower with half a core, which 64 readers keep busy.
   starved     19,900 Curator clients register while all nodes share a third of a core. Then a new
               cluster serves only the pings of as many sessions as got in.
 The last four require root, because they throttle the nodes with a cgroup.
 
 figures:
   cpu_s               The CPU time of all nodes. read_cpu_us and ping_us are the same per request.
+  client_cpu_s        The CPU time of `roost bench`, which competes with the nodes.
   lost                Sessions that expired although their client was alive.
   expired             All expired sessions, including those whose client gave up while opening them.
   copies              Attempts that started while another attempt of the request was still open.
@@ -62,7 +63,7 @@ CASES: dict[str, Callable[[Trial], Phases]] = {
     "open": partial(deployments.replace_providers, is_secure=False),
     "secured": partial(deployments.replace_providers, is_secure=True),
     "storm-zk": partial(storms.reconnect, protocol="zookeeper", clients=10_000),
-    "storm-zk-tls": partial(storms.reconnect, protocol="zookeeper", clients=10_000, is_secure=True),
+    "storm-zk-tls": partial(storms.reconnect, protocol="zookeeper", clients=4_000, is_secure=True),
     "storm-http": partial(storms.reconnect, protocol="http", clients=10_000),
     "storm-etcd": partial(storms.reconnect, protocol="etcd", clients=10_000),
     "dead-lock": partial(busy_node.read_beside_sessions, readers=200, cores=0.25, keeps_alive=False),

@@ -15,6 +15,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 SERVICE_PATH = "/v1/services/web"
+# Linearizable reads wait for the leader together, which lets the queues of a follower run empty.
+LOOKUP_PATH = f"{SERVICE_PATH}?consistency=stale"
 # A node shares its time between addresses, so the readers must not look like a single client.
 SOURCE_ADDRESSES = 250
 # Leaves the choice of a port to `connect`, which is faster. Python only names this option since 3.12.
@@ -37,7 +39,7 @@ class Readers:
     def __init__(self, address: str, count: int, network: str) -> None:
         host, port = address.split(":")
         self.server = (host, int(port))
-        self.request = f"GET {SERVICE_PATH} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode()
+        self.request = f"GET {LOOKUP_PATH} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode()
         self.poller = select.epoll()
         self.by_descriptor: dict[int, Reader] = {}
 

@@ -82,6 +82,7 @@ def await_phase(generator: subprocess.Popen[bytes], cluster: deploy.Cluster, pla
     figures = {
         "time_s": report["elapsed_ms"] / 1000,
         "cpu_s": cpu_s(cluster.pids) - cpu_before_s,
+        "client_cpu_s": report["client_cpu_us_per_op"] * report["ops"] / 1e6,
         "connected": report["ops"],
         "failed": sum(report["errors"].values()),
     }
