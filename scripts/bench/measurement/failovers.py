@@ -24,7 +24,8 @@ ROOST_NODES = System(ROOST, "zookeeper", "roost")
 AT_FOLLOWER = "client at a follower"
 AT_LEADER = "library at the leader"
 # What happens to the leader, by its name in failover.py.
-FAULTS = {"killed": "is killed", "stopped": "shuts down gracefully", "silent": "hangs"}
+# The shortest pause comes first, because a server that has just restarted can prolong it.
+FAULTS = {"stopped": "shuts down gracefully", "killed": "is killed", "silent": "hangs"}
 
 # An etcd follower does not resend a write that it has forwarded to a failed leader, and reports that
 # only after 7 s. The client gives up much sooner, so that the pause shows the election instead.
