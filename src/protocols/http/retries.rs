@@ -12,9 +12,8 @@
 //! | is rejected because of the state | here |
 
 use axum::body::to_bytes;
-use axum::extract::{FromRequestParts, Request, State};
+use axum::extract::{FromRequestParts, Request};
 use axum::http::{StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
@@ -23,6 +22,8 @@ use roost_core::tree::Guard;
 use roost_core::types::{Error, Feature, Op, SessionId, Zxid};
 
 use super::request::extract::{Fingerprint, IDEMPOTENCY_KEY, with_fingerprint};
+use super::request::front::RouteState;
+use super::request::layer::Next;
 use super::{Caller, HttpResult, HttpServer, ServiceError, answer};
 use crate::services::auth::Identified;
 use crate::services::stored_response::StoredResponse;
@@ -68,18 +69,17 @@ pub(super) fn stored<T: Serialize>(zxid: Zxid, body: &T) -> HttpResult {
 }
 
 /// The middleware that replays and stores responses.
-pub(super) async fn respond_once(
-    State(server): State<HttpServer>,
-    request: Request,
-    next: Next,
-) -> Response {
-    if request.method().is_safe() || !request.headers().contains_key(IDEMPOTENCY_KEY) {
+pub(super) async fn respond_once(route: &RouteState, request: Request, next: &Next) -> Response {
+    if !route.stores_responses
+        || request.method().is_safe()
+        || !request.headers().contains_key(IDEMPOTENCY_KEY)
+    {
         return next.run(request).await;
     }
-    Box::pin(respond_to_keyed(&server, request, next)).await.into_response()
+    Box::pin(respond_to_keyed(&route.server, request, next)).await.into_response()
 }
 
-async fn respond_to_keyed(server: &HttpServer, mut request: Request, next: Next) -> HttpResult {
+async fn respond_to_keyed(server: &HttpServer, mut request: Request, next: &Next) -> HttpResult {
     let node = server.node();
 
     // A request that may wait, such as a drain, has no fingerprint yet.

@@ -1,6 +1,5 @@
 use axum::Router;
 use axum::body::Bytes;
-use axum::middleware::from_fn_with_state;
 use utoipa::openapi::OpenApi;
 use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
 
@@ -10,7 +9,7 @@ use super::changes::{audit, deletions, edits, preview, undo};
 use super::cluster::{access, access_trial, backup, operation};
 use super::incidents::{history, overview};
 use super::policies::{blocks, mode, overrides, policy_trial, protection};
-use super::request::front::{Gate, RouteState, fallback, front};
+use super::request::front::{Gate, RouteState, fallback};
 use super::services::prune;
 use super::services::{
     discovery, drain, list, live, metadata, mirrors, receipts, registrations, stream, subscribers,
@@ -254,6 +253,9 @@ impl Routes<'_> {
         let gate = operator_gate.unwrap_or(Gate::Clients);
         let without_query =
             methods.1.paths.values().flat_map(openapi::methods_without_query).collect();
+        let mut items = methods.1.paths.values();
+        let has_writes =
+            items.any(|item| item.post.is_some() || item.put.is_some() || item.delete.is_some());
         let state = RouteState {
             server: server.clone(),
             meter,
@@ -261,18 +263,11 @@ impl Routes<'_> {
             is_operator_route: operates,
             gate,
             without_query,
+            stores_responses: has_writes && retries::stores_responses(&template(&methods)),
         };
 
-        let stores_responses = retries::stores_responses(&template(&methods));
-        let (schemas, paths, mut methods) = methods;
-        let has_writes = paths
-            .paths
-            .values()
-            .any(|item| item.post.is_some() || item.put.is_some() || item.delete.is_some());
-        if has_writes && stores_responses {
-            methods = methods.layer(from_fn_with_state(server.clone(), retries::respond_once));
-        }
-        (schemas, paths, methods.layer(from_fn_with_state(state, front)))
+        let (schemas, paths, methods) = methods;
+        (schemas, paths, methods.layer(state))
     }
 }
 

@@ -1,10 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use tokio::time::{Instant, timeout};
 
@@ -18,6 +17,7 @@ use roost_net::process::ConnectionClass;
 
 use super::extract::{SESSION, move_last_event_id, parse_query, with_fingerprint};
 use super::fields::from_query;
+use super::layer::Next;
 use super::read::NoParams;
 use super::{guards, login_expiry, origin};
 use crate::http::answer::{CLUSTER, NODE, ZXID, zxid_value};
@@ -47,6 +47,8 @@ pub(crate) struct RouteState {
     pub(crate) gate: Gate,
     /// The methods of this route that take no query parameters.
     pub(crate) without_query: Arc<[Method]>,
+    /// Whether its writes [store their responses](crate::http::retries).
+    pub(crate) stores_responses: bool,
 }
 
 /// The clients that may use a route when authentication is required.
@@ -229,7 +231,7 @@ fn can_challenge(front: &RouteState, request: &Request) -> bool {
 
 /// Handles an admitted request. If an anonymous client lacks a permission, and authenticating could
 /// help, the denial is turned into a challenge.
-async fn handle(front: &RouteState, mut request: Request, next: Next) -> Response {
+async fn handle(front: &RouteState, mut request: Request, next: &Next) -> Response {
     let tree = front.server.node().local();
     let identified = request.extensions().get::<Identified>();
     let authority = identified.and_then(|identified| identified.authority().ok());
@@ -289,11 +291,7 @@ fn take_permit(front: &RouteState, request: &Request, site: ClientNetwork) -> Op
 
 /// The middleware of every route: applies CORS, limits and authentication, records metrics, and
 /// adds the headers that all responses have.
-pub(crate) async fn front(
-    State(front): State<RouteState>,
-    mut request: Request,
-    next: Next,
-) -> Response {
+pub(crate) async fn front(front: &RouteState, mut request: Request, next: &Next) -> Response {
     let started = Instant::now();
     let meter = front.meter.method(request.method());
 
@@ -319,7 +317,7 @@ pub(crate) async fn front(
     let site = Peer::client_network(peer);
 
     // The permit is held until the handler returns.
-    let permit = front.is_limited.then(|| take_permit(&front, &request, site));
+    let permit = front.is_limited.then(|| take_permit(front, &request, site));
     let busy = |message| ServiceError::busy(message, RETRY_AFTER_MS).into_response();
     let mut response = match (permit, preflight, cors_error) {
         (_, _, Some(err)) => err.into_response(),
@@ -332,8 +330,8 @@ pub(crate) async fn front(
         }
         _ => {
             request.extensions_mut().insert(budget.clone());
-            let response = match admit(&front, request).await {
-                Ok(request) => handle(&front, request, next).await,
+            let response = match admit(front, request).await {
+                Ok(request) => handle(front, request, next).await,
                 Err(err) => err.into_response(),
             };
             // The body counts against the memory budget until the handler returns.

@@ -15,7 +15,6 @@ use std::future::ready;
 use axum::body::{Body, HttpBody};
 use axum::extract::Request;
 use axum::http::{Method, header};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 
@@ -23,7 +22,9 @@ use roost_cluster::node::{ClientStream, Node};
 use roost_core::types::{AclId, Code, Error};
 
 use super::front::{Gate, RouteState, is_session_upkeep};
+use super::layer::Next;
 use crate::http::ServiceError;
+use crate::http::retries::respond_once;
 use crate::http::watch::events::EVENT_STREAM;
 use crate::http::watch::staleness::asks_for_stale;
 use crate::http_server::{PollOnWake, authorization};
@@ -31,7 +32,7 @@ use crate::services::auth::{Identified, Login};
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
 /// credentials become invalid.
-pub(crate) async fn run(front: &RouteState, request: Request, next: Next) -> Response {
+pub(crate) async fn run(front: &RouteState, request: Request, next: &Next) -> Response {
     if front.is_operator_route {
         return run_while_authenticated(front, request, next).await;
     }
@@ -106,9 +107,9 @@ impl LoginExpiry {
 /// Runs the handler, and checks that the client's credentials stay valid. A stream ends before the
 /// first chunk after they expire, and the client learns the reason when it reconnects. A long poll
 /// returns the error directly.
-async fn run_while_authenticated(front: &RouteState, request: Request, next: Next) -> Response {
+async fn run_while_authenticated(front: &RouteState, request: Request, next: &Next) -> Response {
     let expiry = LoginExpiry::from_request(front, &request);
-    let response = next.run(request).await;
+    let response = respond_once(front, request, next).await;
     let Some(mut expiry) = expiry else { return response };
 
     if expiry.gate.is_some() && expiry.has_expired() {

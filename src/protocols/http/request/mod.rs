@@ -5,6 +5,7 @@ pub(crate) mod extract;
 pub(crate) mod fields;
 pub(crate) mod front;
 pub(crate) mod guards;
+pub(crate) mod layer;
 pub(crate) mod login_expiry;
 pub(crate) mod origin;
 pub(crate) mod read;
