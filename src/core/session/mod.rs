@@ -20,8 +20,8 @@
 //!    pause of the leader does not count against anybody ([`ExpiryQueue::resume`]).
 //! 5. A leader that lost its quorum may have been cut off from the reporting nodes. Nothing expires
 //!    without a quorum, and the timeouts restart when it returns.
-//! 6. While a node is overloaded and keeps connections waiting, any client may be among them. Only
-//!    a tenth of that time counts ([`ExpiryQueue::discount`]).
+//! 6. An overloaded node keeps heartbeats waiting. A session expires later by the longest such wait
+//!    since its last heartbeat ([`ExpiryQueue::discount`]).
 //!
 //! Rules 3 to 5 would keep a dead session forever in a cluster that keeps stalling. Each heartbeat
 //! therefore also sets a *limit*, two timeouts away, beyond which they never move the deadline. The

@@ -28,7 +28,7 @@ pub(crate) struct Conditions {
 
 /// Returns whether a fault may only slow requests down.
 fn is_mild(kind: Kind) -> bool {
-    matches!(kind, Kind::Latency | Kind::SlowDisk | Kind::ClockJump)
+    matches!(kind, Kind::Latency | Kind::SlowDisk | Kind::ClockJump | Kind::Backlog)
 }
 
 impl Conditions {

@@ -49,6 +49,8 @@ kinds! {
     Copy: "copy",
     Transfer: "leadership transfer",
     Replacement: "replacement",
+    /// The node keeps reporting that its new connections wait for half a second.
+    Backlog: "backlog",
 }
 
 impl Kind {
@@ -108,7 +110,14 @@ impl Fault {
             Kind::Transfer if world.node(node).is_some() => {
                 world.spawn_on(node, |node| async move { node.cluster().hand_over().await });
             }
-            Kind::Transfer | Kind::Replacement => {}
+            Kind::Transfer | Kind::Replacement | Kind::Backlog => {}
+        }
+    }
+
+    /// Does what the fault has to repeat in every step.
+    pub(super) fn sustain(&self, world: &mut World) {
+        if self.kind == Kind::Backlog && world.node(self.node).is_some() {
+            world.spawn_on(self.node, |node| async move { node.sessions().record_backlog(500) });
         }
     }
 

@@ -83,6 +83,7 @@ impl Faults {
         }
 
         for (_, fault) in &self.active {
+            fault.sustain(world);
             conditions.record_active(world, fault.kind, fault.node);
         }
     }

@@ -83,7 +83,8 @@ impl Plan {
 
         // A cluster that is merely slow must serve every request, so it gets more than its share.
         if random.random_ratio(1, 8) {
-            plan.schedule.kinds = vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency];
+            plan.schedule.kinds =
+                vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency, Kind::Backlog];
         }
         plan.setup.tick_ms = one_of(random, &[50, 200]);
         plan
@@ -122,8 +123,11 @@ fn choose_schedule(random: &mut StdRng, length_ms: RangeInclusive<u64>) -> Sched
         false => one_of(random, &[100..=900, 500..=2_500, 500..=12_000]),
     };
 
+    // Each new leader adds a backlog's wait again, which the bound on dead sessions does not allow.
+    let kinds = Vec::from_iter(Kind::ALL.iter().copied().filter(|kind| *kind != Kind::Backlog));
+
     Schedule {
-        kinds: some_of(random, Kind::ALL, &[1, 1, 2, 3, 5, Kind::ALL.len()]),
+        kinds: some_of(random, &kinds, &[1, 1, 2, 3, 5, kinds.len()]),
         targets: some_of(random, &targets, &[1, 2, 3]),
         length_ms,
         gap_ms,

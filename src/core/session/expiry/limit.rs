@@ -4,7 +4,6 @@
 //! The limit only restricts extensions. It never takes away time that a heartbeat has earned, so no
 //! error in the uptime can make a session expire early.
 
-use super::stalls::OVERLOAD_SLOWDOWN;
 use super::{
     Deadline, ExpiryQueue, LATE_DENOMINATOR, LATE_NUMERATOR, REPORT_DELAY_MS_MAX, round_up,
 };
@@ -37,7 +36,7 @@ pub(super) struct Uptime {
 /// One moment, on the time scales of both the deadlines and the limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Moment {
-    pub(super) counted_ms: u64,
+    pub(super) now_ms: u64,
     pub(super) uptime_ms: u64,
     tick_ms: u64,
 }
@@ -51,7 +50,7 @@ impl Moment {
     /// Returns the deadline that a stall may grant to a session that needs until `wanted_ms`.
     pub(super) fn grant(self, entry: &Deadline, wanted_ms: u64) -> u64 {
         // Rounding the limit up would let each late tick move the deadline to the next one.
-        let latest_ms = self.counted_ms.saturating_add(self.until_limit_ms(entry));
+        let latest_ms = self.now_ms.saturating_add(self.until_limit_ms(entry));
         round_up(self.tick_ms, wanted_ms).min(latest_ms - latest_ms % self.tick_ms)
     }
 }
@@ -72,7 +71,7 @@ impl ExpiryQueue {
     pub(super) fn uptime_ms(&self, now_ms: u64) -> u64 {
         let Uptime { contact_ms, total_ms } = self.uptime;
         let gap_ms = now_ms.saturating_sub(contact_ms).min(self.counted_gap_ms());
-        total_ms + if self.is_overloaded(contact_ms) { gap_ms / OVERLOAD_SLOWDOWN } else { gap_ms }
+        total_ms + gap_ms
     }
 
     /// Returns the longest gap that counts in full. The time between two ticks always does.
@@ -81,8 +80,7 @@ impl ExpiryQueue {
     }
 
     pub(super) fn moment(&self, now_ms: u64) -> Moment {
-        let counted_ms = self.counted_time(now_ms);
-        Moment { counted_ms, uptime_ms: self.uptime_ms(now_ms), tick_ms: self.tick_ms }
+        Moment { now_ms, uptime_ms: self.uptime_ms(now_ms), tick_ms: self.tick_ms }
     }
 
     /// Returns the limit for a timeout that starts at `now_ms`.

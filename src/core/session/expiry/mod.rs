@@ -5,6 +5,7 @@ mod restart;
 mod stalls;
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -14,6 +15,7 @@ use crate::limits::DISCONNECTS_SEEN_MAX;
 use crate::types::{NodeId, SessionId, Zxid};
 use limit::{Uptime, reserve_ms};
 use restart::LastRun;
+use waits::Waits;
 
 pub use limit::COUNTED_OUTAGE_MS;
 pub use restart::{OUTAGE_ALLOWANCE_MS, RemainingTime};
@@ -62,7 +64,7 @@ struct Deadline {
     /// Stalls before this time either preceded the last heartbeat, or have been accounted for.
     excused_until_ms: u64,
     /// When the session expires or, if it is closing, when `expired` returns it again. Excludes
-    /// discounted time.
+    /// the delay for heartbeats that may be waiting.
     due_ms: u64,
     /// The uptime beyond which no stall moves the deadline.
     limit_ms: u64,
@@ -79,8 +81,8 @@ struct Deadline {
     disconnect: Option<Disconnect>,
     /// The earliest allowed deadline, which the last restart of all deadlines has granted.
     floor_ms: u64,
-    /// The total discounted time at the moment when `due_ms` was set.
-    discounted_ms: u64,
+    /// When the current timeout started, with a heartbeat or a restart of all deadlines.
+    renewed_ms: u64,
     /// When the session's provider was found to be gone. Cleared by a later heartbeat.
     gone_ms: Option<u64>,
     /// Whether the provider's port accepts connections, if a policy had it probed since the last
@@ -92,13 +94,6 @@ impl Deadline {
     /// Returns whether an `Expire` may have been proposed for the session.
     fn is_expiring(&self) -> bool {
         self.is_closing || self.is_ending
-    }
-
-    /// Rebases the deadline on the new total of discounted time, so that time discounted since the
-    /// deadline was set does not extend it.
-    fn rebased(self, discounted_ms: u64) -> Deadline {
-        let added_ms = discounted_ms.saturating_sub(self.discounted_ms);
-        Deadline { due_ms: self.due_ms.saturating_sub(added_ms), discounted_ms, ..self }
     }
 
     /// Moves the deadline to `deadline_ms`, unless it is already later. The retry time of a closing
@@ -144,13 +139,8 @@ pub struct ExpiryQueue {
     sessions: BTreeMap<SessionId, Deadline>,
     /// The same sessions, ordered by `due_ms`. Use [`ExpiryQueue::update`] to keep the two in sync.
     by_time: BTreeSet<(u64, SessionId)>,
-    /// The total time during which some node could not hear all of its clients.
-    unheard_ms: u64,
+    waits: Waits,
 
-    /// The time up to which `unheard_ms` has been accounted for.
-    unheard_until_ms: u64,
-    /// When time was last discounted from all sessions, or 0 if it never was.
-    overloaded_until_ms: u64,
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
     last_run: LastRun,
@@ -180,20 +170,13 @@ impl ExpiryQueue {
 
     /// Iterates over the deadlines and their sessions, earliest first.
     pub fn deadlines(&self) -> impl Iterator<Item = (u64, SessionId)> {
-        let left_out_ms = self.total_discount();
-        self.by_time
-            .iter()
-            .map(move |(due_ms, session)| (due_ms.saturating_add(left_out_ms), *session))
+        let delayed = self.sessions.iter().map(|(id, entry)| (self.delayed_due_ms(entry), *id));
+        BTreeSet::from_iter(delayed).into_iter()
     }
 
-    /// Subtracts the discounted time from `time_ms`.
-    fn counted_time(&self, time_ms: u64) -> u64 {
-        time_ms.saturating_sub(self.total_discount())
-    }
-
-    /// Subtracts the discounted time and this leader's pauses from `time_ms`.
+    /// Subtracts this leader's pauses from `time_ms`.
     fn running_time(&self, time_ms: u64) -> u64 {
-        self.counted_time(time_ms).saturating_sub(self.paused_ms)
+        time_ms.saturating_sub(self.paused_ms)
     }
 
     /// Adds a session with its full timeout. Takes O(log sessions).
@@ -261,7 +244,6 @@ impl ExpiryQueue {
         now_ms: u64,
     ) -> bool {
         let deadline_ms = self.deadline(timeout_ms, now_ms);
-        let left_out_ms = self.total_discount();
         let heard_ms = self.running_time(now_ms);
         let limit_ms = self.limit(timeout_ms, now_ms);
 
@@ -272,12 +254,13 @@ impl ExpiryQueue {
             let is_newer = |gone_ms: &mut u64| now_ms >= *gone_ms + REPORT_DELAY_MS_MAX;
             is_back = entry.gone_ms.take_if(is_newer).is_some();
 
-            let renewed = entry.rebased(left_out_ms).after_heartbeat(timeout_ms, deadline_ms);
+            let renewed = entry.after_heartbeat(timeout_ms, deadline_ms);
             let excused_until_ms = now_ms;
             *entry = Deadline {
                 heard_ms,
                 is_heard: true,
                 source,
+                renewed_ms: now_ms,
                 excused_until_ms,
                 limit_ms,
                 ..renewed
@@ -297,11 +280,10 @@ impl ExpiryQueue {
     pub fn shorten_to_timeout(&mut self, session: SessionId, now_ms: u64) {
         let Some(entry) = self.sessions.get(&session) else { return };
         let deadline_ms = self.deadline(entry.timeout_ms, now_ms);
-        let floor_ms = deadline_ms.saturating_add(self.total_discount());
 
         self.update(session, |entry| {
             entry.due_ms = entry.due_ms.min(deadline_ms);
-            entry.floor_ms = entry.floor_ms.min(floor_ms);
+            entry.floor_ms = entry.floor_ms.min(deadline_ms);
             true
         });
     }
@@ -350,7 +332,8 @@ impl ExpiryQueue {
         let mut late = Vec::new();
         let mut cursor = SessionId::NONE;
         for (index, (session, entry)) in self.sessions.range(after_cursor).take(max).enumerate() {
-            let silent_ms = now_ms.saturating_sub(entry.heard_ms);
+            let delay_ms = self.delay_ms(entry, entry.renewed_ms);
+            let silent_ms = now_ms.saturating_sub(entry.heard_ms + delay_ms);
             if silent_ms * LATE_DENOMINATOR > u64::from(entry.timeout_ms) * LATE_NUMERATOR {
                 late.push(*session);
             }
@@ -379,16 +362,15 @@ impl ExpiryQueue {
     /// Holds `session` until `until_ms` or its next heartbeat. Returns whether the session is
     /// known.
     pub fn postpone(&mut self, session: SessionId, until_ms: u64) -> bool {
-        let due_ms = self.round_up(self.counted_time(until_ms));
-        let left_out_ms = self.total_discount();
+        let due_ms = self.round_up(until_ms);
         let now = self.last_run.moment;
-        let held_until_ms = now.uptime_ms.saturating_add(due_ms.saturating_sub(now.counted_ms));
+        let held_until_ms = now.uptime_ms.saturating_add(due_ms.saturating_sub(now.now_ms));
 
         self.update(session, |entry| {
             *entry = Deadline {
                 due_ms,
                 limit_ms: held_until_ms.saturating_add(reserve_ms(entry.timeout_ms)),
-                discounted_ms: left_out_ms,
+                excused_until_ms: entry.excused_until_ms.max(now.now_ms),
                 is_closing: false,
                 is_ending: false,
                 is_postponed: true,
@@ -405,7 +387,7 @@ impl ExpiryQueue {
         let due_ms = self.deadline(ms, now_ms);
         let now = self.moment(now_ms);
         self.update(session, |entry| {
-            if now.grant(entry, due_ms) <= now.counted_ms {
+            if now.grant(entry, due_ms) <= now_ms {
                 return false;
             }
 
@@ -416,6 +398,7 @@ impl ExpiryQueue {
             }
 
             *entry = Deadline { due_ms, is_closing: false, is_extended: true, ..*entry };
+            entry.excused_until_ms = now_ms;
             true
         })
     }
@@ -425,12 +408,12 @@ impl ExpiryQueue {
     /// not held or is already closing.
     pub fn make_due(&mut self, session: SessionId, now_ms: u64) -> bool {
         let uptime_ms = self.uptime_ms(now_ms);
-        let now_ms = self.round_up(self.counted_time(now_ms));
-        let left_out_ms = self.total_discount();
+        let now_ms = self.round_up(now_ms);
         self.update(session, |entry| {
             let is_held = entry.is_postponed && !entry.is_expiring();
             if is_held {
-                entry.due_ms = now_ms.max(entry.floor_ms.saturating_sub(left_out_ms));
+                entry.due_ms = now_ms.max(entry.floor_ms);
+                entry.excused_until_ms = now_ms;
                 entry.limit_ms = entry.limit_ms.min(uptime_ms + reserve_ms(entry.timeout_ms));
             }
             is_held
@@ -444,13 +427,19 @@ impl ExpiryQueue {
         let Some(held) = held else { return false };
 
         let deadline_ms = self.deadline(held.timeout_ms, now_ms);
-        let left_out_ms = self.total_discount();
         let heard_ms = self.running_time(now_ms);
         let limit_ms = self.limit(held.timeout_ms, now_ms);
         self.update(session, |entry| {
             // Ending a hold is not a heartbeat, so a provider that is marked as gone stays gone.
-            let renewed = held.rebased(left_out_ms).after_heartbeat(held.timeout_ms, deadline_ms);
-            *entry = Deadline { heard_ms, limit_ms, is_ending: held.is_expiring(), ..renewed };
+            let renewed = held.after_heartbeat(held.timeout_ms, deadline_ms);
+            *entry = Deadline {
+                heard_ms,
+                renewed_ms: now_ms,
+                excused_until_ms: now_ms,
+                limit_ms,
+                is_ending: held.is_expiring(),
+                ..renewed
+            };
             true
         })
     }
@@ -547,8 +536,8 @@ impl ExpiryQueue {
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
         self.record_run(now_ms);
 
-        let now_ms = self.counted_time(now_ms);
         let due = self.by_time.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
+        let due = due.filter(|(_, session)| self.delayed_due_ms(&self.sessions[session]) <= now_ms);
         let expired: Vec<SessionId> = due.take(max).map(|(_, session)| *session).collect();
 
         // Retry at least one tick later. Otherwise, a caller that loops until nothing is returned
@@ -568,7 +557,7 @@ impl ExpiryQueue {
     /// Returns the number of milliseconds until the session's deadline, or `None` if the session is
     /// unknown.
     pub fn remaining_ms(&self, session: SessionId, now_ms: u64) -> Option<u64> {
-        let due_ms = self.sessions.get(&session)?.due_ms.saturating_add(self.total_discount());
+        let due_ms = self.delayed_due_ms(self.sessions.get(&session)?);
         Some(due_ms.saturating_sub(now_ms))
     }
 
@@ -584,9 +573,9 @@ impl ExpiryQueue {
         self.sessions.clear();
     }
 
-    /// Returns the deadline for a timeout that starts at `now_ms`, excluding discounted time.
+    /// Returns the deadline for a timeout that starts at `now_ms`.
     fn deadline(&self, timeout_ms: u32, now_ms: u64) -> u64 {
-        self.round_up(self.counted_time(now_ms).saturating_add(u64::from(timeout_ms)))
+        self.round_up(now_ms.saturating_add(u64::from(timeout_ms)))
     }
 
     fn round_up(&self, time_ms: u64) -> u64 {

@@ -32,18 +32,13 @@ impl ExpiryQueue {
         let is_same_term = self.term.replace(term) == Some(term);
         let last_run = self.last_run;
 
-        // All timeouts restart now, so reports about earlier time must not be discounted.
-        self.unheard_until_ms = self.unheard_until_ms.max(now_ms);
-
-        // Part of the pause may already have been discounted.
-        self.paused_ms = self.counted_time(now_ms).saturating_sub(last_run.running_ms);
+        self.paused_ms = now_ms.saturating_sub(last_run.running_ms);
         self.record_run(now_ms);
         let running_ms = self.last_run.running_ms;
         let now = self.moment(now_ms);
-        let left_out_ms = self.total_discount();
 
         for entry in self.sessions.values_mut() {
-            let full_ms = now.counted_ms.saturating_add(entry.timeout_ms.into());
+            let full_ms = now_ms.saturating_add(entry.timeout_ms.into());
             let deadline_ms = if is_same_term {
                 now.grant(entry, full_ms)
             } else {
@@ -55,15 +50,18 @@ impl ExpiryQueue {
             // A new leader does not know about earlier heartbeats, and a heartbeat may also have
             // been recorded during the pause.
             let heard_ms = if is_same_term { entry.heard_ms.min(running_ms) } else { running_ms };
+            let renewed_ms = if deadline_ms > now_ms { now_ms } else { entry.renewed_ms };
             *entry = Deadline {
                 heard_ms,
+                renewed_ms,
+                excused_until_ms: entry.excused_until_ms.max(now_ms),
                 is_heard: false,
                 is_ending: entry.is_expiring() && is_same_term,
                 is_extended: entry.is_extended && is_same_term,
                 disconnect: None,
                 probe_result: None,
-                floor_ms: entry.floor_ms.max(deadline_ms.saturating_add(left_out_ms)),
-                ..entry.rebased(left_out_ms).renewed(entry.timeout_ms, deadline_ms)
+                floor_ms: entry.floor_ms.max(deadline_ms),
+                ..entry.renewed(entry.timeout_ms, deadline_ms)
             };
         }
         self.rebuild_index();
@@ -72,13 +70,13 @@ impl ExpiryQueue {
     /// Returns the term in which the deadlines were last restarted, and the time at which sessions
     /// were last able to expire.
     pub fn last_valid(&self) -> Option<(u64, u64)> {
-        Some((self.term?, self.last_run.now_ms))
+        Some((self.term?, self.last_run.moment.now_ms))
     }
 
     /// Returns what the `max` most urgent sessions had left when sessions were last able to expire.
     /// Takes O(sessions).
     pub fn remaining_times(&self, max: usize) -> Vec<RemainingTime> {
-        self.most_urgent(max, |entry| self.last_run.remaining_ms(entry))
+        self.most_urgent(max, |entry| self.last_run.remaining_ms(entry, self.delayed_due_ms(entry)))
     }
 
     /// Like [`ExpiryQueue::remaining_times`], but returns the time until each session's limit, and
@@ -89,7 +87,8 @@ impl ExpiryQueue {
         self.most_urgent(max, |entry| {
             // A heartbeat under an earlier, longer timeout may have earned more than the limit.
             let due_ms = if entry.is_expiring() { 0 } else { entry.due_ms };
-            let left_ms = now.until_limit_ms(entry).max(due_ms.saturating_sub(now.counted_ms));
+            let left_ms = now.until_limit_ms(entry).max(due_ms.saturating_sub(now.now_ms));
+            let left_ms = left_ms.saturating_add(self.delay_ms(entry, entry.renewed_ms));
 
             let is_overdue = !entry.is_postponed && left_ms <= assumed_limit_ms(entry.timeout_ms);
             u32::try_from(left_ms).ok().filter(|_| is_overdue)
@@ -146,7 +145,7 @@ impl ExpiryQueue {
         let limit_ms = self.uptime_ms(now_ms) + u64::from(remaining_ms);
 
         // The next leader inherits this deadline, so rounding it up would add a tick for each one.
-        let deadline_ms = self.counted_time(now_ms).saturating_add(remaining_ms.into());
+        let deadline_ms = now_ms.saturating_add(remaining_ms.into());
 
         self.update(session, |entry| {
             if !entry.may_inherit(term, zxid) {
@@ -165,21 +164,20 @@ impl ExpiryQueue {
     /// Records that sessions are able to expire at `now_ms`.
     pub(super) fn record_run(&mut self, now_ms: u64) {
         let moment = self.moment(now_ms);
-        self.last_run = LastRun { now_ms, moment, running_ms: self.running_time(now_ms) };
+        self.last_run = LastRun { moment, running_ms: self.running_time(now_ms) };
     }
 }
 
 /// When sessions were last able to expire, on each of the queue's time scales.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LastRun {
-    now_ms: u64,
     pub(super) moment: Moment,
     running_ms: u64,
 }
 
 impl LastRun {
     /// Returns how much of its timeout a session had left at that time, or `None` if it is held.
-    fn remaining_ms(self, entry: &Deadline) -> Option<u32> {
+    fn remaining_ms(self, entry: &Deadline, due_ms: u64) -> Option<u32> {
         if entry.is_postponed {
             return None;
         }
@@ -190,7 +188,7 @@ impl LastRun {
         // A grace period does not outlast an outage, which may be what keeps its client away.
         let timeout_ms = u64::from(entry.timeout_ms);
         let by_heartbeat_ms = (entry.heard_ms + timeout_ms).saturating_sub(self.running_ms);
-        let by_deadline_ms = entry.due_ms.saturating_sub(self.moment.counted_ms);
+        let by_deadline_ms = due_ms.saturating_sub(self.moment.now_ms);
         let remaining_ms = if entry.disconnect.is_some() {
             by_deadline_ms.max(by_heartbeat_ms)
         } else {

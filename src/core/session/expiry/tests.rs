@@ -46,7 +46,7 @@ fn time_during_which_clients_could_not_be_heard_is_discounted() {
 
     // Two nodes report overlapping intervals in which they could not hear their clients.
     queue.discount(600, 500);
-    queue.discount(800, 500);
+    queue.discount(800, 700);
     assert_eq!(queue.next_deadline(), Some(1_700));
 
     queue.insert(S2, 1_000, 850);
@@ -257,18 +257,45 @@ fn a_stall_only_counts_from_the_last_heartbeat() {
     queue.insert(S2, 3_000, 29_000);
     queue.discount(30_000, 30_000);
 
-    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(32_900, S2), (67_000, S1)]);
+    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(33_000, S2), (70_000, S1)]);
 }
 
 #[test]
-fn a_lasting_overload_is_discounted_from_all_sessions_alike() {
+fn a_steady_wait_delays_expiry_only_once() {
     let mut queue = ExpiryQueue::new(100, 1_000);
-    queue.discount(10_000, 5_000);
-    queue.insert(S1, 3_000, 10_500);
+    queue.insert(S1, 3_000, 10_000);
 
-    // The session also gains the half second before its heartbeat, which saves a pass.
-    queue.discount(11_000, 6_000);
-    assert_eq!(queue.deadlines().collect::<Vec<_>>(), [(14_400, S1)]);
+    let ended_ms = (10_000..90_000).step_by(100).find(|now_ms| {
+        queue.discount(*now_ms, 600);
+        !queue.expired(*now_ms, 1).is_empty()
+    });
+    assert_eq!(ended_ms, Some(13_600));
+}
+
+#[test]
+fn a_long_wait_in_the_past_does_not_delay_later_sessions() {
+    let mut queue = ExpiryQueue::new(100, 1_000);
+    queue.discount(60_000, 60_000);
+    queue.insert(S1, 30_000, 100_000);
+
+    // These are more waits than the queue remembers separately.
+    for step in 0..100 {
+        queue.discount(110_000 + 100 * step, 2_000 - 10 * step);
+    }
+    assert_eq!(queue.next_deadline(), Some(132_000));
+    assert_eq!(queue.longest_wait_ms(100_000), 2_000);
+}
+
+#[test]
+fn a_wait_during_a_pause_counts_only_once() {
+    let mut queue = ExpiryQueue::new(100, 1_000);
+    queue.insert(S1, 10_000, 0);
+    queue.discount_pause(0, 3_000, 2_000);
+    queue.discount(3_000, 2_000);
+    assert_eq!(queue.next_deadline(), Some(12_000));
+
+    queue.discount(5_000, 1_000);
+    assert_eq!(queue.next_deadline(), Some(13_000));
 }
 
 #[test]
@@ -318,7 +345,7 @@ fn only_late_sessions_and_those_unheard_since_the_restart_are_overdue() {
 
 #[test]
 fn a_leader_whose_ticks_are_all_late_expires_a_session_at_its_limit() {
-    for (is_overloaded, expected_ms) in [(false, 8_100), (true, 79_200)] {
+    for (is_overloaded, expected_ms) in [(false, 8_100), (true, 40_500)] {
         let mut queue = ExpiryQueue::new(100, 1_000);
         queue.restart_all(0, 1);
         queue.insert(S1, 4_000, 0);
