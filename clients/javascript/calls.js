@@ -1,8 +1,8 @@
 // The retry loop: every request is repeated until a node responds or its deadline passes.
 //
 // An endpoint can be a load balancer or a name for many nodes, so the number of endpoints says nothing about how many
-// attempts are worthwhile. Nor can a client tell a node that hangs from a slow one. It therefore leaves a silent attempt
-// open while it starts the next one, and uses the first response.
+// attempts are worthwhile. A busy node says so every second, but a silent one may still be merely slow. A client
+// therefore leaves a silent attempt open while it starts the next one, and uses the first response.
 
 import os from "node:os";
 
@@ -57,7 +57,7 @@ export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : p
  *   ends without a response. It would otherwise be closed.
  */
 
-/** @typedef {{connection: Connection, sentAt: number, isReused: boolean, isSent: boolean}} Attempt */
+/** @typedef {{connection: Connection, sentAt: number, isReused: boolean, isSent: boolean, busyAt?: number}} Attempt */
 
 /**
  * Sends a request that is safe to repeat. Throws the cluster's rejection, or `Unavailable` at the deadline.
@@ -165,12 +165,15 @@ class Call {
     const attempt = { connection, sentAt: now(), isReused: Boolean(connection.socket), isSent: false };
     this.#open.push(attempt);
     this.#awaitSilence(attempt);
+    connection.onBusy = () => (attempt.busyAt = now());
 
     const { write, onSent } = this.#options;
     const beforeSending = () => {
       // If the event loop was blocked, the connection can be ready before the deadline's timer runs.
       if (now() >= this.#deadline) return this.#expire();
       attempt.isSent = true;
+      // A completed handshake also shows that the node is working.
+      if (!attempt.isReused && connection.socket?.encrypted) attempt.busyAt = now();
       write?.noteSent(attempt);
       onSent?.();
     };
@@ -205,6 +208,11 @@ class Call {
     const brief = Math.min(usual, STAGGER_MS_MIN);
 
     const moveOn = () => {
+      // A copy would only add to the load of a busy node, so its notice starts the silence anew.
+      const busyAt = Math.max(...this.#open.map(open => open.busyAt ?? -Infinity));
+      const patience = busyAt + this.#silence(busyAt) * jitter - now();
+      if (patience > 0) return this.#schedule(patience, moveOn);
+
       const { endpoint } = connection.node;
       if (this.#report(endpoint, new RoostError("timeout", `${endpoint} does not answer`, 0, true))) this.#retry();
     };

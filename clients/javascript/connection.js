@@ -16,6 +16,8 @@ import { hostOf } from "./names.js";
 // A node cannot see the request of a queued TLS connection. If the handshake offers this protocol, which no server ever
 // selects, the node serves the connection before those of new clients.
 const URGENT_PROTOCOL = "roost-session";
+// Asks a busy node to say so with `102 Processing`.
+const BUSY_NOTICES = { Connection: "keep-alive, roost-processing" };
 
 /** @typedef {import("./failures.js").Node} Node */
 /** @typedef {import("./registry.js").Registry} Registry */
@@ -92,6 +94,8 @@ export class Connection {
   /** @type {string | undefined} */
   localAddress;
   isEstablished = false;
+  /** @type {(() => void) | undefined} Is called whenever the node says that it is busy with a request. */
+  onBusy;
   #isClosed = false;
   /** The node as it was requested. A further socket must not take the address of the previous one on trust. */
   #route;
@@ -177,9 +181,10 @@ export class Connection {
       const transport = protocol === "https:" ? https : http;
       this.#options ??= this.#newOptions(registry, transport, url.startsWith("/v1/sessions/"));
 
-      const options = { ...this.#options, method, headers: { ...headers, ...login(registry.settings) } };
+      const options = { ...this.#options, method, headers: { ...BUSY_NOTICES, ...headers, ...login(registry.settings) } };
       const request = transport.request(origin + pathname.replace(/\/$/, "") + url, options, resolve).on("error", reject);
       this.#requests.add(request);
+      request.on("information", ({ statusCode }) => statusCode === 102 && this.onBusy?.());
       request.once("response", response => response.once("end", () => this.#requests.delete(request)));
 
       const onReady = socket => {

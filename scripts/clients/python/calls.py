@@ -139,6 +139,29 @@ class Deadlines(ScenarioTest):
         self.finish()
 
     @in_both_languages
+    def test_a_busy_node_gets_no_copy_until_it_falls_silent(self):
+        requests_while_busy = []
+
+        def respond(request):
+            if len(node.requests) > 1:
+                return request.succeed()
+
+            # This outlasts the silence after which a client sends a copy.
+            for _ in range(15):
+                request.wfile.write(b"HTTP/1.1 102 Processing\r\n\r\n")
+                time.sleep(0.2)
+            requests_while_busy.extend(node.requests)
+            return request.hang()
+
+        node = self.serve(MockNode(respond))
+        self.start("write", node.endpoint, "0")
+        self.expect("applied")
+        self.finish()
+
+        [(_, headers)] = requests_while_busy
+        self.assertIn("roost-processing", headers["Connection"])
+
+    @in_both_languages
     def test_cancelled_writes_are_neither_started_nor_repeated(self):
         node = self.serve(MockNode(MockRequest.hang))
         self.start("cancel", node.endpoint)

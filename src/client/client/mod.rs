@@ -31,6 +31,7 @@
 
 mod attempt;
 mod backup;
+mod busy_notice;
 mod call;
 mod catch_up;
 pub(crate) mod clock;

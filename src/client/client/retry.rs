@@ -15,6 +15,7 @@ use roost_core::limits::ARRIVAL_MS_MAX;
 use roost_net::probe::full_body;
 
 use super::attempt::{FailedAttempt, ResponseHead, Round, classify_error_response};
+use super::busy_notice::BusyNotice;
 use super::call::{Call, RetryPolicy};
 use super::error::Error;
 use super::idempotency::AttemptLog;
@@ -54,6 +55,7 @@ struct RunningCall<'a> {
     log: Mutex<AttemptLog>,
     /// Whether a successful response has started to arrive during the current turn.
     is_arriving: AtomicBool,
+    notice: BusyNotice,
 }
 
 impl RunningCall<'_> {
@@ -84,6 +86,7 @@ impl Client {
             started_at: Instant::now(),
             log: Mutex::new(log),
             is_arriving: AtomicBool::new(false),
+            notice: BusyNotice::default(),
         };
 
         // The second branch is polled after the first, so it sees every request that is added.
@@ -206,10 +209,12 @@ impl Client {
     /// the earlier requests stay open. Returns the first definite outcome, or else the last
     /// failure. The other failures are recorded in `round`. Requests that are still silent at
     /// `give_up_at` move to `overdue`, because the next node may be just as slow.
+    ///
+    /// If a node says that it is busy, these times count from that notice.
     async fn take_turn<T, A: Future<Output = Result<T, FailedAttempt>>>(
         &self,
         running: &RunningCall<'_>,
-        give_up_at: Instant,
+        mut give_up_at: Instant,
         round: &mut Round,
         overdue: &Mutex<OpenRequests<A>>,
         send: impl Fn(usize, Instant) -> A,
@@ -222,8 +227,8 @@ impl Client {
             && !round.had_slow_lookup
             && self.patience != Patience::OneAttemptEach
             && call.retry_policy != RetryPolicy::Never;
-        let next_copy_time = || {
-            let due_at = Instant::now() + call.wait;
+        let next_copy_time = move |since: Instant| {
+            let due_at = since + call.wait;
             due_at + (give_up_at.saturating_duration_since(due_at) / 2).min(self.timeout())
         };
 
@@ -231,9 +236,9 @@ impl Client {
         let mut target = self.target();
         let mut in_flight = vec![Box::pin(send(target.index, give_up_at))];
         let mut copies_left = if sends_copies { COPIES_MAX - 1 } else { 0 };
-        let mut copy_at = next_copy_time();
+        let mut copy_at = next_copy_time(Instant::now());
         loop {
-            let copy_is_due = async {
+            let copy_is_due = async move {
                 sleep_until(copy_at).await;
                 self.check_members(give_up_at).await;
             };
@@ -247,10 +252,19 @@ impl Client {
                     }
                     outcome => return outcome,
                 },
-                () = sleep_until(give_up_at) => break,
+                () = sleep_until(give_up_at) => {
+                    let Some(busy_at) = running.notice.take() else { break };
+                    let left = self.timeout().saturating_sub(busy_at - running.started_at);
+                    give_up_at = give_up_at.max(busy_at + call.attempt_timeout(left));
+                }
                 () = copy_is_due, if copies_left > 0 => {
+                    if let Some(busy_at) = running.notice.take() {
+                        copy_at = next_copy_time(busy_at);
+                        continue;
+                    }
+
                     copies_left -= 1;
-                    copy_at = next_copy_time();
+                    copy_at = next_copy_time(Instant::now());
 
                     // A copy would only slow down a large response that is already arriving.
                     if !running.is_arriving.load(Relaxed) && !running.is_forgotten() {
@@ -290,6 +304,11 @@ impl Client {
                 let mut request = self.build_request(index, call);
                 if let Some(zxid) = log.lock().sent_after {
                     request = request.header("Roost-Sent-After", zxid);
+                }
+
+                // A long poll is expected to be silent.
+                if call.wait.is_zero() {
+                    request = request.extension(running.notice.clone());
                 }
 
                 let number = log.lock().start();

@@ -21,6 +21,7 @@ use url::Url;
 use roost_net::probe::{Body, describe};
 use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 
+use super::busy_notice::BusyNotice;
 use super::connector::{ConnectionPurpose, Connector, PURPOSE};
 use super::error::Error;
 use super::resolver::{LOOKUP_PATIENCE, RotatingResolver};
@@ -235,6 +236,10 @@ impl Transport {
             is_session_upkeep: request.extensions().get::<SessionUpkeep>().is_some(),
             check: request.extensions_mut().remove(),
         };
+        if let Some(notice) = request.extensions_mut().remove::<BusyNotice>() {
+            notice.ask_for(&mut request);
+        }
+
         Box::pin(PURPOSE.scope(purpose, async move {
             let mut connection = None;
             if request.method() != Method::GET

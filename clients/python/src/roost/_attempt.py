@@ -17,6 +17,9 @@ from ._io import MixedSteps, SocketSteps, Steps, Wait, now
 from ._registry import Registry
 from ._write import Write
 
+# The second header asks a busy node to say so with `102 Processing`.
+COMMON_HEADERS = "Accept-Encoding: identity\r\nConnection: keep-alive, roost-processing\r\n"
+
 
 class Request(NamedTuple):
     """A request that is safe to repeat. Its body is sent as JSON unless it is bytes."""
@@ -73,6 +76,13 @@ class Attempt:
     @property
     def is_connected(self) -> bool:
         return self.connection is not None
+
+    @property
+    def busy_at(self) -> float | None:
+        """When the node last said that it is busy with this request, or with the one that it follows."""
+        if self.connection is not None:
+            return self.connection.busy_at
+        return None if self._predecessor is None else self._predecessor.busy_at
 
     def advance(self) -> bool:
         """Does what is possible without waiting. Returns whether the attempt has finished."""
@@ -209,7 +219,7 @@ class Attempt:
         endpoint = self._registry.endpoints[self.node.endpoint]
         start = f"{request.method} {endpoint.prefix}{request.url} HTTP/1.1\r\nHost: {endpoint.authority}\r\n"
         fields = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
-        return f"{start}Accept-Encoding: identity\r\n{fields}\r\n".encode() + payload
+        return f"{start}{COMMON_HEADERS}{fields}\r\n".encode() + payload
 
 
 def _refusal(endpoint: str, response: Response, body: bytes) -> RoostError:

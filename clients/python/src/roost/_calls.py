@@ -1,8 +1,8 @@
 """The retry loop: every request is repeated until a node responds or its deadline passes.
 
 An endpoint can be a load balancer or a name for many nodes, so the number of endpoints says nothing about how many
-attempts are worthwhile. Nor can a client tell a node that hangs from a slow one. It therefore leaves a silent attempt
-open while it starts the next one, and uses the first response.
+attempts are worthwhile. A busy node says so every second, but a silent one may still be merely slow. A client
+therefore leaves a silent attempt open while it starts the next one, and uses the first response.
 """
 
 from __future__ import annotations
@@ -172,7 +172,11 @@ class Call:
         elif self._is_cluster_busy():
             left = (self.due_at if start < self.due_at else self._deadline) - start
             silence = max(silence, min(left / 2, BUSY_S_MAX))
-        return start + silence * self._jitter
+
+        # A copy would only add to the load of a busy node, so its notice starts the silence anew.
+        notices = filter(None, (attempt.busy_at for attempt in self._open))
+        periods = [(start, silence), *((busy_at, self._silence(busy_at)) for busy_at in notices)]
+        return max(since + length * self._jitter for since, length in periods)
 
     def _is_cluster_busy(self) -> bool:
         """Only a minority of a working cluster can hang. Fewer than three endpoints may be load balancers."""

@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable
 
 from ._failures import Node
-from ._io import SocketSteps
+from ._io import SocketSteps, now
 
 RECEIVE_BYTES = 65_536
 # The maximum size of a response's headers, and of the line that starts a chunk.
@@ -35,6 +35,8 @@ class Connection:
         self.socket.setblocking(False)
         # Whether the connection is ready for a request.
         self.is_free = False
+        # When the node last showed that it is working on the current request, with a handshake or a notice.
+        self.busy_at: float | None = None
         self._received = b""
         _connections.add(self)
 
@@ -56,7 +58,9 @@ class Connection:
         self.socket = secured
         while True:
             try:
-                return secured.do_handshake()
+                secured.do_handshake()
+                self.busy_at = now()
+                return
             except WOULD_BLOCK as error:
                 is_write = isinstance(error, ssl.SSLWantWriteError)
             yield secured.fileno(), is_write
@@ -82,7 +86,10 @@ class Connection:
         while True:
             response = Response(self, (yield from self.read_until(b"\r\n\r\n")), request.startswith(b"HEAD "))
             if response.status >= 200:
+                self.busy_at = None
                 return response
+            if response.status == 102:
+                self.busy_at = now()
 
     def _receive(self) -> SocketSteps[bytes]:
         while True:

@@ -110,6 +110,31 @@ async fn a_silent_endpoint_gets_a_copy_and_either_response_is_used() {
 }
 
 #[tokio::test]
+async fn a_node_that_says_it_is_busy_gets_no_copy() {
+    let (listener, client) = listen().await;
+    let node = async {
+        let (mut socket, request) = accept(&listener).await;
+        assert!(request.contains("roost-processing"), "{request}");
+
+        // Without the notice, a copy would be due after half an hour.
+        skip(HOUR / 3).await;
+        socket.write_all(b"HTTP/1.1 102 Processing\r\n\r\n").await.unwrap();
+        for duration in [Duration::ZERO, HOUR / 4] {
+            skip(duration).await;
+            assert!(timeout(Duration::from_millis(200), listener.accept()).await.is_err());
+        }
+
+        // The node then hangs.
+        skip(HOUR / 6).await;
+        play(&listener, &[(200, DONE)]).await;
+        socket
+    };
+
+    let (done, _socket) = tokio::join!(client.delete("/a", None), node);
+    assert_eq!(done.unwrap().zxid, 7);
+}
+
+#[tokio::test]
 async fn a_busy_node_gets_no_further_attempt_from_a_client_without_backoff() {
     let busy = Server::start(&[(429, r#"{"code":"busy","message":"full"}"#)]).await;
     let error = client(&[&busy.endpoint]).without_backoff().services().await.unwrap_err();

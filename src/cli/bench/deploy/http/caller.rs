@@ -13,12 +13,13 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::header::CONNECTION;
 use hyper::http::request::Builder;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::{Connection, RESPONSE_TIMEOUT};
+use super::connection::{Connection, LatestNotice, RESPONSE_TIMEOUT};
 use super::older;
 use super::retry::{PAUSE_MAX, PAUSE_MIN, RETRY_AFTER_MAX, RequestFailure};
 use crate::cli::bench::connection::{CLIENT_TIMEOUT, within};
@@ -158,7 +159,8 @@ impl<'a> LibraryCaller<'a> {
     async fn race(&self, call: &LibraryCall<'_>) -> Result<OpenResponse, RequestFailure> {
         let deadline = Instant::now() + call.limit;
         let is_obsolete = || self.is_closing() && call.activity != ClientActivity::Deregistration;
-        let mut open = vec![self.start(call, deadline, true)];
+        let notice = LatestNotice::default();
+        let mut open = vec![self.start(call, deadline, &notice, true)];
         // When the latest attempt started, until its stagger has been chosen.
         let mut started_at = Some(Instant::now());
         let first_check = STAGGER_MIN.min(call.stagger.max);
@@ -211,6 +213,9 @@ impl<'a> LibraryCaller<'a> {
                 let nodes = self.client.host_count();
                 let stagger = call.stagger.with_silent_nodes(deadline - start, silent, nodes);
                 wake_at = start + stagger.mul_f64(rand::random_range(1.0..1.2));
+            } else if let Some(noticed_at) = notice.take().filter(|_| !open.is_empty()) {
+                let stagger = call.stagger.usual(deadline - noticed_at);
+                wake_at = noticed_at + stagger.mul_f64(rand::random_range(1.0..1.2));
             } else {
                 if !open.is_empty() {
                     self.client.progress().record_copy();
@@ -220,7 +225,7 @@ impl<'a> LibraryCaller<'a> {
                 }
 
                 self.client.rotate();
-                open.push(self.start(call, deadline, false));
+                open.push(self.start(call, deadline, &notice, false));
                 started_at = Some(now);
                 wake_at = now + first_check;
             }
@@ -232,6 +237,7 @@ impl<'a> LibraryCaller<'a> {
         &'b self,
         call: &'b LibraryCall<'b>,
         deadline: Instant,
+        notice: &'b LatestNotice,
         is_first: bool,
     ) -> OpenAttempt<'b> {
         let host_index = self.client.host_index();
@@ -244,7 +250,7 @@ impl<'a> LibraryCaller<'a> {
             }
             if is_first && let Some(connection) = self.take_idle() {
                 flag.store(true, Ordering::Relaxed);
-                match self.send(call, connection, deadline).await {
+                match self.send(call, connection, deadline, notice).await {
                     // The node may have closed the connection while it was idle.
                     Err(failure) if failure.status.is_none() && !failure.is_timeout() => {}
                     result => return result,
@@ -253,7 +259,8 @@ impl<'a> LibraryCaller<'a> {
 
             // A handshake takes much memory, and most attempts need none.
             let connection = self.connect(call.activity, host_index, &flag).boxed().await?;
-            self.send(call, connection, deadline).await
+            notice.record();
+            self.send(call, connection, deadline, notice).await
         };
         OpenAttempt { response: response.boxed(), is_connected }
     }
@@ -280,13 +287,16 @@ impl<'a> LibraryCaller<'a> {
         call: &LibraryCall<'_>,
         mut connection: Connection,
         deadline: Instant,
+        notice: &LatestNotice,
     ) -> Result<OpenResponse, RequestFailure> {
         // When this process is busy, it notices a deadline late. The library would have exited.
         if Instant::now() >= deadline {
             return Err(RequestFailure::new(CLIENT_TIMEOUT));
         }
 
-        match connection.send((call.request)(), call.body.to_owned(), UNLIMITED).await {
+        let request = (call.request)().header(CONNECTION, "keep-alive, roost-processing");
+        let request = request.extension(notice.clone());
+        match connection.send(request, call.body.to_owned(), UNLIMITED).await {
             Ok(response) => Ok((connection, response)),
             Err(failure) => {
                 if failure.is_gone() {

@@ -5,6 +5,7 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,8 +18,9 @@ use hyper::header::{ACCEPT_ENCODING, CONTENT_LENGTH};
 use hyper::http::request::Builder;
 use hyper::{HeaderMap, Method, Response};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::retry::{RequestFailure, STREAM_ENDED};
 use crate::cli::bench::connection::{CLIENT_TIMEOUT, CONNECTION_LOST, secure};
@@ -29,6 +31,21 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The future that reads from and writes to the socket.
 type SocketDriver = Fuse<BoxFuture<'static, hyper::Result<()>>>;
+
+/// A request extension that records a node's latest sign of life: the end of a handshake, or a
+/// notice that it is busy with the request.
+#[derive(Clone, Default)]
+pub(super) struct LatestNotice(Arc<Mutex<Option<Instant>>>);
+
+impl LatestNotice {
+    pub(super) fn record(&self) {
+        *self.0.lock() = Some(Instant::now());
+    }
+
+    pub(super) fn take(&self) -> Option<Instant> {
+        self.0.lock().take()
+    }
+}
 
 pub(super) struct Connection {
     pub(super) host_index: usize,
@@ -82,8 +99,11 @@ impl Connection {
         for (name, value) in &self.headers {
             request = request.header(name, value);
         }
-        let request =
+        let mut request =
             request.body(Full::from(body)).map_err(|_| RequestFailure::new("bad_request"))?;
+        if let Some(notice) = request.extensions_mut().remove::<LatestNotice>() {
+            hyper::ext::on_informational(&mut request, move |_| notice.record());
+        }
 
         let exchange = async {
             self.sender.ready().await?;
