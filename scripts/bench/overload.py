@@ -18,9 +18,11 @@ cases:
               a probe and 40 sessions of 3 s, half of which reconnect for each heartbeat.
   readers     The same with 4,000 readers that keep their connections, and half a core.
   newcomers   500 clients connect to a follower with half a core, which 64 readers keep busy.
+  throttled   A secured deployment of 2,100 providers, while all nodes share 35% of a core. Unlike in
+              `secured`, the nodes are then much slower than their clients.
   starved     19,900 Curator clients register while all nodes share a third of a core. Then a new
               cluster serves only the pings of as many sessions as got in.
-The last four require root, because they throttle the nodes with a cgroup.
+The last five require root, because they throttle the nodes with a cgroup.
 
 figures:
   cpu_s               The CPU time of all nodes. read_cpu_us and ping_us are the same per request.
@@ -69,6 +71,7 @@ CASES: dict[str, Callable[[Trial], Phases]] = {
     "dead-lock": partial(busy_node.read_beside_sessions, readers=200, cores=0.25, keeps_alive=False),
     "readers": partial(busy_node.read_beside_sessions, readers=4_000, cores=0.5, keeps_alive=True),
     "newcomers": busy_node.admit_newcomers,
+    "throttled": partial(deployments.replace_providers, is_secure=True, cores=0.35),
     "starved": storms.register_starved,
 }
 
