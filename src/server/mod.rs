@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::FutureExt;
+use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::layer::SubscriberExt;
@@ -198,7 +199,9 @@ pub async fn run_once(
     let Some(node) = started else { return Ok(NodeExit::Restart) };
 
     node.sessions().scale_admission(pools);
-    node.spawn(tick_client_threads(node.clone()));
+    let (ticked, clients) = (node.clone(), Handle::current());
+    run_on(&threads, async move { ticked.spawn(tick_client_threads(ticked.clone(), clients)) })
+        .await;
     let open_files_max = process::descriptors_max();
     tracing::info!(
         node = node.id(),
@@ -316,11 +319,13 @@ async fn run_on<T: Send + 'static>(
     threads.spawn(task).await.expect("the task has not panicked")
 }
 
-/// Periodically tells the node that the threads that serve clients are responsive.
-async fn tick_client_threads(node: Node) {
-    loop {
+/// Periodically tells the node that the threads that serve `clients` are responsive.
+///
+/// This must run on other threads. Only a task that comes from outside waits behind all the work in
+/// a runtime's queue, as a heartbeat may have to.
+async fn tick_client_threads(node: Node, clients: Handle) {
+    while clients.spawn(async { tokio::time::sleep(CLIENT_TICK_INTERVAL).await }).await.is_ok() {
         node.monitoring().record_client_tick();
-        tokio::time::sleep(CLIENT_TICK_INTERVAL).await;
     }
 }
 

@@ -27,13 +27,15 @@
 //!   rejects all others until the gates have capacity again. Rejected clients retry or go to
 //!   another node.
 //! - HTTP ports accept every client, because they also serve operators, probes and established
-//!   sessions. [`NewestFirst`] queues their connections and releases one, or a batch on a gRPC
-//!   port, each time the other tasks have had a chance to run. It drops connections whose client
-//!   has left, which costs the node almost nothing, and lets urgent requests go first, in batches.
-//! - On HTTP ports, clients that request a session wait at the gate. The newest goes first, because
-//!   it has the most time left. A client that has waited too long is told to retry when about half
-//!   of the waiting clients will have been served. Any earlier, and the node would just reject it
-//!   again.
+//!   sessions. [`NewestFirst`] queues their connections by class, and releases a batch each time
+//!   the other tasks have had a chance to run. It drops connections whose client has left, which
+//!   costs the node almost nothing.
+//! - On HTTP ports, clients that request a session wait at the gate. One that has waited too long
+//!   is told to retry when about half of the waiting clients will have been served. Any earlier,
+//!   and the node would just reject it again.
+//! - Every queue of new clients serves its newest and its oldest in turn. With only the oldest, a
+//!   long queue would serve clients that are about to give up. With only the newest, a heartbeat
+//!   could wait forever.
 //!
 //! ZooKeeper sessions, HTTP sessions, and the TLS handshakes on each port all have a separate
 //! [`Gate`]. Established HTTP clients that saturate the CPU with reads wait in a [`ReadQueue`].
@@ -87,7 +89,7 @@ const REGISTRATION_ROUND_TRIPS: u32 = 3;
 /// clients can still share log entries.
 const MIN_LIMIT_DIVISOR: usize = 16;
 
-/// A concurrency limiter with a LIFO queue. Clones share the same state.
+/// A concurrency limiter whose queue is served from both ends. Clones share the same state.
 #[derive(Clone)]
 pub struct Gate(Arc<Inner>);
 
@@ -204,13 +206,6 @@ impl Gate {
 
         let _waiter = QueuedClient { gate: self, place };
         receiver.await.expect("the gate keeps the sender until it is this one's turn")
-    }
-
-    /// Returns a turn even if the limit has been reached, for a client that later ones must not
-    /// overtake. It counts like any other, so the acceptor lets fewer clients in.
-    pub(crate) fn urgent_turn(&self) -> Turn {
-        self.0.queue.lock().running += 1;
-        self.give_turn(self.0.clock.now_ms())
     }
 
     /// Waits up to [`ARRIVAL_MS_MAX`] for a turn. On timeout, returns the delay in ms after which
@@ -368,7 +363,7 @@ impl Drop for QueuedClient<'_> {
     }
 }
 
-/// A permit to be served. Dropping it passes the permit to the newest waiting client.
+/// A permit to be served. Dropping it passes the permit to a waiting client.
 #[derive(Debug)]
 pub struct Turn {
     gate: Gate,
@@ -412,9 +407,11 @@ impl Drop for Turn {
                 queue.limit_max.min(queue.limit + 1)
             };
 
-            // Admit the newest clients first.
+            // Admit the newest and the oldest clients in turn.
+            let takes_newest = !queue.served.is_multiple_of(2);
+            let take = if takes_newest { BTreeMap::pop_last } else { BTreeMap::pop_first };
             let free = queue.limit.saturating_sub(queue.running);
-            let next: Vec<_> = std::iter::from_fn(|| queue.waiting.pop_last()).take(free).collect();
+            let next: Vec<_> = std::iter::from_fn(|| take(&mut queue.waiting)).take(free).collect();
             queue.running += next.len();
             queue.record_wait_time(now_ms);
             gate.wake_acceptor(&queue);
@@ -459,6 +456,19 @@ mod tests {
         drop(older.await);
         let Load { waiting, running, served, lost, .. } = gate.load();
         assert_eq!((waiting, running, served, lost), (0, 0, 3, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_clients_do_not_starve_the_oldest_one() {
+        let gate = Gate::new("a session", Clock::simulated(0), 1);
+        let first = gate.turn().await;
+        let mut waiting = [(); 3].map(|()| Box::pin(gate.turn()));
+        assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
+
+        let [oldest, _, newest] = &mut waiting;
+        drop(first);
+        drop(newest.await);
+        assert!(oldest.now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,15 +1,15 @@
-//! An acceptor that takes every connection from the kernel, and serves them newest first while
-//! there is a backlog.
+//! An acceptor that takes every connection from the kernel, and lets a batch of them in each time
+//! that the established clients have had their turn.
 
 use std::net::SocketAddr;
 
 use futures::FutureExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
+use tokio::task::coop::unconstrained;
 use tokio::task::yield_now;
 
-use super::backlog::{Backlog, RequestPriority};
-use super::has_left;
+use super::backlog::{ARRIVALS_PER_ROUND_MAX, Backlog, RequestPriority};
 use super::{Acceptor, Gate};
 use crate::clock::Clock;
 use crate::process::ConnectionClass;
@@ -17,17 +17,16 @@ use crate::process::ConnectionClass;
 /// The maximum number of queued connections. The oldest is closed when the queue is full or file
 /// descriptors run low.
 const WAITING_MAX: usize = 16_384;
-/// How long a backlog must have lasted before the queue is searched for abandoned connections, in
-/// ms. Clients do not give up sooner, and each check costs a system call.
-const ABANDONED_AFTER_MS: u64 = 1_000;
-/// How many connections of a backlog are returned before other tasks get to run. With one at a
-/// time, each would cost a poll of the I/O driver, and wait for the heartbeats of other clients.
+/// How many connections of a backlog are returned before other tasks get to run. With fewer, a
+/// newcomer waits for many requests of established clients. With more, a storm fills the runtime's
+/// queue, where it delays their heartbeats.
 const BATCH_MAX: usize = 16;
 /// About how many tasks a busy worker thread polls before it resumes one that has yielded. This is
 /// tokio's default `event_interval`.
 const POLLS_PER_YIELD: usize = 61;
 
-/// Accepts connections from one listener and returns them in LIFO order.
+/// Accepts connections from one listener and queues them while the node is busy. It returns the
+/// newest and the oldest in turn.
 ///
 /// `P` is a permit that each connection holds from the moment at which it is accepted.
 pub struct NewestFirst<P = ()> {
@@ -36,11 +35,8 @@ pub struct NewestFirst<P = ()> {
     /// The gate that clients pass through before their first request.
     gate: Option<Gate>,
     waiting: Backlog<P>,
-    /// When the current backlog started.
-    since_ms: Option<u64>,
-    /// How many more connections may be returned without yielding. `None` if they are returned one
-    /// at a time.
-    batch_left: Option<usize>,
+    /// How many more connections may be returned without yielding.
+    batch_left: usize,
 }
 
 impl NewestFirst {
@@ -53,15 +49,13 @@ impl NewestFirst {
         queue_max: u32,
     ) -> NewestFirst {
         let acceptor = Acceptor::new(clock.clone(), listener, Vec::new(), queue_max);
-        let (waiting, since_ms) = (Backlog::new(None), None);
-        NewestFirst { clock, acceptor, gate, waiting, since_ms, batch_left: None }
+        let waiting = Backlog::new(Box::new(|_| RequestPriority::Ordinary));
+        NewestFirst { clock, acceptor, gate, waiting, batch_left: 0 }
     }
 
-    /// Returns connections in batches, which wait for the work of established clients. This makes a
-    /// storm of long-lived connections cheaper. It does not suit ports on which a probe or a
-    /// heartbeat opens a connection of its own, because a busy node would delay those.
+    /// Has no effect, because every acceptor returns its connections in batches.
     pub fn in_batches(self) -> NewestFirst {
-        NewestFirst { batch_left: Some(0), ..self }
+        self
     }
 
     /// Makes a new acceptor order its backlog by what `classify` says about the first bytes.
@@ -69,14 +63,14 @@ impl NewestFirst {
         self,
         classify: impl Fn(&[u8]) -> RequestPriority + Send + Sync + 'static,
     ) -> NewestFirst {
-        NewestFirst { waiting: Backlog::new(Some(Box::new(classify))), ..self }
+        NewestFirst { waiting: Backlog::new(Box::new(classify)), ..self }
     }
 
     /// Converts a new acceptor into one for [`NewestFirst::next_admitted`].
     pub fn with_permits<P>(self) -> NewestFirst<P> {
-        let NewestFirst { clock, acceptor, gate, waiting, batch_left, .. } = self;
+        let NewestFirst { clock, acceptor, gate, waiting, batch_left } = self;
         let waiting = Backlog::new(waiting.classify);
-        NewestFirst { clock, acceptor, gate, waiting, since_ms: None, batch_left }
+        NewestFirst { clock, acceptor, gate, waiting, batch_left }
     }
 
     /// Waits for the next connection. Errors are logged with the name of the `protocol` and
@@ -97,39 +91,54 @@ impl<P> NewestFirst<P> {
         admit: impl Fn(&TcpStream, SocketAddr) -> Option<P>,
     ) -> (TcpStream, SocketAddr, P) {
         loop {
-            if self.waiting.is_empty() {
-                let first = self.acceptor.next(protocol).await;
-                self.enqueue(first, &admit);
-                self.batch_left = self.batch_left.map(|_| 0);
+            if self.batch_left > 0
+                && let Some(next) = self.waiting.pop(self.clock.now_ms())
+            {
+                self.batch_left -= 1;
+                return next;
             }
+
+            self.batch_left = 0;
+            self.wait_for_work(protocol, &admit).await;
 
             // Let the tasks of earlier clients run first. This paces new clients to the rate at
-            // which they are served, so each one finds a short queue. A gate only learns of a
-            // client when its task runs, so a batch could exceed the gate's capacity.
-            //
-            // Urgent requests go in batches anyway. On a saturated node, only a few per second
-            // would get in, and a stopping provider would give up before its turn.
-            let is_paced = self.batch_left.is_none() || self.gate.is_some();
-            if self.batch_left == Some(0) {
-                yield_to_queued_tasks().await;
-                self.batch_left = Some(BATCH_MAX);
-            } else if is_paced && !self.waiting.continues_urgent_batch() {
-                yield_now().await;
-            }
-            self.batch_left = self.batch_left.map(|left| left - 1);
+            // which they are served, so each one finds a short queue.
+            yield_to_queued_tasks().await;
 
-            while let Some(accepted) = self.acceptor.next(protocol).now_or_never() {
+            // The kernel's queue knows neither classes nor waiting times, so keep it empty.
+            for _ in 0..ARRIVALS_PER_ROUND_MAX {
+                let accepting = unconstrained(self.acceptor.next(protocol));
+                let Some(accepted) = accepting.now_or_never() else { break };
                 self.enqueue(accepted, &admit);
             }
 
-            if let Some(gate) = self.gate.as_ref().filter(|gate| gate.spare_capacity() == 0) {
-                tokio::select! {
-                    accepted = self.acceptor.next(protocol) => self.enqueue(accepted, &admit),
-                    () = gate.wait_for_capacity() => {}
-                }
-            } else if let Some(next) = self.pop_next() {
-                return next;
+            // Connections that all fit into this batch need no order, which saves a system call for
+            // each.
+            let capacity = self.gate.as_ref().map_or(usize::MAX, Gate::spare_capacity);
+            self.batch_left = capacity.min(BATCH_MAX);
+            if self.waiting.len() > self.batch_left {
+                self.waiting.classify_arrivals(self.clock.now_ms());
             }
+        }
+    }
+
+    /// Waits until a connection arrives, unless one of the queued ones can be served first.
+    async fn wait_for_work(
+        &mut self,
+        protocol: &str,
+        admit: impl Fn(&TcpStream, SocketAddr) -> Option<P>,
+    ) {
+        let gate = self.gate.as_ref();
+        let has_capacity = async move {
+            if let Some(gate) = gate {
+                gate.wait_for_capacity().await;
+            }
+        };
+
+        tokio::select! {
+            biased;
+            () = has_capacity, if self.waiting.len() > 0 => {}
+            accepted = self.acceptor.next(protocol) => self.enqueue(accepted, admit),
         }
     }
 
@@ -138,45 +147,19 @@ impl<P> NewestFirst<P> {
         (stream, peer): (TcpStream, SocketAddr),
         admit: impl Fn(&TcpStream, SocketAddr) -> Option<P>,
     ) {
-        // A client that has timed out reconnects, and its old connection would stay at the bottom
-        // of the queue until the backlog is over. Close those, or they would use up the
-        // descriptors that the other clients need.
-        if self.behind_ms() >= ABANDONED_AFTER_MS {
-            self.waiting.close_abandoned();
-        }
-
         if self.waiting.len() >= WAITING_MAX || !ConnectionClass::Client.may_keep(&stream) {
-            self.waiting.close_one();
+            self.waiting.close_one(self.clock.now_ms());
         }
 
         if let Some(permit) = admit(&stream, peer) {
             self.waiting.push((stream, peer, permit));
-        } else if self.waiting.is_empty() {
-            self.since_ms = None;
         }
     }
 
-    /// Removes the next connection from the queue. Returns `None` if the queue is empty or that
-    /// client has left.
-    fn pop_next(&mut self) -> Option<(TcpStream, SocketAddr, P)> {
-        let (next, priority) = self.waiting.pop()?;
-        let was_behind = self.since_ms.is_some();
-        self.since_ms = if self.waiting.is_empty() {
-            None
-        } else {
-            self.since_ms.or_else(|| Some(self.clock.now_ms()))
-        };
-        Some(next).filter(|(stream, ..)| {
-            !was_behind || priority == RequestPriority::Final || !has_left(stream)
-        })
-    }
-
-    /// Returns how long there has been a continuous backlog of connections, in ms. The sessions of
-    /// those clients may appear unresponsive for that long.
+    /// Returns how long a connection that may carry a heartbeat has been waiting, in ms. Its
+    /// session may appear unresponsive for that long.
     pub fn behind_ms(&self) -> u64 {
-        let since_ms = self.since_ms;
-        let waited_ms = since_ms.map_or(0, |since_ms| self.clock.now_ms().saturating_sub(since_ms));
-        waited_ms.max(self.acceptor.behind_ms())
+        self.waiting.heartbeat_wait_ms(self.clock.now_ms()).max(self.acceptor.behind_ms())
     }
 }
 
@@ -204,7 +187,6 @@ mod tests {
     use std::net::TcpStream as Client;
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-    use std::time::Duration;
 
     use tokio::sync::Semaphore;
 
@@ -217,7 +199,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn backlog_is_served_newest_first_and_skips_closed_connections() {
+    async fn connections_stay_queued_until_the_gate_has_capacity() {
         let gate = Gate::new("TLS", Clock::system(), 4);
         let (mut acceptor, address) = acceptor(Some(gate.clone())).await;
         let mut turns: Vec<_> = (0..6).map(|_| Box::pin(gate.turn())).collect();
@@ -226,42 +208,17 @@ mod tests {
             running.push(futures::poll!(turn.as_mut()));
         }
 
-        let mut clients: Vec<_> = (0..4).map(|_| Client::connect(address).unwrap()).collect();
+        let client = Client::connect(address).unwrap();
         let mut next = Box::pin(acceptor.next("test"));
         for _ in 0..9 {
             assert!(futures::poll!(next.as_mut()).is_pending());
+            yield_now().await;
         }
         drop(next);
 
-        let address_of = |client: &Client| client.local_addr().unwrap();
         drop((turns, running));
-        assert_eq!(acceptor.next("test").await.1, address_of(&clients[3]));
-        clients.remove(2);
-        assert_eq!(acceptor.next("test").await.1, address_of(&clients[1]));
-        assert_eq!(acceptor.next("test").await.1, address_of(&clients[0]));
+        assert_eq!(acceptor.next("test").await.1, client.local_addr().unwrap());
         assert_eq!(acceptor.behind_ms(), 0);
-    }
-
-    #[tokio::test]
-    async fn abandoned_connections_are_closed_during_a_long_backlog() {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        let mut acceptor = NewestFirst::new(Clock::simulated(0), listener, None, 4_096);
-
-        let mut clients: Vec<_> = (0..4).map(|_| Client::connect(address).unwrap()).collect();
-        acceptor.next("test").await;
-        assert_eq!(acceptor.waiting.len(), 3);
-
-        // The two oldest clients give up, and another one arrives.
-        tokio::time::pause();
-        tokio::time::advance(Duration::from_millis(ABANDONED_AFTER_MS)).await;
-        clients.drain(..2);
-        let newest = Client::connect(address).unwrap();
-        let accepted = acceptor.acceptor.next("test").await;
-        acceptor.enqueue(accepted, |_, _| Some(()));
-
-        let waiting: Vec<_> = std::iter::from_fn(|| Some(acceptor.waiting.pop()?.0.1)).collect();
-        assert_eq!(waiting, [newest.local_addr().unwrap(), clients[0].local_addr().unwrap()]);
     }
 
     #[tokio::test]
@@ -275,15 +232,14 @@ mod tests {
         let clients = [0; 5].map(|_| Client::connect(address).unwrap());
         let (_, peer, _permit) = acceptor.next_admitted("test", admit).await;
 
-        assert_eq!(peer, clients[2].local_addr().unwrap());
+        assert_eq!(peer, clients[0].local_addr().unwrap());
         assert_eq!((acceptor.waiting.len(), permits.available_permits()), (2, 0));
     }
 
     #[tokio::test]
     async fn yields_to_other_tasks_before_each_batch_of_clients() {
-        let (acceptor, address) = acceptor(None).await;
-        let mut acceptor = acceptor.in_batches();
-        let _clients = [0; 3 * BATCH_MAX].map(|_| Client::connect(address).unwrap());
+        let (mut acceptor, address) = acceptor(None).await;
+        let _clients = [0; BATCH_MAX + 2].map(|_| Client::connect(address).unwrap());
 
         let turns = Arc::new(AtomicUsize::default());
         let counted = turns.clone();
@@ -294,7 +250,7 @@ mod tests {
             }
         });
 
-        for number in 0..3 * BATCH_MAX {
+        for number in 0..BATCH_MAX + 2 {
             let before = turns.load(Relaxed);
             acceptor.next("test").await;
             assert_eq!(turns.load(Relaxed) > before, number % BATCH_MAX == 0, "client {number}");
@@ -302,60 +258,26 @@ mod tests {
         other.abort();
     }
 
-    #[tokio::test]
-    async fn only_urgent_requests_share_a_round_of_the_other_tasks() {
-        const CLIENTS: usize = 32;
-
-        for (priority, expected_yields) in [
-            (RequestPriority::Ordinary, CLIENTS),
-            (RequestPriority::Urgent, 2),
-            (RequestPriority::Final, 2),
-        ] {
-            let (acceptor, address) = acceptor(None).await;
-            let mut acceptor = acceptor.by_priority(move |_| priority);
-            let mut clients = [0; CLIENTS].map(|_| Client::connect(address).unwrap());
-            for client in &mut clients {
-                std::io::Write::write_all(client, b"request").unwrap();
-                let accepted = acceptor.acceptor.next("test").await;
-                accepted.0.readable().await.unwrap();
-                acceptor.enqueue(accepted, |_, _| Some(()));
-            }
-
-            let mut yields = 0;
-            for _ in 0..CLIENTS {
-                let mut next = Box::pin(acceptor.next("test"));
-                while futures::poll!(next.as_mut()).is_pending() {
-                    yields += 1;
-                    yield_now().await;
-                }
-            }
-            assert_eq!(yields, expected_yields, "{priority:?}");
-        }
-    }
-
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn only_batches_wait_for_a_long_queue_of_tasks() {
+    async fn a_batch_waits_for_a_long_queue_of_tasks() {
         const TASKS: usize = 10_000;
 
-        for is_batched in [true, false] {
-            let (acceptor, address) = acceptor(None).await;
-            let mut acceptor = if is_batched { acceptor.in_batches() } else { acceptor };
-            let _clients = [0; BATCH_MAX + 1].map(|_| Client::connect(address).unwrap());
+        let (mut acceptor, address) = acceptor(None).await;
+        let _clients = [0; BATCH_MAX + 1].map(|_| Client::connect(address).unwrap());
 
-            // The acceptor has to share the worker thread with the other tasks.
-            let accepting = tokio::spawn(async move {
-                for _ in 0..BATCH_MAX {
-                    acceptor.next("test").await;
-                }
-
-                let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
+        // The acceptor has to share the worker thread with the other tasks.
+        let accepting = tokio::spawn(async move {
+            for _ in 0..BATCH_MAX {
                 acceptor.next("test").await;
-                tasks.iter().filter(|task| task.is_finished()).count()
-            });
+            }
 
-            let finished = accepting.await.unwrap();
-            assert_eq!(finished > TASKS / 2, is_batched, "{finished} tasks ran first");
-        }
+            let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
+            acceptor.next("test").await;
+            tasks.iter().filter(|task| task.is_finished()).count()
+        });
+
+        let finished = accepting.await.unwrap();
+        assert!(finished > TASKS / 2, "{finished} tasks ran first");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]

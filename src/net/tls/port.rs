@@ -52,9 +52,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// the handshake alone does not tell the connecting side.
 const ADMITTED: u8 = 1;
 
-/// The ALPN name that a client offers if it connects in order to renew or close its session.
-pub(super) const SESSION_PROTOCOL: &[u8] = b"roost-session";
-
 const PEER_PORT: &str = "peer";
 
 const WITHOUT_TLS: &str = "the client is not using TLS, which this port requires";
@@ -257,8 +254,6 @@ impl Tls {
                 tickets.for_client(&start.client_hello(), loaded.trust);
         }
 
-        let has_session =
-            start.client_hello().alpn().into_iter().flatten().any(|name| name == SESSION_PROTOCOL);
         let turn = match gate {
             // There are only a few peers, and they must not queue behind clients.
             None => None,
@@ -269,7 +264,6 @@ impl Tls {
                     // ServerHello.
                     biased;
                     _ = start.io.read_u8() => return None,
-                    turn = async { gate.urgent_turn() }, if has_session => Some(turn),
                     turn = gate.turn_with_timeout() => Some(turn.ok()?),
                 }
             }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
-use futures::FutureExt;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -576,19 +575,4 @@ async fn buffered_tls_data_is_flushed_while_waiting_for_readiness() {
     // The client closed its socket without `close_notify`, which must read as a normal EOF.
     let mut rest = Vec::new();
     server_end.read_to_end(&mut rest).await.unwrap();
-}
-
-#[tokio::test]
-async fn a_client_with_a_session_does_not_queue_behind_other_handshakes() {
-    let fixture = Fixture::new();
-    let port = fixture.port(fixture.files(), TlsMode::Required);
-    let gate = port.gate().unwrap();
-    let turns = Vec::from_iter(std::iter::from_fn(|| gate.turn().now_or_never()));
-
-    let mut config = ClientConfig::clone(fixture.client(None).config());
-    config.alpn_protocols = vec![b"http/1.1".to_vec(), super::port::SESSION_PROTOCOL.to_vec()];
-    let (client_end, server_end) = connect(&port, &Arc::new(config).into(), "localhost").await;
-
-    assert!(client_end.is_ok() && server_end.is_some());
-    assert_eq!((gate.load().served, gate.load().running), (1, turns.len()));
 }

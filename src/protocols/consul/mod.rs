@@ -190,7 +190,7 @@ pub async fn serve(
         router,
         without_tls,
         connections,
-        is_heartbeat,
+        is_heartbeat: Some(is_heartbeat),
         http2,
         reject: refuse,
         node_header: None,

@@ -184,14 +184,10 @@ pub async fn serve(listener: Listener, server: EtcdServer) -> io::Result<()> {
             grpc::unary(Err(Status::new(Code::Unavailable, tls_required)))
         })),
         connections: server.0.connections.clone(),
-        http2: Some(Http2 {
-            requests_max: ETCD_CALLS_PER_CONNECTION_MAX,
-            offers_alpn: true,
-            serves_grpc: true,
-        }),
-        is_heartbeat: |_, path| {
+        http2: Some(Http2 { requests_max: ETCD_CALLS_PER_CONNECTION_MAX, offers_alpn: true }),
+        is_heartbeat: Some(|_, path| {
             path.ends_with("/LeaseKeepAlive") || path.ends_with("/lease/keepalive")
-        },
+        }),
         reject: http_server::plain_text_error,
         node_header: None,
     };

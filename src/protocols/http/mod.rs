@@ -203,12 +203,8 @@ impl HttpServer {
             router: router(self).merge(manual_routes),
             without_tls: None,
             connections,
-            http2: Some(Http2 {
-                requests_max: HTTP2_REQUESTS_MAX,
-                offers_alpn: false,
-                serves_grpc: false,
-            }),
-            is_heartbeat: |method, path| method == "PUT" && path.starts_with("/v1/sessions/"),
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: false }),
+            is_heartbeat: Some(|method, path| method == "PUT" && path.starts_with("/v1/sessions/")),
             reject: IntoResponse::into_response,
             node_header: Some(answer::NODE),
         }

@@ -443,10 +443,10 @@ mod tests {
             router,
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 10, offers_alpn: true, serves_grpc: true }),
+            http2: Some(Http2 { requests_max: 10, offers_alpn: true }),
             reject: plain_text_error,
             node_header: None,
-            is_heartbeat: |_, _| false,
+            is_heartbeat: None,
         };
         let node = Node::in_memory().await;
         let serving = tokio::spawn(serve(listener.into(), node, served, stop.clone()));

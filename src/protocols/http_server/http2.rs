@@ -45,10 +45,6 @@ pub(crate) struct Http2 {
     /// Whether to offer HTTP/2 through ALPN in TLS handshakes. If not, no client switches to it
     /// automatically.
     pub(crate) offers_alpn: bool,
-    /// Whether the port's clients use gRPC. They keep their connections open, so a busy node serves
-    /// those first, and accepts new ones in batches. That would starve plain HTTP clients, which
-    /// may open a new connection for every heartbeat.
-    pub(crate) serves_grpc: bool,
 }
 
 /// How many times in a row a connection and its requests are polled before the task yields to other

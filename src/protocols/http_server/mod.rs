@@ -32,6 +32,7 @@ mod authorization;
 mod blocked;
 mod body;
 mod browser;
+mod busy_notice;
 mod compression;
 mod final_request;
 mod frame;

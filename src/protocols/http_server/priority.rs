@@ -35,7 +35,12 @@ pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {
 }
 
 /// Returns the place in a backlog of a new connection whose first bytes are `start`.
-pub(super) fn classify(start: &[u8], is_heartbeat: fn(&Method, &str) -> bool) -> RequestPriority {
+pub(super) fn classify(
+    start: &[u8],
+    is_heartbeat: Option<fn(&Method, &str) -> bool>,
+) -> RequestPriority {
+    let Some(is_heartbeat) = is_heartbeat else { return RequestPriority::Read };
+
     if start.first() == Some(&TLS_HANDSHAKE) {
         let has_session = start.windows(SESSION_PROTOCOL.len()).any(|it| it == SESSION_PROTOCOL);
         return if has_session { RequestPriority::Urgent } else { RequestPriority::Ordinary };
@@ -50,8 +55,17 @@ pub(super) fn classify(start: &[u8], is_heartbeat: fn(&Method, &str) -> bool) ->
         Some((method, path)) if is_heartbeat(&method, path) || PROBE_PATHS.contains(&path) => {
             RequestPriority::Urgent
         }
+        Some((method, _)) if method.is_safe() && !has_session_header(start) => {
+            RequestPriority::Read
+        }
         _ => RequestPriority::Ordinary,
     }
+}
+
+fn has_session_header(head: &[u8]) -> bool {
+    let lines = head.split(|byte| *byte == b'\n');
+    let mut names = lines.filter_map(|line| line.split(|byte| *byte == b':').next());
+    names.any(|name| name.eq_ignore_ascii_case(SESSION.as_ref()))
 }
 
 /// What one connection has been used for.
@@ -113,10 +127,13 @@ mod tests {
             (b"POST /v1/sessions HTTP/1.1", RequestPriority::Ordinary),
             (b"\x16\x03\x01 \xff", RequestPriority::Ordinary),
             (b"\x16\x03\x01 \x08http/1.1\x0droost-session\0", RequestPriority::Urgent),
+            (b"GET /v1/services/web HTTP/1.1\r\nHost: a\r\n", RequestPriority::Read),
+            (b"GET /v1/locks/a HTTP/1.1\r\nRoost-Session: a\r\n", RequestPriority::Ordinary),
             (b"", RequestPriority::Ordinary),
         ] {
-            let found = classify(start, |_, path| path == "/beat");
+            let found = classify(start, Some(|_, path| path == "/beat"));
             assert_eq!(found, expected, "{}", start.escape_ascii());
+            assert_eq!(classify(start, None), RequestPriority::Read);
         }
     }
 }

@@ -42,6 +42,7 @@ use roost_net::tls::{Greeting, Listener, Port, Stream};
 use super::abandoned::cancel_if_abandoned;
 use super::blocked::{blocked_response, is_blockable};
 use super::browser;
+use super::busy_notice::{BusyNotices, wants_notices};
 use super::final_request::{finish_if_cancelled, is_final_request};
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
@@ -70,8 +71,8 @@ pub(crate) struct ServerSpec {
     /// Limits the number of connections.
     pub(crate) connections: FairLimit,
     /// Returns whether a request with this method and path only keeps a session alive. The limits
-    /// on connections and requests do not refuse those.
-    pub(crate) is_heartbeat: fn(&Method, &str) -> bool,
+    /// on connections and requests do not refuse those. `None` if the protocol has no sessions.
+    pub(crate) is_heartbeat: Option<fn(&Method, &str) -> bool>,
 
     /// The HTTP/2 settings, or `None` to serve only HTTP/1.1.
     pub(crate) http2: Option<Http2>,
@@ -145,14 +146,10 @@ pub(crate) async fn serve(
     let descriptor_limit_log = LogThrottle::default();
     let connections = TaskTracker::new();
 
-    let serves_grpc = served.http2.is_some_and(|http2| http2.serves_grpc);
     let acceptor = node.sessions().http_acceptor(listener, port.gate());
     let is_heartbeat = served.is_heartbeat;
-    let mut acceptor = if serves_grpc {
-        acceptor.in_batches().with_permits()
-    } else {
-        acceptor.by_priority(move |start| classify(start, is_heartbeat)).with_permits()
-    };
+    let mut acceptor =
+        acceptor.by_priority(move |start| classify(start, is_heartbeat)).with_permits();
 
     let shared = PortState::new(port, hosts, node.clone(), served, shutdown.clone());
 
@@ -387,6 +384,8 @@ async fn open_connection(
     let bodies = is_http2.then(Arc::<BodyReaders>::default);
     let call_bodies = bodies.clone();
     let priority = ConnectionPriority::default();
+    let notices = BusyNotices::default();
+    let request_notices = notices.clone();
 
     let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
         let PortState { node, hosts, spec: served, .. } = &*state;
@@ -395,7 +394,8 @@ async fn open_connection(
                 .record_request(&identity.address, || format!("GET {}", request.uri().path()));
         }
 
-        let is_heartbeat = (served.is_heartbeat)(request.method(), request.uri().path());
+        let is_heartbeat =
+            served.is_heartbeat.is_some_and(|check| check(request.method(), request.uri().path()));
         let extensions = request.extensions_mut();
         extensions.insert(identity.clone());
         extensions.insert(request_presence.clone());
@@ -454,6 +454,8 @@ async fn open_connection(
                 Err(blocked_response(served.reject, is_grpc))
             }
             (None, Ok(slot)) => {
+                let sends_notices = wants_notices(&request);
+
                 // Box the future, because it is moved several times before it runs.
                 let mut handler = router.call(request).boxed();
                 if is_final_request(&method, uri.path())
@@ -463,6 +465,9 @@ async fn open_connection(
                 } else if !is_http2 && !is_heartbeat && !method.is_safe() {
                     // A heartbeat is exempt, because a final request can be waiting behind it.
                     handler = cancel_if_abandoned(handler, wire.clone(), served.reject).boxed();
+                }
+                if sends_notices {
+                    handler = request_notices.clone().send_during(handler, node.clone()).boxed();
                 }
                 Ok((handler, slot))
             }
@@ -578,7 +583,8 @@ async fn open_connection(
     // client is not reading.
     http.max_buf_size(HTTP_UNSENT_BYTES_MAX);
 
-    let mut connection = Box::pin(http.serve_connection(TokioIo::new(socket), service));
+    let socket = TokioIo::new(notices.attach(socket));
+    let mut connection = Box::pin(http.serve_connection(socket, service));
     let serving = async move {
         let stopping = pin!(shutdown.cancelled());
         let result = tokio::select! {
@@ -717,7 +723,7 @@ mod tests {
                 http2: None,
                 reject: plain_text_error,
                 node_header: None,
-                is_heartbeat: |_, _| false,
+                is_heartbeat: None,
             },
             hosts: Arc::default(),
             messages: FairLimit::new(0),

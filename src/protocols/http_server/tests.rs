@@ -68,10 +68,10 @@ impl RawClient {
             router: Router::new().route("/count", post(count)).route("/release", post(release)),
             without_tls: None,
             connections: FairLimit::new(8),
-            http2: Some(Http2 { requests_max: 100, offers_alpn: true, serves_grpc: true }),
+            http2: Some(Http2 { requests_max: 100, offers_alpn: true }),
             reject: plain_text_error,
             node_header: None,
-            is_heartbeat: |_, _| false,
+            is_heartbeat: None,
         };
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

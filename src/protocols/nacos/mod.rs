@@ -301,22 +301,24 @@ impl NacosServer {
 /// Serves Nacos clients on the `http` and `grpc` listeners, like [`http_server::serve`], until the
 /// server's `stop` token is cancelled.
 pub async fn serve(http: Listener, grpc: Listener, server: NacosServer) -> io::Result<()> {
-    let serve = |listener, router, serves_grpc| {
+    let serve = |listener, router| {
         let served = ServerSpec {
             name: ABOUT.title,
             router,
             without_tls: None,
             connections: server.0.connections.clone(),
-            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true, serves_grpc }),
-            is_heartbeat: |method, path| method == "PUT" && path.ends_with("/ns/instance/beat"),
+            http2: Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true }),
+            is_heartbeat: Some(|method, path| {
+                method == "PUT" && path.ends_with("/ns/instance/beat")
+            }),
             reject: http_server::plain_text_error,
             node_header: None,
         };
         http_server::serve(listener, server.node().clone(), served, server.0.stop.clone())
     };
 
-    let http = serve(http, http::router(&server), false);
-    let grpc = serve(grpc, grpc::router(&server), true);
+    let http = serve(http, http::router(&server));
+    let grpc = serve(grpc, grpc::router(&server));
     let serving = async { tokio::try_join!(http, grpc).map(drop) };
     tokio::select! {
         biased;

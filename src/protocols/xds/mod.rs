@@ -329,8 +329,7 @@ pub async fn serve(
 ) -> io::Result<()> {
     let node = server.node().clone();
     let connections = server.0.connections.clone();
-    let http2 =
-        Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true, serves_grpc: true });
+    let http2 = Some(Http2 { requests_max: HTTP2_REQUESTS_MAX, offers_alpn: true });
     let router = router(server);
     let without_tls = Some(restrict_to_networks(plain, router.clone()));
 
@@ -341,7 +340,7 @@ pub async fn serve(
         router,
         without_tls,
         connections,
-        is_heartbeat: |_, _| false,
+        is_heartbeat: None,
         http2,
         reject: refuse,
         node_header: None,

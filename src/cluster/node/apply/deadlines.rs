@@ -120,6 +120,10 @@ impl SessionDeadlines {
         self.0.discount(now.as_monotonic_ms(), ms);
     }
 
+    pub(crate) fn longest_wait_ms(&self, since: MonotonicTime) -> u64 {
+        self.0.longest_wait_ms(since.as_monotonic_ms())
+    }
+
     pub(crate) fn discount_pause(&mut self, node: NodeId, now: MonotonicTime, ms: u64) {
         self.0.discount_pause(node, now.as_monotonic_ms(), ms);
     }

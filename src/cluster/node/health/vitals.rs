@@ -117,9 +117,9 @@ pub(crate) async fn watch_process(node: Node) {
         }
 
         // The threads that serve clients were paused together with this one.
-        let stalls = &node.inner.sessions.stalls;
-        stalls.record_pause(late_ms);
-        stalls.record_overload(vitals.client_stall_ms(now_ms).saturating_sub(late_ms));
+        let client_wait_ms = vitals.client_stall_ms(now_ms).saturating_sub(interval_ms + late_ms);
+        node.inner.sessions.stalls.record_pause(late_ms);
+        node.sessions().record_backlog(client_wait_ms);
         if late_ms >= STALL_WARNING_MS {
             tracing::warn!(
                 target: LOG_TARGET,

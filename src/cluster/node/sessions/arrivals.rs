@@ -17,14 +17,11 @@ use crate::node::{Gauge, NodeSessions};
 /// How long a client should wait before retrying if its address has too many sessions, in
 /// milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
-/// A port that has had a backlog of connections for this long is in a reconnect storm, in
-/// milliseconds. The storm counts as over after the same time without such a backlog.
+/// How long a storm lasts after its last sign, in milliseconds.
 const STORM_MS: u64 = 500;
 /// During a storm, requests for sessions are submitted together at this interval, in milliseconds.
+/// A storm begins when clients have to wait this long anyway.
 const STORM_BATCH_MS: u64 = 100;
-/// How many drains a node with two cores starts at a time. A drain needs a read before its write,
-/// so it takes about twice as long as a new session.
-pub(super) const DRAINS_STARTING_MAX: usize = SESSIONS_OPENING_MAX / 2;
 
 impl NodeSessions<'_> {
     /// Raises the limits on concurrent new sessions, logins and long work, which initially suit two
@@ -34,7 +31,6 @@ impl NodeSessions<'_> {
         for gate in [&state.zk_gate, &state.request_gate] {
             gate.allow_up_to(SESSIONS_OPENING_MAX * pools.admission_factor);
         }
-        state.drain_gate.allow_up_to(DRAINS_STARTING_MAX * pools.admission_factor);
         self.node.inner.fairness.turns.scale(pools.client_threads);
         self.node.access().allow_more_hashes(pools.password_hashes.saturating_sub(1));
     }
@@ -69,27 +65,11 @@ impl NodeSessions<'_> {
         })
     }
 
-    /// Waits until this node has capacity to start a drain. The limit on connections bounds the
-    /// queue.
-    ///
-    /// A client repeats a slow request at another node, and cancels the others once one succeeds.
-    /// If all drains started at once, all of them would be slow, and each would run several times.
-    pub(crate) async fn drain_turn(self) -> Turn {
-        // Drains arrive over established connections, so the ports have no backlog.
-        let gate = &self.node.inner.sessions.drain_gate;
-        self.wait_for_storm_batch().await;
-        let turn = gate.turn().await;
-        if gate.load().waiting > 0 {
-            self.record_storm();
-        }
-        turn
-    }
-
     /// In a storm, waits for other clients that open or close a session, or start a drain.
     ///
     /// Connections are accepted a few at a time, which spaces out their requests. Each would get a
     /// log entry of its own, at several times the cost of the request itself.
-    async fn wait_for_storm_batch(self) {
+    pub(crate) async fn wait_for_storm_batch(self) {
         if self.is_in_storm() {
             let wait_ms = self.node.monotonic_time().ms_until_next_multiple(STORM_BATCH_MS);
             sleep(Duration::from_millis(wait_ms)).await;
@@ -119,11 +99,11 @@ impl NodeSessions<'_> {
         &self.node.inner.sessions.read_queue
     }
 
-    /// Reports that connections were kept waiting for `behind_ms`, so that this time does not count
-    /// against their sessions.
+    /// Reports that a connection has been waiting for `behind_ms`, and may carry a heartbeat.
+    /// Sessions then expire that much later.
     pub fn record_backlog(self, behind_ms: u64) {
         self.node.inner.sessions.stalls.record_overload(behind_ms);
-        if behind_ms >= STORM_MS {
+        if behind_ms >= STORM_BATCH_MS {
             self.record_storm();
         }
     }
@@ -136,11 +116,11 @@ impl NodeSessions<'_> {
 
     /// Returns whether clients are connecting faster than this node can serve them. Saving CPU time
     /// then matters more than the latency of a single request.
-    pub(super) fn is_in_storm(self) -> bool {
+    pub fn is_in_storm(self) -> bool {
         self.node.monotonic_time() < self.node.inner.applier.storm_until.load()
     }
 
-    pub(crate) fn arrival_gauges(self) -> [Gauge; 5] {
+    pub(crate) fn arrival_gauges(self) -> [Gauge; 6] {
         let loads = [&self.node.inner.sessions.zk_gate, &self.node.inner.sessions.request_gate]
             .map(Gate::load);
         let sum = |count: fn(&Load) -> u64| loads.iter().map(count).sum::<u64>() as f64;
@@ -152,6 +132,7 @@ impl NodeSessions<'_> {
             ("roost_arrivals", sum(|load| load.served)),
             ("roost_arrivals_lost", sum(|load| load.lost)),
             ("roost_arrivals_busy_percent", busy as f64),
+            super::stalls::delay_gauge(self.node),
         ]
     }
 }
@@ -161,11 +142,11 @@ mod tests {
     use futures::FutureExt;
 
     use roost_core::identity::address_identity;
-    use roost_core::types::{Code, SessionId, ZnodePath};
+    use roost_core::types::SessionId;
 
     use super::*;
+    use crate::node::Node;
     use crate::node::testing::create;
-    use crate::node::{DrainRequest, Node};
 
     #[tokio::test]
     async fn overloaded_node_rejects_new_sessions_but_serves_other_requests() {
@@ -189,49 +170,6 @@ mod tests {
 
         drop(turns);
         assert!(submit(open()).await.unwrap().result.is_ok());
-        node.stop().await;
-    }
-
-    #[tokio::test]
-    async fn a_drain_does_no_work_until_it_has_a_turn() {
-        let node = Node::in_memory().await;
-        let request = DrainRequest {
-            path: ZnodePath::parse("/services/web/providers/a").unwrap(),
-            session: SessionId::NONE,
-            authority: Vec::new(),
-            deadline_ms: 1_000,
-            set_by: String::new(),
-            reason: String::new(),
-        };
-
-        let gate = &node.inner.sessions.drain_gate;
-        let turns: Vec<_> = std::iter::from_fn(|| gate.turn().now_or_never()).collect();
-        let mut drain = Box::pin(node.instances().drain(&request));
-        assert!(drain.as_mut().now_or_never().is_none());
-        assert_eq!(gate.load().waiting, 1);
-
-        drop(turns);
-        assert_eq!(drain.await.unwrap(), Err(Code::NoNode));
-        assert_eq!(gate.load().running, 0);
-        node.stop().await;
-    }
-
-    #[tokio::test]
-    async fn a_queue_of_drains_is_a_storm() {
-        let node = Node::in_memory().await;
-        tokio::time::pause();
-
-        let sessions = node.sessions();
-        let mut turns = Vec::from_iter(std::iter::from_fn(|| sessions.drain_turn().now_or_never()));
-        let mut waiting = [(); 2].map(|()| Box::pin(sessions.drain_turn()));
-        assert!(waiting.iter_mut().all(|turn| turn.now_or_never().is_none()));
-        assert!(!sessions.is_in_storm());
-
-        turns.pop();
-        assert!(waiting[1].as_mut().now_or_never().is_some());
-        assert!(sessions.is_in_storm());
-
-        tokio::time::resume();
         node.stop().await;
     }
 
@@ -261,10 +199,10 @@ mod tests {
         let has_to_wait = || node.sessions().turn_for(&request).now_or_never().is_none();
         tokio::time::pause();
 
-        node.sessions().record_backlog(STORM_MS - 1);
+        node.sessions().record_backlog(STORM_BATCH_MS - 1);
         assert!(!has_to_wait());
 
-        node.sessions().record_backlog(STORM_MS);
+        node.sessions().record_backlog(STORM_BATCH_MS);
         assert!(has_to_wait());
         assert!(node.sessions().turn_for(&request).await.unwrap().is_some());
 

@@ -144,7 +144,7 @@ impl ConnectionHeartbeats {
 
         let is_large = self.node.local().session_count() >= MANY_SESSIONS;
         let can_wait = is_routine && is_large && self.timeout_ms >= PATIENT_TIMEOUT_MS_MIN;
-        reports.request_report(!can_wait && !self.node.sessions().is_in_storm());
+        reports.request_report(!can_wait);
 
         let mut confirmed = reports.confirmed.subscribe();
         let waiting = confirmed.wait_for(|confirmed| confirmed.number >= first.report);

@@ -383,11 +383,6 @@ async fn repeat_heartbeats(node: &Node, unconfirmed: &[SessionId]) -> Infallible
     loop {
         repeats.tick().await;
 
-        // In a storm, the leader extends all sessions anyway, and is late because it is busy.
-        if node.sessions().is_in_storm() {
-            continue;
-        }
-
         let mut sessions = node.inner.sessions.reports.pending_sessions();
         sessions.extend(unconfirmed);
         let sessions: Vec<SessionId> = sessions.into_iter().collect();

@@ -45,8 +45,6 @@ pub(super) struct SessionsState {
     zk_gate: Gate,
     /// A separate queue for HTTP clients, so that neither kind delays the other.
     request_gate: Gate,
-    /// The queue of drains that have not started yet.
-    drain_gate: Gate,
     read_queue: ReadQueue,
 }
 
@@ -56,7 +54,6 @@ impl SessionsState {
         SessionsState {
             zk_gate: new_gate(),
             request_gate: new_gate(),
-            drain_gate: Gate::new("a drain", clock.clone(), arrivals::DRAINS_STARTING_MAX),
             read_queue: ReadQueue::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
@@ -112,9 +109,7 @@ impl NodeSessions<'_> {
     /// ephemeral znodes are already gone from this node's state. Fails with `NoLeader` if the
     /// client should try another node.
     pub async fn renew(self, session: SessionId) -> Result<bool, Error> {
-        // In a reconnect storm, every new client's first renewal would otherwise cost a round of
-        // consensus messages.
-        self.renew_with(session, !self.is_in_storm()).await
+        self.renew_with(session, true).await
     }
 
     /// Like [`Self::renew`], for a periodic heartbeat whose response the client does not need
@@ -122,7 +117,7 @@ impl NodeSessions<'_> {
     /// others, because each report costs a round of consensus messages.
     pub async fn renew_routinely(self, session: SessionId) -> Result<bool, Error> {
         let is_small = self.node.local().session_count() < MANY_SESSIONS;
-        self.renew_with(session, is_small && !self.is_in_storm()).await
+        self.renew_with(session, is_small).await
     }
 
     async fn renew_with(self, session: SessionId, is_urgent: bool) -> Result<bool, Error> {

@@ -434,9 +434,7 @@ async fn publish(node: &Node, term: u64) -> bool {
     let call = {
         let mut published = published.lock();
 
-        // In a storm, thousands of live sessions look overdue. An empty list is always safe.
-        let overdue =
-            if node.sessions().is_in_storm() { Vec::new() } else { overdue_sessions(node) };
+        let overdue = overdue_sessions(node);
         if overdue.is_empty() && published.sessions.is_empty() && published.settled_in == Some(term)
         {
             return true;

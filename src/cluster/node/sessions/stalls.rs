@@ -4,24 +4,29 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use roost_core::types::{Feature, NodeId};
+use roost_net::log_throttle::LogThrottle;
 
 use super::liveness::send_to_leader;
-use crate::node::Node;
+use crate::node::time::MonotonicTime;
+use crate::node::{Gauge, Node};
 use crate::peer::CallKind;
 
 /// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
 pub(in crate::node) const STALL_MS_MIN: u64 = 500;
+/// How long the metric shows a delay, in milliseconds. No usual scrape interval is longer.
+const GAUGE_WINDOW_MS: u64 = 60_000;
 
 /// The longest stall of each kind that has not been reported yet, in milliseconds.
 #[derive(Default)]
 pub(crate) struct Stalls {
     overloaded_ms: AtomicU64,
     paused_ms: AtomicU64,
+    log_throttle: LogThrottle,
 }
 
 impl Stalls {
-    /// Records that clients were kept waiting for `ms`. They may come from any other node, as they
-    /// do in a reconnect storm, so this excuses all sessions.
+    /// Records that a heartbeat may have been waiting for `ms`. Its client may come from any other
+    /// node, as in a reconnect storm, so this excuses all sessions.
     pub(crate) fn record_overload(&self, ms: u64) {
         if ms >= STALL_MS_MIN {
             self.overloaded_ms.fetch_max(ms, Relaxed);
@@ -42,6 +47,13 @@ pub(super) async fn report(node: &Node, leader: NodeId) {
     let paused_ms = stalls.paused_ms.swap(0, Relaxed);
     let mut overloaded_ms = stalls.overloaded_ms.swap(0, Relaxed);
 
+    if overloaded_ms > 0 && stalls.log_throttle.record(node.now_ms()).is_some() {
+        tracing::warn!(
+            wait_ms = overloaded_ms,
+            "overloaded: heartbeats may be waiting at this node, so sessions expire that much later"
+        );
+    }
+
     // Older versions only know the report that excuses all sessions, regardless of their limits.
     let handle_own_pause = |node: &Node, paused_ms| handle_pause(node, node.id(), paused_ms);
     if paused_ms > 0
@@ -56,7 +68,7 @@ pub(super) async fn report(node: &Node, leader: NodeId) {
     }
 }
 
-/// Handles a report, on the leader, that a node kept its clients waiting for `ms`.
+/// Handles a report, on the leader, that a heartbeat may have been waiting for `ms`.
 pub(crate) fn handle_overload(node: &Node, ms: u64) {
     node.inner.applier.expiry.lock().discount(node.monotonic_time(), ms);
 }
@@ -64,4 +76,12 @@ pub(crate) fn handle_overload(node: &Node, ms: u64) {
 /// Handles a report, on the leader, that the process of `paused` did not run for `ms`.
 pub(crate) fn handle_pause(node: &Node, paused: NodeId, ms: u64) {
     node.inner.applier.expiry.lock().discount_pause(paused, node.monotonic_time(), ms);
+}
+
+/// Returns the longest wait by which this node, as the leader, has recently delayed expiry.
+pub(super) fn delay_gauge(node: &Node) -> Gauge {
+    let since_ms = node.monotonic_time().as_monotonic_ms().saturating_sub(GAUGE_WINDOW_MS);
+    let since = MonotonicTime::from_monotonic_ms(since_ms);
+    let delay_ms = node.inner.applier.expiry.lock().longest_wait_ms(since);
+    ("roost_expiry_delay_seconds", delay_ms as f64 / 1e3)
 }

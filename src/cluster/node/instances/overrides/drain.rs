@@ -110,7 +110,7 @@ impl NodeInstances<'_> {
         leaving: &DrainRequest,
         key: impl Fn(usize) -> Option<String>,
     ) -> Result<Result<ActiveDrain, Code>, Error> {
-        let _turn = self.node.sessions().drain_turn().await;
+        self.node.sessions().wait_for_storm_batch().await;
 
         for attempt in 0..ATTEMPTS_MAX {
             let tree = self.node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
