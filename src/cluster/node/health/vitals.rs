@@ -27,6 +27,9 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const STALL_MS_MIN: u64 = 50;
 /// A stall of at least this many milliseconds is logged as a warning.
 const STALL_WARNING_MS: u64 = 1_000;
+/// How often a heartbeat passes through the queue of the client threads: to be accepted, for its
+/// handshake, to be read, and for the response without which its client sends no further one.
+const QUEUE_PASSES: u64 = 4;
 
 #[derive(Default)]
 pub(crate) struct Vitals {
@@ -119,7 +122,7 @@ pub(crate) async fn watch_process(node: Node) {
         // The threads that serve clients were paused together with this one.
         let client_wait_ms = vitals.client_stall_ms(now_ms).saturating_sub(interval_ms + late_ms);
         node.inner.sessions.stalls.record_pause(late_ms);
-        node.sessions().record_backlog(client_wait_ms);
+        node.sessions().record_backlog(heartbeat_wait_ms(client_wait_ms));
         if late_ms >= STALL_WARNING_MS {
             tracing::warn!(
                 target: LOG_TARGET,
@@ -129,6 +132,12 @@ pub(crate) async fn watch_process(node: Node) {
         }
         last_ms = now_ms;
     }
+}
+
+/// Returns how long a heartbeat may wait if each task of the client threads waits for `task_ms`.
+fn heartbeat_wait_ms(task_ms: u64) -> u64 {
+    // Any machine delays a task briefly now and then, which says nothing about its other passes.
+    if task_ms < PAUSE_MS_MIN { task_ms } else { QUEUE_PASSES * task_ms }
 }
 
 /// Keeps track of when the node was last ready.
