@@ -17,7 +17,7 @@ import { hostOf } from "./names.js";
 // selects, the node serves the connection before those of new clients.
 const URGENT_PROTOCOL = "roost-session";
 // Asks a busy node to say so with `102 Processing`.
-const BUSY_NOTICES = { Connection: "keep-alive, roost-processing" };
+const BUSY_NOTICES = { "Keep-Alive": "roost-processing" };
 
 /** @typedef {import("./failures.js").Node} Node */
 /** @typedef {import("./registry.js").Registry} Registry */

@@ -159,7 +159,7 @@ class Deadlines(ScenarioTest):
         self.finish()
 
         [(_, headers)] = requests_while_busy
-        self.assertIn("roost-processing", headers["Connection"])
+        self.assertIn("roost-processing", headers["Keep-Alive"])
 
     @in_both_languages
     def test_cancelled_writes_are_neither_started_nor_repeated(self):

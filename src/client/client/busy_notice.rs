@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use hyper::header::{CONNECTION, HeaderValue};
+use hyper::header::HeaderValue;
 use hyper::{Request, StatusCode};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,8 +14,7 @@ pub(super) struct BusyNotice(Arc<Mutex<Option<Instant>>>);
 
 impl BusyNotice {
     pub(super) fn ask_for<B>(self, request: &mut Request<B>) {
-        let options = HeaderValue::from_static("keep-alive, roost-processing");
-        request.headers_mut().insert(CONNECTION, options);
+        request.headers_mut().insert("keep-alive", HeaderValue::from_static("roost-processing"));
 
         hyper::ext::on_informational(request, move |response| {
             if response.status() == StatusCode::PROCESSING {

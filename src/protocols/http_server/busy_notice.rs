@@ -2,7 +2,8 @@
 //! request. The notice is the interim response `102 Processing`.
 //!
 //! Many clients and proxies mistake that for the final response. A client therefore asks for it in
-//! the `Connection` header, which a proxy does not forward.
+//! the `Keep-Alive` header, which such proxies remove. They are often set up to forward
+//! `Connection`.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,24 +12,24 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use axum::http::header::CONNECTION;
-use axum::http::{Request, Version};
+use axum::http::{HeaderName, Request, Version};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
 
 use roost_cluster::node::Node;
 
-const CONNECTION_OPTION: &str = "roost-processing";
+const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+const NOTICE_OPTION: &str = "roost-processing";
 const NOTICE: &[u8] = b"HTTP/1.1 102 Processing\r\n\r\n";
 /// The time between two notices. The libraries normally tolerate at least 2 s of silence.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn wants_notices<B>(request: &Request<B>) -> bool {
-    let values = request.headers().get_all(CONNECTION).iter();
+    let values = request.headers().get_all(KEEP_ALIVE).iter();
     let mut options = values.filter_map(|value| value.to_str().ok()).flat_map(|it| it.split(','));
     request.version() == Version::HTTP_11
-        && options.any(|option| option.trim().eq_ignore_ascii_case(CONNECTION_OPTION))
+        && options.any(|option| option.trim().eq_ignore_ascii_case(NOTICE_OPTION))
 }
 
 /// Passes notices from a connection's requests to its socket, because hyper cannot send them.
@@ -139,12 +140,12 @@ mod tests {
     #[test]
     fn only_a_client_that_asks_gets_notices() {
         let wants = |options: &str, version| {
-            let request = Request::delete("/").version(version).header(CONNECTION, options);
+            let request = Request::delete("/").version(version).header(KEEP_ALIVE, options);
             wants_notices(&request.body(()).unwrap())
         };
 
-        assert!(wants("keep-alive, Roost-Processing", Version::HTTP_11));
-        assert!(!wants("keep-alive", Version::HTTP_11));
+        assert!(wants("timeout=5, Roost-Processing", Version::HTTP_11));
+        assert!(!wants("timeout=5", Version::HTTP_11));
         assert!(!wants("roost-processing", Version::HTTP_10));
     }
 

@@ -18,7 +18,7 @@ from ._registry import Registry
 from ._write import Write
 
 # The second header asks a busy node to say so with `102 Processing`.
-COMMON_HEADERS = "Accept-Encoding: identity\r\nConnection: keep-alive, roost-processing\r\n"
+COMMON_HEADERS = "Accept-Encoding: identity\r\nKeep-Alive: roost-processing\r\n"
 
 
 class Request(NamedTuple):

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use hyper::body::Incoming;
-use hyper::header::CONNECTION;
 use hyper::http::request::Builder;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -294,7 +293,7 @@ impl<'a> LibraryCaller<'a> {
             return Err(RequestFailure::new(CLIENT_TIMEOUT));
         }
 
-        let request = (call.request)().header(CONNECTION, "keep-alive, roost-processing");
+        let request = (call.request)().header("keep-alive", "roost-processing");
         let request = request.extension(notice.clone());
         match connection.send(request, call.body.to_owned(), UNLIMITED).await {
             Ok(response) => Ok((connection, response)),
