@@ -17,6 +17,9 @@ use crate::world::World;
 
 /// How long a subscriber waits before it retries on a node that has no state yet.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// How often in a row the slow subscriber pauses while it is behind. A resumed subscription may get
+/// only two events per delivery, and would otherwise not catch up before the run ends.
+const LAGGING_PAUSES_MAX: usize = 50;
 
 thread_local! {
     /// The messages of the panics on this thread. The runtime catches panics in a node's tasks, so
@@ -106,15 +109,18 @@ async fn subscribe(
         }
     };
 
+    let mut lagging_pauses = 0;
     while let Some(delivery) = subscription.next(Duration::from_millis(100)).await {
         let received = match delivery {
             Delivery::Snapshot { tree, .. } => Received::Snapshot(tree.zxid().0),
             Delivery::Messages { messages, upto, .. } => Received::Messages(messages, upto.0),
             Delivery::Idle { upto } => Received::Messages(Vec::new(), upto.0),
         };
+        let (Received::Snapshot(upto) | Received::Messages(_, upto)) = received;
         inbox.lock().push(received);
 
-        if pace_ms > 0 {
+        lagging_pauses = if upto < node.local().zxid().0 { lagging_pauses + 1 } else { 0 };
+        if pace_ms > 0 && lagging_pauses <= LAGGING_PAUSES_MAX {
             // This sleeps in simulated time.
             tokio::time::sleep(Duration::from_millis(pace_ms)).await;
         }
