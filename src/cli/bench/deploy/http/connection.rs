@@ -32,8 +32,8 @@ pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The future that reads from and writes to the socket.
 type SocketDriver = Fuse<BoxFuture<'static, hyper::Result<()>>>;
 
-/// A request extension that records a node's latest sign of life: the end of a handshake, or a
-/// notice that it is busy with the request.
+/// A request extension that records when the node last completed a handshake, or reported that it
+/// is busy with the request.
 #[derive(Clone, Default)]
 pub(super) struct LatestNotice(Arc<Mutex<Option<Instant>>>);
 
