@@ -307,6 +307,9 @@ class Fences(ScenarioTest):
     def test_the_primaries_of_the_example_succeed_each_other(self):
         sources = {"python": (EXAMPLES / "shards.py").read_text(), "js": (EXAMPLES / "shards.mjs").read_text()}
         self.assertIn(sources["python"].partition("\n\n")[2], GUIDE)
+
+        # The example's path is fixed, and the released version of this test may use this cluster next.
+        self.addCleanup(roost.Client().delete, "/shards/workers", recursive=True)
         for worker in "ab":
             roost.Client().create(f"/shards/workers/{worker}", parents=True)
         for language, source in sources.items():
