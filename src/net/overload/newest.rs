@@ -169,7 +169,7 @@ impl<P> NewestFirst<P> {
 /// thousands in the global queue of an overloaded runtime. The acceptor would then admit clients
 /// faster than they are served, until all of them time out. The wait is limited, so that new
 /// clients still get in while established ones keep the runtime busy.
-async fn yield_to_queued_tasks() {
+pub(super) async fn yield_to_queued_tasks() {
     yield_now().await;
 
     let runtime = Handle::current().metrics();

@@ -7,34 +7,36 @@
 //! A turn ends before the request's handler starts, so long polls and slow clients hold none. An
 //! HTTP/1.1 connection has one request at a time, so the connection limits bound the queue.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::oneshot;
+
+use super::newest::yield_to_queued_tasks;
+use crate::threads::spawn;
 
 /// The runtime counts as saturated if its global queue has this many tasks per worker thread.
 const SATURATED_TASKS_PER_THREAD: usize = 256;
-/// How many reads per worker thread may always be in the runtime's queue.
+/// How many reads per worker thread a batch has at least.
 const TURNS_PER_THREAD: usize = 32;
-/// Reads get one more turn for this many queued tasks, so that a storm of other requests cannot
-/// starve them. It must exceed the number of times that a read is woken. Otherwise, the reads
+/// A batch has one more read for this many queued tasks, so that a storm of other requests cannot
+/// starve reads. It must exceed the number of times that a read is woken. Otherwise, the reads
 /// themselves would keep the runtime's queue long.
 const TASKS_PER_EXTRA_TURN: usize = 8;
 
-/// A FIFO queue for reads. All ports must share one, or their extra turns would add up.
+/// The waiting reads, oldest first. Unless this is empty, one task runs [`start_batches`] for it.
+type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
+
+/// A FIFO queue for reads. Like the [acceptor](super::NewestFirst), it starts a batch each time
+/// that the other tasks have had their turn. All ports must share one, or their batches would add
+/// up.
 ///
 /// Its methods must be called on the runtime that serves the clients.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ReadQueue {
-    turns: Semaphore,
-    /// The number of permits in `turns`, including those that are in use.
-    turns_total: Mutex<usize>,
-}
-
-impl Default for ReadQueue {
-    fn default() -> ReadQueue {
-        let turns = TURNS_PER_THREAD;
-        ReadQueue { turns: Semaphore::new(turns), turns_total: Mutex::new(turns) }
-    }
+    waiting: Waiting,
 }
 
 impl ReadQueue {
@@ -42,40 +44,58 @@ impl ReadQueue {
     pub fn is_saturated(&self) -> bool {
         let runtime = Handle::current().metrics();
         let tasks_max = SATURATED_TASKS_PER_THREAD * runtime.num_workers();
-        self.turns.available_permits() == 0 || runtime.global_queue_depth() >= tasks_max
+        !self.waiting.lock().is_empty() || runtime.global_queue_depth() >= tasks_max
     }
 
     /// Waits until the earlier reads have started, and other tasks have had a chance to run.
     pub async fn wait_for_turn(&self) {
-        let turn = self.turns.acquire().await.expect("the semaphore is never closed");
-        tokio::task::yield_now().await;
+        let (sender, turn) = oneshot::channel();
+        let is_first = {
+            let mut waiting = self.waiting.lock();
+            waiting.push_back(sender);
+            waiting.len() == 1
+        };
+        if is_first {
+            spawn(start_batches(self.waiting.clone()));
+        }
 
-        // Adapt the number of turns to the amount of other work.
+        turn.await.expect("the queue keeps the sender until it is this read's turn");
+    }
+}
+
+/// Starts the waiting reads in batches, until none is left.
+async fn start_batches(waiting: Waiting) {
+    loop {
+        // A linearizable read does most of its work after the leader's confirmation, which puts it
+        // into the runtime's global queue. The next batch must not overtake that work.
+        yield_to_queued_tasks().await;
+
         let runtime = Handle::current().metrics();
-        let target = TURNS_PER_THREAD * runtime.num_workers()
+        let mut turns = TURNS_PER_THREAD * runtime.num_workers()
             + runtime.global_queue_depth() / TASKS_PER_EXTRA_TURN;
-        let mut total = self.turns_total.lock();
-        if *total > target {
-            turn.forget();
-            *total -= 1;
-        } else {
-            self.turns.add_permits(target - *total);
-            *total = target;
+
+        let mut waiting = waiting.lock();
+        while turns > 0
+            && let Some(read) = waiting.pop_front()
+        {
+            // A read that was cancelled uses no turn.
+            turns -= usize::from(read.send(()).is_ok());
+        }
+        if waiting.is_empty() {
+            return;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::poll;
     use tokio::task::JoinSet;
 
     use super::*;
 
     #[tokio::test]
-    async fn cancelled_reads_return_their_turns() {
+    async fn cancelled_reads_leave_the_queue() {
         let queue = ReadQueue::default();
         assert!(!queue.is_saturated());
 
@@ -86,33 +106,23 @@ mod tests {
         assert!(queue.is_saturated());
 
         drop(waiting);
-        assert_eq!(queue.turns.available_permits(), TURNS_PER_THREAD);
+        queue.wait_for_turn().await;
+        assert!(!queue.is_saturated());
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn reads_get_more_turns_only_while_other_tasks_are_queued() {
+    async fn a_read_does_not_overtake_the_runtime_queue() {
         const TASKS: usize = 8_000;
 
-        // The reads have to share the worker thread with the other tasks.
+        // The read has to share the worker thread with the other tasks.
         let reading = tokio::spawn(async {
-            let queue = ReadQueue::default();
-            let mut turn = Box::pin(queue.wait_for_turn());
-            assert!(poll!(&mut turn).is_pending());
-
             let tasks: Vec<_> = (0..TASKS).map(|_| tokio::spawn(async {})).collect();
-            assert!(poll!(turn).is_ready());
-            let turns = queue.turns.available_permits();
-            assert!(turns > TASKS / 10, "{turns} turns");
-
-            for task in tasks {
-                task.await.unwrap();
-            }
-            for _ in 0..turns {
-                queue.wait_for_turn().await;
-            }
-            assert_eq!(queue.turns.available_permits(), TURNS_PER_THREAD);
+            ReadQueue::default().wait_for_turn().await;
+            tasks.iter().filter(|task| task.is_finished()).count()
         });
-        reading.await.unwrap();
+
+        let finished = reading.await.unwrap();
+        assert!(finished > TASKS / 2, "only {finished} tasks ran first");
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
