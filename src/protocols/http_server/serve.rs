@@ -129,7 +129,19 @@ pub(crate) struct PortState {
 /// polls. Other requests get [`HTTP_DRAIN_MS_MAX`] to finish before their connections are closed.
 ///
 /// Fails if the listener's local address cannot be read.
-pub(crate) async fn serve(
+#[inline(never)]
+pub(crate) fn serve(
+    listener: Listener,
+    node: Node,
+    served: ServerSpec,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, io::Result<()>> {
+    // A future is compiled in the crate that boxes or spawns it. Without this function, the `roost`
+    // crate would get its own copy of the whole HTTP stack, and optimize it for size.
+    accept_connections(listener, node, served, shutdown).boxed()
+}
+
+async fn accept_connections(
     listener: Listener,
     node: Node,
     served: ServerSpec,
