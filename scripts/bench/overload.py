@@ -17,12 +17,16 @@ cases:
               new connection. A lock holder that only used the leader dies. The follower also serves
               a probe and 40 sessions of 3 s, half of which reconnect for each heartbeat.
   readers     The same with 4,000 readers that keep their connections, and half a core.
+  linearizable
+              The same with 3,000 such readers, whose lookups are linearizable, and a tenth of a core.
+  in-turn     Like dead-lock, with 400 linearizable readers and a tenth of a core. One client renews
+              all 40 sessions in turn, which takes longer than their timeout.
   newcomers   500 clients connect to a follower with half a core, which 64 readers keep busy.
   throttled   A secured deployment of 2,100 providers, while all nodes share 35% of a core. Unlike in
               `secured`, the nodes are then much slower than their clients.
   starved     19,900 Curator clients register while all nodes share a third of a core. Then a new
               cluster serves only the pings of as many sessions as got in.
-The last five require root, because they throttle the nodes with a cgroup.
+The last seven require root, because they throttle the nodes with a cgroup.
 
 figures:
   cpu_s               The CPU time of all nodes. read_cpu_us and ping_us are the same per request.
@@ -61,6 +65,8 @@ from overloaded.nodes import REQUEST_ERRORS
 from overloaded.report import Result, format_line, format_table
 from overloaded.trial import Phases, Trial
 
+read_linearizably = partial(busy_node.read_beside_sessions, cores=0.1, consistency="linearizable")
+
 CASES: dict[str, Callable[[Trial], Phases]] = {
     "open": partial(deployments.replace_providers, is_secure=False),
     "secured": partial(deployments.replace_providers, is_secure=True),
@@ -70,6 +76,8 @@ CASES: dict[str, Callable[[Trial], Phases]] = {
     "storm-etcd": partial(storms.reconnect, protocol="etcd", clients=10_000),
     "dead-lock": partial(busy_node.read_beside_sessions, readers=200, cores=0.25, keeps_alive=False),
     "readers": partial(busy_node.read_beside_sessions, readers=4_000, cores=0.5, keeps_alive=True),
+    "linearizable": partial(read_linearizably, readers=3_000, keeps_alive=True),
+    "in-turn": partial(read_linearizably, readers=400, keeps_alive=False, sessions_per_client=40),
     "newcomers": busy_node.admit_newcomers,
     "throttled": partial(deployments.replace_providers, is_secure=True, cores=0.35),
     "starved": storms.register_starved,

@@ -44,7 +44,9 @@ class BusyNode:
 
 
 @contextlib.contextmanager
-def saturate_follower(trial: Trial, readers: int, cores: float, *, keeps_alive: bool) -> Iterator[BusyNode]:
+def saturate_follower(
+    trial: Trial, readers: int, cores: float, *, keeps_alive: bool, consistency: str = "stale"
+) -> Iterator[BusyNode]:
     deployment = deploy.Deployment("roost", "http", trial.binary, trial.generator, options=[])
     with cpu_limit(cores) as throttle, deploy.start_cluster(deployment) as cluster, contextlib.ExitStack() as stack:
         addresses = http_addresses(cluster)
@@ -56,7 +58,8 @@ def saturate_follower(trial: Trial, readers: int, cores: float, *, keeps_alive: 
         for number in range(INSTANCES):
             call(leader, "POST", f"{SERVICE_PATH}/providers", token, host=f"127.0.3.{number + 1}", port=8080)
 
-        load = stack.enter_context(keep_reading(addresses[follower], trial.scaled(readers), keeps_alive=keeps_alive))
+        reading = keep_reading(addresses[follower], trial.scaled(readers), keeps_alive=keeps_alive, consistency=consistency)
+        load = stack.enter_context(reading)
         throttle([cluster.pids[follower]])
         time.sleep(WARM_UP_S)
         yield BusyNode(addresses[follower], load, leader, cluster)
@@ -73,9 +76,11 @@ def measure_dead_lock_s(leader: http.client.HTTPConnection) -> float:
     return time.monotonic() - start_s
 
 
-def read_beside_sessions(trial: Trial, *, readers: int, cores: float, keeps_alive: bool) -> Phases:
-    with saturate_follower(trial, readers, cores, keeps_alive=keeps_alive) as node:
-        with observe(node.address, node.leader) as observed:
+def read_beside_sessions(
+    trial: Trial, *, readers: int, cores: float, keeps_alive: bool, consistency: str = "stale", sessions_per_client: int = 1
+) -> Phases:
+    with saturate_follower(trial, readers, cores, keeps_alive=keeps_alive, consistency=consistency) as node:
+        with observe(node.address, node.leader, sessions_per_client) as observed:
             start_s = time.monotonic()
             cpu_before_s = cpu_s(node.cluster.pids)
             reads_before = node.load.reads.value

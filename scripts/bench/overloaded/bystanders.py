@@ -16,15 +16,20 @@ HEARTBEAT_INTERVAL_S = SESSION_S / 3
 PROBE_INTERVAL_S = 0.2
 
 
-@dataclass
-class Bystander:
-    """Repeats one request. It never fails over, so it depends on the busy node."""
-
+@dataclass(frozen=True)
+class Request:
     method: str
     path: str
+    token: str = ""
+
+
+@dataclass
+class Bystander:
+    """Repeats its requests in turn. It never fails over, so it depends on the busy node."""
+
+    requests: list[Request]
     interval_s: float
     keeps_alive: bool
-    token: str = ""
 
     failures: int = 0
     # A failed request counts with the time that it took.
@@ -34,21 +39,32 @@ class Bystander:
         with contextlib.closing(connect(address)) as connection:
             while not stopping.wait(delay_s):
                 start_s = time.monotonic()
-                try:
-                    call(connection, self.method, self.path, self.token)
-                except REQUEST_ERRORS:
-                    self.failures += 1
-                    connection.close()
+                for request in self.requests:
+                    self.send(connection, request)
                 if not self.keeps_alive:
                     connection.close()
 
-                self.latencies_s.append(time.monotonic() - start_s)
-                delay_s = self.interval_s - self.latencies_s[-1]
+                delay_s = start_s + self.interval_s - time.monotonic()
+
+    def send(self, connection: http.client.HTTPConnection, request: Request) -> None:
+        start_s = time.monotonic()
+        try:
+            call(connection, request.method, request.path, request.token)
+        except REQUEST_ERRORS:
+            self.failures += 1
+            connection.close()
+        self.latencies_s.append(time.monotonic() - start_s)
 
 
-def has_expired(leader: http.client.HTTPConnection, session: Bystander) -> bool:
+def open_session(leader: http.client.HTTPConnection) -> Request:
+    """Returns the heartbeat of a new session."""
+    opened = call(leader, "POST", "/v1/sessions", timeout_ms=SESSION_S * 1000)
+    return Request("PUT", f"/v1/sessions/{opened['session']}", opened["token"])
+
+
+def has_expired(leader: http.client.HTTPConnection, heartbeat: Request) -> bool:
     try:
-        call(leader, "GET", session.path)
+        call(leader, "GET", heartbeat.path)
     except StatusError as err:
         if err.status not in (http.client.NOT_FOUND, http.client.GONE):
             raise
@@ -57,7 +73,7 @@ def has_expired(leader: http.client.HTTPConnection, session: Bystander) -> bool:
 
 
 @contextlib.contextmanager
-def observe(address: str, leader: http.client.HTTPConnection) -> Iterator[Figures]:
+def observe(address: str, leader: http.client.HTTPConnection, sessions_per_client: int) -> Iterator[Figures]:
     """Runs bystanders at `address`. The figures are filled in when the block ends."""
     figures: Figures = {}
     stopping = threading.Event()
@@ -70,21 +86,20 @@ def observe(address: str, leader: http.client.HTTPConnection) -> Iterator[Figure
         return bystander
 
     try:
-        probe = start(Bystander("GET", "/readyz", PROBE_INTERVAL_S, keeps_alive=False), 0)
-        sessions = []
-        for number in range(SESSIONS):
-            opened = call(leader, "POST", "/v1/sessions", timeout_ms=SESSION_S * 1000)
-            path = f"/v1/sessions/{opened['session']}"
-            session = Bystander("PUT", path, HEARTBEAT_INTERVAL_S, keeps_alive=number % 2 == 0, token=opened["token"])
-            sessions.append(start(session, HEARTBEAT_INTERVAL_S * number / SESSIONS))
+        probe = start(Bystander([Request("GET", "/readyz")], PROBE_INTERVAL_S, keeps_alive=False), 0)
+        clients = []
+        for number in range(SESSIONS // sessions_per_client):
+            heartbeats = [open_session(leader) for _ in range(sessions_per_client)]
+            client = Bystander(heartbeats, HEARTBEAT_INTERVAL_S, keeps_alive=number % 2 == 0)
+            clients.append(start(client, HEARTBEAT_INTERVAL_S * number / SESSIONS))
 
         yield figures
-        figures["lost"] = sum(has_expired(leader, session) for session in sessions)
+        figures["lost"] = sum(has_expired(leader, heartbeat) for client in clients for heartbeat in client.requests)
     finally:
         stopping.set()
         for thread in threads:
             thread.join()
 
-    figures["heartbeat_max_ms"] = 1000 * max(max(session.latencies_s) for session in sessions)
+    figures["heartbeat_max_ms"] = 1000 * max(max(client.latencies_s) for client in clients)
     figures["probe_max_ms"] = 1000 * max(probe.latencies_s)
-    figures["failed"] = sum(bystander.failures for bystander in (probe, *sessions))
+    figures["failed"] = sum(bystander.failures for bystander in (probe, *clients))

@@ -15,8 +15,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 SERVICE_PATH = "/v1/services/web"
-# Linearizable reads wait for the leader together, which lets the queues of a follower run empty.
-LOOKUP_PATH = f"{SERVICE_PATH}?consistency=stale"
 # A node shares its time between addresses, so the readers must not look like a single client.
 SOURCE_ADDRESSES = 250
 # Leaves the choice of a port to `connect`, which is faster. Python only names this option since 3.12.
@@ -36,10 +34,10 @@ class Reader:
 class Readers:
     """Clients of one node. Each sends its first request as soon as it is connected."""
 
-    def __init__(self, address: str, count: int, network: str) -> None:
+    def __init__(self, address: str, count: int, network: str, consistency: str = "stale") -> None:
         host, port = address.split(":")
         self.server = (host, int(port))
-        self.request = f"GET {LOOKUP_PATH} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode()
+        self.request = f"GET {SERVICE_PATH}?consistency={consistency} HTTP/1.1\r\nhost: {address}\r\n\r\n".encode()
         self.poller = select.epoll()
         self.by_descriptor: dict[int, Reader] = {}
 
@@ -105,9 +103,9 @@ class ReadLoad:
         self.failures = multiprocessing.RawValue(ctypes.c_long)
         self.started = multiprocessing.Event()
 
-    def run(self, address: str, count: int, keeps_alive: bool) -> None:
+    def run(self, address: str, count: int, keeps_alive: bool, consistency: str) -> None:
         parent = os.getppid()
-        readers = Readers(address, count, "127.0.1")
+        readers = Readers(address, count, "127.0.1", consistency)
         repeat = readers.send if keeps_alive else readers.reconnect
 
         served = []
@@ -129,10 +127,10 @@ class ReadLoad:
 
 
 @contextlib.contextmanager
-def keep_reading(address: str, count: int, *, keeps_alive: bool) -> Iterator[ReadLoad]:
+def keep_reading(address: str, count: int, *, keeps_alive: bool, consistency: str) -> Iterator[ReadLoad]:
     """Runs readers in another process, where they cannot delay the clients that are measured."""
     load = ReadLoad()
-    process = multiprocessing.Process(target=load.run, args=(address, count, keeps_alive))
+    process = multiprocessing.Process(target=load.run, args=(address, count, keeps_alive, consistency))
     process.start()
     try:
         if not load.started.wait(START_S_MAX):
