@@ -161,9 +161,14 @@ impl<P> Backlog<P> {
 
     /// Returns how long a request that may renew a session has been waiting, in ms.
     pub(super) fn heartbeat_wait_ms(&self, now_ms: u64) -> u64 {
-        let queues = self.queues.iter().filter(|queue| {
-            matches!(queue.class, RequestPriority::Urgent | RequestPriority::Ordinary)
-        });
+        self.longest_wait_ms(now_ms, |class| {
+            matches!(class, RequestPriority::Urgent | RequestPriority::Ordinary)
+        })
+    }
+
+    /// Returns how long a request of a class that `counts` has been waiting, in ms.
+    pub(super) fn longest_wait_ms(&self, now_ms: u64, counts: fn(RequestPriority) -> bool) -> u64 {
+        let queues = self.queues.iter().filter(|queue| counts(queue.class));
         let since_ms = queues.filter_map(ClassQueue::waiting_since_ms).min();
         since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms))
     }
@@ -265,6 +270,7 @@ mod tests {
         let mut backlog = backlog();
         let _readers = arrive(&mut backlog, &["read", ""], 0).await;
         assert_eq!(backlog.heartbeat_wait_ms(9_000), 0);
+        assert_eq!(backlog.longest_wait_ms(9_000, |_| true), 9_000);
 
         let _holder = arrive(&mut backlog, &["urgent"], 9_000).await;
         assert_eq!(backlog.heartbeat_wait_ms(9_060), 60);

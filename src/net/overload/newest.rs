@@ -161,6 +161,11 @@ impl<P> NewestFirst<P> {
     pub fn behind_ms(&self) -> u64 {
         self.waiting.heartbeat_wait_ms(self.clock.now_ms()).max(self.acceptor.behind_ms())
     }
+
+    /// Returns how long the oldest connection of any class has been waiting, in ms.
+    pub fn longest_wait_ms(&self) -> u64 {
+        self.waiting.longest_wait_ms(self.clock.now_ms(), |_| true)
+    }
 }
 
 /// Yields for about as long as the runtime needs to poll the tasks that are ready now.

@@ -1,5 +1,6 @@
 //! The `/v1/session` endpoints. A Consul session is a lease with a record that has its settings.
 
+use axum::Extension;
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
@@ -20,6 +21,7 @@ use super::response::{ConsulError, json as json_response};
 use super::session_checks::{resolve_ties, take_check_ids, take_node_checks};
 use super::store::{self, QueryResult};
 use super::write::RawBody;
+use crate::http_server::Presence;
 use crate::services::{ServiceError, write};
 
 const LOCK_DELAY_DEFAULT_NS: u64 = 15_000_000_000;
@@ -134,8 +136,12 @@ fn format_uuid(bytes: [u8; 16]) -> String {
 }
 
 /// Handles `PUT /v1/session/renew/{id}`. Success guarantees the session its full lifetime.
-pub(super) async fn renew(request: ConsulRequest) -> Result<Response, ConsulError> {
+pub(super) async fn renew(
+    presence: Option<Extension<Presence>>,
+    request: ConsulRequest,
+) -> Result<Response, ConsulError> {
     let node = &request.server.node;
+    let read_us = node.now_micros();
     let id = &request.path_param;
     let not_found =
         || ConsulError::new(StatusCode::NOT_FOUND, format!("Session id '{id}' not found"));
@@ -149,6 +155,9 @@ pub(super) async fn renew(request: ConsulRequest) -> Result<Response, ConsulErro
         || !node.sessions().renew(lease).await?
     {
         return Err(not_found());
+    }
+    if let Some(presence) = presence {
+        presence.record_confirmation(node, lease, read_us);
     }
 
     let session = session_json(&node.local(), id).ok_or_else(not_found)?;

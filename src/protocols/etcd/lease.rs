@@ -231,8 +231,10 @@ async fn keep_alive(
     // lease has already been revoked.
     let header = client.server.header(node.local().zxid());
     let timeout_ms = node.local().session(lease).map_or(0, |record| record.timeout_ms());
-    let is_routine = client.presence.is_renewal_routine(lease, timeout_ms, node.now_micros());
+    let read_us = node.now_micros();
+    let is_routine = client.presence.is_renewal_routine(lease, timeout_ms, read_us);
     let renewed = renew(node, id, is_routine).await.map_err(|_| EtcdError::Stopped)?;
+    client.presence.record_confirmation(node, lease, read_us);
 
     if renewed.TTL > 0 {
         let exists = |lease| node.local().session(lease).is_some();

@@ -51,6 +51,7 @@ mod parameters;
 mod presence;
 mod priority;
 mod read_ahead;
+mod renewal_round;
 mod response_cache;
 mod serve;
 mod socket;

@@ -11,6 +11,8 @@ use roost_cluster::node::Node;
 use roost_core::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
 use roost_core::types::SessionId;
 
+use super::renewal_round::{ROUTINE_PAUSE_US, RenewalRound};
+
 /// The sessions and leases that a connection has been used for. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Presence(Arc<Mutex<Usage>>);
@@ -22,6 +24,7 @@ struct Usage {
     requests_us: Option<(u64, u64)>,
     /// The session and the time of the last HTTP heartbeat, in µs.
     last_heartbeat: Option<(SessionId, u64)>,
+    round: RenewalRound,
 
     /// Whether the connection has served several sessions or very many leases, as a proxy does.
     is_shared: bool,
@@ -44,10 +47,6 @@ struct LeaseUse {
 
 /// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
 const STREAMED_US: u64 = 1_000_000;
-
-/// A client that sends its heartbeats at shorter intervals than this, in µs, may be waiting for
-/// each response before it sends the next request.
-const ROUTINE_PAUSE_US: u64 = 500_000;
 
 /// A client renews its session at least this many times per timeout.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
@@ -85,6 +84,23 @@ impl Presence {
             let age_us = now_us.saturating_sub(previous_us);
             previous == session && is_routine(age_us, age_us, timeout_ms)
         })
+    }
+
+    /// Records that the node has just confirmed a heartbeat of `session` that it read at `read_us`.
+    ///
+    /// If an overloaded node has kept that heartbeat waiting behind others for half of the timeout,
+    /// this delays expiry. Shorter rounds endanger no session, and are common behind a proxy.
+    pub(crate) fn record_confirmation(&self, node: &Node, session: SessionId, read_us: u64) {
+        let wait_ms = self.0.lock().round.record(session, read_us..node.now_micros());
+
+        let sessions = node.sessions();
+        if wait_ms > 0
+            && (sessions.is_in_storm() || sessions.read_queue().is_saturated())
+            && let Some(record) = node.local().session(session)
+            && wait_ms >= u64::from(record.timeout_ms() / 2)
+        {
+            sessions.delay_expiry(wait_ms);
+        }
     }
 
     /// Records that `session` is tied to a request that stays open on this connection.
@@ -210,6 +226,8 @@ impl Presence {
 
 #[cfg(test)]
 mod tests {
+    use roost_core::types::{Op, Reply};
+
     use super::*;
 
     /// Renews leases on a stream that lasts from `opened_ms` to `closed_ms`.
@@ -286,5 +304,40 @@ mod tests {
         assert_eq!(after(&[(a, None)]), Some(a));
         assert_eq!(after(&[(a, None), (b, None)]), Some(b), "it has registered again");
         assert_eq!(after(&[(a, Some(7)), (b, None)]), None);
+    }
+
+    #[tokio::test]
+    async fn a_round_may_outlast_the_timeout_only_on_a_busy_node() {
+        const SESSIONS: usize = 10;
+        const RESPONSE_MS: u64 = 500;
+
+        for is_busy in [true, false] {
+            let node = Node::in_memory().await;
+            let mut sessions = Vec::new();
+            for _ in 0..SESSIONS {
+                let open = Op::OpenSession { timeout_ms: 3_000, password: [0; 16], owner: None };
+                match node.submit_ok(SessionId::NONE, open).await {
+                    Reply::Session { session, .. } => sessions.push(session),
+                    other => panic!("expected a session, got {other:?}"),
+                }
+            }
+
+            let presence = Presence::default();
+            for session in sessions.repeat(3) {
+                let read_us = node.now_micros();
+                node.advance_time(RESPONSE_MS).await;
+                node.sessions().renew(session).await.unwrap();
+                if is_busy {
+                    node.sessions().record_storm();
+                }
+                presence.record_confirmation(&node, session, read_us);
+            }
+            assert_eq!(node.local().session_count(), if is_busy { SESSIONS } else { 0 });
+
+            // Once the client stops, its sessions last one round longer than their timeout.
+            node.advance_time(9_000).await;
+            assert_eq!(node.local().session_count(), 0);
+            node.stop().await;
+        }
     }
 }

@@ -189,6 +189,7 @@ async fn accept_connections(
             () = shutdown.cancelled() => break,
         };
         node.sessions().record_backlog(acceptor.behind_ms());
+        node.sessions().record_wait(acceptor.longest_wait_ms());
 
         // Beyond the limit, only the request shows whether a connection may use the reserve. If
         // that is full too, drop the connection, which closes it.

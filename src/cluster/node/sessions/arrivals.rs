@@ -102,8 +102,18 @@ impl NodeSessions<'_> {
     /// Reports that a connection has been waiting for `behind_ms`, and may carry a heartbeat.
     /// Sessions then expire that much later.
     pub fn record_backlog(self, behind_ms: u64) {
-        self.node.inner.sessions.stalls.record_overload(behind_ms);
-        if behind_ms >= STORM_BATCH_MS {
+        self.delay_expiry(behind_ms);
+        self.record_wait(behind_ms);
+    }
+
+    /// Reports that a heartbeat may have waited for `wait_ms`. This does not start a storm.
+    pub fn delay_expiry(self, wait_ms: u64) {
+        self.node.inner.sessions.stalls.record_overload(wait_ms);
+    }
+
+    /// Reports that a client has been waiting for `wait_ms`. This extends no session.
+    pub fn record_wait(self, wait_ms: u64) {
+        if wait_ms >= STORM_BATCH_MS {
             self.record_storm();
         }
     }

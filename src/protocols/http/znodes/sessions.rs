@@ -144,9 +144,10 @@ pub(crate) async fn renew_session(
     let misses = validate_misses(params.misses)?;
 
     let node = server.node();
-    let is_routine = presence.is_some_and(|presence| {
+    let read_us = node.now_micros();
+    let is_routine = presence.as_ref().is_some_and(|presence| {
         let timeout_ms = node.local().session(session).map_or(0, |stored| stored.timeout_ms());
-        presence.record_heartbeat(session, timeout_ms, node.now_micros())
+        presence.record_heartbeat(session, timeout_ms, read_us)
     });
 
     let sessions = node.sessions();
@@ -155,6 +156,9 @@ pub(crate) async fn renew_session(
     } else {
         sessions.renew(session).await?
     };
+    if let Some(presence) = presence {
+        presence.record_confirmation(node, session, read_us);
+    }
 
     let tree = server.node().local();
     let stored = tree.session(session).filter(|_| is_alive);
