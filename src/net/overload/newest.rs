@@ -161,6 +161,11 @@ impl<P> NewestFirst<P> {
     pub fn behind_ms(&self) -> u64 {
         self.waiting.heartbeat_wait_ms(self.clock.now_ms()).max(self.acceptor.behind_ms())
     }
+
+    /// Returns how long the oldest connection of any class has been waiting, in ms.
+    pub fn longest_wait_ms(&self) -> u64 {
+        self.waiting.longest_wait_ms(self.clock.now_ms(), |_| true)
+    }
 }
 
 /// Yields for about as long as the runtime needs to poll the tasks that are ready now.
@@ -169,7 +174,7 @@ impl<P> NewestFirst<P> {
 /// thousands in the global queue of an overloaded runtime. The acceptor would then admit clients
 /// faster than they are served, until all of them time out. The wait is limited, so that new
 /// clients still get in while established ones keep the runtime busy.
-async fn yield_to_queued_tasks() {
+pub(super) async fn yield_to_queued_tasks() {
     yield_now().await;
 
     let runtime = Handle::current().metrics();
