@@ -14,6 +14,9 @@ from .throughput import run_load
 
 # The pause after the last write, in which the servers can collect their garbage.
 SETTLE_S = 3
+# The generator makes at most 50 deployments, so it runs once for each of these sizes of a service. They
+# differ so that a repeated instance ID gets a new path, because a reused one could hide a leak.
+SERVICE_SIZES = (30, 25, 35)
 
 
 class StateMemory(Section):
@@ -37,23 +40,28 @@ class MemoryGrowth(Section):
     NAME = "growth"
     TITLE = "Deployments so far"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {NAME: (ROOST_HTTP,)}
-    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 50, "per_row": 5}
-    QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 4, "per_row": 2}
+    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 120, "per_row": 10}
+    QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 6, "per_row": 2}
     USES_WARM_CLUSTERS = False
     DEPENDS_ON_SPEED = False
-    RUN_TIMEOUT_S = 600
+    RUN_TIMEOUT_S = 1_800
 
     def measure(self, bench: Bench, test: str, system: System) -> Figures:
         deployment = dataclasses.replace(
             bench.deployment(system),
             options=[f"--consumers={self.sizes['consumers']}"],
             providers=self.sizes["providers"],
-            deployments=self.sizes["deployments"],
+            deployments=self.sizes["deployments"] // len(SERVICE_SIZES),
             rest_s=0,
+            should_deregister=True,
         )
-        phases = list(deploy.run(deployment))
-        if not phases[-1]["is_complete"]:
-            raise RuntimeError(f"phase {len(phases)} did not complete")
+
+        phases: list[deploy.Report] = []
+        with deploy.start_cluster(deployment) as cluster:
+            for size in SERVICE_SIZES:
+                phases += deploy.run_clients(cluster, dataclasses.replace(deployment, service_size=size))
+                if not phases[-1]["is_complete"]:
+                    raise RuntimeError(f"phase {len(phases)} did not complete")
         return {"mib": [phase["server_memory_mib"] for phase in phases if phase["phase"] == "deploy"]}
 
     def table(self) -> Table:
