@@ -11,7 +11,8 @@ use roost_cluster::node::Node;
 use roost_core::limits::LEASES_TRACKED_PER_CONNECTION_MAX;
 use roost_core::types::SessionId;
 
-use super::renewal_round::{ROUTINE_PAUSE_US, RenewalRound};
+use super::priority::is_overloaded;
+use super::renewal_round::RenewalRound;
 
 /// The sessions and leases that a connection has been used for. Clones share the same state.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +48,10 @@ struct LeaseUse {
 
 /// A keep-alive stream that stays open for this long, in µs, is not a one-off renewal.
 const STREAMED_US: u64 = 1_000_000;
+
+/// A client that sends its heartbeats at shorter intervals than this, in µs, may be waiting for
+/// each response before it sends the next request.
+const ROUTINE_PAUSE_US: u64 = 500_000;
 
 /// A client renews its session at least this many times per timeout.
 const RENEWALS_PER_TIMEOUT: u64 = 4;
@@ -89,17 +94,16 @@ impl Presence {
     /// Records that the node has just confirmed a heartbeat of `session` that it read at `read_us`.
     ///
     /// If an overloaded node has kept that heartbeat waiting behind others for half of the timeout,
-    /// this delays expiry. Shorter rounds endanger no session, and are common behind a proxy.
+    /// this delays expiry. Shorter rounds endanger no session, and are usual for punctual clients.
     pub(crate) fn record_confirmation(&self, node: &Node, session: SessionId, read_us: u64) {
         let wait_ms = self.0.lock().round.record(session, read_us..node.now_micros());
 
-        let sessions = node.sessions();
         if wait_ms > 0
-            && (sessions.is_in_storm() || sessions.read_queue().is_saturated())
+            && is_overloaded(node)
             && let Some(record) = node.local().session(session)
             && wait_ms >= u64::from(record.timeout_ms() / 2)
         {
-            sessions.delay_expiry(wait_ms);
+            node.sessions().delay_expiry(wait_ms);
         }
     }
 

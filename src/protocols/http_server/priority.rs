@@ -1,5 +1,5 @@
 //! Decides which requests wait for their client's [turn](super::admit), and which may also
-//! wait in the [`ReadQueue`](roost_net::overload::ReadQueue) while the runtime is saturated.
+//! wait in the [`ReadQueue`](roost_net::overload::ReadQueue) while the node is overloaded.
 //!
 //! Time in these queues does not extend any session, because a dead client would then keep its
 //! instances and locks for as long as others read. So no heartbeat may wait there, or behind a
@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use axum::http::{HeaderName, Method, Request, Version};
 
+use roost_cluster::node::Node;
 use roost_net::overload::RequestPriority;
 
 use super::final_request::is_final_request;
@@ -24,6 +25,12 @@ const TLS_HANDSHAKE: u8 = 0x16;
 /// The ALPN name, after its length, that a client offers if it connects in order to renew or close
 /// its session. TLS hides the request itself. The node never selects this protocol.
 const SESSION_PROTOCOL: &[u8] = b"\x0droost-session";
+
+/// Returns whether clients are waiting for the CPU. On a slow node, they wait for seconds long
+/// before the runtime has many tasks.
+pub(super) fn is_overloaded(node: &Node) -> bool {
+    node.sessions().is_in_storm() || node.sessions().read_queue().is_saturated()
+}
 
 /// Returns whether `request` is a read that waits if its client has used more than its share.
 pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {

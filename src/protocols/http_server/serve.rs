@@ -47,7 +47,7 @@ use super::final_request::{finish_if_cancelled, is_final_request};
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
-use super::priority::{ConnectionPriority, classify, needs_turn};
+use super::priority::{ConnectionPriority, classify, is_overloaded, needs_turn};
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::turns::admit;
@@ -441,7 +441,7 @@ async fn open_connection(
         // The length is the client's claim, so it must not be able to overflow the totals.
         let request_bytes = request.body().size_hint().lower().min(BODY_BYTES_MAX as u64);
 
-        let is_queued = priority.may_queue(&request) && node.sessions().read_queue().is_saturated();
+        let is_queued = priority.may_queue(&request) && is_overloaded(node);
         let is_read = needs_turn(&request);
         let is_grpc = grpc::has_grpc_content_type(request.headers());
         let request = request.map(|body| match &call_bodies {
