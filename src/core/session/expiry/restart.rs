@@ -50,7 +50,9 @@ impl ExpiryQueue {
             // A new leader does not know about earlier heartbeats, and a heartbeat may also have
             // been recorded during the pause.
             let heard_ms = if is_same_term { entry.heard_ms.min(running_ms) } else { running_ms };
-            let renewed_ms = if deadline_ms > now_ms { now_ms } else { entry.renewed_ms };
+
+            // A session that gets less than its full timeout keeps the delay from earlier waits.
+            let renewed_ms = if deadline_ms >= full_ms { now_ms } else { entry.renewed_ms };
             *entry = Deadline {
                 heard_ms,
                 renewed_ms,

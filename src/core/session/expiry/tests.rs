@@ -287,6 +287,22 @@ fn a_long_wait_in_the_past_does_not_delay_later_sessions() {
 }
 
 #[test]
+fn a_pause_of_the_leader_does_not_cancel_an_earlier_wait() {
+    let mut queue = ExpiryQueue::new(100, 1_000);
+    queue.restart_all(0, 1);
+    queue.insert(S1, 10_000, 0);
+    for now_ms in (100..=19_000).step_by(100) {
+        queue.record_quorum(now_ms, 0);
+        queue.discount(now_ms, now_ms);
+    }
+    assert_eq!(queue.next_deadline(), Some(29_000));
+
+    // The session is so close to its limit that the restart grants it only half a second.
+    queue.restart_all(19_500, 1);
+    assert_eq!(queue.next_deadline(), Some(29_000));
+}
+
+#[test]
 fn a_wait_during_a_pause_counts_only_once() {
     let mut queue = ExpiryQueue::new(100, 1_000);
     queue.insert(S1, 10_000, 0);
