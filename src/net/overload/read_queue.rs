@@ -20,7 +20,7 @@ use crate::threads::spawn;
 /// The runtime counts as saturated if its global queue has this many tasks per worker thread.
 const SATURATED_TASKS_PER_THREAD: usize = 256;
 /// How many reads per worker thread a batch has at least.
-const TURNS_PER_THREAD: usize = 32;
+const TURNS_PER_THREAD: usize = 16;
 /// A batch has one more read for this many queued tasks, so that a storm of other requests cannot
 /// starve reads. It must exceed the number of times that a read is woken. Otherwise, the reads
 /// themselves would keep the runtime's queue long.
