@@ -102,7 +102,7 @@ impl NodeSessions<'_> {
     /// Reports that a connection has been waiting for `behind_ms`, and may carry a heartbeat.
     /// Sessions then expire that much later.
     pub fn record_backlog(self, behind_ms: u64) {
-        self.delay_expiry(behind_ms);
+        self.node.inner.sessions.stalls.record_queued(self.node.now_ms(), behind_ms);
         self.record_wait(behind_ms);
     }
 

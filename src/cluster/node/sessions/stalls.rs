@@ -1,7 +1,10 @@
 //! Tells the leader when this node could not hear its clients, so that their sessions do not expire
 //! because of it.
 
+use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use parking_lot::Mutex;
 
 use roost_core::types::{Feature, NodeId};
 use roost_net::log_throttle::LogThrottle;
@@ -13,6 +16,8 @@ use crate::peer::CallKind;
 
 /// If clients are kept waiting for this many milliseconds, live sessions may appear silent.
 pub(in crate::node) const STALL_MS_MIN: u64 = 500;
+/// A client may abandon an attempt after this many milliseconds, and pause as long before the next.
+const RETRY_MS: u64 = 2_000;
 /// How long the metric shows a delay, in milliseconds. No usual scrape interval is longer.
 const GAUGE_WINDOW_MS: u64 = 60_000;
 
@@ -21,6 +26,8 @@ const GAUGE_WINDOW_MS: u64 = 60_000;
 pub(crate) struct Stalls {
     overloaded_ms: AtomicU64,
     paused_ms: AtomicU64,
+    /// The latest period in which clients may have been abandoning their attempts.
+    retrying_ms: Mutex<Option<Range<u64>>>,
     log_throttle: LogThrottle,
 }
 
@@ -31,6 +38,27 @@ impl Stalls {
         if ms >= STALL_MS_MIN {
             self.overloaded_ms.fetch_max(ms, Relaxed);
         }
+    }
+
+    /// Records that a client has been queued for `ms` before its connection or login was served.
+    ///
+    /// While such waits are long, a client may give up and queue again many times. Its heartbeat
+    /// has then been waiting since the first of them, however short each attempt is.
+    pub(crate) fn record_queued(&self, now_ms: u64, ms: u64) {
+        if ms < RETRY_MS {
+            return self.record_overload(ms);
+        }
+
+        let mut start_ms = now_ms.saturating_sub(ms);
+        let mut retrying_ms = self.retrying_ms.lock();
+        if let Some(earlier_ms) = &*retrying_ms
+            && start_ms <= earlier_ms.end + RETRY_MS
+        {
+            start_ms = start_ms.min(earlier_ms.start);
+        }
+
+        *retrying_ms = Some(start_ms..now_ms);
+        self.record_overload(ms.max(now_ms - start_ms));
     }
 
     /// Records that the process was paused for `ms`. This only excuses its own clients.
@@ -84,4 +112,29 @@ pub(super) fn delay_gauge(node: &Node) -> Gauge {
     let since = MonotonicTime::from_monotonic_ms(since_ms);
     let delay_ms = node.inner.applier.expiry.lock().longest_wait_ms(since);
     ("roost_expiry_delay_seconds", delay_ms as f64 / 1e3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_wait_continues_while_clients_may_be_retrying() {
+        let stalls = Stalls::default();
+        for (now_ms, queued_ms, expected_ms) in [
+            // No client gives up this soon.
+            (1_000, 1_000, 1_000),
+            (2_000, 1_000, 1_000),
+            // Each attempt times out, and the next follows after a pause.
+            (15_000, 5_000, 5_000),
+            (21_000, 5_000, 11_000),
+            (27_000, 5_000, 17_000),
+            // The node had caught up in between.
+            (28_000, 600, 600),
+            (40_000, 5_000, 5_000),
+        ] {
+            stalls.record_queued(now_ms, queued_ms);
+            assert_eq!(stalls.overloaded_ms.swap(0, Relaxed), expected_ms, "at {now_ms} ms");
+        }
+    }
 }

@@ -273,7 +273,7 @@ impl<'a> NodeAccess<'a> {
 
                 // Wrong passwords must not count, or anyone could keep dead sessions alive.
                 if let Some(inner) = inner.upgrade() {
-                    inner.sessions.stalls.record_overload(queued_ms);
+                    inner.sessions.stalls.record_queued(clock.now_ms(), queued_ms);
                 }
             }
 
