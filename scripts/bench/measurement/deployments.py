@@ -65,7 +65,7 @@ class Deployments(Section):
         Metric("Providers left to expire in all deployments", TEST, "left_to_expire", is_total=True),
     )
     # The clients are idle for one interval between heartbeats.
-    FULL: ClassVar[Sizes] = {"rounds": 3, "providers": 3_000, "consumers": 2_000, "idle_s": 3.75, "warm_up_s": 110}
+    FULL: ClassVar[Sizes] = {"rounds": 3, "providers": 1_800, "consumers": 1_200, "idle_s": 3.75, "warm_up_s": 110}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 60, "consumers": 20, "idle_s": 0.5, "warm_up_s": 0}
 
     def run_clients(self, bench: Bench, system: System, deployments: int, idle_s: float) -> list[deploy.Report]:

@@ -40,7 +40,7 @@ class MemoryGrowth(Section):
     NAME = "growth"
     TITLE = "Deployments so far"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {NAME: (ROOST_HTTP,)}
-    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 120, "per_row": 10}
+    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 90, "per_row": 10}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 6, "per_row": 2}
     USES_WARM_CLUSTERS = False
     DEPENDS_ON_SPEED = False
