@@ -27,7 +27,7 @@ const TURNS_PER_THREAD: usize = 16;
 const TASKS_PER_EXTRA_TURN: usize = 8;
 
 /// The waiting reads, oldest first. Unless this is empty, one task runs [`start_batches`] for it.
-type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
+type WaitingReads = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
 
 /// A FIFO queue for reads. Like the [acceptor](super::NewestFirst), it starts a batch each time
 /// that the other tasks have had their turn. All ports must share one, or their batches would add
@@ -36,7 +36,7 @@ type Waiting = Arc<Mutex<VecDeque<oneshot::Sender<()>>>>;
 /// Its methods must be called on the runtime that serves the clients.
 #[derive(Debug, Default)]
 pub struct ReadQueue {
-    waiting: Waiting,
+    waiting: WaitingReads,
 }
 
 impl ReadQueue {
@@ -64,7 +64,7 @@ impl ReadQueue {
 }
 
 /// Starts the waiting reads in batches, until none is left.
-async fn start_batches(waiting: Waiting) {
+async fn start_batches(waiting: WaitingReads) {
     loop {
         // A linearizable read does most of its work after the leader's confirmation, which puts it
         // into the runtime's global queue. The next batch must not overtake that work.
