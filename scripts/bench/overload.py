@@ -6,7 +6,7 @@
     scripts/bench/overload.py NEW --only open,secured --generator OLD
 
 Each case starts three new nodes on loopback. Use optimized binaries and an idle machine. Two binaries
-take up to ten minutes on two cores. A binary can also be a script that ends with `exec roost "$@"`.
+take up to 15 minutes on two cores. A binary can also be a script that ends with `exec roost "$@"`.
 
 cases:
   open        6,000 providers are replaced under 4,000 consumers.
