@@ -35,7 +35,7 @@
 //!   and the node would just reject it again.
 //! - Every queue of new clients serves its newest and its oldest in turn. With only the oldest, a
 //!   long queue would serve clients that are about to give up. With only the newest, a heartbeat
-//!   could wait forever.
+//!   could wait forever. The exception is a [paced](Gate::paced) gate, which serves the newest.
 //!
 //! ZooKeeper sessions, HTTP sessions, and the TLS handshakes on each port all have a separate
 //! [`Gate`]. Established HTTP clients that saturate the CPU with reads wait in a [`ReadQueue`].
@@ -89,7 +89,7 @@ const REGISTRATION_ROUND_TRIPS: u32 = 3;
 /// clients can still share log entries.
 const MIN_LIMIT_DIVISOR: usize = 16;
 
-/// A concurrency limiter whose queue is served from both ends. Clones share the same state.
+/// A concurrency limiter with a queue. Clones share the same state.
 #[derive(Clone)]
 pub struct Gate(Arc<Inner>);
 
@@ -156,7 +156,8 @@ impl Gate {
     }
 
     /// Like [`Gate::new`], but the limit shrinks while turns are slow. Only use this if the
-    /// duration of a turn depends on the node alone, and clients cannot prolong it.
+    /// duration of a turn depends on the node alone, and clients cannot prolong it. It always
+    /// serves the newest client first.
     pub fn paced(purpose: &'static str, clock: Clock, limit: usize) -> Gate {
         Gate::with_bounds(purpose, clock, (limit.div_ceil(MIN_LIMIT_DIVISOR), limit))
     }
@@ -407,8 +408,10 @@ impl Drop for Turn {
                 queue.limit_max.min(queue.limit + 1)
             };
 
-            // Admit the newest and the oldest clients in turn.
-            let takes_newest = !queue.served.is_multiple_of(2);
+            // Admit the newest and the oldest clients in turn. A turn at a paced gate can take
+            // seconds, which only the newest client has left.
+            let is_paced = gate.0.limit_min < queue.limit_max;
+            let takes_newest = is_paced || !queue.served.is_multiple_of(2);
             let take = if takes_newest { BTreeMap::pop_last } else { BTreeMap::pop_first };
             let free = queue.limit.saturating_sub(queue.running);
             let next: Vec<_> = std::iter::from_fn(|| take(&mut queue.waiting)).take(free).collect();

@@ -34,7 +34,7 @@ use roost_core::tree::Tree;
 use roost_core::types::{Error, Feature, NodeId, Owner, SessionId, ZnodePath, Zxid};
 
 use super::confirmation::ConfirmedReport;
-use super::{overdue, stalls};
+use super::{MANY_SESSIONS, overdue, stalls};
 use crate::node::Node;
 use crate::node::instances::health::liveness_checks::LivenessCheck;
 use crate::node::time::MonotonicTime;
@@ -382,6 +382,11 @@ async fn repeat_heartbeats(node: &Node, unconfirmed: &[SessionId]) -> Infallible
 
     loop {
         repeats.tick().await;
+
+        // Repeating thousands of heartbeats would make an overloaded leader slower still.
+        if node.sessions().is_in_storm() && node.local().session_count() >= MANY_SESSIONS {
+            continue;
+        }
 
         let mut sessions = node.inner.sessions.reports.pending_sessions();
         sessions.extend(unconfirmed);
