@@ -15,7 +15,7 @@ use crate::limits::DISCONNECTS_SEEN_MAX;
 use crate::types::{NodeId, SessionId, Zxid};
 use limit::{Uptime, reserve_ms};
 use restart::LastRun;
-use waits::Waits;
+use waits::{Delayed, Waits};
 
 pub use limit::COUNTED_OUTAGE_MS;
 pub use restart::{OUTAGE_ALLOWANCE_MS, RemainingTime};
@@ -140,6 +140,7 @@ pub struct ExpiryQueue {
     /// The same sessions, ordered by `due_ms`. Use [`ExpiryQueue::update`] to keep the two in sync.
     by_time: BTreeSet<(u64, SessionId)>,
     waits: Waits,
+    delayed: Option<Delayed>,
 
     /// The total time during which this leader was paused or had no quorum.
     paused_ms: u64,
@@ -210,6 +211,7 @@ impl ExpiryQueue {
     fn rebuild_index(&mut self) {
         let by_time = self.sessions.iter().map(|(session, entry)| (entry.due_ms, *session));
         self.by_time = by_time.collect();
+        self.delayed = None;
     }
 
     /// Applies `change` to a session and updates its position in `by_time`. Returns the result of
@@ -218,6 +220,7 @@ impl ExpiryQueue {
         let Some(entry) = self.sessions.get_mut(&session) else { return false };
         let old_due_ms = entry.due_ms;
         let result = change(entry);
+        self.delayed.take_if(|delayed| entry.due_ms < delayed.due_before_ms);
 
         if entry.due_ms != old_due_ms {
             let was_indexed = self.by_time.remove(&(old_due_ms, session));
@@ -536,9 +539,7 @@ impl ExpiryQueue {
     pub fn expired(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
         self.record_run(now_ms);
 
-        let due = self.by_time.iter().take_while(|(due_ms, _)| *due_ms <= now_ms);
-        let due = due.filter(|(_, session)| self.delayed_due_ms(&self.sessions[session]) <= now_ms);
-        let expired: Vec<SessionId> = due.take(max).map(|(_, session)| *session).collect();
+        let expired = self.due_despite_delays(now_ms, max);
 
         // Retry at least one tick later. Otherwise, a caller that loops until nothing is returned
         // would never finish.

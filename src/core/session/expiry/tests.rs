@@ -273,6 +273,26 @@ fn a_steady_wait_delays_expiry_only_once() {
 }
 
 #[test]
+fn delayed_sessions_expire_at_their_own_deadlines() {
+    let mut queue = ExpiryQueue::new(100, 60_000);
+    queue.insert(S1, 5_000, 0);
+    queue.insert(S2, 6_000, 0);
+    queue.discount(5_000, 5_000);
+    assert_eq!(queue.expired(7_000, 9), []);
+
+    // A session that is newer than the wait overtakes the delayed ones.
+    queue.insert(S3, 1_000, 7_000);
+    assert_eq!(queue.expired(8_000, 9), [S3]);
+
+    // So does one whose deadline is brought forward.
+    queue.start_grace_period(S2, 0, 3_500);
+    assert_eq!(queue.expired(8_500, 9), [S2]);
+
+    assert_eq!(queue.expired(9_900, 9), []);
+    assert_eq!(queue.expired(10_000, 9), [S1]);
+}
+
+#[test]
 fn a_long_wait_in_the_past_does_not_delay_later_sessions() {
     let mut queue = ExpiryQueue::new(100, 1_000);
     queue.discount(60_000, 60_000);

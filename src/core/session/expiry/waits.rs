@@ -5,6 +5,7 @@
 //! longer, however long that overload continues.
 
 use super::{Deadline, ExpiryQueue, round_up};
+use crate::types::SessionId;
 
 /// The longest delay, as a multiple of the session's timeout. Sessions thus expire even if a node
 /// never gets to some of its clients.
@@ -43,7 +44,40 @@ impl Waits {
     }
 }
 
+/// The sessions that are alive only because of a delay. In a storm there are thousands, and looking
+/// at each of them on every tick would keep a starved leader from its heartbeats.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delayed {
+    /// They are all the sessions whose `due_ms` is before this time.
+    pub(super) due_before_ms: u64,
+    /// None of them expires before this time. A further wait can only make them expire later.
+    until_ms: u64,
+}
+
 impl ExpiryQueue {
+    /// Returns up to `max` sessions whose deadline, including the delay, is at or before `now_ms`.
+    pub(super) fn due_despite_delays(&mut self, now_ms: u64, max: usize) -> Vec<SessionId> {
+        let known = self.delayed.take().filter(|delayed| now_ms < delayed.until_ms);
+        let from_ms = known.map_or(0, |delayed| delayed.due_before_ms);
+        let mut until_ms = known.map_or(u64::MAX, |delayed| delayed.until_ms);
+
+        let mut due = Vec::new();
+        let candidates = self.by_time.range((from_ms, SessionId::NONE)..);
+        for (_, session) in candidates.take_while(|(due_ms, _)| *due_ms <= now_ms) {
+            if due.len() == max {
+                return due;
+            }
+
+            match self.delayed_due_ms(&self.sessions[session]) {
+                due_ms if due_ms <= now_ms => due.push(*session),
+                due_ms => until_ms = until_ms.min(due_ms),
+            }
+        }
+
+        self.delayed = Some(Delayed { due_before_ms: now_ms, until_ms });
+        due
+    }
+
     /// Records that a heartbeat may have been waiting during the `ms` before `now_ms`. Each session
     /// expires later by the longest such wait since its last heartbeat. Takes O(1).
     pub fn discount(&mut self, now_ms: u64, ms: u64) {
