@@ -98,8 +98,10 @@ async fn fetch_read_index(node: &Node) -> Result<u64, Error> {
                 result => result.ok(),
             },
             Some(leader) => {
-                let response =
-                    node.call_confirmed_leader(leader, CallKind::ReadIndex, Bytes::new()).await;
+                let timeout = node.confirmed_call_timeout();
+                let response = node
+                    .call_confirmed_leader(leader, CallKind::ReadIndex, Bytes::new(), timeout)
+                    .await;
                 response.and_then(|bytes| bytes.as_ref().try_into().ok()).map(u64::from_le_bytes)
             }
         };

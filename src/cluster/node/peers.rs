@@ -167,20 +167,25 @@ impl Peers {
 }
 
 impl Node {
+    /// Returns how long the leader may take to respond if a quorum has to confirm it first. On a
+    /// slow network, that is a round trip plus up to a lease.
+    pub(super) fn confirmed_call_timeout(&self) -> Duration {
+        LEADER_QUERY_TIMEOUT.max(self.inner.consensus.lease() * 2)
+    }
+
     /// Sends a request that `leader` answers only after a quorum has confirmed it. Returns `None`
     /// if it fails.
     ///
-    /// On a slow network, that takes a round trip plus up to a lease. The call ends as soon as the
-    /// leadership changes, so that this long timeout does not delay a failover.
+    /// The call ends as soon as the leadership changes, so that a long `timeout` does not delay a
+    /// failover.
     pub(super) async fn call_confirmed_leader(
         &self,
         leader: NodeId,
         kind: CallKind,
         request: Bytes,
+        timeout: Duration,
     ) -> Option<Bytes> {
-        let consensus = &self.inner.consensus;
-        let timeout = LEADER_QUERY_TIMEOUT.max(consensus.lease() * 2);
-        let mut leadership = consensus.leadership();
+        let mut leadership = self.inner.consensus.leadership();
         let replaced = leadership.wait_for(|current| current.leader != Some(leader));
 
         tokio::select! {

@@ -11,6 +11,10 @@
 //! confirm the leader *after* it has recorded the report, so that any later leader starts its
 //! timeouts after that moment. A deposed leader therefore cannot respond, and the report is kept
 //! for the real one.
+//!
+//! A slow report is normally repeated. A *large* one, of [`MANY_SESSIONS`] or more, is not, because
+//! its size is the likely reason that it is slow. Each attempt would be larger than the last, until
+//! the leader finished none in time. The node waits instead, and has the leader delay expiry.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -45,6 +49,9 @@ use crate::watchdog::Stage;
 /// The timeout for a report that the leader handles without its quorum, and the interval at which
 /// heartbeats are repeated while a quorum has not confirmed them.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The timeout for a large report. It is only a safeguard, because the call also ends with its
+/// connection and with the leadership.
+const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a routine renewal may wait so that it can share a report with others.
 const RENEWAL_DELAY_MAX: Duration = Duration::from_millis(100);
 
@@ -76,6 +83,13 @@ impl PendingHeartbeats {
     }
 }
 
+/// An attempt to report the pending heartbeats.
+#[derive(Clone, Copy)]
+struct Attempt {
+    started_at: MonotonicTime,
+    has_failed: bool,
+}
+
 /// Stands in for the owner of a session that is not tied to a connection.
 pub(super) const NO_OWNER: Owner = Owner { node: 0, generation: 0 };
 
@@ -87,7 +101,7 @@ pub(crate) type Disconnect = (SessionId, Owner, u32);
 pub(crate) struct Reports {
     pending: Mutex<PendingHeartbeats>,
     /// Held while a report is in flight.
-    in_flight: tokio::sync::Mutex<()>,
+    in_flight: tokio::sync::Mutex<Attempt>,
     pub(super) confirmed: ordered_watch::Sender<ConfirmedReport>,
 
     /// Wakes the reporting task before its interval has elapsed.
@@ -107,7 +121,7 @@ impl Default for Reports {
     fn default() -> Reports {
         Reports {
             pending: Mutex::default(),
-            in_flight: Default::default(),
+            in_flight: Attempt { started_at: MonotonicTime::ZERO, has_failed: false }.into(),
             confirmed: ordered_watch::channel(ConfirmedReport::default()).0,
             urgent: Notify::new(),
             disconnects: Mutex::default(),
@@ -159,11 +173,17 @@ impl Reports {
         }
     }
 
-    /// Returns the sessions whose heartbeats are waiting for the next report.
-    fn pending_sessions(&self) -> BTreeSet<SessionId> {
+    /// Returns `unconfirmed` and the sessions whose heartbeats are waiting for the next report, or
+    /// `None` if either would make a large report.
+    fn sessions_to_repeat(&self, unconfirmed: &[SessionId]) -> Option<Vec<SessionId>> {
         let pending = self.pending.lock();
+        if unconfirmed.len().max(pending.touched.len() + pending.renewals.len()) >= MANY_SESSIONS {
+            return None;
+        }
+
         let renewed = pending.renewals.iter().map(|(session, _)| session);
-        pending.touched.iter().chain(renewed).copied().collect()
+        let sessions = pending.touched.iter().chain(renewed).chain(unconfirmed).copied();
+        Some(BTreeSet::from_iter(sessions).into_iter().collect())
     }
 
     /// Records that a client closed its connection. Beyond the limit this is dropped, and the
@@ -322,11 +342,13 @@ pub(crate) async fn run(node: Node, interval: Duration) {
 /// heartbeats that are not due yet are included.
 pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_last: bool) {
     let reports = &node.inner.sessions.reports;
-    let _guard = reports.in_flight.lock().await;
+    let mut attempt = reports.in_flight.lock().await;
+    let now = node.monotonic_time();
+    let previous = std::mem::replace(&mut *attempt, Attempt { started_at: now, has_failed: false });
+
     let disconnects = std::mem::take(&mut *reports.disconnects.lock());
     let is_urgent = is_last || !disconnects.is_empty();
-    let PendingHeartbeats { previous_report, touched, renewals, .. } =
-        reports.take(node.monotonic_time(), is_urgent);
+    let PendingHeartbeats { previous_report, touched, renewals, .. } = reports.take(now, is_urgent);
 
     let mut sessions = touched.clone();
     sessions.extend(renewals.iter().map(|(session, _)| *session));
@@ -335,9 +357,10 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
         let response = tokio::select! {
             biased;
             response = send_heartbeats(node, &sessions) => response,
-            never = repeat_heartbeats(node, &sessions) => match never {},
+            never = keep_alive(node, &sessions, previous) => match never {},
         };
         let Some(unknown) = response else {
+            attempt.has_failed = true;
             let has_waiters = reports.requeue(touched, renewals);
             if has_waiters {
                 tokio::time::sleep(Duration::from_millis(10)).await;
@@ -371,29 +394,34 @@ pub(super) async fn report_heartbeats(node: &Node, leader: Option<NodeId>, is_la
     }
 }
 
-/// Keeps sending the `unconfirmed` heartbeats to the leader, together with those that have arrived
-/// since, and ignores the responses.
+/// Keeps sessions alive while the report of the `unconfirmed` ones is in flight. Their heartbeats
+/// may already have waited for the `previous` attempt.
 ///
 /// A report can wait for a stalled quorum for as long as the leader's lease. The leader keeps
 /// expiring sessions during that time, so it must keep hearing from the live ones.
-async fn repeat_heartbeats(node: &Node, unconfirmed: &[SessionId]) -> Infallible {
+async fn keep_alive(node: &Node, unconfirmed: &[SessionId], previous: Attempt) -> Infallible {
     let mut repeats = tokio::time::interval_at(Instant::now() + REPORT_TIMEOUT, REPORT_TIMEOUT);
     repeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
 
     loop {
         repeats.tick().await;
 
-        // Repeating thousands of heartbeats would make an overloaded leader slower still.
-        if node.sessions().is_in_storm() && node.local().session_count() >= MANY_SESSIONS {
+        if let Some(sessions) = node.inner.sessions.reports.sessions_to_repeat(unconfirmed) {
+            // The leader records heartbeats before it asks its quorum, so a timeout loses nothing.
+            let _ = tokio::time::timeout(REPORT_TIMEOUT, send_heartbeats(node, &sessions)).await;
             continue;
         }
 
-        let mut sessions = node.inner.sessions.reports.pending_sessions();
-        sessions.extend(unconfirmed);
-        let sessions: Vec<SessionId> = sessions.into_iter().collect();
+        node.sessions().delay_expiry(node.monotonic_time().ms_since(previous.started_at));
+        let Some(leader) = node.leadership().leader else { continue };
+        let is_delivered = stalls::report(node, leader).await;
 
-        // The leader records heartbeats before it asks its quorum, so a timeout loses nothing.
-        let _ = tokio::time::timeout(REPORT_TIMEOUT, send_heartbeats(node, &sessions)).await;
+        // That message followed the report on its connection, so the leader is working on the
+        // report. Were this node to count as stuck, it would start another reconnect storm. It is
+        // stuck, however, if reports keep failing although it is not busy.
+        if is_delivered && (!previous.has_failed || node.sessions().is_in_storm()) {
+            node.inner.watchdog.work(Stage::Reporting).record_progress();
+        }
     }
 }
 
@@ -454,10 +482,15 @@ async fn send_heartbeats(node: &Node, sessions: &[SessionId]) -> Option<Vec<Sess
         return apply_and_confirm(node, leader, sessions).await.ok();
     }
 
+    let mut timeout = node.confirmed_call_timeout();
+    if sessions.len() >= MANY_SESSIONS {
+        timeout = timeout.max(LARGE_REPORT_TIMEOUT);
+    }
+
     let mut unknown = Vec::new();
     for chunk in sessions.chunks(TOUCHES_PER_REPORT_MAX) {
         let report = codec::encode(&chunk).into();
-        let response = node.call_confirmed_leader(leader, CallKind::Touch, report).await?;
+        let response = node.call_confirmed_leader(leader, CallKind::Touch, report, timeout).await?;
         let sessions: Vec<SessionId> = codec::decode(&response, PEER_PAYLOAD_BYTES_MAX).ok()?;
         unknown.extend(sessions);
     }
@@ -610,5 +643,31 @@ mod tests {
         // Heartbeats that could not be delivered are due again immediately.
         reports.requeue(BTreeSet::from([SessionId(3)]), Vec::new());
         assert_eq!(taken(3_000, false), 1);
+    }
+
+    #[tokio::test]
+    async fn a_large_report_delays_expiry_instead_of_being_repeated() {
+        let node = Node::in_memory().await;
+        let reporting = node.inner.watchdog.work(Stage::Reporting);
+        tokio::time::pause();
+
+        for (count, has_failed, delay_s, is_progress) in [
+            (MANY_SESSIONS - 1, false, 0, false),
+            (MANY_SESSIONS, false, 3, true),
+            (MANY_SESSIONS, true, 3, false),
+        ] {
+            let sessions = Vec::from_iter((1..=count as u64).map(SessionId));
+            let since = node.monotonic_time();
+            let completed = reporting.completed();
+            let waiting = keep_alive(&node, &sessions, Attempt { started_at: since, has_failed });
+            let Err(_) = tokio::time::timeout(Duration::from_millis(3_200), waiting).await;
+
+            let delay_ms = node.inner.applier.expiry.lock().longest_wait_ms(since);
+            assert_eq!(delay_ms / 1_000, delay_s);
+            assert_eq!(reporting.completed() > completed, is_progress);
+        }
+
+        tokio::time::resume();
+        node.stop().await;
     }
 }

@@ -69,8 +69,8 @@ impl Stalls {
     }
 }
 
-/// Reports the recorded stalls to `leader`.
-pub(super) async fn report(node: &Node, leader: NodeId) {
+/// Reports the recorded stalls to `leader`. Returns whether it has delayed all sessions.
+pub(super) async fn report(node: &Node, leader: NodeId) -> bool {
     let stalls = &node.inner.sessions.stalls;
     let paused_ms = stalls.paused_ms.swap(0, Relaxed);
     let mut overloaded_ms = stalls.overloaded_ms.swap(0, Relaxed);
@@ -91,9 +91,8 @@ pub(super) async fn report(node: &Node, leader: NodeId) {
         overloaded_ms = overloaded_ms.max(paused_ms);
     }
 
-    if overloaded_ms > 0 {
-        send_to_leader(node, Some(leader), CallKind::Deaf, handle_overload, &overloaded_ms).await;
-    }
+    overloaded_ms > 0
+        && send_to_leader(node, Some(leader), CallKind::Deaf, handle_overload, &overloaded_ms).await
 }
 
 /// Handles a report, on the leader, that a heartbeat may have been waiting for `ms`.
