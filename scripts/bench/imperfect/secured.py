@@ -114,7 +114,11 @@ async def record_pauses(pauses_s: list[float]) -> None:
 
 
 async def restart_under_providers(cluster: prepared.PreparedCluster, logins: list[str]) -> list[Row]:
+    # Some systems configure OpenSSL to prefer P-384. At 6 ms per handshake, the providers' one thread
+    # would then need longer to reconnect than their sessions last.
     tls = ssl.create_default_context(cafile=cluster.env["ROOST_CA"])
+    tls.set_ecdh_curve("X25519")
+
     providers: list[Provider] = []
     tasks = []
     for index, login in enumerate(logins):
