@@ -187,7 +187,8 @@ class Rendering(WithResults):
         self.finish(Deployments, figures_of)
 
         for times in ("2.0 (1.0 to 3.0)", "1.0 (0.5 to 1.5)", "3.0 (2.0 to unfinished)"):
-            self.assertIn(f"| {times}; 27 failed requests, 9 lost sessions |", self.rendered(page.README))
+            self.assertIn(f"| {times} |", self.rendered(page.README))
+        self.assertEqual(self.rendered(page.README).count("| 27 / 9 | 27 / 9 | 27 / 9 |"), 2)
         self.assertIn("logins: 2.0 | ZooKeeper 3.9.0, reading names: 1.0 |", self.rendered(page.COMPARED))
 
 

@@ -59,6 +59,7 @@ class Deployments(Section):
     METRICS = (
         TIME,
         Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1),
+        Metric("CPU time of the servers while those clients start (s)", TEST, "start_cpu_s", 1),
         MEMORY,
         FAILED,
         LOST,

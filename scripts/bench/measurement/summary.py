@@ -10,9 +10,13 @@ from .tables import Metric, Table
 Sections = Mapping[type[Section], Section]
 
 
-def deployment_cell(section: Section, system: System) -> str:
-    cells = [section.cell(metric, system) for metric in (deployments.TIME, deployments.FAILED, deployments.LOST)]
-    return "{}; {} failed requests, {} lost sessions".format(*cells)
+def deployment_rows(section: Section, label: str, zookeeper: System) -> Table:
+    systems = (ROOST_HTTP, ROOST_SECURED, zookeeper)
+    times = [section.cell(deployments.TIME, system) for system in systems]
+    failures = [
+        f"{section.cell(deployments.FAILED, system)} / {section.cell(deployments.LOST, system)}" for system in systems
+    ]
+    return [[label.format(**section.sizes), *times], ["Failed requests / lost sessions in those runs", *failures]]
 
 
 def comparison_row(section: Section, label: str, metric: Metric) -> list[str]:
@@ -22,26 +26,25 @@ def comparison_row(section: Section, label: str, metric: Metric) -> list[str]:
 def readme_table(sections: Sections) -> Table:
     setup = next(iter(sections.values())).results.setup
     roost = f"roost {setup['roost']['version']} over HTTP"
-    table = [["", roost, "The same with TLS and logins", f"ZooKeeper {setup['zookeeper']} without TLS"]]
+    table = [["", roost, "roost with TLS and logins", f"ZooKeeper {setup['zookeeper']} without TLS"]]
 
     if section := sections.get(deployments.Deployments):
         label = "Seconds to replace {providers:,} providers, and send their data to {consumers:,} consumers"
-        cells = [deployment_cell(section, system) for system in (ROOST_HTTP, ROOST_SECURED, deployments.READING_DATA)]
-        table.append([label.format(**section.sizes), *cells])
+        table += deployment_rows(section, label, deployments.READING_DATA)
 
-        names = deployment_cell(section, deployments.READING_NAMES)
-        table.append(["The same if consumers need only the names, as Dubbo's do", "as above", "as above", names])
+        label = "Seconds for that if ZooKeeper's consumers read only the names, as Dubbo's do"
+        table += deployment_rows(section, label, deployments.READING_NAMES)
 
     if section := sections.get(storms.Storms):
-        cells = [
-            f"{section.cell(storms.TIME, system)}; {section.cell(storms.FAILED, system)} failed attempts"
-            for system in section.systems.values()
-        ]
-        table.append([f"Seconds for {section.sizes['clients']:,} clients to connect and register at once", *cells])
+        for label, metric in (
+            (f"Seconds for {section.sizes['clients']:,} clients to connect and register at once", storms.TIME),
+            ("Failed attempts in those runs", storms.FAILED),
+        ):
+            table.append([label, *(section.cell(metric, system) for system in section.systems.values())])
 
     if section := sections.get(throughput.Throughput):
-        table.append(comparison_row(section, "Writes per second", throughput.WRITES))
-        table.append(comparison_row(section, "Reads per second (only roost's are linearizable)", throughput.READS))
+        table.append(comparison_row(section, "Writes in a one-second burst", throughput.WRITES))
+        table.append(comparison_row(section, "Reads in such a burst (ZooKeeper's may be stale)", throughput.READS))
     return table
 
 
@@ -64,15 +67,16 @@ def setup_table(sections: Sections) -> Table:
 
 
 def compiler_cell(section: Section) -> str:
-    """Returns the share of ZooKeeper's CPU time that its compilers took in the section's main test."""
-    metric = Metric("", next(iter(section.TESTS)), "jit_share")
+    """Returns the share of ZooKeeper's CPU time that its compilers took in the section's runs."""
+    metrics = [Metric("", test, "jit_share") for test in section.TESTS]
     jvms = [system for system in section.systems.values() if system.server == ZOOKEEPER]
-    percentages = [100 * share for system in jvms for share in section.values(metric, system)]
-    return metric.cell(percentages) if percentages and section.USES_WARM_CLUSTERS else ""
+    percentages = [100 * share for metric in metrics for system in jvms for share in section.values(metric, system)]
+    return metrics[0].cell(percentages) if percentages and section.USES_WARM_CLUSTERS else ""
 
 
 def runs_table(sections: Sections) -> Table:
-    table = [["", "Runs", "Repeated", "Still invalid", "No result", "Loop (ms)", "ZooKeeper's compilers (%)"]]
+    conditions = ["Calibration loop (ms)", "ZooKeeper's JIT compilers (% of its CPU time)"]
+    table = [["", "Runs", "Repeated", "Still invalid", "No result", *conditions]]
     for section in sections.values():
         results = section.results
         runs = section.plan()

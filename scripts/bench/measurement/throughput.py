@@ -94,6 +94,7 @@ class Throughput(Section):
         WRITES,
         READS,
         Metric("CPU time per write (µs)", REQUESTS, "writes_cpu_us"),
+        Metric("CPU time per read (µs)", REQUESTS, "reads_cpu_us"),
         Metric("A single client's write (ms)", REQUESTS, "writer_ms", 1),
         Metric("A single client's read (ms)", REQUESTS, "reader_ms", 2),
         Metric("Failed reads and writes in all runs", REQUESTS, "failed", is_total=True),
