@@ -8,7 +8,7 @@
     scripts/bench/measure.py render                regenerate the tables from the raw results
 
 Requires an otherwise idle machine, Java, Maven, etcd, util-linux and a C compiler. Use a current
-etcd, because Debian's is several releases behind. On two cores, the sections take half an hour:
+etcd, because Debian's is several releases behind. On two cores, the sections take 45 minutes:
 
     deploy       Providers that are all replaced while consumers watch.
     storms       Clients that all connect and register at once.

@@ -16,7 +16,7 @@ from .throughput import run_load
 SETTLE_S = 3
 # The generator makes at most 50 deployments, so it runs once for each of these sizes of a service. They
 # differ so that a repeated instance ID gets a new path, because a reused one could hide a leak.
-SERVICE_SIZES = (30, 25, 35)
+SERVICE_SIZES = (30, 25, 35, 27, 33, 29)
 
 
 class StateMemory(Section):
@@ -40,11 +40,11 @@ class MemoryGrowth(Section):
     NAME = "growth"
     TITLE = "Deployments so far"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {NAME: (ROOST_HTTP,)}
-    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 90, "per_row": 10}
+    FULL: ClassVar[Sizes] = {"rounds": 1, "providers": 5_000, "consumers": 50, "deployments": 240, "per_row": 20}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "providers": 30, "consumers": 10, "deployments": 6, "per_row": 2}
     USES_WARM_CLUSTERS = False
     DEPENDS_ON_SPEED = False
-    RUN_TIMEOUT_S = 1_800
+    RUN_TIMEOUT_S = 3_600
 
     def measure(self, bench: Bench, test: str, system: System) -> Figures:
         deployment = dataclasses.replace(
