@@ -173,7 +173,7 @@ external() {
 static_checks() {
     step scripts/lint.sh
     step scripts/bench/test_measure.py
-    # The published tables and the storm chart are those of the raw results.
+    # The published tables are those of the raw results.
     step scripts/bench/measure.py render --check
     step scripts/deny.sh
     command -v promtool >/dev/null && step promtool test rules tests/monitoring/*.yml
