@@ -56,13 +56,11 @@ def losses_table(sections: Sections) -> Table:
 def setup_table(sections: Sections) -> Table:
     setup = next(iter(sections.values())).results.setup
     machine = setup["machine"]
-    days = sorted({header["at"][:10] for section in sections.values() for header in section.results.headers})
     return [
         ["", ""],
         ["roost", f"{setup['roost']['version']}, commit `{setup['commit'][:8]}`, `{setup['profile']}` profile"],
         ["Other systems", f"ZooKeeper {setup['zookeeper']} on Java {setup['java']}, and etcd {setup['etcd']}"],
         ["Machine", f"{machine['cores']} cores ({machine['cpu']}), {machine['memory_gib']} GiB, {machine['kernel']}"],
-        ["Date", days[0] if len(days) == 1 else f"{days[0]} to {days[-1]}"],
     ]
 
 
