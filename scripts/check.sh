@@ -176,6 +176,7 @@ static_checks() {
     # The published tables are those of the raw results.
     step scripts/bench/measure.py render --check
     step scripts/deny.sh
+    step scripts/package/update-notices.sh --check
     command -v promtool >/dev/null && step promtool test rules tests/monitoring/*.yml
     # The fuzz targets, without the engine that they are linked with when they run.
     [ -z "$long" ] || step env CUSTOM_LIBFUZZER_PATH=/nowhere/libnone.a \

@@ -47,6 +47,7 @@ jobs:
       - uses: actions/checkout@v4
       # The packages take their timestamps from the commit.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: scripts/package/update-notices.sh --check
       - run: scripts/package.sh deb tar
       - uses: actions/upload-artifact@v4
         with:

@@ -3,7 +3,9 @@
 #   git archive HEAD | docker build --file packaging/container/Dockerfile --tag roost -
 #
 # docs/INSTALL.md says how to run it.
-FROM rust:1-slim-trixie AS build
+
+# The version of Rust that the gate tests, and that builds the other packages of a release.
+FROM rust:1.95.0-slim-trixie AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --profile dist --bin roost && strip --strip-debug target/dist/roost

@@ -39,11 +39,18 @@ secret=$(sed -n 3p cluster/ca.key)
 scripts/package.sh --program "$roost" --out "$dir/packages" "${@:2}" >/dev/null
 
 check_notices() {
-    local notices=$1/THIRD-PARTY-NOTICES.txt expected
-    for expected in '= imbl .*MPL-2.0' '^Mozilla Public License' 'Copyright.*Tokio Contributors' '^==> .*mimalloc.*/LICENSE'; do
+    local notices=$1/THIRD-PARTY-NOTICES.txt expected license
+
+    # openraft ships no license file. The last two are the authors of C code that crates bundle.
+    for expected in '^Crate: imbl ' '^Mozilla Public License' 'Copyright.*Tokio Contributors' '^Crate: openraft ' \
+        'Copyright.*Daan Leijen' 'Copyright.*fiat-crypto'; do
         grep -q "$expected" "$notices" || fail "$notices lacks '$expected'"
     done
-    ! grep -q '= proptest ' "$notices" || fail "$notices lists a crate that only tests use"
+    ! grep -q '^Crate: proptest ' "$notices" || fail "$notices lists a crate that only tests use"
+
+    while IFS= read -r license; do
+        ! grep -qvxFf "$notices" "$license" || fail "$notices lacks the text of $license"
+    done < <(find src/protocols -name '*LICENSE')
 }
 
 check_library() {

@@ -18,6 +18,7 @@ command -v helm >/dev/null || PATH=$PATH:$(scripts/install-kubernetes.sh)
 packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
 
+scripts/package/update-notices.sh --check
 scripts/package.sh "$@" --out "$packages" deb tar crate sdk wheel npm chart "${image[@]}"
 tar --directory="$packages" --strip-components=1 --wildcards -xzf "$packages"/roost-*-linux-*.tar.gz '*/bin/roost'
 scripts/package-test/contents.sh "$packages/bin/roost" deb tar crate sdk wheel npm chart

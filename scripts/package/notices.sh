@@ -2,53 +2,27 @@
 # Writes the license notices of everything that is compiled into the binary to a directory.
 #
 #     scripts/package/notices.sh DIR
-#
-# `cargo tree` lists the crates and their licenses. The texts are the files that each crate ships,
-# including those of the C code that it bundles.
 set -euo pipefail
 mkdir -p "$1"
 out=$(realpath "$1")
 cd "$(dirname "$0")/../.."
-export LC_ALL=C
 
-host=$(rustc --print host-tuple)
-manifests=$(cargo metadata --locked --format-version 1 --filter-platform "$host" | grep -o '"manifest_path":"[^"]*' | cut -d'"' -f4)
-declare -A directories
-while IFS= read -r manifest; do
-    directory=${manifest%/*}
-    directories[${directory##*/}]=$directory
-done <<<"$manifests"
+# Someone who has updated a dependency in their own clone still gets a package. The gate and the
+# release workflow treat this as an error.
+scripts/package/update-notices.sh --check || echo "package: the license notices may be incomplete" >&2
 
-# Prints the name, version and license of each dependency. roost's own crates have a path instead.
-dependencies() {
-    cargo tree --locked --color never --package roost --edges normal --prefix none --format '{p} {l}' |
-        sed -E '\, \(/,d; s/ \((\*|proc-macro)\)//g; s/ v/ /' | sort --unique
-}
-
-print_notice() {
-    local name=$1 version=$2 license=$3 files
-    # `cargo vendor` omits the version from most directory names.
-    cd "${directories[$name-$version]:-${directories[$name]}}"
-    printf '\n======== %s %s (%s) ========\n\n' "$name" "$version" "$license"
-
-    mapfile -t files < <(
-        find . -type f -regextype posix-extended -iregex '.*/((un)?licen[cs]e|copying|copyright|notice).*' \
-            ! -name '*.rs' -printf '%P\n' | sort
-    )
-    if [ ${#files[@]} -gt 0 ]; then
-        tail --verbose --lines=+1 "${files[@]}"
-    else
-        echo "This crate ships no license file. The standard text of its license applies."
-        awk '/^authors = / { inside = 1 } inside { print } inside && /\]$/ { exit }' Cargo.toml
-    fi
+# The web console's libraries are embedded in the binary, but Cargo does not know them.
+print_console_library() {
+    local name=$1 license=$2
+    printf '\n======== %s, in the web console ========\n\n' "$name"
+    cat "src/protocols/http/console/web/lib/$license"
 }
 
 {
-    echo "roost is built from the following crates, without modifications. The source code of each is"
-    echo "available from Cargo's public registry, under the name and version given here."
-    dependencies | while read -r name version license; do
-        print_notice "$name" "$version" "$license"
-    done
+    cat packaging/notices/THIRD-PARTY-NOTICES.txt
+    print_console_library lit-html LICENSE
+    print_console_library js-yaml js-yaml.LICENSE
+    print_console_library prism-code-editor prism-code-editor/LICENSE
 } >"$out/THIRD-PARTY-NOTICES.txt"
 
 # rustup installs this file, but the toolchain of a distribution may not.
