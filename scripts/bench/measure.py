@@ -8,11 +8,13 @@
     scripts/bench/measure.py render                regenerate the tables from the raw results
 
 Requires an otherwise idle machine, Java, Maven, etcd, util-linux and a C compiler. Use a current
-etcd, because Debian's is several releases behind. On two cores, the sections take 45 minutes:
+etcd, because Debian's is several releases behind. On two cores, the sections take about an hour:
 
     deploy       Providers that are all replaced while consumers watch.
     storms       Clients that all connect and register at once.
-    throughput   Reads, writes and notifications.
+    throughput   Reads and writes.
+    propagation  Notifications, and stale reads at followers.
+    large        A larger deployment.
     growth       roost's memory over many deployments.
     failover     The pause in writes when the leader is killed, shuts down or hangs.
     memory       The memory for a large state.

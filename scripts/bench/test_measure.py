@@ -10,9 +10,9 @@ import unittest
 from unittest import mock
 
 from measurement import deployments, page, runner
-from measurement.deployments import READING_DATA, READING_NAMES, Deployments
+from measurement.deployments import READING_DATA, READING_NAMES, Deployments, LargeDeployments
 from measurement.results import OtherSetupError, Results, Run
-from measurement.storms import CURATOR, Storms
+from measurement.storms import CURATOR, ROOST_CURATOR, Storms
 from measurement.systems import REAL_ETCD, ROOST_HTTP, ROOST_SECURED, Bench
 from measurement.throughput import Throughput
 
@@ -93,12 +93,13 @@ class Running(WithResults):
         self.measure.side_effect = [{"time_s": time_s} for time_s in times_s]
         return self.resume()
 
-    def test_each_system_is_warmed_up_once_and_runs_first_once(self):
+    def test_each_system_is_warmed_up_once_and_another_runs_first_in_each_round(self):
         self.resume()
 
         systems = [call.args[2] for call in self.measure.call_args_list]
-        self.assertEqual(systems[::3], [ROOST_HTTP, ROOST_SECURED, CURATOR])
-        self.assertEqual(self.warm_up.call_count, 3)
+        self.assertEqual(systems[::4], [ROOST_HTTP, ROOST_SECURED, ROOST_CURATOR])
+        self.assertEqual(systems.count(CURATOR), 3)
+        self.assertEqual(self.warm_up.call_count, 4)
 
     def test_the_warm_up_continues_while_the_jvm_compiles(self):
         self.finish(Storms, skipped=[RUN])
@@ -176,6 +177,12 @@ class Rendering(WithResults):
 
         self.assertEqual(rows, ["| Reads per second | HTTP: 5 | ZooKeeper 3.9.0: 9; etcd 3.7.2: 7 |"])
 
+    def test_a_loss_in_the_larger_deployment_is_in_the_readme_and_the_comparison(self):
+        self.finish(LargeDeployments, lambda run: {"time_s": 8 if run.system == READING_NAMES.name else 11})
+
+        self.assertIn("| 11.0 (11.0 to 11.0) | 8.0 (8.0 to 8.0) |", self.rendered(page.README))
+        self.assertIn("| Replacing 6,000 providers under 4,000 consumers (s) | HTTP: 11.0", self.rendered(page.COMPARED))
+
     def test_the_readme_shows_the_failures_of_every_system_and_unfinished_runs(self):
         def figures_of(run):
             phase = {"is_complete": True, "server_cpu_ms": 1, "server_memory_mib": 1, "left_to_expire": 0}
@@ -189,7 +196,7 @@ class Rendering(WithResults):
         for times in ("2.0 (1.0 to 3.0)", "1.0 (0.5 to 1.5)", "3.0 (2.0 to unfinished)"):
             self.assertIn(f"| {times} |", self.rendered(page.README))
         self.assertEqual(self.rendered(page.README).count("| 27 / 9 | 27 / 9 | 27 / 9 |"), 2)
-        self.assertIn("logins: 2.0 | ZooKeeper 3.9.0, reading names: 1.0 |", self.rendered(page.COMPARED))
+        self.assertIn("and data: 2.0 | ZooKeeper 3.9.0, reading names: 1.0 |", self.rendered(page.COMPARED))
 
 
 if __name__ == "__main__":

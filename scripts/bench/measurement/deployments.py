@@ -11,6 +11,8 @@ from .section import Section, Sizes
 from .systems import ROOST, ROOST_HTTP, ROOST_SECURED, ZOOKEEPER, Bench, System
 from .tables import Metric, Table
 
+ROOST_READING_NAMES = System(ROOST, "zookeeper", "roost, ZooKeeper clients reading names")
+ROOST_READING_DATA = System(ROOST, "curator", "roost, ZooKeeper clients reading names and data")
 READING_NAMES = System(ZOOKEEPER, "zookeeper", "ZooKeeper {zookeeper}, reading names")
 READING_DATA = System(ZOOKEEPER, "curator", "ZooKeeper {zookeeper}, reading names and data")
 
@@ -36,6 +38,7 @@ def summarize(phases: list[deploy.Report], providers: int) -> Figures:
         "failed": sum(sum(phase[kind].values()) for phase in phases for kind in ("timeouts", "errors")),
         "lost_sessions": sum(phase["lost_sessions"] for phase in phases),
         "left_to_expire": sum(phase["left_to_expire"] for phase in phases),
+        "copies": sum(phase.get("copies", 0) for phase in phases),
         "memory_mib": phases[-1]["server_memory_mib"],
         "idle_cores": phases[-1].get("idle_cores"),
         "phases": phases,
@@ -55,8 +58,10 @@ def summarize(phases: list[deploy.Report], providers: int) -> Figures:
 class Deployments(Section):
     NAME = "deploy"
     TITLE = "Mass deployment"
-    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {TEST: (ROOST_HTTP, ROOST_SECURED, READING_NAMES, READING_DATA)}
-    METRICS = (
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {
+        TEST: (ROOST_HTTP, ROOST_SECURED, ROOST_READING_NAMES, ROOST_READING_DATA, READING_NAMES, READING_DATA)
+    }
+    METRICS: tuple[Metric, ...] = (
         TIME,
         Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1),
         Metric("CPU time of the servers while those clients start (s)", TEST, "start_cpu_s", 1),
@@ -87,8 +92,26 @@ class Deployments(Section):
         self.run_clients(bench, system, deployments=1 if system.server == ROOST else 2, idle_s=0)
 
     def measure(self, bench: Bench, test: str, system: System) -> Figures:
-        idle_s = self.sizes["idle_s"] if system.server == ROOST else 0
+        idle_s = self.sizes["idle_s"] if system.protocol == "http" else 0
         return summarize(self.run_clients(bench, system, deployments=1, idle_s=idle_s), self.sizes["providers"])
+
+
+class LargeDeployments(Deployments):
+    """A deployment that keeps a small machine busy for about as long as a session lasts."""
+
+    NAME = "large"
+    TITLE = "Larger deployment"
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {TEST: (ROOST_HTTP, ROOST_SECURED, READING_NAMES)}
+    METRICS = (
+        TIME,
+        Metric("CPU time of the servers in a larger deployment (s)", TEST, "cpu_s", 1),
+        Metric("Failed requests in all larger deployments", TEST, "failed", is_total=True),
+        Metric("Copies of slow requests in all larger deployments", TEST, "copies", is_total=True),
+        Metric("Lost sessions in all larger deployments", TEST, "lost_sessions", is_total=True),
+        Metric("Providers left to expire in all larger deployments", TEST, "left_to_expire", is_total=True),
+    )
+    FULL: ClassVar[Sizes] = Deployments.FULL | {"providers": 6_000, "consumers": 4_000, "idle_s": 0}
+    QUICK: ClassVar[Sizes] = Deployments.QUICK | {"providers": 120, "consumers": 40, "idle_s": 0}
 
 
 def capacity_table(section: Section) -> Table:

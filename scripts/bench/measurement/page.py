@@ -8,17 +8,27 @@ import pathlib
 import re
 
 from . import summary
-from .deployments import Deployments, capacity_table
+from .deployments import Deployments, LargeDeployments, capacity_table
 from .failovers import Failovers
 from .memory import MemoryGrowth, StateMemory
+from .propagation import Propagation
 from .results import Results
 from .section import Section
 from .storms import Storms
 from .tables import Table
 from .throughput import Throughput
 
-# The sections, in the order in which they run. The README needs only the first three.
-SECTIONS: tuple[type[Section], ...] = (Deployments, Storms, Throughput, MemoryGrowth, Failovers, StateMemory)
+# The sections, in the order in which they run.
+SECTIONS: tuple[type[Section], ...] = (
+    Deployments,
+    Storms,
+    Throughput,
+    Propagation,
+    LargeDeployments,
+    MemoryGrowth,
+    Failovers,
+    StateMemory,
+)
 
 # Paths in the repository. The raw results are not in docs, because roost embeds every file there.
 PAGE = "docs/PERFORMANCE.md"

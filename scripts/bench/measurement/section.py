@@ -18,7 +18,7 @@ class Section(abc.ABC):
     NAME: str
     # The first cell of the section's table, by which the table is found in the page.
     TITLE: str
-    # The systems that take part in each test. The first test has all of them.
+    # The systems that take part in each test.
     TESTS: ClassVar[dict[str, tuple[System, ...]]]
     METRICS: tuple[Metric, ...] = ()
     FULL: ClassVar[Sizes]

@@ -35,12 +35,17 @@ def readme_table(sections: Sections) -> Table:
         label = "Seconds for that if ZooKeeper's consumers read only the names, as Dubbo's do"
         table += deployment_rows(section, label, deployments.READING_NAMES)
 
+    if section := sections.get(deployments.LargeDeployments):
+        label = "Seconds for {providers:,} providers and {consumers:,} consumers, if ZooKeeper's read only the names"
+        table += deployment_rows(section, label, deployments.READING_NAMES)
+
     if section := sections.get(storms.Storms):
+        systems = (ROOST_HTTP, ROOST_SECURED, storms.CURATOR)
         for label, metric in (
             (f"Seconds for {section.sizes['clients']:,} clients to connect and register at once", storms.TIME),
             ("Failed attempts in those runs", storms.FAILED),
         ):
-            table.append([label, *(section.cell(metric, system) for system in section.systems.values())])
+            table.append([label, *(section.cell(metric, system) for system in systems)])
 
     if section := sections.get(throughput.Throughput):
         table.append(comparison_row(section, "Writes in a one-second burst", throughput.WRITES))

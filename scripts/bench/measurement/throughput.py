@@ -1,4 +1,4 @@
-"""Reads, writes and notifications, with the load generator in load.c."""
+"""Reads and writes, with the load generator in load.c."""
 
 # mypy: allow-untyped-calls
 
@@ -12,7 +12,6 @@ from servers import build, cpu_s
 from . import systems
 from .results import Figures
 from .section import Section, Sizes
-from .stale_reads import measure_stale_percent
 from .systems import ROOST_HTTP, ROOST_ZOOKEEPER, Bench, System
 from .tables import Metric
 
@@ -31,8 +30,6 @@ LOAD_S = 1
 ZNODES = 1_001
 
 REQUESTS = "requests"
-STALE_READS = "stale reads"
-NOTIFICATION = "notification"
 WRITES = Metric("Writes per second", REQUESTS, "writes_per_s", is_higher_better=True)
 READS = Metric("Reads per second", REQUESTS, "reads_per_s", is_higher_better=True)
 
@@ -69,27 +66,16 @@ def measure_requests(bench: Bench, system: System) -> Figures:
     return figures
 
 
-def measure_notification(bench: Bench, system: System, subscribers: int) -> Figures:
-    cluster = bench.cluster(system)
-    if system == ROOST_HTTP:
-        command = [str(bench.binary), "--json", f"--endpoints={deploy.endpoints(cluster, bench.deployment(system))}"]
-        command += ["bench", "fanout", f"--watchers={subscribers}", "--changes=1"]
-        report = json.loads(subprocess.check_output(command, env={}))
-    else:
-        report = run_load(bench, cluster, system, "watch", subscribers, LOAD_S)
-
-    return {"median_ms": None if any(report["errors"].values()) else median_ms(report)}
+def create_znodes(bench: Bench, system: System) -> None:
+    """Creates the znodes that the loads use, and leaves those that exist as they are."""
+    # The generator cannot create znodes over HTTP.
+    run_load(bench, bench.cluster(system), ROOST_ZOOKEEPER if system == ROOST_HTTP else system, "fill", ZNODES)
 
 
 class Throughput(Section):
     NAME = "throughput"
     TITLE = "Throughput and latency"
-    # The subscribers come last, so that the expiry of their sessions cannot disturb another load.
-    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {
-        REQUESTS: SYSTEMS,
-        STALE_READS: tuple(system for system in SYSTEMS if system.protocol == "zookeeper"),
-        NOTIFICATION: tuple(system for system in SYSTEMS if system != systems.ROOST_LINEARIZABLE),
-    }
+    TESTS: ClassVar[dict[str, tuple[System, ...]]] = {REQUESTS: SYSTEMS}
     METRICS = (
         WRITES,
         READS,
@@ -98,23 +84,16 @@ class Throughput(Section):
         Metric("A single client's write (ms)", REQUESTS, "writer_ms", 1),
         Metric("A single client's read (ms)", REQUESTS, "reader_ms", 2),
         Metric("Failed reads and writes in all runs", REQUESTS, "failed", is_total=True),
-        Metric("Stale reads at a follower right after a write (%)", STALE_READS, "stale_percent"),
-        Metric("A change reaches half of {subscribers:,} subscribers (ms)", NOTIFICATION, "median_ms"),
     )
-    FULL: ClassVar[Sizes] = {"rounds": 3, "subscribers": 2_000, "warm_up_s": 80}
-    QUICK: ClassVar[Sizes] = {"rounds": 1, "subscribers": 30, "warm_up_s": 0}
+    FULL: ClassVar[Sizes] = {"rounds": 3, "warm_up_s": 80}
+    QUICK: ClassVar[Sizes] = {"rounds": 1, "warm_up_s": 0}
 
     def warm_up(self, bench: Bench, system: System) -> None:
-        # The generator cannot create znodes over HTTP. It leaves those that exist as they are.
-        run_load(bench, bench.cluster(system), ROOST_ZOOKEEPER if system == ROOST_HTTP else system, "fill", ZNODES)
+        create_znodes(bench, system)
         if system.server == systems.ZOOKEEPER:
             measure_requests(bench, system)
         else:
             run_load(bench, bench.cluster(system), system, "mixed", 50, 256, LOAD_S)
 
     def measure(self, bench: Bench, test: str, system: System) -> Figures:
-        if test == STALE_READS:
-            return {"stale_percent": measure_stale_percent(bench.cluster(system))}
-        if test == NOTIFICATION:
-            return measure_notification(bench, system, self.sizes["subscribers"])
         return measure_requests(bench, system)
