@@ -60,6 +60,7 @@ MANIFEST
 
 build_examples
 tar --strip-components=1 -xzf "$packages/roost-$version-linux-$(uname -m).tar.gz"
+[ -s share/doc/roost/RUST-NOTICES.html ] || fail "the archive lacks the license notices of Rust's standard library"
 python3 -m pip install --quiet --disable-pip-version-check --no-index --target python "$packages"/*.whl
 npm install --prefix . --no-audit --no-fund --loglevel=error "$packages/roost-registry-$version.tgz" >/dev/null
 

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/../.."
 
 # Someone who has updated a dependency in their own clone still gets a package. The gate and the
 # release workflow treat this as an error.
-scripts/package/update-notices.sh --check || echo "package: the license notices may be incomplete" >&2
+scripts/package/update-notices.sh --check || echo "package: using the tracked license notices as they are" >&2
 
 # The web console's libraries are embedded in the binary, but Cargo does not know them.
 print_console_library() {

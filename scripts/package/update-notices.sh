@@ -16,16 +16,20 @@ NOTICES=packaging/notices/THIRD-PARTY-NOTICES.txt
 # Prints the name and version of each crate in the binary. roost's own crates, which have a path,
 # are left out.
 list_dependencies() {
-    cargo tree --locked --color never --package roost --edges normal --prefix none |
-        awk '!/ \(\// { print $1, substr($2, 2) }' | sort --unique
+    cargo tree --locked --color never --package roost --edges normal --prefix none --target={x86_64,aarch64}-unknown-linux-gnu |
+        awk 'NF && !/ \(\// { print $1, substr($2, 2) }' | sort --unique
 }
 
 check() {
-    local missing
-    missing=$(list_dependencies | comm -23 - <(sed -n 's/^Crate: //p' "$NOTICES" | sort --unique))
+    local file=$1 dependencies missing
+    if ! dependencies=$(list_dependencies); then
+        echo "notices: Cargo cannot list the dependencies, so the notices were not checked" >&2
+        exit 1
+    fi
 
+    missing=$(comm -23 - <(sed -n 's/^Crate: //p' "$file" | sort --unique) <<<"$dependencies")
     if [ -n "$missing" ]; then
-        printf 'notices: %s lacks these crates; run scripts/package/update-notices.sh:\n%s\n' "$NOTICES" "$missing" >&2
+        printf 'notices: %s lacks these crates; run scripts/package/update-notices.sh:\n%s\n' "$file" "$missing" >&2
         exit 1
     fi
 }
@@ -48,12 +52,13 @@ update() {
         exit 1
     fi
 
+    check "$scratch/notices"
     sed 's/[[:space:]]*$//' "$scratch/notices" >"$NOTICES"
 }
 
 case $* in
 "") update ;;
---check) check ;;
+--check) check "$NOTICES" ;;
 *)
     echo "notices: unknown argument '$*'; see the beginning of scripts/package/update-notices.sh" >&2
     exit 2
