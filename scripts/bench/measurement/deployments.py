@@ -21,6 +21,7 @@ EXPIRY_S = 15 + 2
 
 TEST = "deployment"
 TIME = Metric("Replacing {providers:,} providers under {consumers:,} consumers (s)", TEST, "time_s", 1)
+START = Metric("Starting {providers:,} providers and {consumers:,} consumers (s)", TEST, "start_s", 1)
 FAILED = Metric("Failed requests in all deployments", TEST, "failed", is_total=True)
 LOST = Metric("Lost sessions in all deployments", TEST, "lost_sessions", is_total=True)
 MEMORY = Metric("Memory of the largest server after a deployment (MiB)", TEST, "memory_mib")
@@ -44,13 +45,14 @@ def summarize(phases: list[deploy.Report], providers: int) -> Figures:
         "phases": phases,
     }
     if not phases[-1]["is_complete"]:
-        return figures | dict.fromkeys(("time_s", "cpu_s", "cpu_ms_per_provider", "start_cpu_s"))
+        return figures | dict.fromkeys(("time_s", "cpu_s", "cpu_ms_per_provider", "start_s", "start_cpu_s"))
 
     start, deployment, _ = phases
     return figures | {
         "time_s": deployment["current_ms"] / 1000,
         "cpu_s": deployment["server_cpu_ms"] / 1000,
         "cpu_ms_per_provider": round(deployment["server_cpu_ms"] / providers, 2),
+        "start_s": start["current_ms"] / 1000,
         "start_cpu_s": start["server_cpu_ms"] / 1000,
     }
 
@@ -64,6 +66,7 @@ class Deployments(Section):
     METRICS: tuple[Metric, ...] = (
         TIME,
         Metric("CPU time of the servers in a deployment (s)", TEST, "cpu_s", 1),
+        START,
         Metric("CPU time of the servers while those clients start (s)", TEST, "start_cpu_s", 1),
         MEMORY,
         FAILED,
@@ -105,6 +108,8 @@ class LargeDeployments(Deployments):
     METRICS = (
         TIME,
         Metric("CPU time of the servers in a larger deployment (s)", TEST, "cpu_s", 1),
+        START,
+        Metric("CPU time of the servers for that start (s)", TEST, "start_cpu_s", 1),
         Metric("Failed requests in all larger deployments", TEST, "failed", is_total=True),
         Metric("Copies of slow requests in all larger deployments", TEST, "copies", is_total=True),
         Metric("Lost sessions in all larger deployments", TEST, "lost_sessions", is_total=True),
