@@ -196,6 +196,7 @@ class Rendering(WithResults):
         for times in ("2.0 (1.0 to 3.0)", "1.0 (0.5 to 1.5)", "3.0 (2.0 to unfinished)"):
             self.assertIn(f"| {times} |", self.rendered(page.README))
         self.assertEqual(self.rendered(page.README).count("| 27 / 9 | 27 / 9 | 27 / 9 |"), 2)
+        self.assertIn("| HTTP: 2.0; HTTP with TLS and logins: 2.0;", self.rendered(page.COMPARED))
         self.assertIn("and data: 2.0 | ZooKeeper 3.9.0, reading names: 1.0 |", self.rendered(page.COMPARED))
 
 

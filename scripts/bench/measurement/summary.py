@@ -36,7 +36,7 @@ def readme_table(sections: Sections) -> Table:
         table += deployment_rows(section, label, deployments.READING_NAMES)
 
     if section := sections.get(deployments.LargeDeployments):
-        label = "Seconds for {providers:,} providers and {consumers:,} consumers, if ZooKeeper's read only the names"
+        label = "Seconds to replace {providers:,} providers under {consumers:,} consumers (ZooKeeper: names only)"
         table += deployment_rows(section, label, deployments.READING_NAMES)
 
     if section := sections.get(storms.Storms):
