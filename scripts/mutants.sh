@@ -1,141 +1,211 @@
 #!/usr/bin/env bash
-# Applies one patch of tests/mutants after the other to a copy of the source, and runs the part of the tests that has to find this bug.
-# The last lines are a table: what found each bug, and how fast. The exit code is 0 only if every one was found, and the same tests pass
-# without one.
+# Checks that the tests find known bugs. Each patch in tests/mutants is a mutant: it plants one bug,
+# in a copy of the source. Its header says which guarantee it breaks, and which tests must find it.
 #
-#     scripts/mutants.sh            all of them, which takes hours: each changes a crate, and those above it are compiled again
-#     scripts/mutants.sh M05 M20    only these
+#     scripts/mutants.sh                     runs all mutants, which takes hours, as each is compiled
+#     scripts/mutants.sh fence-is-ignored    runs only the named ones
+#     scripts/mutants.sh --list              prints the names, one per line
 #
-# A bug is found when a test, a seed or a promise says so by its name; a run that hangs, or fails without a name, finds nothing.
-# M02 needs root and loop devices, as the power cuts do.
+# The simulation's generator gets 50 consecutive seeds to find a bug. The first one is random, and is
+# printed. To repeat a run, set ROOST_SIM_FROM to it.
+#
+# A bug counts as found if a test, a seed or a checker of the chaos suite reports a failure, and
+# passes without the bug. A run that hangs or aborts finds nothing. The script ends with a table of
+# the results, and succeeds only if every bug was found.
 set -uo pipefail
 cd "$(dirname "$0")/.." || exit 1
 
-# Bug, tests, a part of their names, what it is. Tests are a package or a file of tests/. `process` is the built program under the chaos
-# suite, with a target, a workload and a schedule of scripts/schedules. `generator` is the simulation's search, with a
-# seed that has found the bug. If the generator changes, apply the patch and run scripts/simulate.sh to find another.
-mutants='
-M01 generator 8084 acknowledged before the log is synced
-M02 powercut - a commit ends without fdatasync
-M03 simulation voted the vote is not saved
-M05 generator 1064 a linearizable read of the local state
-M05 process roost:register:stale a linearizable read of the local state
-M06 simulation stood_still a linearizable read under a lease
-M07 zookeeper after_a_sync sync does not ask a majority
-M07 process roost-zk:register:stale sync does not ask a majority
-M09 cluster membership_received who installs a snapshot keeps the members that it knew
-M11 generator 1064 snapshots leave out sessions
-M13 roost-cluster storage:: checksums of the log are not checked
-M14 roost-cluster storage:: after a failed commit the log goes on
-M15 generator 1000 nodes apply something of their own
-M16 roost-cluster storage:: a failed commit is reported as done
-M17 generator 1000 a node that does not lead expires sessions
-M17 process roost:lock:lead a node that does not lead expires sessions
-M19 generator 1010 a new leader trusts the deadlines it has
-M20 simulation outlives what a deposed leader decided about sessions counts
-M21 zookeeper keep_a_session_alive requests do not keep a session alive
-M22 generator 1000 an ephemeral survives its session
-M23 zookeeper sessions:: who comes back gets another session
-M24 simulation wall_clock the wall clock decides
-M25 roost-core watch::tests::model a subscriber that is too slow misses something
-M26 generator 1000 an event is sent twice
-M27 generator 1009 a client that resumes gets old events again
-M27 process roost:watch:stale a client that resumes gets old events again
-M28 generator 1000 deletions are not sent
-M30 zookeeper watches:: a client that reconnects does not get the events that it missed
-M31 roost-core watch::tests::model the bookmark runs ahead of the events
-M32 generator 1000 half of a multi that fails stays
-M33 model - sequence numbers are counts of children
-M34 model - the version is not checked when it counts
-M35 generator 1010 what is sent again is done again
-M36 zookeeper with_a_newer_zxid a client that has seen more than the node is let in
-M38 simulation unseat no vote before the vote
-M39 roost-jepsen ap::careful newer than what anybody has said, not than this instance
-M40 roost-jepsen ap::careful removals are forgotten
-M41 zookeeper pacing:: a held event comes after the reply that shows the state
-M42 simulation receives_a_snapshot an older snapshot replaces a newer one
-M43 generator 1309 a node sends an abandoned write however late it is
-M44 generator 1048 a copy is applied after the result of its original was evicted
-M45 generator 1010 stalls extend a dead session without a bound
-M46 generator 4242 a long queue breaks its lanes, and starves some nodes
-M47 generator 1820 the heartbeats of a client with many sessions are delayed
-M48 generator 1002 a ZooKeeper request that arrives with its FIN is dropped
-'
-wanted=" $* "
-rows=$(awk -v wanted="$wanted" -v all=$# 'NF && (all == 0 || index(wanted, " " $1 " "))' <<<"$mutants")
-[ -n "$rows" ] || { echo "mutants: none is named $*" >&2; exit 1; }
-rows="$(awk '{ print "none", $2, $3, "-" }' <<<"$rows" | sort -u)"$'\n'$rows
+readonly SEEDS=50
+readonly patches=$PWD/tests/mutants
 
-# The copy has all files that git tracks, as they are here. Only those that differ are written, so that little is compiled.
+die() {
+    echo "mutants: $*" >&2
+    exit 1
+}
+
+list_mutants() {
+    basename --suffix=.patch "$patches"/*.patch
+}
+
+# Prints the values of a field in the header of a mutant's patch.
+header() { # MUTANT FIELD
+    sed -n "/^--- /q; s/^$2: //p" "$patches/$1.patch"
+}
+
+if [ "${1:-}" = --list ]; then
+    list_mutants
+    exit
+fi
+
+mutants=("$@")
+[ $# -gt 0 ] || mapfile -t mutants < <(list_mutants)
+for mutant in "${mutants[@]}"; do
+    [ -f "$patches/$mutant.patch" ] || die "there is no mutant named $mutant: --list prints the names"
+done
+
+first_seed=${ROOST_SIM_FROM:-$((RANDOM * 32768 + RANDOM))}
+[[ $first_seed =~ ^(0|[1-9][0-9]{0,17})$ ]] || die "ROOST_SIM_FROM is $first_seed: expected a number"
+echo "mutants: the search starts at seed $first_seed. To repeat it, set ROOST_SIM_FROM=$first_seed"
+
+# The simulation's other tests keep their fixed seeds.
+unset ROOST_SIM_FROM ROOST_SIM_SEED ROOST_SIM_SEEDS ROOST_SIM_SECONDS
+
+# The copy has all tracked files, including their uncommitted changes.
 work=$(realpath --canonicalize-missing "${CARGO_TARGET_DIR:-target}")/mutants
+log=$work/log
 mkdir -p "$work/source" || exit 1
 repository=$(git rev-parse --absolute-git-dir) || exit 1
 state=$(git stash create)
 cd "$work/source" || exit 1
-in_copy() { GIT_INDEX_FILE=$work/index git --git-dir="$repository" --work-tree=. "$@"; }
 export CARGO_TARGET_DIR=$work/target RUST_MIN_STACK=8388608 ROOST_FULL=1
-log=$work/log
 
-# Leaves this bug in the copy, and no other.
-plant() {
-    in_copy read-tree --reset -u "${state:-HEAD}" || exit 1
-    [ "$1" = none ] || in_copy apply --unidiff-zero "tests/mutants/$1.patch" || exit 1
+git_in_copy() {
+    GIT_INDEX_FILE=$work/index git --git-dir="$repository" --work-tree=. "$@"
 }
 
-# Runs the program itself. Says which promise was broken.
-try_process() {
-    local target workload schedule code
-    IFS=: read -r target workload schedule <<<"$1"
-    timeout 300 "$CARGO_TARGET_DIR/debug/roost-jepsen" run --target "$target" --workload "$workload" --timeout 2s \
-        --schedule "scripts/schedules/$schedule.txt" --out "$work/out" >"$log" 2>&1
-    code=$?
-    [ $code -ge 124 ] && { echo "hang"; return 2; }
-    [ $code = 0 ] && { echo "nothing is found"; return 0; }
-    grep -q ': Violated' "$log" || { echo "nothing is broken: $(tail -1 "$log")"; return 2; }
-    sed -n 's/^  \(.*\): Violated.*/\1/p' "$log" | paste -sd ','
-    return 1
+# Removes any bug from the copy. It only writes the files that differ, so that little is recompiled.
+restore_source() {
+    git_in_copy read-tree --reset -u "${state:-HEAD}" || die "cannot copy the source"
 }
 
-# Runs some tests. Says how it went: found, or not.
-try() { # FILTER CARGO_ARGUMENTS...
-    local code found
-    # shellcheck disable=SC2086
-    timeout 600 cargo test "${@:2}" -- --include-ignored ${1#-} >"$log" 2>&1
-    code=$?
-    grep -q '^running 0 tests' "$log" && { echo "no tests are named $1"; return 2; }
-    [ $code = 124 ] && { echo "hang"; return 2; }
-    [ $code = 0 ] && { echo "nothing is found"; return 0; }
-    found=$(sed -n 's/^test \(.*\) \.\.\. FAILED/\1/p; s/^seed \([0-9]*\):.*/seed \1/p' "$log" | paste -sd ' ')
-    [ -n "$found" ] || { echo "it fails without a name"; return 2; }
-    echo "$found"
-    return 1
+# Runs `cargo test` for a suite, which is a file in tests/ or the unit tests of a package.
+cargo_test() { # SUITE ARGUMENT...
+    local target=(--workspace --test "$1")
+    [[ $1 != roost-* ]] || target=(--package "$1" --lib)
+    "${time_limit[@]}" cargo test "${target[@]}" "${@:2}" >"$log" 2>&1
 }
 
-try_seed() {
-    ROOST_SIM_SEED=$1 try no_seed --test simulation
+build() { # SUITE
+    local time_limit=()
+    case $1 in
+    generator | seed) cargo_test simulation --no-run ;;
+    process) cargo build --package roost --package roost-jepsen --bins >"$log" 2>&1 ;;
+    *) cargo_test "$1" --no-run ;;
+    esac || {
+        cat "$log" >&2
+        return 1
+    }
 }
 
-table='' failed=0 planted=''
-while read -r bug tests filter what; do
-    [ "$bug" = "$planted" ] || plant "$bug"
-    planted=$bug
-    case $tests in
-    process) build=(cargo build --package roost --package roost-jepsen --bins) run=(try_process "$filter") ;;
-    generator) build=(cargo test --test simulation --no-run) run=(try_seed "$filter") ;;
-    roost-*) build=(cargo test --package "$tests" --lib --no-run) run=(try "$filter" --package "$tests" --lib) ;;
-    *) build=(cargo test --test "$tests" --no-run) run=(try "$filter" --test "$tests") ;;
+# The functions that run tests print their result, and return one of these.
+readonly PASSED=0 FAILED=1 INCONCLUSIVE=2
+
+# Judges a run by its exit status, and by the failures that it has reported.
+judge() { # STATUS FAILURES
+    if [ "$1" = 0 ]; then
+        echo "nothing has failed"
+        return $PASSED
+    elif [ "$1" = 124 ]; then
+        echo "the run hangs"
+        return $INCONCLUSIVE
+    elif [ -z "$2" ]; then
+        echo "the run has aborted: $(tail -1 "$log")"
+        return $INCONCLUSIVE
+    fi
+    echo "$2"
+    return $FAILED
+}
+
+run_tests() { # SUITE [FILTER]
+    local time_limit=(timeout 600) status
+    cargo_test "$1" -- --include-ignored "${@:2}"
+    status=$?
+
+    if ! grep -q '^running [1-9]' "$log"; then
+        echo "no test has run"
+        return $INCONCLUSIVE
+    fi
+    judge $status "$(sed -n 's/^test \(.*\) \.\.\. FAILED/\1/p' "$log" | paste -sd ' ')"
+}
+
+run_seed() { # SEED
+    ROOST_SIM_SEED=$1 run_tests simulation no_seed >"$work/result"
+    case $? in
+    "$PASSED") judge 0 '' ;;
+    "$FAILED") judge 1 "$(sed -n "/^seed $1:/ { n; s/^ *//p; q }" "$log" | cut -c 1-120)" ;;
+    *) cat "$work/result" && return $INCONCLUSIVE ;;
     esac
-    "${build[@]}" >"$log" 2>&1 || { cat "$log" >&2; echo "mutants: $bug does not compile" >&2; exit 1; }
-    began=$EPOCHREALTIME
-    by=$("${run[@]}")
-    outcome=$?
-    took=$(awk "BEGIN { printf \"%.1f\", $EPOCHREALTIME - $began }")
-    [ $outcome = $([ "$bug" = none ] && echo 0 || echo 1) ] || failed=1
-    row="| $bug | $what | \`$tests $filter\`: $by | $took |"
-    echo "$row"
-    table+="$row"$'\n'
-done <<<"$rows"
+}
 
-printf '\n| bug | what | found by | s |\n|---|---|---|---|\n%s' "$table"
-[ $failed = 0 ] && echo "every bug was found"
-exit $failed
+# Runs real nodes under the chaos suite, with a schedule from scripts/schedules.
+run_process() { # TARGET:WORKLOAD:SCHEDULE
+    local target workload schedule
+    IFS=: read -r target workload schedule <<<"$1"
+    timeout 300 "$CARGO_TARGET_DIR/debug/roost-jepsen" run --target "$target" --workload "$workload" \
+        --timeout 2s --schedule "scripts/schedules/$schedule.txt" --out "$work/out" >"$log" 2>&1
+    judge $? "$(sed -n 's/^  \(.*\): Violated.*/\1/p' "$log" | paste -sd ',')"
+}
+
+# Runs a check, which is a suite and an optional argument. Sets `result`.
+run_check() { # SUITE [ARGUMENT]
+    case $1 in
+    seed) result=$(run_seed "$2") ;;
+    process) result=$(run_process "$2") ;;
+    *) result=$(run_tests "$@") ;;
+    esac
+}
+
+# Tries seeds until one does not pass. Sets `result`, and sets `check` to that seed.
+search() {
+    local count status
+    for ((count = 1; count <= SEEDS; count++)); do
+        check=(seed $((first_seed + count - 1)))
+        run_check "${check[@]}" && continue
+        status=$?
+        result="after $count of $SEEDS seeds: $result"
+        return $status
+    done
+
+    check=(generator)
+    result="none of $SEEDS seeds has failed"
+    return $PASSED
+}
+
+table='' problems=0
+
+add_row() { # MUTANT GUARANTEE CHECK RESULT
+    local row="| $1 | $2 | \`$3\` | $4 |"
+    echo "$row"
+    table+=$row$'\n'
+}
+
+add_problem() { # MUTANT GUARANTEE CHECK RESULT
+    add_row "$1" "$2" "$3" "**$4**"
+    problems=$((problems + 1))
+}
+
+# The checks that have found a bug, one per line.
+finders=''
+
+for mutant in "${mutants[@]}"; do
+    restore_source
+    git_in_copy apply --unidiff-zero "$patches/$mutant.patch" || die "$mutant does not apply"
+    guarantee=$(header "$mutant" Guarantee)
+
+    mapfile -t checks < <(header "$mutant" 'Found by')
+    for line in "${checks[@]}"; do
+        read -ra check <<<"$line"
+        build "${check[0]}" || die "$mutant does not compile"
+        if [ "$line" = generator ]; then search; else run_check "${check[@]}"; fi
+
+        if [ $? = $FAILED ]; then
+            add_row "$mutant" "$guarantee" "${check[*]}" "found: $result"
+            finders+=${check[*]}$'\n'
+        else
+            add_problem "$mutant" "$guarantee" "${check[*]}" "not found: $result"
+        fi
+    done
+done
+
+# A failure proves nothing if it also happens without the bug.
+restore_source
+mapfile -t checks < <(printf %s "$finders" | sort -u)
+for line in "${checks[@]}"; do
+    read -ra check <<<"$line"
+    build "${check[0]}" || die "the source does not compile"
+    run_check "${check[@]}" || add_problem "no mutant" '' "$line" "fails without a bug: $result"
+done
+
+printf '\n| Mutant | Guarantee | Check | Result |\n|---|---|---|---|\n%s\n' "$table"
+[ $problems = 0 ] || die "$problems of the checks did not have the expected result"
+echo "mutants: every bug was found"

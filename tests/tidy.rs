@@ -332,13 +332,12 @@ fn deprecated_names_are_in_compat_modules() {
 #[test]
 #[ignore = "needs git"]
 fn every_mutant_patch_applies() {
-    let script = read("scripts/mutants.sh");
     for path in files("tests/mutants", ".patch") {
-        let name = Path::new(&path).file_stem().expect("a patch has a name").to_string_lossy();
-        assert!(
-            script.contains(&format!("\n{name} ")),
-            "{path}: scripts/mutants.sh has no tests for it"
-        );
+        for field in ["Guarantee", "Found by"] {
+            let has_field = read(&path).contains(&format!("\n{field}: "));
+            assert!(has_field, "{path}: add the line `{field}:`, which scripts/mutants.sh reads");
+        }
+
         let mut git = Command::new("git");
         // If this folder is inside another repository, git would resolve the paths against that
         // repository and silently skip the whole patch.
