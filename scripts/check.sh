@@ -4,6 +4,7 @@
 #     scripts/check.sh                      the quick check for daily work: format compile test documents
 #     scripts/check.sh all                  every part once, with fixed seeds, as CI runs them
 #     scripts/check.sh long                 every part at full length, with new seeds; takes hours
+#     scripts/check.sh long --list          prints those parts; `long compile PART` runs one of them
 #     scripts/check.sh compile test ...     only these parts: format build compile test external documents clients chaos chart
 #     scripts/check.sh macos                type-checks the code for macOS; a part of `long`, but not of `all`
 #
@@ -26,6 +27,10 @@ if [ "${1:-}" = long ] || [ "${1:-}" = all ]; then
     [ "$1" = all ] || long=yes
     parts=("${@:2}")
     default_parts=(format compile test external documents clients chaos chart ${long:+macos})
+fi
+if [ "${parts[*]}" = --list ]; then
+    printf '%s\n' "${default_parts[@]}"
+    exit
 fi
 [ ${#parts[@]} -gt 0 ] || parts=("${default_parts[@]}")
 for part in "${parts[@]}"; do
@@ -138,10 +143,30 @@ tests() {
 
 # Neither the simulation nor the model of the tree depends on the real clock.
 simulations() {
-    # In a long run, the README's command has already run all other tests at full size.
-    local selection=(no_seed)
-    [ -z "$long" ] || selection=(--ignored)
-    ROOST_FULL=1 RUST_TEST_THREADS=$(nproc) step cargo test --workspace --no-fail-fast --test model --test simulation -- "${selection[@]}"
+    local -x ROOST_FULL=1 RUST_TEST_THREADS
+    RUST_TEST_THREADS=$(nproc)
+
+    step cargo test --workspace --no-fail-fast --test model --test simulation -- --ignored
+    # In a long run, the README's command runs the generator at full size.
+    [ "$long" ] || step cargo test --workspace --no-fail-fast --test simulation -- no_seed
+}
+
+# Runs the ignored tests of every binary that has no step of its own. Cargo lists the binaries, so a new one is included.
+other_ignored_tests() {
+    local names name selection=(--lib --bins)
+    names=$(cargo metadata --no-deps --format-version 1 | python3 -c '
+import json, sys
+for package in json.load(sys.stdin)["packages"]:
+    print(*(target["name"] for target in package["targets"] if "test" in target["kind"]))
+') || return
+
+    for name in $names; do
+        case $name in
+        blackbox | model | simulation) ;;
+        *) selection+=(--test "$name") ;;
+        esac
+    done
+    cargo test --workspace --no-fail-fast "${selection[@]}" -- --ignored "$@"
 }
 
 # What the README's command leaves out: most seeds of the simulation, and the tests that it reports as ignored, because they are
@@ -165,9 +190,7 @@ external() {
     [ -z "$long" ] || skipped=() requests=10000
 
     beside cargo test --workspace --no-fail-fast --test blackbox -- --ignored "${skipped[@]}"
-    # The patterns select every integration test but blackbox, model and simulation.
-    ROOST_OPS=${ROOST_OPS:-$requests} beside cargo test --workspace --no-fail-fast --lib --bins --test '[!bms]*' --test 's[!i]*' \
-        -- --ignored "${skipped[@]}"
+    ROOST_OPS=${ROOST_OPS:-$requests} beside other_ignored_tests "${skipped[@]}"
 }
 
 static_checks() {
@@ -339,7 +362,8 @@ clients() {
     beside scripts/clients.sh roost-python roost-javascript locks manual "${frameworks[@]}" rolling tree calls behaviours roles \
         environments names diagnostics released-tests
     # Compiling the ZooKeeper and Nacos clients for Rust takes several minutes, so only the long run tests them.
-    beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator kazoo-failures
+    beside scripts/clients.sh kazoo-basics kazoo-tls zkcli four-letter-words kazoo-recipes dubbo node c ${long:+rust} curator \
+        kazoo-drains kazoo-failures
     local fleet=nacos:fleet-without-rust
     [ -z "$long" ] || fleet=nacos:fleet
     beside scripts/clients.sh eureka nacos nacos:config dns kazoo-login java-login ${long:+openapi} xds xds:other etcd:programs $fleet
@@ -351,7 +375,7 @@ clients() {
 
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
-    step scripts/clients.sh console:configuration console ${long:+balancers}
+    step scripts/clients.sh browser console:configuration console ${long:+balancers}
 
     # Real applications through deployments and faults. This runs alone, because it allows no call to fail.
     step scripts/clients.sh "applications${long:+:long}" ${long:+applications:crossed applications:migration eureka:compared}

@@ -35,6 +35,10 @@ jobs:
     needs: preconditions
     uses: ./.github/workflows/gate.yml
 
+  long:
+    needs: preconditions
+    uses: ./.github/workflows/long.yml
+
   binaries:
     needs: preconditions
     strategy:
@@ -98,7 +102,7 @@ jobs:
   # Each destination has a job of its own, which gets only its secret and can be repeated alone.
   publish:
     if: github.event_name == 'push'
-    needs: [gate, test]
+    needs: [gate, long, test]
     strategy:
       fail-fast: false
       matrix:

@@ -1,0 +1,64 @@
+# Runs `scripts/check.sh long`, every week and before a release. Each part has a job of its own, because
+# a job may take at most six hours.
+name: long
+on:
+  workflow_call:
+  workflow_dispatch:
+    inputs:
+      seed:
+        description: The seed of a run to repeat. By default, each part chooses a new one and prints it.
+        type: string
+permissions:
+  contents: read
+
+jobs:
+  list:
+    runs-on: ubuntu-24.04
+    outputs:
+      parts: ${{ steps.list.outputs.parts }}
+    steps:
+      - uses: actions/checkout@v4
+      # Every job starts with the parts `format` and `compile`.
+      - id: list
+        shell: bash
+        run: |
+          parts=$(scripts/check.sh long --list | jq --null-input --raw-input --compact-output '[inputs] - ["format", "compile"]')
+          echo "parts=$parts" >>"$GITHUB_OUTPUT"
+
+  part:
+    needs: list
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON(needs.list.outputs.parts) }}
+    runs-on: ubuntu-24.04
+    # The same system as in the gate.
+    container:
+      image: rust:1.95.0-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          # The tests of upgrades build released versions from the history.
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/roost/released
+          key: released-${{ matrix.part }}-${{ hashFiles('tests/released/versions.txt') }}
+          restore-keys: released-${{ matrix.part }}-
+      - uses: mamba-org/setup-micromamba@v2
+      - run: .ci/run long ${{ matrix.part }}
+        # This leaves time to upload the files below.
+        timeout-minutes: 345
+        env:
+          ROOST_SEED: ${{ inputs.seed }}
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: long-${{ matrix.part }}
+          path: |
+            ~/.cache/roost/gate/*/target/tmp/simulation-*.log
+            ~/.cache/roost/gate/*/target/jepsen
+          include-hidden-files: true
+          if-no-files-found: ignore
