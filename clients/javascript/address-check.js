@@ -1,17 +1,22 @@
 // Warns if a provider's server does not listen at the address that it has registered.
+//
+// This reads the kernel's socket tables, because a connection that carries no request can crash a server. Without those tables,
+// it reports nothing.
 
+import { readFile } from "node:fs/promises";
 import net from "node:net";
-import { networkInterfaces } from "node:os";
+import { endianness, networkInterfaces } from "node:os";
 
 import { now } from "./calls.js";
+import { hostOf } from "./names.js";
 import { addressOf } from "./rules.js";
 import { log } from "./stream.js";
 
 const LOOPBACK_HOSTS = ["127.0.0.1", "::1"];
 // How long a server may take to open its port.
 const START_MS = 60_000;
-// This machine accepts or refuses a connection at once, unless the server's backlog is full.
-const PROBE_MS = 1_000;
+// The address and the port of a listening socket in the tables.
+const LISTENER = /^ *\d+: (\w+):(\w+) \S+ 0A /gm;
 
 /**
  * Returns whether this machine has an address.
@@ -24,7 +29,35 @@ export function isHere(address) {
 }
 
 /**
- * Probes an address until it has accepted a connection or caused a warning.
+ * Parses an address of the tables, which consists of 32-bit words in the machine's byte order.
+ *
+ * @param {string} hex
+ */
+function parseAddress(hex) {
+  const bytes = Buffer.from(hex, "hex");
+  if (endianness() === "LE") bytes.swap32();
+
+  const digits = bytes.toString("hex");
+  if (bytes.length === 4 || /^0{20}ffff/.test(digits)) return bytes.subarray(-4).join(".");
+  return hostOf(new URL(`http://[${digits.match(/.{4}/g).join(":")}]`));
+}
+
+/**
+ * Returns the addresses at which something listens on `port`. Throws if that is unknown.
+ *
+ * @param {number} port
+ */
+async function listenersOn(port) {
+  const ipv4 = await readFile("/proc/net/tcp", "latin1");
+  // This table is missing if IPv6 is disabled.
+  const ipv6 = await readFile("/proc/net/tcp6", "latin1").catch(error => (error.code === "ENOENT" ? "" : Promise.reject(error)));
+
+  const rows = [...ipv4.matchAll(LISTENER), ...ipv6.matchAll(LISTENER)];
+  return rows.filter(row => parseInt(row[2], 16) === port).map(row => parseAddress(row[1]));
+}
+
+/**
+ * Watches an address until something listens there, or it has caused a warning.
  *
  * This is limited to the machine's own addresses. A name or a gateway can lead consumers elsewhere than this process.
  */
@@ -34,7 +67,7 @@ export class AddressCheck {
   #port;
   #isDue = true;
   /** @type {number | undefined} */
-  #refusedSince;
+  #closedSince;
 
   /**
    * @param {string} service
@@ -50,47 +83,34 @@ export class AddressCheck {
   async run() {
     if (!this.#isDue) return;
     this.#isDue = false;
-    // A sandbox may forbid listing the machine's addresses.
+    // A sandbox may forbid listing the machine's addresses or sockets.
     this.#isDue = await this.#check().catch(() => false);
   }
 
   /** Returns whether the server may still be starting. */
   async #check() {
     const isOwn = net.isIP(this.#host) && !LOOPBACK_HOSTS.includes(this.#host) && isHere(this.#host);
-    if (!isOwn || !(await this.#isRefused())) return false;
+    if (!isOwn) return false;
 
-    for (const host of LOOPBACK_HOSTS) {
-      if ((await this.#connect(host)) !== "accepted") continue;
-      // The server may have started since the first probe.
-      if (await this.#isRefused()) {
-        const problem = `refuses connections, although ${addressOf({ host, port: this.#port })} accepts them`;
-        log(`${this.#subject}, which ${problem}. Make the server listen on ${net.isIPv6(this.#host) ? "::" : "0.0.0.0"}`);
-      }
-      return false;
+    const listeners = await listenersOn(this.#port);
+    const wildcard = net.isIPv6(this.#host) ? "::" : "0.0.0.0";
+    if (listeners.some(listener => [this.#host, wildcard, "::"].includes(listener))) return false;
+
+    this.#closedSince ??= now();
+    const loopback = LOOPBACK_HOSTS.find(host => listeners.includes(host));
+    if (loopback) {
+      const problem = `refuses connections, although ${addressOf({ host: loopback, port: this.#port })} accepts them`;
+      this.#warn(problem, `Make the server listen on ${wildcard}`);
+    } else if (now() - this.#closedSince >= START_MS) {
+      this.#warn(`has refused connections for ${START_MS / 1_000} s`, "Check the port, and the address on which the server listens");
+    } else {
+      return true;
     }
-
-    this.#refusedSince ??= now();
-    if (now() - this.#refusedSince < START_MS) return true;
-    const remedy = "Check the port, and the address on which the server listens";
-    log(`${this.#subject}, which has refused connections for ${START_MS / 1_000} s. ${remedy}`);
     return false;
   }
 
-  async #isRefused() {
-    return (await this.#connect(this.#host)) === "ECONNREFUSED";
-  }
-
-  /** @type {(host: string) => Promise<string>} */
-  #connect(host) {
-    return new Promise(resolve => {
-      const socket = net.connect({ host, port: this.#port }).unref();
-      socket.on("connect", () => resolve("accepted")).on("error", ({ code }) => resolve(code));
-      socket.on("close", () => resolve("timeout"));
-
-      // Unread data would reset the connection, which crashes a server that has no handler for errors.
-      socket.resume().end();
-      // If the event loop was blocked, the outcome may be waiting, and timers run before it is read.
-      setTimeout(() => setImmediate(() => socket.destroy()), PROBE_MS).unref();
-    });
+  /** @type {(problem: string, remedy: string) => void} */
+  #warn(problem, remedy) {
+    log(`${this.#subject}, which ${problem}. ${remedy}, unless a firewall rule forwards the port`);
   }
 }

@@ -87,7 +87,7 @@ class DiagnosticsTest(ProcessTest):
 
     def reserve_port(self, host=OWN_HOST):
         """Returns a socket that does not listen yet, and its port."""
-        server = self.enterContext(socket.socket())
+        server = self.enterContext(socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET))
         server.bind((host, 0))
         return server, server.getsockname()[1]
 
@@ -166,6 +166,20 @@ class Addresses(DiagnosticsTest):
         program.expect(f"although 127.0.0.1:{port} accepts them. Make the server listen on 0.0.0.0")
         self.wait_for_heartbeats()
         self.assertEqual(len(program.lines("refuse")), 1)
+
+    @in_both_languages
+    def test_a_server_is_never_connected_to(self):
+        for host, count in (OWN_HOST, 0), ("0.0.0.0", 0), ("::", 0), ("127.0.0.1", 1), ("::ffff:127.0.0.1", 1):
+            server, port = self.reserve_port(host)
+            server.listen()
+            program = self.start_provider(port)
+            program.run("skip(60)")
+            self.wait_for_heartbeats()
+            wait_for(lambda program=program, count=count: len(program.lines("refuse")) == count, f"{count} for {host}")
+
+            server.setblocking(False)
+            self.assertRaises(BlockingIOError, server.accept)
+            program.stop()
 
     @in_both_languages
     def test_a_slow_start_and_a_shutdown_are_quiet(self):
