@@ -9,6 +9,7 @@ from ._attempt import Request
 from ._errors import LockLost, RoostError, Unavailable
 from ._io import Steps
 from ._lease import Lease
+from ._plain import plain
 from ._tree import Tree
 from ._write import Write
 
@@ -24,7 +25,7 @@ class FencedTree(Tree):
 
     def _send(self, request: Request, made_at: float) -> Steps[Any]:
         if request.write is not None:
-            fence = urllib.parse.quote(f"{self.token}:{self._path}", safe="")
+            fence = urllib.parse.quote(f"{self.token}:{plain(self._path)}", safe="")
             request = request._replace(url=f"{request.url}{'&' if '?' in request.url else '?'}fence={fence}")
 
         try:

@@ -25,6 +25,7 @@ from ._calls import Call
 from ._errors import RoostError, Unavailable, error_code, error_status, is_refusal
 from ._events import Event
 from ._io import now
+from ._plain import plain
 from ._settings import Settings
 from ._stream import Stream, log
 from ._waiting import clean_up, in_thread
@@ -58,6 +59,7 @@ class Registration(Stream):
         self._headers["Roost-Heartbeats"] = "client"
         # A busy node serves the heartbeats' connection before new ones.
         self._registry.is_sticky = True
+        fields = {name: plain(value) for name, value in fields.items()}
         self._service, self._body, self._ttl_ms = path, fields, round(ttl * 1000)
         self._name = urllib.parse.unquote(path.rpartition("/")[2])
         place = [path, *(fields.get(name) for name in ("host", "port", "id", "group"))]

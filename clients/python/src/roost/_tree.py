@@ -17,6 +17,7 @@ from ._calls import Call
 from ._cancellation import Cancellation
 from ._errors import NoNode, NotEmpty, RoostError
 from ._io import Steps, now, run, run_async
+from ._plain import plain
 from ._registry import IDLE_CONNECTIONS_MAX, Registry
 from ._write import Write
 
@@ -94,9 +95,10 @@ def _to_bytes(data: str | bytes) -> bytes:
 def _write(method: str, url: str, body: object, version: int | None = None) -> Request:
     if version is None or version == ANY_VERSION:
         return Request(method, url, body, {}, Write())
-    if not str(version).isprintable():
+    text = str(plain(version))
+    if not text.isprintable():
         raise ValueError(f"{version!r} is not a version")
-    return Request(method, url, body, {"If-Match": str(version)}, Write())
+    return Request(method, url, body, {"If-Match": text}, Write())
 
 
 class Tree:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from typing import Any
 
 from ._lock import lock_url
+from ._plain import plain
 from ._settings import Settings
 from ._target import Target, znode_target
 from ._watch import FIRST_STATE_S, Followed, Watch
@@ -21,7 +22,7 @@ def value_target(name: str, store: str | None, namespace: str | None) -> Target:
     query = {"store": store or ("nacos" if namespace else "consul"), "key": name, "watch": "true"}
     if namespace:
         query["namespace"] = namespace
-    return Target("url", "/v1/key?" + urllib.parse.urlencode(query))
+    return Target("url", "/v1/key?" + urllib.parse.urlencode({key: plain(value) for key, value in query.items()}))
 
 
 def holder_target(path: str) -> Target:
