@@ -167,7 +167,8 @@ class Call {
     this.#awaitSilence(attempt);
     connection.onBusy = () => (attempt.busyAt = now());
 
-    const { write, onSent } = this.#options;
+    const { write, onSent, dueAt = this.#deadline } = this.#options;
+    const timeLeft = () => dueAt - now();
     const beforeSending = () => {
       // If the event loop was blocked, the connection can be ready before the deadline's timer runs.
       if (now() >= this.#deadline) return this.#expire();
@@ -179,7 +180,7 @@ class Call {
     };
 
     const headers = { ...this.#options.headers, ...write?.headers(this.#registry.seenZxid) };
-    connection.exchange(this.#registry, { ...this.#request, headers, beforeSending }).then(
+    connection.exchange(this.#registry, { ...this.#request, headers, timeLeft, beforeSending }).then(
       body => this.#open.includes(attempt) && this.#accept(attempt, undefined, body),
       error => this.#open.includes(attempt) && this.#fail(attempt, error),
     );

@@ -30,6 +30,7 @@ const BUSY_NOTICES = { "Keep-Alive": "roost-processing" };
  * @property {object} [headers]
  * @property {boolean} [isStream] Whether the caller reads the body of a successful response, and closes the connection.
  * @property {boolean} [statesAddresses] Whether to state both ends of the connection, which reveals a proxy to the node.
+ * @property {() => number} [timeLeft] Returns in how many ms the response is needed.
  * @property {() => void} [beforeSending] Runs just before the first byte is sent.
  */
 
@@ -77,6 +78,12 @@ function refusalOf(endpoint, { statusCode, statusMessage, headers }, text) {
 const isEmulated = socket => socket.constructor !== net.Socket && socket.constructor !== tls.TLSSocket;
 
 /**
+ * Returns whether nock 15 has taken over `net.connect`. Its sockets look real, but claim to be connected before they are, so
+ * they can neither race each other nor carry a separate TLS socket.
+ */
+const areSocketsIntercepted = () => Boolean(globalThis.__MSW_INTERCEPTORS_REGISTRY?.has?.(Symbol.for("socket-interceptor")));
+
+/**
  * Calls `action` just before a socket sends what is written to it.
  *
  * @type {(socket: net.Socket, action: () => void) => void}
@@ -110,6 +117,8 @@ export class Connection {
   /** @type {Set<http.ClientRequest>} The requests in progress. Only a deregistration ever waits behind another one. */
   #requests = new Set();
   #hasUnansweredWrite = false;
+  /** @type {Request["timeLeft"]} That of the latest request. */
+  #timeLeft;
 
   /**
    * @param {Node} node
@@ -175,7 +184,8 @@ export class Connection {
   }
 
   /** @type {(registry: Registry, request: Request) => Promise<http.IncomingMessage>} */
-  #send(registry, { method, url, body, headers, statesAddresses, beforeSending }) {
+  #send(registry, { method, url, body, headers, statesAddresses, timeLeft, beforeSending }) {
+    this.#timeLeft = timeLeft;
     return new Promise((resolve, reject) => {
       const { protocol, origin, pathname } = registry.urls.get(this.node.endpoint);
       const transport = protocol === "https:" ? https : http;
@@ -214,8 +224,9 @@ export class Connection {
     const lookup = (name, options, done) => this.#lookUp(registry, name, options, done);
     if (transport === https || !net.isIP(hostOf(registry.urls.get(this.node.endpoint)))) {
       agent.createConnection = (options, done) => {
-        // nock passes a request through to the socket that this function returns.
-        if (this.socket && isEmulated(this.socket)) return (transport === https ? tls : net).connect(options);
+        // nock 14 passes a request through to the socket that this function returns.
+        const isMocked = areSocketsIntercepted() || (this.socket && isEmulated(this.socket));
+        if (isMocked) return (transport === https ? tls : net).connect(options);
         this.#dial(registry, options).then(socket => done(null, socket), done);
       };
     }
@@ -235,7 +246,7 @@ export class Connection {
   async #dial(registry, options) {
     if (this.#isClosed) throw new Error("the connection is closed");
 
-    const dialer = new Dialer(registry, this.#route, this.#avoided);
+    const dialer = new Dialer(registry, this.#route, this.#avoided, this.#timeLeft?.() ?? 0);
     this.#dialers.add(dialer);
     const socket = await dialer.connect(options, address => (this.node = { endpoint: this.node.endpoint, address }));
     return socket.once("close", () => this.#dialers.delete(dialer));

@@ -8,8 +8,13 @@ import tls from "node:tls";
 
 import { hostOf } from "./names.js";
 
-// How long an address has before the next one is tried too, and a lookup before the last result is.
+// How long an address has before the next one is tried too.
 export const HEAD_START_MS = 100;
+// A lookup gets this share of the call's remaining time before the name's old addresses are tried, within these bounds. Only
+// the name server can tell that the cluster at those addresses has been replaced.
+const LOOKUP_FRACTION = 1 / 3;
+const LOOKUP_MS_MIN = 500;
+const LOOKUP_MS_MAX = 3_000;
 // How long a TCP connection may take once its address is known. The kernel's own retries become too rare to notice that a
 // partition has healed.
 const CONNECT_MS = 3_000;
@@ -86,8 +91,9 @@ export class Dialer {
    * @param {import("./registry.js").Registry} registry
    * @param {Node} node If it has no address, all addresses of its name are tried.
    * @param {Node[]} avoided
+   * @param {number} timeLeft In how many ms the response is needed.
    */
-  constructor({ urls, names }, { endpoint, address }, avoided) {
+  constructor({ urls, names }, { endpoint, address }, avoided, timeLeft) {
     this.#endpoint = endpoint;
     this.#url = urls.get(endpoint);
     this.#names = names;
@@ -95,7 +101,13 @@ export class Dialer {
 
     const host = address ?? hostOf(this.#url);
     this.#old = names.oldAddresses(host);
-    this.#afterHeadStart(() => (this.#isLookupSlow = true));
+    if (this.#old.length) {
+      const age = names.lookupAge(host);
+      const patience = Math.min(Math.max((age + timeLeft) * LOOKUP_FRACTION, LOOKUP_MS_MIN), LOOKUP_MS_MAX);
+      // If the event loop was blocked, the result may be waiting, and timers run before it is read.
+      setTimeout(() => setImmediate(() => this.#stopWaitingForLookup()), Math.max(patience - age, 0)).unref();
+    }
+
     names
       .lookUp(host)
       .then(addresses => (this.#current = addresses), error => (this.#lookupError = error))
@@ -177,6 +189,11 @@ export class Dialer {
         if (socket !== this.tcp) socket.destroy();
       }
     }
+  }
+
+  #stopWaitingForLookup() {
+    this.#isLookupSlow = true;
+    this.#wake();
   }
 
   #candidates() {

@@ -24,7 +24,7 @@ export class Names {
   clusterId;
   /** @type {Map<string, string[]>} */
   #lastAddresses = new Map();
-  /** @type {Map<string, {result: Promise<string[]>, repeat?: () => void}>} */
+  /** @type {Map<string, {result: Promise<string[]>, startedAt: number, repeat?: () => void}>} */
   #lookups = new Map();
   #isPrefetching = false;
 
@@ -52,6 +52,16 @@ export class Names {
   }
 
   /**
+   * Returns how many ms ago the lookup in progress began, or 0 if there is none.
+   *
+   * @type {(host: string) => number}
+   */
+  lookupAge(host) {
+    const running = this.#lookups.get(host);
+    return running ? performance.now() - running.startedAt : 0;
+  }
+
+  /**
    * Joins the lookup in progress, or starts one.
    *
    * @type {(host: string) => Promise<string[]>}
@@ -71,7 +81,7 @@ export class Names {
     const result = new Promise((resolve, reject) => {
       query = () => void this.#resolve(host).then(resolve, reject);
     }).finally(() => this.#lookups.delete(host));
-    this.#lookups.set(host, { result, repeat: query });
+    this.#lookups.set(host, { result, startedAt: performance.now(), repeat: query });
     query();
     return result;
   }

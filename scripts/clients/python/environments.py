@@ -4,6 +4,7 @@ The tests with name servers require root, because their programs get their own /
 """
 
 import contextlib
+import enum
 import itertools
 import os
 import pathlib
@@ -34,6 +35,18 @@ import roost
 
 def when_ready(server):
     roost.register("gunicorn", port={port}).start_with_server()
+"""
+
+# nock 15 needs a function that Node.js 20 lacks. The first address of each name refuses connections.
+NOCK_15_SETUP = """
+Promise.withResolvers ??= () => {
+  const resolvers = {};
+  resolvers.promise = new Promise((resolve, reject) => Object.assign(resolvers, { resolve, reject }));
+  return resolvers;
+};
+require("node:dns").lookup = (host, options, done) => {
+  setImmediate(done, null, ["127.0.0.2", "127.0.0.1"].map(address => ({ address, family: 4 })));
+};
 """
 
 
@@ -144,10 +157,53 @@ class Greenlets(EnvironmentTest):
         self.check_with_and_without_tls(sys.executable, "-c", source, HERE / "behaviours_program.py")
 
 
+def member(value):
+    """Returns a member of an enumeration that also is an `int` or a `str`, but is formatted as its name."""
+    return enum.Enum("Constants", {"NAME": value}, type=type(value)).NAME
+
+
+class Enumerations(EnvironmentTest):
+    def setUp(self):
+        self.client = self.enterContext(roost.Client())
+        self.name = uuid.uuid4().hex
+
+    def test_members_describe_an_instance(self):
+        listener = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        fields = {"host": "127.0.0.2", "port": listener.getsockname()[1], "id": "a", "weight": 3, "group": "blue"}
+        options = {name: member(value) for name, value in {**fields, "status": "up", "ttl": 15}.items()}
+
+        with self.assertLogs("roost", "INFO") as logs:
+            self.client.register(member(self.name), **options).start(PATIENCE_S)
+            wait_for(lambda: f"127.0.0.2:{fields['port']}, which refuses" in str(logs.output), "the address check")
+
+        provider = self.client.service(member(self.name), group=member("blue")).pick()
+        self.assertEqual({name: getattr(provider, name) for name in fields}, fields)
+
+    def test_members_name_znodes_versions_and_locks(self):
+        path = member(f"/{self.name}")
+        self.client.create(path, member("old"))
+        self.client.set(path, "new", version=member(0))
+        self.assertEqual(self.client.follow(path).get(), "new")
+
+        with self.client.lock(member(f"/{self.name}-lock")) as lock:
+            lock.delete(path, version=member(1))
+        self.assertIsNone(self.client.exists(path))
+
+    def test_members_name_a_key_and_its_store(self):
+        ask("PUT", f"/v1/key?store=consul&key={self.name}", "value")
+        self.assertEqual(self.client.follow(member(self.name), store=member("consul")).get(), "value")
+
+
 class JavaScript(EnvironmentTest):
-    def test_a_program_works_after_importing_nock(self):
+    def test_a_program_works_after_importing_nock_14(self):
         # nock breaks a TLS connection that falls back to a second address, as from ::1 to 127.0.0.1.
         options = "--dns-result-order=ipv4first", "--require", MODULES / "nock"
+        self.check_with_and_without_tls("node", *options, "behaviours.mjs")
+
+    def test_a_program_works_after_importing_nock_15(self):
+        setup = self.folder / "setup.cjs"
+        setup.write_text(NOCK_15_SETUP)
+        options = "--require", setup, "--import", MODULES / "nock-15/dist/index.js"
         self.check_with_and_without_tls("node", *options, "behaviours.mjs")
 
     def test_a_program_works_on_bun(self):

@@ -4,23 +4,28 @@ import ipaddress
 import socketserver
 import struct
 import threading
+import time
 
 RECORD_TYPES = {4: 1, 6: 28}
 SERVFAIL = 2
 NXDOMAIN = 3
 
 
-class NameServer(socketserver.UDPServer):
+class NameServer(socketserver.ThreadingUDPServer):
     """Serves `records`, which map the first label of a name to its addresses.
 
-    It is silent while it is down, and responds with SERVFAIL while it is failing.
+    It is silent while it is down, and responds with SERVFAIL while it is failing. Each response takes `delay_s`.
     """
+
+    daemon_threads = True
+    block_on_close = False
 
     def __init__(self, host, records, is_down=False):
         self.host = host
         self.records = records
         self.is_down = is_down
         self.is_failing = False
+        self.delay_s = 0
         # The names whose addresses it has sent.
         self.resolved = set()
         super().__init__((host, 53), None)
@@ -29,6 +34,7 @@ class NameServer(socketserver.UDPServer):
     def finish_request(self, request, client):
         if self.is_down:
             return
+        time.sleep(self.delay_s)
 
         query = request[0]
         labels = []

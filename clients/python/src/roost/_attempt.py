@@ -47,7 +47,8 @@ class Attempt:
     """Makes progress whenever `advance` is called, until it has a `reply` or an `error`.
 
     It uses `route` if that is a connection, and the connection of another attempt as soon as that is free. Otherwise,
-    it connects to the node, and tries the addresses in `avoided` last. `check` runs before anything is sent.
+    it connects to the node, and tries the addresses in `avoided` last. `due_at` is when the response is needed. `check`
+    runs before anything is sent.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class Attempt:
         registry: Registry,
         request: Request,
         route: Connection | Attempt | Node,
+        due_at: float,
         avoided: Sequence[Node] = (),
         check: Callable[[], None] = lambda: None,
     ) -> None:
@@ -68,6 +70,7 @@ class Attempt:
 
         self._registry = registry
         self._request = request
+        self._due_at = due_at
         self._check = check
         self._predecessor = route if isinstance(route, Attempt) else None
         self._is_superseded = False
@@ -155,7 +158,7 @@ class Attempt:
         return self.connection
 
     def _connect(self, avoided: Sequence[Node]) -> MixedSteps[Connection]:
-        dialer = Dialer(self._registry, self.node, avoided)
+        dialer = Dialer(self._registry, self.node, avoided, self._due_at)
         while self.connection is None:
             connection = yield from dialer.connect()
             self.node = connection.node

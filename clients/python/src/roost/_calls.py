@@ -133,7 +133,8 @@ class Call:
             ranks = {node.endpoint: rank for rank, node in enumerate(avoided)}
             route = Node(min(self._registry.endpoints, key=lambda endpoint: ranks.get(endpoint, -1)))
 
-        self._open.append(Attempt(self._registry, self._request, route, avoided, self._check))
+        due_at = self._deadline if self.due_at == -math.inf else self.due_at
+        self._open.append(Attempt(self._registry, self._request, route, due_at, avoided, self._check))
         self._retry_at = None
         # Calls that retry in step can get the same node from a round-robin balancer every time.
         self._jitter = 1 + random.random() / 5

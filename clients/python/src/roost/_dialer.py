@@ -12,8 +12,13 @@ from ._io import Steps, Wait, now
 from ._names import Lookup
 from ._registry import Registry
 
-# How long an address has before the next one is tried too, and a lookup before the last result is.
+# How long an address has before the next one is tried too.
 HEAD_START_S = 0.1
+# A lookup gets this share of the call's remaining time before the name's old addresses are tried, within these bounds.
+# Only the name server can tell that the cluster at those addresses has been replaced.
+LOOKUP_FRACTION = 1 / 3
+LOOKUP_S_MIN = 0.5
+LOOKUP_S_MAX = 3.0
 # How long a TCP connection may take. The kernel's own retries become too rare to notice that a partition has healed.
 CONNECT_S = 3.0
 
@@ -21,7 +26,7 @@ CONNECT_S = 3.0
 class Dialer:
     """Connects to `node`. If that has no address, it tries all addresses of its name, and those in `avoided` last."""
 
-    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node]) -> None:
+    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node], due_at: float) -> None:
         endpoint = registry.endpoints[node.endpoint]
         self._endpoint = node.endpoint
         self._port = endpoint.port
@@ -31,7 +36,8 @@ class Dialer:
         name = registry.names.by_host[endpoint.host]
         self._old = list(name.last_addresses) if registry.names.cluster_id else []
         self._lookup = Lookup([node.address]) if node.address else name.look_up()
-        self._slow_at = now() + HEAD_START_S
+        started_at = self._lookup.started_at
+        self._slow_at = started_at + min(max((due_at - started_at) * LOOKUP_FRACTION, LOOKUP_S_MIN), LOOKUP_S_MAX)
 
     def is_old(self, address: str) -> bool:
         return address not in self._lookup.addresses

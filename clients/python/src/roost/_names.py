@@ -15,7 +15,7 @@ import socket
 from collections.abc import Sequence
 
 from ._cancellation import Cancellation
-from ._io import Interest, Steps, Wait, Waker
+from ._io import Interest, Steps, Wait, Waker, now
 from ._waiting import start_thread
 
 # How many clusters a process remembers for its future clients.
@@ -36,6 +36,7 @@ class Lookup:
     def __init__(self, addresses: Sequence[str] = ()) -> None:
         self.addresses = addresses
         self.error = ""
+        self.started_at = now()
         self.is_repeated = False
         self.pid = os.getpid()
         self.ended = Cancellation(self.is_done)

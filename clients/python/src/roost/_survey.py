@@ -22,11 +22,12 @@ VERSION = Request("GET", "/v1/version?consistency=stale", is_stream=True)
 
 def find_newest(registry: Registry) -> Node | None:
     """Asks all nodes at once, and returns the best one that responds in time."""
+    deadline = now() + SURVEY_S
     # The zxid and the negated age of each node's state.
     states: list[tuple[int, float, Node]] = []
 
     def ask(node: Node) -> MixedSteps[None]:
-        with contextlib.closing(Attempt(registry, VERSION, node)) as attempt:
+        with contextlib.closing(Attempt(registry, VERSION, node, deadline)) as attempt:
             while not attempt.advance():
                 yield attempt.wait
             if attempt.reply is not None:
@@ -48,7 +49,7 @@ def find_newest(registry: Registry) -> Node | None:
         tasks.extend(ask(Node(endpoint, address)) for address in lookup.addresses)
 
     tasks = [ask_each_address(endpoint) for endpoint in registry.endpoints]
-    _run_together(tasks, now() + SURVEY_S)
+    _run_together(tasks, deadline)
     if not states:
         return None
 
