@@ -94,8 +94,8 @@ class Address(socketserver.ThreadingTCPServer):
     daemon_threads = True
     block_on_close = False
 
-    def __init__(self, name, context):
-        super().__init__(("127.0.0.1", 0), None)
+    def __init__(self, name, context=None, address=("127.0.0.1", 0)):
+        super().__init__(address, None)
         self.name = name
         self.endpoint = f"{'https' if context else 'http'}://{name}:{self.server_address[1]}"
         self.context = context
@@ -137,6 +137,7 @@ def restart(node):
 
 def reset_names():
     names.is_failing = names.is_down = False
+    names.delay_s = 0
     names.resolved.clear()
     names.records = {"local": ["127.0.0.1"], **{f"node{node}": [f"10.0.0.{node}"] for node in NODES}}
 
@@ -156,7 +157,7 @@ def enter_namespaces():
 
 
 def setUpModule():
-    global cluster, directory, names
+    global cluster, directory, names, stranger
     directory = pathlib.Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
     os.chdir(WORK / "roost")
     enter_namespaces()
@@ -180,6 +181,11 @@ class NamesTest(unittest.TestCase):
         client = Client(kind, endpoints, prefix)
         self.addCleanup(client.stop)
         return client
+
+    def serve(self, address):
+        self.addCleanup(address.server_close)
+        self.addCleanup(address.shutdown)
+        return address
 
     def start_all(self, kinds=PROGRAMS, **options):
         clients = [self.launch(kind, **options) for kind in kinds]
@@ -210,6 +216,14 @@ class Faults(NamesTest):
     def test_the_nodes_restart_in_turn_while_the_name_server_fails(self):
         clients = self.start_all()
         names.is_failing = True
+        self.check_restarts(clients)
+
+    def test_the_nodes_restart_in_turn_while_the_name_server_is_silent(self):
+        clients = self.start_all()
+        names.is_down = True
+        self.check_restarts(clients)
+
+    def check_restarts(self, clients):
         for node in NODES:
             restart(node)
 
@@ -244,10 +258,7 @@ class OldAddresses(NamesTest):
         """Starts clients that each have one address in use, and a spare one that they have only looked up."""
         clients = []
         for kind in PROGRAMS:
-            addresses = [Address(f"local.{kind}-{number}.test", context) for number in (1, 2)]
-            for address in addresses:
-                self.addCleanup(address.server_close)
-                self.addCleanup(address.shutdown)
+            addresses = [self.serve(Address(f"local.{kind}-{number}.test", context)) for number in (1, 2)]
             clients.append(self.launch(kind, ",".join(address.endpoint for address in addresses), prefix))
             clients[-1].addresses = addresses
 
@@ -307,6 +318,65 @@ class OldAddresses(NamesTest):
         def check(client):
             wait_for(lambda: b" /v1/" in client.spare.received + client.used.received, "a request")
 
+        self.check_each(clients, check)
+
+
+class ReplacedCluster(NamesTest):
+    """A name moves to another cluster while the old one keeps running. The name server is healthy, but far away."""
+
+    def move(self, label, address):
+        names.delay_s = 0.15
+        names.records[label] = [address]
+
+    def test_a_new_lock_is_taken_in_the_new_cluster(self):
+        python_source = """
+            with roost.Client() as client:
+                client.get("/")
+            print("ready")
+            input()
+            lock = roost.lock("/moved-python").acquire()
+        """
+        javascript_source = """
+            const client = new roost.Client();
+            await client.get("/");
+            await client.close();
+            console.log("ready");
+            await new Promise(resolve => process.stdin.once("data", resolve));
+            await roost.lock("/moved-js")
+        """
+        names.records["moving"] = ["10.0.0.1"]
+        programs = []
+        for kind, command in ("python", python(textwrap.dedent(python_source))), ("js", javascript(javascript_source)):
+            programs.append(Process(*command, endpoint=f"moving.test:{PORT}"))
+            self.addCleanup(programs[-1].stop)
+            programs[-1].kind = kind
+            programs[-1].expect("ready")
+
+        def check(program):
+            program.send("")
+            program.expect("started")
+            self.assertTrue(stranger.ask("GET", f"/v1/locks/moved-{program.kind}").get("holder"))
+
+        self.move("moving", STRANGER)
+        self.check_each(programs, check)
+
+    def test_clients_that_reconnect_do_not_return_to_the_old_cluster(self):
+        clients = []
+        for kind in PROGRAMS:
+            old = self.serve(Address(f"local.{kind}.test"))
+            new = self.serve(Address(old.name, address=("127.0.0.2", old.server_address[1])))
+            new.lead_to(STRANGER)
+            clients.append(self.launch(kind, old.endpoint))
+            clients[-1].old, clients[-1].new = old, new
+        self.check_each(clients, Client.wait_until_started)
+
+        def check(client):
+            wait_for(lambda: b" /v1/" in client.old.received + client.new.received, "a request")
+            self.assertNotIn(b" /v1/", client.old.received)
+
+        self.move("local", "127.0.0.2")
+        for client in clients:
+            client.old.lead_to("10.0.0.1")
         self.check_each(clients, check)
 
 

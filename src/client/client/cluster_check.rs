@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use hyper::Uri;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
+use tokio::time::Instant;
 
 /// The header in which a node names its cluster. Before version 0.12.0, only subscriptions had it.
 pub(super) const CLUSTER_HEADER: &str = "roost-cluster";
@@ -16,6 +17,8 @@ pub(super) struct ClusterCheck {
     /// The endpoint's URL, which may have a path if it is a proxy.
     pub(super) endpoint: String,
     pub(super) cluster_id: Arc<str>,
+    /// When the caller gives up, which limits the wait for the name server.
+    pub(super) deadline: Instant,
 }
 
 impl ClusterCheck {

@@ -1,7 +1,7 @@
 //! Opens connections: resolves the name, picks an address, and adds TLS.
 //!
-//! If a lookup fails or is slow, the name's old addresses are tried too. They may belong to someone
-//! else by now, so such a connection must first pass a [`ClusterCheck`].
+//! If a lookup fails or takes too long, the name's old addresses are tried too. They may belong to
+//! someone else by now, so such a connection must first pass a [`ClusterCheck`].
 //!
 //! A node serves heartbeats before new clients, but cannot see the request of a connection that
 //! still waits for its handshake. Such a connection therefore offers an extra ALPN protocol.
@@ -15,11 +15,11 @@ use std::task::{Context, Poll};
 use hyper::Uri;
 use hyper_rustls::{HttpsConnector, MaybeHttpsStream};
 use hyper_util::rt::TokioIo;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tower::timeout::error::Elapsed;
 use tower::{BoxError, Service};
 
-use roost_net::dial::{HEAD_START, first_success};
+use roost_net::dial::first_success;
 use roost_net::tls::{TlsError, TlsFiles};
 
 use super::cluster_check::ClusterCheck;
@@ -110,12 +110,16 @@ struct ConnectionOpener {
 
 impl ConnectionOpener {
     async fn open(self, check: Option<ClusterCheck>) -> Result<ClientStream, BoxError> {
-        let mut lookup = pin!(self.look_up());
-        let mut fallback = Box::pin(self.open_old_address(check));
+        let mut lookup = pin!(self.look_up(Instant::now() + self.resolver.patience));
+        let refreshed = match (&check, self.uri.host()) {
+            (Some(check), Some(name)) => self.resolver.refresh(name, check.deadline).await,
+            _ => None,
+        };
 
-        let resolved = match timeout(HEAD_START, &mut lookup).await {
-            Ok(resolved) => resolved,
-            Err(_) => tokio::select! {
+        let mut fallback = Box::pin(self.open_old_address(check));
+        let resolved = match refreshed {
+            Some(resolved) => resolved.map_err(BoxError::from),
+            None => tokio::select! {
                 biased;
                 resolved = &mut lookup => resolved,
                 opened = &mut fallback => match opened {
@@ -135,9 +139,9 @@ impl ConnectionOpener {
         self.secure(socket).await
     }
 
-    async fn look_up(&self) -> Result<Vec<SocketAddr>, BoxError> {
+    async fn look_up(&self, give_up_at: Instant) -> Result<Vec<SocketAddr>, BoxError> {
         let resolving = self.resolver.resolve(self.uri.host().unwrap_or_default());
-        Ok(timeout(self.resolver.patience, resolving).await.map_err(|_| Elapsed::new())??)
+        Ok(timeout_at(give_up_at, resolving).await.map_err(|_| Elapsed::new())??)
     }
 
     /// Returns a connection to one of the name's old addresses that passes `check`.

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use roost_net::probe::Body;
 
@@ -26,6 +26,7 @@ impl Client {
 
         let first = self.endpoint_index();
         indexes.sort_by_key(|index| *index < first);
+        let deadline = Instant::now() + HEDGE_DELAY * indexes.len() as u32;
         let mut requests = JoinSet::new();
         let mut responsive = None;
 
@@ -33,7 +34,7 @@ impl Client {
         // flight, so a slow node can still be selected.
         for index in indexes {
             let http = self.http.clone();
-            let request = self.build_request(index, &Call::read("/readyz"));
+            let request = self.build_request(index, &Call::read("/readyz"), deadline);
             requests.spawn(async move { (index, http.send(request, Body::default()).await) });
 
             // Wait briefly for any outstanding request to report a ready node.

@@ -147,8 +147,9 @@ impl Client {
 
     /// Asks the endpoint at `index` which cluster it belongs to.
     async fn identify(&self, index: usize) -> Option<ReportedCluster> {
+        let deadline = Instant::now() + CHECK_TIMEOUT;
         for path in IDENTITY_PATHS {
-            let request = self.build_request(index, &Call::read(path));
+            let request = self.build_request(index, &Call::read(path), deadline);
             let response = self.http.send(request, Body::default()).await.ok()?;
             if response.status() != StatusCode::BAD_REQUEST {
                 return serde_json::from_slice(&read(response).await.ok()?).ok();

@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use rand::Rng;
 use serde::de::DeserializeOwned;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 use url::Url;
 
 use roost_net::probe::{authorization_from_url, strip_credentials};
@@ -398,8 +399,8 @@ impl Client {
     }
 
     /// Builds the request for `call` to the endpoint at `index`, including the session token and
-    /// credentials but not the body.
-    pub(super) fn build_request(&self, index: usize, call: &Call) -> Builder {
+    /// credentials but not the body. `deadline` is when the caller gives up.
+    pub(super) fn build_request(&self, index: usize, call: &Call, deadline: Instant) -> Builder {
         let endpoint = self.address_at(index);
         let url = format!("{endpoint}{}{}", call.path, call.query);
 
@@ -422,7 +423,8 @@ impl Client {
             request = request.extension(SessionUpkeep);
         }
         if let Some(cluster_id) = self.endpoints.seen_cluster.lock().clone() {
-            request = request.extension(ClusterCheck { endpoint: endpoint.to_owned(), cluster_id });
+            let endpoint = endpoint.to_owned();
+            request = request.extension(ClusterCheck { endpoint, cluster_id, deadline });
         }
         headers.fold(request, |request, (name, value)| request.header(name, value))
     }

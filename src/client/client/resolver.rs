@@ -13,15 +13,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use tokio::time::{Instant, timeout_at};
 use url::{Host, Url};
 
 use roost_net::dial::alternate_families;
-use roost_net::name_cache::{LookupResult, NameCache};
+use roost_net::name_cache::{LookupResult, NameCache, ResolvedName};
 
 /// How long a connection waits for a lookup if its caller retries, or has other servers to try.
 pub(super) const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 /// How long the result of a lookup that took longer than that is used.
 const LATE_RESULT_TTL: Duration = Duration::from_secs(30);
+/// A lookup gets a third of the call's remaining time before the name's old addresses are tried,
+/// within these bounds. Only the name server can tell that the cluster there has been replaced.
+const FALLBACK_DELAY_MIN: Duration = Duration::from_millis(500);
+const FALLBACK_DELAY_MAX: Duration = Duration::from_secs(3);
 
 /// The system's resolver, with the addresses rotated. Clones share their position and lookups.
 #[derive(Clone, Debug)]
@@ -66,15 +71,35 @@ impl RotatingResolver {
 
         let rotation = self.generation();
         let lookup = self.names.look_up(name);
-        let late_result = self.names.latest(name).filter(|latest| {
-            latest.delay >= LOOKUP_PATIENCE && latest.resolved_at.elapsed() < LATE_RESULT_TTL
-        });
 
-        let addresses = match late_result {
+        let addresses = match self.late_result(name, LOOKUP_PATIENCE) {
             Some(latest) => latest.addresses,
             None => lookup.wait().await?,
         };
         Ok(alternate_families(&addresses, rotation))
+    }
+
+    /// Gives the name server its time to respond before a call that ends at `deadline` falls back
+    /// to earlier results. Returns `None` if that time is over, or if there are no such results.
+    pub(super) async fn refresh(&self, name: &str, deadline: Instant) -> Option<LookupResult> {
+        self.names.last_success(name)?;
+        if self.late_result(name, FALLBACK_DELAY_MAX).is_some() {
+            return None;
+        }
+
+        let rotation = self.generation();
+        let lookup = self.names.look_up(name);
+        let share = deadline.saturating_duration_since(lookup.started_at) / 3;
+        let fall_back_at = lookup.started_at + share.clamp(FALLBACK_DELAY_MIN, FALLBACK_DELAY_MAX);
+
+        let result = timeout_at(fall_back_at, lookup.wait()).await.ok()?;
+        Some(result.map(|addresses| alternate_families(&addresses, rotation)))
+    }
+
+    /// Returns the result of a recent lookup that took at least `delay`.
+    fn late_result(&self, name: &str, delay: Duration) -> Option<ResolvedName> {
+        let latest = self.names.latest(name)?;
+        (latest.delay >= delay && latest.resolved_at.elapsed() < LATE_RESULT_TTL).then_some(latest)
     }
 
     /// Returns the addresses that `name` had when it was last resolved, however long ago that was.
@@ -117,5 +142,28 @@ mod tests {
 
         sleep(DELAY + LATE_RESULT_TTL + LOOKUP_PATIENCE).await;
         assert!(!resolves().await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_name_server_gets_a_share_of_the_call_before_earlier_results_are_used() {
+        for (delay_ms, timeout_ms, is_refreshed) in [
+            (150, 200, true),
+            (2_900, 10_000, true),
+            (900, 3_000, true),
+            (1_100, 3_000, false),
+            (5_000, 60_000, false),
+        ] {
+            let resolver = RotatingResolver::with_look_up(move |_| {
+                Box::pin(async move {
+                    sleep(Duration::from_millis(delay_ms)).await;
+                    Ok(vec!["10.0.0.1:0".parse().unwrap()])
+                })
+            });
+            resolver.resolve("roost").await.unwrap();
+
+            let deadline = Instant::now() + Duration::from_millis(timeout_ms);
+            let refreshed = resolver.refresh("roost", deadline).await;
+            assert_eq!(refreshed.is_some(), is_refreshed, "{delay_ms} of {timeout_ms} ms");
+        }
     }
 }

@@ -5,6 +5,7 @@ use hyper::Method;
 use hyper::body::Frame;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::attempt::{ResponseHead, classify_error_response};
 use super::call::{Call, RetryPolicy};
@@ -39,7 +40,8 @@ impl Client {
         let members = members.map(|members| json!(members));
         let call = Call::new(Method::POST, "/v1/cluster/restore", RetryPolicy::Never);
         let call = call.param("members", members).param("bump_zxid", bump_zxid);
-        let request = self.build_request(self.endpoint_index(), &call);
+        let deadline = Instant::now() + self.timeout();
+        let request = self.build_request(self.endpoint_index(), &call, deadline);
 
         let chunks = futures::stream::unfold(chunks, |mut chunks| async {
             let chunk = chunks.recv().await?;

@@ -298,10 +298,11 @@ impl Client {
     ) -> Result<T, FailedAttempt> {
         let RunningCall { call, log, is_arriving, .. } = running;
         let endpoint = self.address_at(index);
+        let deadline = running.started_at + self.timeout();
         let exchange = async {
             // The process may have been paused since the turn began.
             while Instant::now() < send_by {
-                let mut request = self.build_request(index, call);
+                let mut request = self.build_request(index, call, deadline);
                 if let Some(zxid) = log.lock().sent_after {
                     request = request.header("Roost-Sent-After", zxid);
                 }

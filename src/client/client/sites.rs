@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use roost_core::limits::EXPORT_RESPONSE_BYTES_MAX;
 use roost_net::probe::full_body;
@@ -105,7 +105,8 @@ impl Client {
         let silent = |_| Error::Timeout(format!("{endpoint} is not responding"));
         let failed = |reason: &str| Error::Unreachable(format!("{endpoint}: {reason}"));
 
-        let sending = self.http.send(self.build_request(index, call), full_body(call.body.clone()));
+        let request = self.build_request(index, call, Instant::now() + SILENCE_TIMEOUT);
+        let sending = self.http.send(request, full_body(call.body.clone()));
         let response = timeout(SILENCE_TIMEOUT, sending).await.map_err(silent)?;
         let response = response.map_err(|error| failed(error.message()))?;
         let head = ResponseHead::new(&response);
