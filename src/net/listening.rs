@@ -4,11 +4,10 @@
 //! any probes. Without those tables, it reports nothing.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, ErrorKind};
+use std::io::{BufRead, BufReader};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use tokio::net::TcpStream;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +23,15 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 pub fn is_closed(host: &str, port: u16) -> bool {
     let is_local = UdpSocket::bind((host, 0)).is_ok();
     is_local && listeners(port).is_some_and(|listeners| listeners.is_empty())
+}
+
+/// Returns whether `host` is this machine, and something listens there on the TCP `port`. Returns
+/// `false` if that is unknown. Blocks.
+pub fn is_open(host: &str, port: u16) -> bool {
+    let Ok(local) = UdpSocket::bind((host, 0)).and_then(|socket| socket.local_addr()) else {
+        return false;
+    };
+    listeners(port).into_iter().flatten().any(|listener| covers(listener, local.ip()))
 }
 
 /// Watches a server that is starting, and returns a warning if consumers of `service` cannot
@@ -58,10 +66,11 @@ pub async fn check_advertised(service: &str, host: &str, port: u16) -> Option<St
         sleep(CHECK_INTERVAL).await;
     };
 
-    // A firewall rule may forward the port, which the tables do not show.
-    let is_refused =
-        TcpStream::connect(address).await.err()?.kind() == ErrorKind::ConnectionRefused;
-    is_refused.then(|| format!("{service} is registered at {address}, which {problem}"))
+    // Only a connection would reveal such a rule, and it would reach the server.
+    Some(format!(
+        "{service} is registered at {address}, which {problem}, unless a firewall rule forwards \
+         the port"
+    ))
 }
 
 fn is_localhost(ip: IpAddr) -> bool {
@@ -117,11 +126,12 @@ mod tests {
     async fn a_local_port_is_closed_until_something_listens_on_it() {
         let reserved = ReservedPort::reserve();
         let port = reserved.addr().port();
-        assert!(is_closed("127.0.0.1", port));
+        assert!(is_closed("127.0.0.1", port) && !is_open("127.0.0.1", port));
         assert!(!is_closed("192.0.2.1", port), "the ports of other machines are unknown");
 
         let _listener = reserved.listen().await;
-        assert!(!is_closed("127.0.0.1", port));
+        assert!(!is_closed("127.0.0.1", port) && is_open("127.0.0.1", port));
+        assert!(!is_open("127.0.0.77", port) && !is_open("192.0.2.1", port));
     }
 
     #[tokio::test]

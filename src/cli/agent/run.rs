@@ -264,10 +264,13 @@ impl RegisteredCommand {
 
     /// Registers the command again if it still accepts connections, and returns whether it does.
     async fn reregister_if_listening(&self) -> bool {
-        let registration = self.service.borrow().registration.clone();
-        let connecting = TcpStream::connect((registration.host.as_str(), registration.port));
-        let accepts =
-            timeout(DEREGISTER_TIMEOUT, connecting).await.is_ok_and(|socket| socket.is_ok());
+        let Registration { host, port, .. } = self.service.borrow().registration.clone();
+        let connecting = TcpStream::connect((host.clone(), port));
+        let is_open = tokio::task::spawn_blocking(move || listening::is_open(&host, port)).await;
+
+        // A probe can crash a server, so it is only for ports that the socket tables do not show.
+        let accepts = is_open.unwrap_or(false)
+            || timeout(DEREGISTER_TIMEOUT, connecting).await.is_ok_and(|socket| socket.is_ok());
         if accepts {
             self.skips_drain.send_replace(false);
             self.is_terminating.send_replace(false);
