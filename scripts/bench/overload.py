@@ -21,12 +21,15 @@ cases:
               The same with 3,000 such readers, whose lookups are linearizable, and a tenth of a core.
   in-turn     Like dead-lock, with 400 linearizable readers and a tenth of a core. One client renews
               all 40 sessions in turn, which takes longer than their timeout.
+  impatient   1,500 readers, whose lookups are linearizable, at a follower with a tenth of a core. 18 sessions
+              of 6 s reconnect for each heartbeat, and give it up after 2 s. If heartbeats time out, the
+              dead lock lasts too. An optimized binary needs --scale 4 or a busy machine for that.
   newcomers   500 clients connect to a follower with half a core, which 64 readers keep busy.
   throttled   A secured deployment of 2,100 providers, while all nodes share 35% of a core. Unlike in
               `secured`, the nodes are then much slower than their clients.
   starved     19,900 Curator clients register while all nodes share a third of a core. Then a new
               cluster serves only the pings of as many sessions as got in.
-The last seven require root, because they throttle the nodes with a cgroup.
+The last eight require root, because they throttle the nodes with a cgroup.
 
 figures:
   cpu_s               The CPU time of all nodes. read_cpu_us and ping_us are the same per request.
@@ -61,11 +64,13 @@ from functools import partial
 
 from deploy import parse_binary
 from overloaded import busy_node, deployments, storms
+from overloaded.bystanders import Sessions
 from overloaded.nodes import REQUEST_ERRORS
 from overloaded.report import Result, format_line, format_table
 from overloaded.trial import Phases, Trial
 
 read_linearizably = partial(busy_node.read_beside_sessions, cores=0.1, consistency="linearizable")
+IMPATIENT_SESSIONS = Sessions(count=18, timeout_s=6, request_timeout_s=2, reuses_connections=False)
 
 CASES: dict[str, Callable[[Trial], Phases]] = {
     "open": partial(deployments.replace_providers, is_secure=False),
@@ -77,7 +82,8 @@ CASES: dict[str, Callable[[Trial], Phases]] = {
     "dead-lock": partial(busy_node.read_beside_sessions, readers=200, cores=0.25, keeps_alive=False),
     "readers": partial(busy_node.read_beside_sessions, readers=4_000, cores=0.5, keeps_alive=True),
     "linearizable": partial(read_linearizably, readers=3_000, keeps_alive=True),
-    "in-turn": partial(read_linearizably, readers=400, keeps_alive=False, sessions_per_client=40),
+    "in-turn": partial(read_linearizably, readers=400, keeps_alive=False, sessions=Sessions(per_client=40)),
+    "impatient": partial(read_linearizably, readers=1_500, keeps_alive=True, sessions=IMPATIENT_SESSIONS),
     "newcomers": busy_node.admit_newcomers,
     "throttled": partial(deployments.replace_providers, is_secure=True, cores=0.35),
     "starved": storms.register_starved,

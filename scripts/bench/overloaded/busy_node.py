@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import deploy
 from servers import cpu_s
 
-from .bystanders import observe
+from .bystanders import Sessions, observe
 from .nodes import call, connect, cpu_limit, http_addresses, read_metric
 from .readers import SERVICE_PATH, Readers, ReadLoad, keep_reading
 from .trial import Phase, Phases, Trial
@@ -22,7 +22,8 @@ INSTANCE_SESSION_S = 60
 # How long the readers run before the measurement, so that the node's queues can fill.
 WARM_UP_S = 1
 # The live sessions need a few of their timeouts to show that they survive.
-OBSERVATION_S = 9
+OBSERVED_TIMEOUTS = 3
+PATIENT_SESSIONS = Sessions()
 
 LOCK_PATH = "/v1/locks/dead"
 LOCK_S = 3
@@ -77,16 +78,16 @@ def measure_dead_lock_s(leader: http.client.HTTPConnection) -> float:
 
 
 def read_beside_sessions(
-    trial: Trial, *, readers: int, cores: float, keeps_alive: bool, consistency: str = "stale", sessions_per_client: int = 1
+    trial: Trial, *, readers: int, cores: float, keeps_alive: bool, consistency: str = "stale", sessions: Sessions = PATIENT_SESSIONS
 ) -> Phases:
     with saturate_follower(trial, readers, cores, keeps_alive=keeps_alive, consistency=consistency) as node:
-        with observe(node.address, node.leader, sessions_per_client) as observed:
+        with observe(node.address, node.leader, sessions) as observed:
             start_s = time.monotonic()
             cpu_before_s = cpu_s(node.cluster.pids)
             reads_before = node.load.reads.value
 
             lock_s = measure_dead_lock_s(node.leader)
-            time.sleep(max(0, OBSERVATION_S - lock_s))
+            time.sleep(max(0, OBSERVED_TIMEOUTS * sessions.timeout_s - lock_s))
 
             # The duration depends on the lock, so only rates can be compared.
             reads = node.load.reads.value - reads_before

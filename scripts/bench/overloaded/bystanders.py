@@ -7,13 +7,23 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from .nodes import REQUEST_ERRORS, StatusError, call, connect
+from .nodes import REQUEST_ERRORS, REQUEST_TIMEOUT_S, StatusError, call, connect
 from .trial import Figures
 
-SESSIONS = 40
-SESSION_S = 3
-HEARTBEAT_INTERVAL_S = SESSION_S / 3
 PROBE_INTERVAL_S = 0.2
+
+
+@dataclass(frozen=True)
+class Sessions:
+    """The live sessions at a busy node, and how their clients renew them."""
+
+    count: int = 40
+    timeout_s: int = 3
+    per_client: int = 1
+    # How long a client waits for the response to a heartbeat.
+    request_timeout_s: float = REQUEST_TIMEOUT_S
+    # Whether every other client keeps its connection. The rest reconnect for each heartbeat.
+    reuses_connections: bool = True
 
 
 @dataclass(frozen=True)
@@ -30,13 +40,14 @@ class Bystander:
     requests: list[Request]
     interval_s: float
     keeps_alive: bool
+    request_timeout_s: float = REQUEST_TIMEOUT_S
 
     failures: int = 0
     # A failed request counts with the time that it took.
     latencies_s: list[float] = field(default_factory=list)
 
     def run(self, address: str, delay_s: float, stopping: threading.Event) -> None:
-        with contextlib.closing(connect(address)) as connection:
+        with contextlib.closing(connect(address, self.request_timeout_s)) as connection:
             while not stopping.wait(delay_s):
                 start_s = time.monotonic()
                 for request in self.requests:
@@ -56,9 +67,9 @@ class Bystander:
         self.latencies_s.append(time.monotonic() - start_s)
 
 
-def open_session(leader: http.client.HTTPConnection) -> Request:
+def open_session(leader: http.client.HTTPConnection, timeout_s: int) -> Request:
     """Returns the heartbeat of a new session."""
-    opened = call(leader, "POST", "/v1/sessions", timeout_ms=SESSION_S * 1000)
+    opened = call(leader, "POST", "/v1/sessions", timeout_ms=timeout_s * 1000)
     return Request("PUT", f"/v1/sessions/{opened['session']}", opened["token"])
 
 
@@ -73,7 +84,7 @@ def has_expired(leader: http.client.HTTPConnection, heartbeat: Request) -> bool:
 
 
 @contextlib.contextmanager
-def observe(address: str, leader: http.client.HTTPConnection, sessions_per_client: int) -> Iterator[Figures]:
+def observe(address: str, leader: http.client.HTTPConnection, sessions: Sessions) -> Iterator[Figures]:
     """Runs bystanders at `address`. The figures are filled in when the block ends."""
     figures: Figures = {}
     stopping = threading.Event()
@@ -88,10 +99,12 @@ def observe(address: str, leader: http.client.HTTPConnection, sessions_per_clien
     try:
         probe = start(Bystander([Request("GET", "/readyz")], PROBE_INTERVAL_S, keeps_alive=False), 0)
         clients = []
-        for number in range(SESSIONS // sessions_per_client):
-            heartbeats = [open_session(leader) for _ in range(sessions_per_client)]
-            client = Bystander(heartbeats, HEARTBEAT_INTERVAL_S, keeps_alive=number % 2 == 0)
-            clients.append(start(client, HEARTBEAT_INTERVAL_S * number / SESSIONS))
+        interval_s = sessions.timeout_s / 3
+        for number in range(sessions.count // sessions.per_client):
+            heartbeats = [open_session(leader, sessions.timeout_s) for _ in range(sessions.per_client)]
+            keeps_alive = sessions.reuses_connections and number % 2 == 0
+            client = Bystander(heartbeats, interval_s, keeps_alive, sessions.request_timeout_s)
+            clients.append(start(client, interval_s * number / sessions.count))
 
         yield figures
         figures["lost"] = sum(has_expired(leader, heartbeat) for client in clients for heartbeat in client.requests)

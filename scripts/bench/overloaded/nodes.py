@@ -25,9 +25,9 @@ class StatusError(http.client.HTTPException):
         self.status = status
 
 
-def connect(address: str) -> http.client.HTTPConnection:
+def connect(address: str, timeout_s: float = REQUEST_TIMEOUT_S) -> http.client.HTTPConnection:
     """Returns a connection that opens on first use, and again after it has been closed."""
-    return http.client.HTTPConnection(address, timeout=REQUEST_TIMEOUT_S)
+    return http.client.HTTPConnection(address, timeout=timeout_s)
 
 
 def read_body(connection: http.client.HTTPConnection, path: str) -> bytes:

@@ -18,7 +18,7 @@ use super::health::reports;
 use super::journal::sharing;
 use super::membership::{automatic, claim, level, members, newer_members};
 use super::monitoring::{checkup, heaviest};
-use super::sessions::{expiry, liveness, overdue, protection, stalls};
+use super::sessions::{expiry, liveness, overdue, protection, rounds, stalls};
 use super::writing::forward;
 use crate::peer::{
     CallKind, CallRejection, Handler, Hello, PeerError, StreamReceiver, StreamSender,
@@ -149,6 +149,9 @@ impl Handler for PeerDispatcher {
             CallKind::Deaf => respond_now(member, &payload, stalls::handle_overload),
             CallKind::Paused => respond_now(member, &payload, |node, paused_ms| {
                 stalls::handle_pause(node, from, paused_ms)
+            }),
+            CallKind::LateHeartbeats => respond_now(member, &payload, |node, ms| {
+                rounds::has_late_heartbeats(node, from, ms)
             }),
             CallKind::Overdue => {
                 respond_now(self.require_known_process(caller), &payload, overdue::serve)

@@ -104,6 +104,8 @@ table! {
         History = 44,
         /// Waits until a node has fetched the histories that it lacks.
         HistoryFetched = 45,
+        /// Asks the leader whether the caller has recently reported a heartbeat that was late.
+        LateHeartbeats = 46,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -94,7 +94,7 @@ impl Presence {
     /// Records that the node has just confirmed a heartbeat of `session` that it read at `read_us`.
     ///
     /// If an overloaded node has kept that heartbeat waiting behind others for half of the timeout,
-    /// this delays expiry. Shorter rounds endanger no session, and are usual for punctual clients.
+    /// this can delay expiry. Shorter rounds endanger no session, and are usual for punctual clients.
     pub(crate) fn record_confirmation(&self, node: &Node, session: SessionId, read_us: u64) {
         let wait_ms = self.0.lock().round.record(session, read_us..node.now_micros());
 
@@ -103,7 +103,7 @@ impl Presence {
             && let Some(record) = node.local().session(session)
             && wait_ms >= u64::from(record.timeout_ms() / 2)
         {
-            node.sessions().delay_expiry(wait_ms);
+            node.sessions().record_renewal_round(wait_ms);
         }
     }
 
@@ -310,6 +310,41 @@ mod tests {
         assert_eq!(after(&[(a, Some(7)), (b, None)]), None);
     }
 
+    async fn open_sessions(node: &Node, count: usize) -> Vec<SessionId> {
+        let mut sessions = Vec::new();
+        for _ in 0..count {
+            let open = Op::OpenSession { timeout_ms: 3_000, password: [0; 16], owner: None };
+            match node.submit_ok(SessionId::NONE, open).await {
+                Reply::Session { session, .. } => sessions.push(session),
+                other => panic!("expected a session, got {other:?}"),
+            }
+        }
+        sessions
+    }
+
+    #[tokio::test]
+    async fn punctual_heartbeats_on_a_pooled_connection_keep_no_dead_session() {
+        let node = Node::in_memory().await;
+        let sessions = open_sessions(&node, 10).await;
+        let (dead, live) = sessions.split_first().unwrap();
+
+        // Every live session is renewed twice per second. A proxy passes one of these heartbeats
+        // over this connection each time.
+        let presence = Presence::default();
+        for session in live {
+            let read_us = node.now_micros();
+            node.advance_time(500).await;
+            for session in live {
+                assert!(node.sessions().renew(*session).await.unwrap());
+            }
+            node.sessions().record_storm();
+            presence.record_confirmation(&node, *session, read_us);
+        }
+
+        assert!(node.local().session(*dead).is_none());
+        node.stop().await;
+    }
+
     #[tokio::test]
     async fn a_round_may_outlast_the_timeout_only_on_a_busy_node() {
         const SESSIONS: usize = 10;
@@ -317,14 +352,7 @@ mod tests {
 
         for is_busy in [true, false] {
             let node = Node::in_memory().await;
-            let mut sessions = Vec::new();
-            for _ in 0..SESSIONS {
-                let open = Op::OpenSession { timeout_ms: 3_000, password: [0; 16], owner: None };
-                match node.submit_ok(SessionId::NONE, open).await {
-                    Reply::Session { session, .. } => sessions.push(session),
-                    other => panic!("expected a session, got {other:?}"),
-                }
-            }
+            let sessions = open_sessions(&node, SESSIONS).await;
 
             let presence = Presence::default();
             for session in sessions.repeat(3) {

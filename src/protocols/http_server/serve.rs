@@ -35,6 +35,7 @@ use roost_core::limits::{
 };
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
+use roost_net::overload::has_left;
 use roost_net::panics::for_one_client;
 use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
@@ -47,16 +48,20 @@ use super::final_request::{finish_if_cancelled, is_final_request};
 use super::grpc::{self, Status};
 use super::http2::{self, Connection, Http2, detect_http2};
 use super::presence::Presence;
-use super::priority::{ConnectionPriority, classify, is_overloaded, needs_turn};
+use super::priority::{ConnectionPriority, SESSION, classify, is_overloaded, needs_turn};
 use super::read_ahead::BodyReaders;
 use super::socket::Socket;
 use super::turns::admit;
 use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
+use super::unread_heartbeat::UnreadHeartbeat;
 use super::wake::PollOnWake;
 use crate::services::ServiceError;
 
 /// How long a request may take to arrive on a reserved connection.
 const OPERATOR_READ_TIMEOUT: Duration = Duration::from_secs(5);
+/// A client does not give up on a TLS handshake sooner than this, in µs. An earlier failure has
+/// another cause, such as a wrong certificate.
+const ABANDONED_HANDSHAKE_US_MIN: u64 = 500_000;
 /// The retry delay in ms if there is no capacity for a request or its response.
 const RETRY_AFTER_MS: u64 = 1_000;
 
@@ -307,9 +312,25 @@ impl PortState {
     ///
     /// Handshakes space clients out, even if the acceptor has no backlog. If many are in progress,
     /// the node is therefore in a storm, or else each new session would get its own log entry.
-    async fn secure(&self, socket: Socket, peer: SocketAddr) -> Option<Stream<Socket>> {
+    ///
+    /// `has_left` says that the client closed the connection before the handshake could start.
+    async fn secure(
+        &self,
+        socket: Socket,
+        peer: SocketAddr,
+        has_left: bool,
+    ) -> Option<Stream<Socket>> {
         let _token = self.handshakes.token();
-        let stream = self.port.secure(socket, peer).await?;
+        let started_us = self.node.now_micros();
+
+        let Some(stream) = self.port.secure(socket, peer).await else {
+            // TLS hides the request of a client that has given up, so it may have been a heartbeat.
+            let was_slow = self.node.now_micros() >= started_us + ABANDONED_HANDSHAKE_US_MIN;
+            if self.spec.is_heartbeat.is_some() && (has_left || was_slow) {
+                self.node.sessions().record_abandoned_heartbeat();
+            }
+            return None;
+        };
 
         if self.handshakes.len() > TLS_HANDSHAKES_MAX {
             self.node.sessions().record_storm();
@@ -360,9 +381,14 @@ async fn open_connection(
     let accepting = shutdown.run_until_cancelled(port.detect_tls(&stream, peer, idle_timeout));
     let greeting = accepting.await?.ok()?;
     let presence = Presence::default();
+    // Only a busy node spends a system call on this.
+    let has_left =
+        matches!(greeting, Greeting::Secure) && is_overloaded(&shared.node) && has_left(&stream);
     let (socket, wire) = Socket::new(stream);
     let socket = match greeting {
-        Greeting::Secure => shutdown.run_until_cancelled(shared.secure(socket, peer)).await??,
+        Greeting::Secure => {
+            shutdown.run_until_cancelled(shared.secure(socket, peer, has_left)).await??
+        }
         Greeting::Plain | Greeting::Refused => Stream::Plain(socket),
     };
 
@@ -409,6 +435,9 @@ async fn open_connection(
 
         let is_heartbeat =
             served.is_heartbeat.is_some_and(|check| check(request.method(), request.uri().path()));
+        let may_renew = is_heartbeat || request.headers().contains_key(SESSION);
+        let heartbeat = may_renew.then(|| UnreadHeartbeat::new(node));
+
         let extensions = request.extensions_mut();
         extensions.insert(identity.clone());
         extensions.insert(request_presence.clone());
@@ -491,6 +520,9 @@ async fn open_connection(
         let reader = service_reader.clone();
         let users = users.clone();
         async move {
+            if let Some(heartbeat) = heartbeat {
+                heartbeat.start();
+            }
             if let Some(_slot) = delayed {
                 Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
             }

@@ -23,6 +23,12 @@ pub(super) fn has_disconnected(stream: &TcpStream) -> bool {
     !is_word
 }
 
+/// Returns whether a client that [has disconnected](has_disconnected) had sent anything, and so may
+/// have tried to resume its session. A TCP health check sends nothing.
+pub(super) fn has_sent_request(stream: &TcpStream) -> bool {
+    recv(stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK) == Ok(1)
+}
+
 #[cfg(target_os = "linux")]
 #[cfg(test)]
 mod tests {
@@ -51,6 +57,7 @@ mod tests {
 
             let (stream, _) = listener.accept().await.unwrap();
             assert_eq!(has_disconnected(&stream), expected, "{sent:?}");
+            assert_eq!(has_sent_request(&stream), !sent.is_empty(), "{sent:?}");
         }
     }
 }

@@ -122,7 +122,7 @@ pub(crate) async fn watch_process(node: Node) {
         // The threads that serve clients were paused together with this one.
         let client_wait_ms = vitals.client_stall_ms(now_ms).saturating_sub(interval_ms + late_ms);
         node.inner.sessions.stalls.record_pause(late_ms);
-        node.sessions().delay_expiry(heartbeat_wait_ms(client_wait_ms));
+        node.inner.sessions.stalls.record_thread_wait(now_ms, heartbeat_wait_ms(client_wait_ms));
         node.sessions().record_wait(client_wait_ms);
         if late_ms >= STALL_WARNING_MS {
             tracing::warn!(

@@ -111,6 +111,12 @@ impl NodeSessions<'_> {
         self.node.inner.sessions.stalls.record_overload(wait_ms);
     }
 
+    /// Reports that a client has given up before this node read what may have been a heartbeat. If
+    /// the node is short of CPU time, sessions then last for as long as that keeps happening.
+    pub fn record_abandoned_heartbeat(self) {
+        self.node.inner.sessions.stalls.record_abandoned(self.node.now_ms());
+    }
+
     /// Reports that a client has been waiting for `wait_ms`. This extends no session.
     pub fn record_wait(self, wait_ms: u64) {
         if wait_ms >= STORM_BATCH_MS {

@@ -48,7 +48,7 @@ use crate::watchdog::Stage;
 
 /// The timeout for a report that the leader handles without its quorum, and the interval at which
 /// heartbeats are repeated while a quorum has not confirmed them.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for a large report. It is only a safeguard, because the call also ends with its
 /// connection and with the leadership.
 const LARGE_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -281,13 +281,23 @@ fn apply_heartbeats(node: &Node, from: NodeId, sessions: &[SessionId]) -> Vec<Se
     let mut expiry = applier.expiry.lock();
 
     let mut unknown = Vec::new();
+    let mut is_any_late = false;
     for session in sessions {
         let timeout_ms = root.session(*session).map(|record| record.timeout_ms());
+        let late_before = timeout_ms
+            .and_then(|ms| now.as_monotonic_ms().checked_sub(u64::from(ms / 2)))
+            .map(MonotonicTime::from_monotonic_ms);
+        is_any_late |= late_before.is_some_and(|time| !expiry.has_heartbeat_since(*session, time));
+
         let is_alive = !expiry.is_closing(*session)
             && timeout_ms.is_some_and(|ms| expiry.touch_from(source, *session, ms, now));
         if !is_alive {
             unknown.push(*session);
         }
+    }
+
+    if is_any_late {
+        node.inner.sessions.rounds.record_late_heartbeat(from, now);
     }
     unknown
 }

@@ -6,6 +6,7 @@
 //! | `liveness` | reports session heartbeats to the leader |
 //! | `confirmation` | tells a connection when it may send to a lock holder, and when to close |
 //! | `stalls` | reports the time in which this node could not hear its clients |
+//! | `rounds` | tells a client that renews sessions in turn from a proxy with a pool |
 //! | `disconnect` | reports closed connections |
 //! | `expiry` | expires timed-out sessions on the leader |
 //! | `overdue` | carries the remaining time of sessions over to the next leader |
@@ -18,6 +19,7 @@ pub(crate) mod expiry;
 pub(crate) mod liveness;
 pub(crate) mod overdue;
 pub(crate) mod protection;
+pub(crate) mod rounds;
 pub(crate) mod stalls;
 
 use std::time::Duration;
@@ -38,6 +40,7 @@ const MANY_SESSIONS: usize = 1_000;
 pub(super) struct SessionsState {
     pub(super) reports: liveness::Reports,
     pub(super) stalls: stalls::Stalls,
+    rounds: rounds::Rounds,
     overdue: overdue::OverdueState,
     /// The minimum and maximum session timeout.
     timeouts_ms: (u32, u32),
@@ -57,6 +60,7 @@ impl SessionsState {
             read_queue: ReadQueue::default(),
             reports: liveness::Reports::default(),
             stalls: stalls::Stalls::default(),
+            rounds: rounds::Rounds::default(),
             overdue: overdue::OverdueState::default(),
             timeouts_ms,
         }
