@@ -183,8 +183,11 @@ pub(super) async fn serve_connection(
         sessions.on_connection_closed(peer, channel.session());
     }
 
-    // A client that has left needs no TLS alert, which would only be answered with a reset.
+    // Even a last reply would make a lock holder trust its session for longer than the leader does.
     let unsent = state.output().get(socket.sent..).unwrap_or_default();
+    let unsent = if unsent.is_empty() || socket.heartbeats.may_send() { unsent } else { &[] };
+
+    // A client that has left needs no TLS alert, which would only be answered with a reset.
     if socket.closed_by_client && unsent.is_empty() {
         let _ = tokio::time::timeout(FLUSH_TIMEOUT, socket.stream.flush()).await;
     } else {
