@@ -288,14 +288,21 @@ impl ServicesStream {
                     && tree.layouts().list_at(event.path.as_str()).is_some()
             })
         };
-        let has_other_lists = match delivery {
+        // Such a list is only tolerated while it has no instances.
+        let has_closed_entry = |message: &Message| {
+            let mut events = message.events();
+            events.any(|(_, event)| !permits(&event.parent_acl, &self.authority, Perms::READ))
+        };
+
+        let may_change_access = match delivery {
             Delivery::Snapshot { .. } => return false,
             Delivery::Messages { messages, .. } => {
-                !is_native && messages.iter().any(has_list_event)
+                (!is_native && messages.iter().any(has_list_event))
+                    || messages.iter().any(has_closed_entry)
             }
             Delivery::Idle { .. } => false,
         };
-        if !has_other_lists && tree.last_permission_change() <= permissions.zxid {
+        if !may_change_access && tree.last_permission_change() <= permissions.zxid {
             return false;
         }
 
