@@ -139,8 +139,7 @@ impl Checker {
             ));
         }
 
-        let greatest = self.completed.last().map_or(0, |last| last.1).max(zxid);
-        self.completed.push((now_us, greatest));
+        self.completed.push((now_us, self.highest_completed().max(zxid)));
     }
 
     /// Records an acknowledged write of `data` to `path`.
@@ -269,6 +268,16 @@ impl Checker {
         if known != node {
             self.violation(format!("nodes {known} and {node} both led in term {term}"));
         }
+    }
+
+    /// Returns the zxid at which `node` was last seen.
+    pub(crate) fn zxid_of(&self, node: NodeId) -> u64 {
+        self.last_seen.get(&node).map_or(0, |(_, zxid)| *zxid)
+    }
+
+    /// Returns the highest zxid that any client has seen.
+    pub(crate) fn highest_completed(&self) -> u64 {
+        self.completed.last().map_or(0, |(_, zxid)| *zxid)
     }
 
     /// Returns the number of terms that had a leader.

@@ -170,8 +170,14 @@ impl Handle {
     }
 
     /// Connects to a node. If it is down, the connection is closed at once.
-    pub(crate) fn connect(&self, id: NodeId, protocol: Protocol, from: SocketAddr) -> Socket {
-        self.0.borrow_mut().listeners.connect(id, protocol, from)
+    pub(crate) fn connect(
+        &self,
+        id: NodeId,
+        protocol: Protocol,
+        from: SocketAddr,
+        buffer_bytes: Option<usize>,
+    ) -> Socket {
+        self.0.borrow_mut().listeners.connect(id, protocol, from, buffer_bytes)
     }
 
     /// Runs `work` on a node. Returns `None` if the node is down, crashes or takes too long.

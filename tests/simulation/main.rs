@@ -34,6 +34,7 @@ mod net;
 mod observer;
 mod ops;
 mod partitions;
+mod regressions;
 mod safeguards;
 mod scenarios;
 mod search;

@@ -12,6 +12,8 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SndBuf;
 use roost::types::NodeId;
 use roost_protocols::testing::ClientPorts;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -42,11 +44,22 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn connect(&mut self, id: NodeId, protocol: Protocol, from: SocketAddr) -> Socket {
+    /// Opens a connection. `buffer_bytes` limits what the kernel holds of the node's unread output.
+    pub(crate) fn connect(
+        &mut self,
+        id: NodeId,
+        protocol: Protocol,
+        from: SocketAddr,
+        buffer_bytes: Option<usize>,
+    ) -> Socket {
         let (client, server) = UnixStream::pair().expect("file descriptors are left");
         for end in [&client, &server] {
             end.set_nonblocking(true).expect("a new socket can be configured");
         }
+        if let Some(bytes) = buffer_bytes {
+            setsockopt(&server, SndBuf, &bytes).expect("a new socket can be configured");
+        }
+
         self.incoming.push((id, protocol, from, server));
         Socket(client)
     }

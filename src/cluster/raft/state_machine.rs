@@ -151,6 +151,10 @@ impl StateMachine {
         let apply_all = || {
             let apply = |mut txn| {
                 let outcome = apply_txn(&mut self.tree, term, time, &mut txn);
+                #[cfg(any(test, feature = "testing"))]
+                crate::node::testing::STATE_OBSERVER.with_borrow(|observer| {
+                    observer.iter().for_each(|observe| observe(&self.tree, &outcome));
+                });
                 (txn, outcome)
             };
             let txns = txns.into_iter().map(apply).collect();

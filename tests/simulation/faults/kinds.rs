@@ -66,13 +66,13 @@ impl Kind {
 }
 
 /// One fault of one node.
-pub(super) struct Fault {
-    pub(super) kind: Kind,
-    pub(super) node: NodeId,
+pub(crate) struct Fault {
+    pub(crate) kind: Kind,
+    pub(crate) node: NodeId,
     /// The other end, if the fault concerns a single link.
-    pub(super) peer: NodeId,
+    pub(crate) peer: NodeId,
     /// From 1 to 100. It scales delays, and selects the variants of other faults.
-    pub(super) strength: u64,
+    pub(crate) strength: u64,
 }
 
 impl Fault {

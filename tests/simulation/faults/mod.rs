@@ -15,8 +15,7 @@ use roost::types::NodeId;
 use crate::timeline::{self, seconds};
 use crate::world::World;
 pub(crate) use conditions::Conditions;
-use kinds::Fault;
-pub(crate) use kinds::Kind;
+pub(crate) use kinds::{Fault, Kind};
 use replacement::Replacement;
 
 /// The nodes that a fault hits.
@@ -142,7 +141,14 @@ impl Faults {
         }
     }
 
-    fn begin(&mut self, world: &mut World, conditions: &mut Conditions, fault: Fault, us: u64) {
+    /// Starts a fault that lasts for `us`, whatever the schedule says.
+    pub(crate) fn begin(
+        &mut self,
+        world: &mut World,
+        conditions: &mut Conditions,
+        fault: Fault,
+        us: u64,
+    ) {
         timeline::note(format!("FAULT: {fault}, for {}", seconds(us)));
         *self.counts.entry(fault.kind.name()).or_default() += 1;
         conditions.record_change(world.now_us, fault.kind);

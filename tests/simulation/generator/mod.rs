@@ -6,8 +6,12 @@
 
 mod checkers;
 mod clients;
+mod instances;
+mod moments;
 mod plan;
 mod run;
+mod script;
+mod users;
 
 use std::collections::BTreeMap;
 
@@ -15,6 +19,7 @@ use roost::clock::Clock;
 
 use crate::search::{Report, assert_no_violations, run_all, run_alone, total_counts};
 use crate::{choose_seeds, env_number, sample};
+use moments::Moment;
 use run::run;
 
 /// Short runs that together catch many of the bugs in tests/mutants.
@@ -34,10 +39,14 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     112_022,
 ];
 
+/// A search of this many seeds must have every dangerous moment. So must the fixed seeds together.
+const SEARCH_SEEDS_MIN: usize = 50;
+
 #[test]
 fn no_seed_violates_an_invariant() {
     let seeds = choose_seeds();
     let is_one_seed = env_number("ROOST_SIM_SEED").is_some();
+    let fixed = Vec::from_iter(QUICK_SEEDS.iter().chain(SEEDS_THAT_FAILED).copied());
 
     let reports = if let Some(seconds) = env_number("ROOST_SIM_SECONDS") {
         let clock = Clock::system();
@@ -45,7 +54,7 @@ fn no_seed_violates_an_invariant() {
     } else if is_one_seed || env_number("ROOST_SIM_SEEDS").is_some() {
         run_all(seeds, run)
     } else {
-        run_all(sample(QUICK_SEEDS.iter().chain(SEEDS_THAT_FAILED).copied()), run)
+        run_all(sample(fixed.iter().copied()), run)
     };
 
     print_summary(&reports);
@@ -57,12 +66,28 @@ fn no_seed_violates_an_invariant() {
         let count = counts.get(name).copied().unwrap_or(0);
         assert!(is_one_seed || count >= reports.len() as u64, "too few of: {name}");
     }
+
+    let has_fixed_seeds = fixed.iter().all(|seed| reports.iter().any(|(own, _)| own == seed));
+    if has_fixed_seeds || reports.len() >= SEARCH_SEEDS_MIN {
+        let mut missing = Vec::from_iter(Moment::ALL.iter().map(|moment| moment.name()));
+        missing.retain(|name| !counts.contains_key(name));
+        assert!(missing.is_empty(), "no run had these dangerous moments: {missing:#?}");
+    }
 }
 
 fn print_summary(reports: &[(u64, Report)]) {
     println!("{} seeds:", reports.len());
-    for (name, count) in total_counts(reports) {
+    let mut counts = total_counts(reports);
+    let moments = Moment::ALL.iter().map(|moment| moment.name());
+    let moments = Vec::from_iter(moments.map(|name| (name, counts.remove(name).unwrap_or(0))));
+    for (name, count) in counts {
         println!("{count:>10}  {name}");
+    }
+
+    println!("The dangerous moments, and the number of runs that had them:");
+    for (name, count) in moments {
+        let runs = reports.iter().filter(|(_, report)| report.counts.contains_key(name)).count();
+        println!("{count:>10} {runs:>6}  {name}");
     }
 
     let mut runs_by_statement: BTreeMap<&str, usize> = BTreeMap::new();

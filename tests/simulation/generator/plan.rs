@@ -3,16 +3,20 @@
 //! Each run gets only some kinds of faults and clients. If all of them were always present, they
 //! would get in each other's way, and all runs would look alike.
 
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use roost::raft;
-use roost::types::{ClusterMode, FEATURE_LEVEL_MAX, Feature, FeatureLevel};
+use roost::types::{ClusterMode, FEATURE_LEVEL_MAX, Feature, FeatureLevel, NodeId};
 use roost::watch::Bounds;
 
-use super::clients::{Manners, Role};
+use super::clients::{Manners, Role, Style};
+use super::instances::{Instance, Layout, SERVICES_WEIGHTED};
+use super::script::{self, Scene};
+use super::users::User;
 use crate::faults::{Kind, Schedule, Target};
 use crate::world::Setup;
 
@@ -32,7 +36,22 @@ pub(super) struct Plan {
     pub(super) faults_ms: u64,
     pub(super) after_ms: u64,
     pub(super) schedule: Schedule,
+    /// If there are any, they take the place of the schedule.
+    pub(super) scenes: Vec<Scene>,
     pub(super) clients: Vec<(Role, Manners)>,
+    /// The delay of every message to and from the last node, apart from faults.
+    pub(super) distance_ms: u64,
+    /// What the publishers register.
+    pub(super) instances: Vec<Instance>,
+    /// How most consumers follow services. Only those of the same style share cached events.
+    pub(super) usual_style: Style,
+    /// Whether clients must authenticate. If so, the operator changes their grants.
+    pub(super) has_logins: bool,
+    /// Whether access control lists hide some znodes from some consumers.
+    pub(super) has_acls: bool,
+    /// The share of consumers in each wave of notifications, in thousandths, and the interval
+    /// between the waves, in ms.
+    pub(super) waves: Option<(u64, u64)>,
 }
 
 pub(super) fn one_of<T: Clone>(random: &mut StdRng, choices: &[T]) -> T {
@@ -59,6 +78,11 @@ impl Plan {
         ];
         let (length_ms, faults_ms, step_ms) = one_of(random, &scales);
 
+        // Any range of seeds has the same share of scripted runs.
+        let is_scripted = seed.is_multiple_of(3);
+        let (faults_ms, step_ms) =
+            if is_scripted { (script::length_ms(), 10) } else { (faults_ms, step_ms) };
+
         let oldest =
             if random.random_ratio(1, 4) { Feature::Modes.level() } else { FEATURE_LEVEL_MAX };
         let level = random.random_range(oldest..=FEATURE_LEVEL_MAX);
@@ -79,6 +103,13 @@ impl Plan {
             after_ms: one_of(random, &[2_000, 14_000]),
             schedule: choose_schedule(random, length_ms),
             clients,
+            scenes: Vec::new(),
+            distance_ms: 0,
+            instances: Vec::new(),
+            has_logins: false,
+            has_acls: false,
+            waves: None,
+            usual_style: Style::Deltas,
         };
 
         // A cluster that is merely slow must serve every request, so it gets more than its share.
@@ -87,7 +118,71 @@ impl Plan {
                 vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency, Kind::Backlog];
         }
         plan.setup.tick_ms = one_of(random, &[50, 200]);
+        if is_scripted {
+            plan.add_script(random);
+        }
+
+        // A write can overtake a message only if that takes several steps.
+        if plan.setup.nodes >= 3 && step_ms <= 10 && random.random_ratio(2, 3) {
+            plan.distance_ms = 5 * step_ms;
+        }
+        if random.random_ratio(3, 4) {
+            plan.add_registry(random);
+        }
         plan
+    }
+
+    pub(super) fn distant_node(&self) -> Option<NodeId> {
+        (self.distance_ms > 0).then_some(self.setup.nodes)
+    }
+
+    fn add_script(&mut self, random: &mut StdRng) {
+        self.setup.nodes = self.setup.nodes.max(3);
+        self.before_ms = 2_000;
+        self.after_ms = 2_000;
+        self.scenes = script::choose_scenes(random, self.before_ms, self.setup.nodes);
+        for role in [Role::ScriptedWriter, Role::ScriptedHolder, Role::ScriptedZooKeeper] {
+            self.clients.push((role, choose_manners(random, self.step_ms)));
+        }
+    }
+
+    /// Adds services, their consumers, and an operator.
+    fn add_registry(&mut self, random: &mut StdRng) {
+        self.has_logins = self.level >= Feature::FastPasswords.level() && random.random_ratio(2, 5);
+        self.has_acls = random.random();
+        self.usual_style = one_of(random, &Style::WEIGHTED);
+        if random.random_ratio(1, 3) {
+            self.waves = Some((one_of(random, &[250, 500]), one_of(random, &[100, 400])));
+        }
+
+        let population = [
+            (Role::Publisher, 1..=2),
+            (Role::Operator, 1..=1),
+            (Role::Consumer, 3..=5),
+            (Role::Subscriber, 1..=2),
+            (Role::Cache, 0..=2),
+        ];
+        for (role, count) in population {
+            for _ in 0..random.random_range(count) {
+                self.clients.push((role, choose_manners(random, self.step_ms)));
+                if role == Role::Publisher {
+                    self.add_instances(random);
+                }
+            }
+        }
+    }
+
+    /// Chooses the instances of the publisher that was added last.
+    fn add_instances(&mut self, random: &mut StdRng) {
+        let host = User::Admin.address(self.clients.len() as u8);
+        for port in 9_000..9_005 {
+            let is_native = random.random_ratio(1, 3);
+            self.instances.push(Instance {
+                service: one_of(random, &SERVICES_WEIGHTED),
+                layout: if is_native { Layout::Native } else { one_of(random, &Layout::ALL) },
+                address: SocketAddr::new(host, port),
+            });
+        }
     }
 }
 

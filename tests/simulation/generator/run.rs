@@ -13,9 +13,10 @@ use roost_cluster::node::testing::FEATURE_LEVEL_LIMIT;
 use roost_core::tree::limit_stored_results;
 use roost_net::process::raise_descriptors_max;
 
-use super::checkers::Checkers;
+use super::checkers::{Checkers, States};
 use super::clients::{self, ZNODES};
 use super::plan::Plan;
+use super::users::require_logins;
 use crate::env_number;
 use crate::executor::Executor;
 use crate::faults::Faults;
@@ -42,6 +43,8 @@ struct Run {
     observer: Observer,
     executor: Executor,
     checkers: Rc<RefCell<Checkers>>,
+    /// When the clients were started.
+    started_us: Option<u64>,
 }
 
 pub(super) fn run(seed: u64) -> Report {
@@ -58,7 +61,8 @@ fn play(run: &mut Run) {
     run.pass(100);
     let idle_gauges = run.highest_gauges();
 
-    clients::spawn_all(run.world.seed, &plan, &mut run.executor, &run.checkers);
+    run.started_us = Some(run.world.now_us);
+    clients::spawn_all(&run.world, &plan, &mut run.executor, &run.checkers);
     run.pass(plan.before_ms + plan.faults_ms / 2);
     if plan.upgrades {
         FEATURE_LEVEL_LIMIT.set(FeatureLevel::MAX);
@@ -76,6 +80,10 @@ fn play(run: &mut Run) {
     run.wait_until_none(Run::unfinished_work);
 
     run.executor.stop_background();
+    run.wait_until_none(|run| {
+        let sessions = run.observer.latest.session_count().abs_diff(plan.idle_sessions);
+        (sessions > 0).then(|| format!("{sessions} sessions are left"))
+    });
     run.wait_until_none(|run| {
         let gauges = run.highest_gauges();
         let leak = gauges.into_iter().find(|(name, value)| *value > idle_gauges[name]);
@@ -100,16 +108,34 @@ impl Run {
         limit_stored_results(plan.stored_results);
         FEATURE_LEVEL_LIMIT.set(plan.level);
 
+        let states = States::record();
         let observer = Observer::new();
         let mut world = World::start(seed, plan.setup.clone());
         world
             .until("all nodes are ready", |world| world.ids().iter().all(|id| world.is_ready(*id)));
         world.run_on(1, |node| populate(node, plan.idle_sessions));
+        if plan.has_logins {
+            world.until("the feature level is raised", |world| {
+                world.node(1).is_some_and(|node| node.local().feature_level() == plan.level)
+            });
+            world.run_on(1, require_logins);
+        }
+        if let Some(distant) = plan.distant_node() {
+            for other in 1..distant {
+                world.links.set_slow(distant, other, plan.distance_ms * 1_000);
+                world.links.set_slow(other, distant, plan.distance_ms * 1_000);
+            }
+        }
 
+        let first_fault_us = match plan.scenes.is_empty() {
+            true => world.now_us + plan.before_ms * 1_000,
+            false => u64::MAX,
+        };
         Run {
-            faults: Faults::new(seed, plan.schedule.clone(), world.now_us + plan.before_ms * 1_000),
+            faults: Faults::new(seed, plan.schedule.clone(), first_fault_us),
+            started_us: None,
             executor: Executor::new(&world),
-            checkers: Rc::default(),
+            checkers: Rc::new(RefCell::new(Checkers::new(states, plan.step_ms))),
             observer,
             world,
             plan,
@@ -128,6 +154,15 @@ impl Run {
 
             let mut checkers = self.checkers.borrow_mut();
             self.faults.step(&mut self.world, &mut checkers.conditions);
+            if let Some(started_us) = self.started_us {
+                let now_ms = (self.world.now_us - started_us) / 1_000;
+                let scenes = self.plan.scenes.iter();
+                for (fault, ms) in
+                    Vec::from_iter(scenes.flat_map(|scene| scene.faults(now_ms, &self.world)))
+                {
+                    self.faults.begin(&mut self.world, &mut checkers.conditions, fault, ms * 1_000);
+                }
+            }
             self.observer.step(&self.world, &mut checkers.history);
             checkers.step(self.world.now_us, &self.observer.latest);
             drop(checkers);
@@ -156,12 +191,11 @@ impl Run {
             return Some("the replacement of a member has not finished".into());
         }
 
-        let sessions = tree.session_count().abs_diff(self.plan.idle_sessions);
         let znodes = tree.ephemeral_count() + tree.descendants("/t").count() as u64;
-        if sessions > 0 || znodes > 0 {
-            return Some(format!("{sessions} sessions and {znodes} temporary znodes are left"));
+        if znodes > 0 {
+            return Some(format!("{znodes} temporary znodes are left"));
         }
-        self.checkers.borrow().outdated_subscriber(tree)
+        self.checkers.borrow().outdated_consumer(tree)
     }
 
     /// Returns the highest value that each of the `GAUGES` has on any node.

@@ -144,7 +144,8 @@ fn pipelined_http_writes_are_withdrawn_once_their_client_has_left() {
     }
 
     let mut listeners = Listeners::default();
-    let mut socket = listeners.connect(followers[0], Protocol::Http, ([10, 0, 0, 1], 1).into());
+    let mut socket =
+        listeners.connect(followers[0], Protocol::Http, ([10, 0, 0, 1], 1).into(), None);
     let creates = "POST /v1/znodes/late HTTP/1.1\r\nHost: roost\r\n\r\n".repeat(3);
     socket.write_all(creates.as_bytes()).now_or_never().unwrap().unwrap();
     listeners.accept(&world);

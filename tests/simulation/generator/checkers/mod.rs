@@ -1,6 +1,10 @@
 //! The checkers that judge every generated run. tests/README.md maps the guarantees to them.
 
+mod drains;
+mod mirrors;
+mod model;
 mod sessions;
+mod states;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -8,20 +12,22 @@ use std::collections::BTreeMap;
 use roost::tree::Tree;
 use roost::types::NodeId;
 
+use super::moments::Moment;
 use crate::check::Checker;
 use crate::faults::Conditions;
 use crate::timeline::seconds;
+use drains::Notified;
+pub(super) use mirrors::Mirror;
+pub(super) use model::{Filter, Item, Scope, UNPARSABLE, View, describe_instance, text};
 use sessions::Sessions;
+pub(super) use states::States;
 use writes::Writes;
-pub(super) use writes::{Outcome, Write};
+pub(super) use writes::{LOCK, Outcome, Write, lock_holder};
 
 /// How long a request may take while there is no fault at all.
 const CALM_RESPONSE_US: u64 = 2_000_000;
 /// How long a request may take while a majority is connected, however slow its disks are.
 const RESPONSE_US: u64 = 30_000_000;
-
-/// A subscriber's copy of some znodes: their data and version, by path.
-pub(super) type Mirror = BTreeMap<String, (Vec<u8>, i32)>;
 
 #[derive(Default)]
 pub(super) struct Checkers {
@@ -30,7 +36,10 @@ pub(super) struct Checkers {
     pub(super) history: Checker,
     pub(super) writes: Writes,
     pub(super) sessions: Sessions,
-    pub(super) subscribers: BTreeMap<String, Mirror>,
+    pub(super) mirrors: Vec<Mirror>,
+    pub(super) states: States,
+    notified: Vec<Notified>,
+    step_us: u64,
     pub(super) counts: BTreeMap<&'static str, u64>,
 }
 
@@ -45,12 +54,21 @@ pub(super) enum Ending {
 }
 
 impl Checkers {
+    pub(super) fn new(states: States, step_ms: u64) -> Checkers {
+        Checkers { states, step_us: step_ms * 1_000, ..Checkers::default() }
+    }
+
+    pub(super) fn record(&mut self, moment: Moment) {
+        self.count(moment.name());
+    }
+
     pub(super) fn count(&mut self, event: &'static str) {
         *self.counts.entry(event).or_default() += 1;
     }
 
     pub(super) fn step(&mut self, now_us: u64, latest: &Tree) {
         self.sessions.check(now_us, latest, &self.conditions, &mut self.history);
+        self.check_drains(now_us);
     }
 
     /// Checks that a node that belongs to a connected majority has served a request.
@@ -77,20 +95,10 @@ impl Checkers {
         }
     }
 
-    pub(super) fn outdated_subscriber(&self, latest: &Tree) -> Option<String> {
-        let current = latest.subtree("/k").map(|(path, znode)| {
-            (path.to_string(), (znode.bytes().unwrap_or_default().to_vec(), znode.stat().version))
-        });
-        let current: Mirror = current.collect();
-
-        let (name, mirror) = self.subscribers.iter().find(|(_, mirror)| **mirror != current)?;
-        Some(format!("{name} has {mirror:?} instead of {current:?}"))
-    }
-
     /// Checks the whole history, once the cluster has come to rest.
     pub(super) fn finish(&mut self, latest: &Tree) {
         self.history.finish(latest);
-        for violation in self.writes.check(&self.history, &self.conditions) {
+        for violation in self.writes.check(&self.history, &self.conditions, &self.states) {
             self.history.violation(violation);
         }
     }

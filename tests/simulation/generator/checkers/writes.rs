@@ -4,11 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use roost::tree::Tree;
 use roost::types::EventKind;
 
+use super::States;
 use crate::check::Checker;
 use crate::faults::Conditions;
 use crate::timeline::seconds;
+
+/// The lock that fenced writes depend on.
+pub(crate) const LOCK: &str = "/locks/job";
 
 /// How long after its client has left a write may still get ahead of newer ones.
 const LATE_US_MAX: u64 = 10_000_000;
@@ -44,15 +49,23 @@ pub(crate) struct Write {
 #[derive(Default)]
 pub(crate) struct Writes {
     pub(crate) by_label: BTreeMap<String, Write>,
-    /// For each fencing token, a zxid at which it held the lock.
-    pub(crate) grants: BTreeMap<u64, u64>,
+}
+
+/// Returns the fencing token that holds the lock, which is that of its oldest candidate.
+pub(crate) fn lock_holder(tree: &Tree) -> Option<u64> {
+    tree.descendants(LOCK).map(|(_, candidate)| candidate.stat().czxid.0).min()
 }
 
 /// The zxids at which each label was written.
 type Commits<'a> = BTreeMap<&'a [u8], BTreeSet<u64>>;
 
 impl Writes {
-    pub(super) fn check(&self, history: &Checker, conditions: &Conditions) -> Vec<String> {
+    pub(super) fn check(
+        &self,
+        history: &Checker,
+        conditions: &Conditions,
+        states: &States,
+    ) -> Vec<String> {
         let mut commits = Commits::new();
         for (zxid, changes) in &history.log {
             for change in changes.iter().filter(|change| change.kind != EventKind::Deleted) {
@@ -60,13 +73,18 @@ impl Writes {
             }
         }
 
-        let mut violations = self.check_presence(&commits, &history.covered());
+        let mut violations = self.check_presence(&commits, &history.covered(), states);
         violations.extend(self.check_order(&commits, conditions));
         violations
     }
 
     /// Checks how often each write was applied. All changes within `covered` are known.
-    fn check_presence(&self, commits: &Commits<'_>, covered: &[(u64, u64)]) -> Vec<String> {
+    fn check_presence(
+        &self,
+        commits: &Commits<'_>,
+        covered: &[(u64, u64)],
+        states: &States,
+    ) -> Vec<String> {
         let is_missing = |label: &String, by: u64| match commits.get(label.as_bytes()) {
             Some(zxids) => zxids.first() > Some(&by),
             None => {
@@ -92,9 +110,7 @@ impl Writes {
             if write.predecessor.as_ref().is_some_and(|earlier| is_missing(earlier, zxid)) {
                 violations.push(format!("a write was applied without its predecessor: {label}"));
             }
-            if let Some(token) = write.fence
-                && self.grants.range(token + 1..).any(|(_, granted)| *granted < zxid)
-            {
+            if write.fence.is_some() && write.fence != lock_holder(&states.at(zxid)) {
                 violations.push(format!("a former holder of the lock has written {label}"));
             }
         }

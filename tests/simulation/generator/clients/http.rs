@@ -1,7 +1,9 @@
 //! Just enough HTTP/1.1 for the simulated clients. Libraries neither pipeline nor hang up early.
 
-use std::fmt::Display;
+use std::fmt::{self, Display};
 
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
 use futures::FutureExt;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -15,16 +17,29 @@ pub(super) struct Request {
     line: String,
     headers: String,
     body: String,
+    may_be_invalid: bool,
 }
 
 impl Request {
     pub(super) fn new(line: impl Into<String>, body: impl ToString) -> Request {
-        Request { line: line.into(), headers: String::new(), body: body.to_string() }
+        let (line, body) = (line.into(), body.to_string());
+        Request { line, headers: String::new(), body, may_be_invalid: false }
     }
 
     pub(super) fn header(mut self, name: &str, value: impl Display) -> Request {
         self.headers += &format!("{name}: {value}\r\n");
         self
+    }
+
+    /// Allows a response with the status 400, which is otherwise a mistake in the simulation.
+    pub(super) fn may_be_invalid(self) -> Request {
+        Request { may_be_invalid: true, ..self }
+    }
+}
+
+impl Display for Request {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} {:.300}", self.line, self.body)
     }
 }
 
@@ -32,6 +47,7 @@ impl Request {
 pub(super) struct Response {
     pub(super) status: u16,
     pub(super) zxid: u64,
+    pub(super) is_stale: bool,
     pub(super) body: Value,
 }
 
@@ -47,14 +63,18 @@ impl Response {
 }
 
 /// Its methods return `None` if the node has closed it.
-pub(super) struct Connection(BufReader<Socket>);
+pub(super) struct Connection {
+    socket: BufReader<Socket>,
+    /// The headers that every request has.
+    headers: String,
+}
 
 impl Connection {
     pub(super) async fn send(&mut self, request: &Request) -> Option<()> {
-        let Request { line, headers, body } = request;
+        let Request { line, headers, body, .. } = request;
         let length = body.len();
-        let head = format!("{line} HTTP/1.1\r\nHost: roost\r\nContent-Length: {length}\r\n");
-        self.0.write_all(format!("{head}{headers}\r\n{body}").as_bytes()).await.ok()
+        let head = format!("{line} HTTP/1.1\r\n{}Content-Length: {length}\r\n", self.headers);
+        self.socket.write_all(format!("{head}{headers}\r\n{body}").as_bytes()).await.ok()
     }
 
     /// Reads a response. If it is a stream, its body is left to `chunk`.
@@ -62,35 +82,50 @@ impl Connection {
         let status = self.line().await?.split(' ').nth(1)?.parse().ok()?;
         let mut response = Response { status, ..Response::default() };
 
-        let mut length = 0;
+        let (mut length, mut is_chunked, mut is_stream) = (0, false, false);
         while let Some((name, value)) = self.line().await?.split_once(": ") {
             match name {
                 "content-length" => length = value.parse().ok()?,
+                "transfer-encoding" => is_chunked = true,
+                "content-type" => is_stream = value.starts_with("text/event-stream"),
+                "roost-stale" => response.is_stale = true,
                 "roost-zxid" => response.zxid = value.parse().ok()?,
                 _ => {}
             }
         }
 
-        response.body = serde_json::from_str(&self.text(length).await?).unwrap_or_default();
+        let mut body = self.text(length).await?;
+        while is_chunked && !is_stream {
+            let chunk = self.chunk().await?;
+            body += &chunk;
+            is_chunked = !chunk.is_empty();
+        }
+        response.body = serde_json::from_str(&body).unwrap_or_default();
         Some(response)
     }
 
+    /// Reads the next chunk of a body. The last one is empty.
     pub(super) async fn chunk(&mut self) -> Option<String> {
         let length = usize::from_str_radix(&self.line().await?, 16).ok()?;
         let chunk = self.text(length).await?;
         self.line().await?;
-        (length > 0).then_some(chunk)
+        Some(chunk)
+    }
+
+    /// Returns whether the connection is open, and has nothing to read.
+    pub(super) fn is_silent(&mut self) -> bool {
+        self.socket.fill_buf().now_or_never().is_none()
     }
 
     async fn line(&mut self) -> Option<String> {
         let mut line = String::new();
-        self.0.read_line(&mut line).await.ok()?;
+        self.socket.read_line(&mut line).await.ok()?;
         line.strip_suffix("\r\n").map(str::to_owned)
     }
 
     async fn text(&mut self, length: usize) -> Option<String> {
         let mut bytes = vec![0; length];
-        self.0.read_exact(&mut bytes).await.ok()?;
+        self.socket.read_exact(&mut bytes).await.ok()?;
         String::from_utf8(bytes).ok()
     }
 }
@@ -100,13 +135,25 @@ impl Client {
     pub(super) fn http_connection(&mut self) -> Connection {
         if self.pool.len() >= self.manners.pool_size
             && let Some(mut connection) = self.pool.pop_front()
+            && connection.is_silent()
         {
-            let is_open = connection.0.fill_buf().now_or_never().is_none();
-            if is_open {
-                return connection;
-            }
+            return connection;
         }
-        Connection(BufReader::new(self.connect(Protocol::Http)))
+
+        let mut headers = "Host: roost\r\n".to_owned();
+        if self.plan.has_logins {
+            let credentials = BASE64_STANDARD.encode(self.user.credentials());
+            headers += &format!("Authorization: Basic {credentials}\r\n");
+        }
+        Connection { socket: BufReader::new(self.connect(Protocol::Http)), headers }
+    }
+
+    /// Sends a request whose response does not matter. Dropping the connection cancels it.
+    pub(super) async fn send_aside(&mut self, request: &Request) -> Connection {
+        self.log(&format!("sends aside {request}"));
+        let mut connection = self.http_connection();
+        connection.send(request).await;
+        connection
     }
 
     /// Sends all `requests` over one connection, and then waits up to `patience_ms` for each
@@ -119,7 +166,7 @@ impl Client {
         let handle = self.handle.clone();
         let mut connection = self.http_connection();
         for request in requests {
-            self.log(&format!("{} {:.100}", request.line, request.body));
+            self.log(&request.to_string());
             handle.timeout(patience_ms, connection.send(request)).await;
         }
         if patience_ms == 0 {
@@ -140,7 +187,9 @@ impl Client {
 
             let message = response.body["message"].as_str().unwrap_or_default();
             self.log(&format!("gets {} at zxid {} {message}", response.status, response.zxid));
-            self.expect(response.status != 400, || format!("a request is invalid: {message}"));
+            self.expect(response.status != 400 || request.may_be_invalid, || {
+                format!("a request is invalid: {message}")
+            });
 
             // If a tiny table evicts results while a copy is on its way, the tree rejects the copy,
             // and nobody knows the outcome. A write that times out instead is still too slow.

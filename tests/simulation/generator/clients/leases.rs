@@ -1,11 +1,11 @@
 //! A client with etcd leases. It submits what the gRPC handlers would, without a connection.
 
 use futures::FutureExt;
-use roost::node::Node;
+use roost::node::{Node, Request};
 use roost::types::{Data, KeyRequest, KeyTxn, Op, Reply, SessionId, ZnodePath};
 
 use super::Client;
-use crate::ops::request;
+use crate::generator::moments::Moment;
 
 pub(super) async fn run(mut client: Client) {
     loop {
@@ -17,7 +17,8 @@ pub(super) async fn run(mut client: Client) {
 }
 
 async fn submit(client: &Client, op: Op) -> Option<(u64, Reply)> {
-    let work = |node: Node| async move { node.submit(request(op)).await }.boxed();
+    let request = Request::new(SessionId::NONE, vec![client.user.identity()], op);
+    let work = |node: Node| async move { node.submit(request).await }.boxed();
     let response = client.handle.call(client.node, work).await?.ok()?;
     Some((response.zxid.0, response.result.ok()?))
 }
@@ -48,7 +49,7 @@ async fn hold_lease(client: &mut Client) -> Option<()> {
     client.failures = 0;
     client.log(&format!("stops renewing {lease}"));
     let mut checkers = client.checkers();
-    checkers.count("dead client");
+    checkers.record(Moment::DeadClient);
     checkers.sessions.record_live(lease, granted, ttl_ms, false);
     checkers.sessions.record_death(lease, client.now_us());
     Some(())

@@ -1,10 +1,13 @@
 //! The clients of a generated run. A client's role says what it does, and its manners say how.
 
+mod actors;
+mod consumers;
 mod http;
 mod leases;
+mod operator;
+mod publisher;
 mod session;
 mod session_roles;
-mod subscriber;
 mod writers;
 mod zookeeper;
 
@@ -14,14 +17,20 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use roost::types::NodeId;
 
-use super::checkers::{Checkers, Ending, Outcome, Write};
+use super::checkers::{Checkers, Ending, Outcome, States, Write};
+use super::instances::Instance;
+use super::moments::Moment;
 use super::plan::{Plan, one_of};
+use super::users::User;
 use crate::executor::{Executor, Handle};
 use crate::sockets::{Protocol, Socket};
 use crate::timeline;
+use crate::world::{Ports, World};
+pub(super) use consumers::services::Style;
 
 /// The znodes that exist before the clients start.
 pub(super) const ZNODES: [&str; 13] = [
@@ -39,8 +48,16 @@ pub(super) enum Role {
     Retrier,
     /// Writes values that fill a log entry.
     Uploader,
-    /// Follows the registers with server-sent events.
+    /// Watches znodes over HTTP.
     Subscriber,
+    /// Follows services over HTTP.
+    Consumer,
+    /// Caches a folder over ZooKeeper.
+    Cache,
+    /// Registers, changes and removes instances in all layouts.
+    Publisher,
+    /// Drains and overrides those instances, and changes policies and permissions.
+    Operator,
     /// Registers an instance, drains it, and stops or dies.
     Provider,
     /// Takes a lock, and makes fenced writes, even after it has hung for too long.
@@ -51,6 +68,12 @@ pub(super) enum Role {
     ZooKeeper,
     /// Keeps a key under an etcd lease.
     Lease,
+    /// Writes and reads at the critical moments of a script.
+    ScriptedWriter,
+    /// Lets its HTTP session end during the scenes of a script.
+    ScriptedHolder,
+    /// Does the same with a ZooKeeper session.
+    ScriptedZooKeeper,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -72,23 +95,33 @@ pub(super) struct Manners {
 }
 
 pub(super) fn spawn_all(
-    seed: u64,
+    world: &World,
     plan: &Rc<Plan>,
     executor: &mut Executor,
     checkers: &Rc<RefCell<Checkers>>,
 ) {
     for (number, (role, manners)) in (1..).zip(&plan.clients) {
-        let mut random = StdRng::seed_from_u64(seed << 8 | u64::from(number));
+        let mut random = StdRng::seed_from_u64(world.seed << 8 | u64::from(number));
+        let is_consumer = matches!(role, Role::Subscriber | Role::Consumer | Role::Cache);
+        let user = if is_consumer { one_of(&mut random, &User::ALL) } else { User::Admin };
+
+        // No watch of ZooKeeper reports a new access control list, so none hides anything from it.
+        let host = if *role == Role::Cache { User::Admin } else { user }.address(number);
         let client = Client {
             name: format!("{role:?}{number}").to_lowercase(),
-            address: SocketAddr::from(([10, 0, 0, number], 40_000)),
+            user,
+            address: SocketAddr::new(host, 40_000),
+            socket_bytes: None,
             manners: *manners,
             plan: plan.clone(),
             handle: executor.handle(),
             checkers: checkers.clone(),
+            states: checkers.borrow().states.clone(),
+            ports: world.ports.clone(),
             node: random.random_range(1..=plan.setup.nodes),
             random,
             pool: VecDeque::new(),
+            started_us: world.now_us,
             last_zxid: 0,
             labels: 0,
             failures: 0,
@@ -98,12 +131,19 @@ pub(super) fn spawn_all(
             Role::Writer => executor.spawn(writers::write_and_read(client)),
             Role::Retrier => executor.spawn(writers::retry(client)),
             Role::Uploader => executor.spawn(writers::upload(client)),
-            Role::Subscriber => executor.spawn_background(subscriber::follow(client)),
+            Role::Subscriber => executor.spawn_background(consumers::znodes::run(client)),
+            Role::Consumer => executor.spawn_background(consumers::services::run(client)),
+            Role::Cache => executor.spawn_background(consumers::zookeeper::run(client)),
+            Role::Publisher => executor.spawn(publisher::run(client)),
+            Role::Operator => executor.spawn(operator::run(client)),
             Role::Provider => executor.spawn(session_roles::provide(client)),
             Role::Contender => executor.spawn(session_roles::contend(client)),
             Role::Gateway => executor.spawn(session_roles::renew_many(client)),
             Role::ZooKeeper => executor.spawn(zookeeper::run(client)),
             Role::Lease => executor.spawn(leases::run(client)),
+            Role::ScriptedWriter => executor.spawn(actors::write(client)),
+            Role::ScriptedHolder => executor.spawn(actors::hold_session(client)),
+            Role::ScriptedZooKeeper => executor.spawn(actors::hold_connection(client)),
         }
     }
 }
@@ -111,15 +151,22 @@ pub(super) fn spawn_all(
 /// What clients of all roles have in common.
 struct Client {
     name: String,
+    user: User,
     address: SocketAddr,
+    /// The size of the kernel's buffer for what it receives, unless that is the default.
+    socket_bytes: Option<usize>,
     manners: Manners,
     plan: Rc<Plan>,
     handle: Handle,
     checkers: Rc<RefCell<Checkers>>,
+    /// Lets it choose requests that will have an effect.
+    states: States,
+    ports: Ports,
     random: StdRng,
     /// The node that gets the next request, and the idle HTTP connections to it.
     node: NodeId,
     pool: VecDeque<http::Connection>,
+    started_us: u64,
     /// The highest zxid that the client has seen.
     last_zxid: u64,
     /// How many labels it has used.
@@ -131,6 +178,10 @@ struct Client {
 impl Client {
     fn now_us(&self) -> u64 {
         self.handle.now_us()
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        (self.now_us() - self.started_us) / 1_000
     }
 
     fn checkers(&self) -> RefMut<'_, Checkers> {
@@ -160,6 +211,11 @@ impl Client {
         self.one_of(&[3_000, 4_000, 7_000])
     }
 
+    /// Returns a list in which a publisher registers instances, if there are publishers.
+    fn choose_list(&mut self) -> Option<String> {
+        self.plan.instances.choose(&mut self.random).map(Instance::list)
+    }
+
     /// Returns whether the client retries soon enough to keep a session through a failover.
     fn is_diligent(&self) -> bool {
         self.manners.backoff_ms_max <= 100
@@ -172,10 +228,28 @@ impl Client {
         }
     }
 
+    /// Lets up to `max` steps pass, to vary the order of requests that race.
+    async fn wait_steps(&mut self, max: u64) {
+        self.handle.sleep_ms(self.random.random_range(0..=max) * self.plan.step_ms).await;
+    }
+
     fn move_on(&mut self) {
         let nodes = self.handle.nodes();
-        self.node = nodes.iter().copied().find(|id| *id > self.node).unwrap_or(nodes[0]);
+        self.move_to(nodes.iter().copied().find(|id| *id > self.node).unwrap_or(nodes[0]));
+    }
+
+    fn move_to(&mut self, node: NodeId) {
+        self.node = node;
         self.pool.clear();
+    }
+
+    fn zxid_of_node(&self) -> u64 {
+        self.checkers().history.zxid_of(self.node)
+    }
+
+    /// Returns whether its node has yet to apply a write that some client has seen.
+    fn is_node_lagging(&self) -> bool {
+        self.zxid_of_node() < self.checkers().history.highest_completed()
     }
 
     /// Moves to the next node after a failure, and waits.
@@ -190,7 +264,7 @@ impl Client {
             self.move_on();
         }
         self.address.set_port(self.address.port().wrapping_add(1));
-        self.handle.connect(self.node, protocol, self.address)
+        self.handle.connect(self.node, protocol, self.address, self.socket_bytes)
     }
 
     fn record_ending(&mut self, sent_us: u64, ending: Ending) {
@@ -224,7 +298,7 @@ impl Client {
         let mut checkers = self.checkers();
         checkers.writes.by_label.get_mut(label).expect("the write has begun").outcome = outcome;
         if matches!(outcome, Outcome::Abandoned(_)) {
-            checkers.count("abandoned write");
+            checkers.record(Moment::AbandonedWrite);
         }
     }
 

@@ -5,6 +5,7 @@ use serde_json::json;
 
 use super::Client;
 use super::http::{Request, Response};
+use crate::generator::moments::Moment;
 
 pub(super) struct Session {
     id: SessionId,
@@ -62,18 +63,24 @@ impl Session {
     /// Sends heartbeats until one gets a response. Returns `None` if the session has ended.
     pub(super) async fn renew(&mut self, client: &mut Client) -> Option<()> {
         loop {
-            let sent_us = client.now_us();
-            let heartbeat = Request::new(format!("PUT /v1/sessions/{}", self.id), "");
-            let Some(response) = self.request(client, heartbeat).await else { continue };
-            if !response.is_ok() {
-                client.checkers().count("lost session");
-                return None;
+            if let Some(is_alive) = self.renew_once(client).await {
+                return is_alive.then_some(());
             }
-
-            self.renewed_us = sent_us;
-            self.record_promise(client);
-            return Some(());
         }
+    }
+
+    /// Sends one heartbeat. Returns whether the session exists, if there is a response.
+    pub(super) async fn renew_once(&mut self, client: &mut Client) -> Option<bool> {
+        let sent_us = client.now_us();
+        let heartbeat = Request::new(format!("PUT /v1/sessions/{}", self.id), "");
+        if !self.request(client, heartbeat).await?.is_ok() {
+            client.checkers().count("lost session");
+            return Some(false);
+        }
+
+        self.renewed_us = sent_us;
+        self.record_promise(client);
+        Some(true)
     }
 
     /// Waits until the next heartbeat is due, and sends it.
@@ -101,14 +108,26 @@ impl Session {
         if self.has_lost_request {
             checkers.sessions.abandon(self.id);
         } else {
-            checkers.count("dead client");
+            checkers.record(Moment::DeadClient);
             checkers.sessions.record_death(self.id, client.now_us());
         }
     }
 
-    pub(super) async fn close(mut self, client: &mut Client) {
+    /// Stops expecting that the session survives.
+    pub(super) fn abandon(&self, client: &Client) {
         client.checkers().sessions.abandon(self.id);
+    }
+
+    /// Returns the request that closes the session, which the client must then send.
+    pub(super) fn begin_close(&self, client: &Client) -> Request {
+        self.abandon(client);
         client.checkers().history.record_close_request(self.id);
-        self.request(client, Request::new(format!("DELETE /v1/sessions/{}", self.id), "")).await;
+        Request::new(format!("DELETE /v1/sessions/{}", self.id), "")
+            .header("Roost-Session", &self.token)
+    }
+
+    pub(super) async fn close(self, client: &mut Client) {
+        let close = self.begin_close(client);
+        client.request(close, self.patience_ms()).await;
     }
 }

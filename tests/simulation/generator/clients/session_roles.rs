@@ -8,10 +8,10 @@ use serde_json::json;
 use super::http::{Request, Response};
 use super::session::Session;
 use super::{Client, Write};
+use crate::generator::checkers::{LOCK, lock_holder};
+use crate::generator::moments::Moment;
 
-const LOCK: &str = "/locks/job";
-
-async fn open_session(client: &mut Client) -> Session {
+pub(super) async fn open_session(client: &mut Client) -> Session {
     loop {
         client.pause().await;
         let timeout_ms = client.choose_timeout_ms();
@@ -23,11 +23,12 @@ async fn open_session(client: &mut Client) -> Session {
 
 pub(super) async fn provide(mut client: Client) {
     let mut port = 8_000;
+    let mut drained_port = None;
     loop {
         let mut session = open_session(&mut client).await;
 
         // A successor takes the same address, unless a request for that may still be on its way.
-        if serve(&mut client, &mut session, port).await.is_none() {
+        if serve(&mut client, &mut session, port, &mut drained_port).await.is_none() {
             port += 1;
         }
         if client.chance(50) {
@@ -40,12 +41,20 @@ pub(super) async fn provide(mut client: Client) {
 }
 
 /// Registers an instance, keeps it for a while, and may drain it.
-async fn serve(client: &mut Client, session: &mut Session, port: u16) -> Option<()> {
+async fn serve(
+    client: &mut Client,
+    session: &mut Session,
+    port: u16,
+    drained_port: &mut Option<u16>,
+) -> Option<()> {
     session.create_ephemeral(client).await?;
     let instance = json!({ "host": client.address.ip(), "port": port });
     let register = Request::new("POST /v1/services/web/providers", instance);
     let registered = session.request(client, register).await?;
     let id = registered.body["id"].as_str()?;
+    if drained_port.take() == Some(port) {
+        client.checkers().record(Moment::SuccessorOfDrained);
+    }
     expect_status(client, session, id, "up").await;
 
     for _ in 0..client.one_of(&[0, 2, 10, 40]) {
@@ -56,6 +65,7 @@ async fn serve(client: &mut Client, session: &mut Session, port: u16) -> Option<
         let drain = Request::new(format!("POST /v1/services/web/providers/{id}/drain"), options);
         session.request(client, drain).await.filter(Response::is_ok)?;
         client.checkers().count("drain");
+        *drained_port = Some(port);
 
         session.keep_alive(client).await?;
         expect_status(client, session, id, "draining").await;
@@ -84,7 +94,15 @@ pub(super) async fn contend(mut client: Client) {
             session.keep_alive(&mut client).await;
         }
 
-        if client.chance(70) {
+        if client.chance(35) {
+            // The node still sees the holder when the write arrives.
+            client.checkers().record(Moment::FenceRace);
+            let close = session.begin_close(&client);
+            let _closing = client.send_aside(&close).await;
+            client.wait_steps(2).await;
+            write_fenced(&mut client, token, session.patience_ms()).await;
+            session.close(&mut client).await;
+        } else if client.chance(55) {
             session.close(&mut client).await;
         } else {
             let hang_ms = client.random.random_range(0..2 * session.timeout_ms);
@@ -106,7 +124,8 @@ async fn acquire(client: &mut Client, session: &mut Session) -> Option<u64> {
         if let Some(response) = session.request(client, request).await.filter(Response::is_ok) {
             let token = response.body["token"].as_u64().expect("a grant has a token");
             client.checkers().count("grant of the lock");
-            client.checkers().writes.grants.insert(token, response.zxid);
+            let holder = lock_holder(&client.states.at(response.zxid));
+            client.expect(holder == Some(token), || format!("{token} gets the lock of {holder:?}"));
             return Some(token);
         }
         session.keep_alive(client).await?;
@@ -114,6 +133,10 @@ async fn acquire(client: &mut Client, session: &mut Session) -> Option<u64> {
 }
 
 async fn write_fenced(client: &mut Client, token: u64, patience_ms: u64) {
+    if lock_holder(&client.states.latest()) != Some(token) {
+        client.checkers().record(Moment::WriteWithLostLock);
+    }
+
     let label = client.begin_write(Write { fence: Some(token), ..Write::default() });
     let request = Request::new(format!("PUT /v1/znodes/fenced?fence={token}:{LOCK}"), &label);
     client.write_all("/fenced", vec![(label, request)], patience_ms).await;

@@ -3,8 +3,9 @@
 use rand::Rng;
 use serde_json::json;
 
-use super::http::{Request, Response, data_and_version};
+use super::http::{Connection, Request, Response, data_and_version};
 use super::{Client, REGISTERS, Write};
+use crate::generator::moments::Moment;
 
 /// Only one value of this size fits into a log entry.
 const LARGE_VALUE_BYTES: usize = 100_000;
@@ -19,7 +20,11 @@ pub(super) async fn write_and_read(mut client: Client) {
             30..40 => compare_and_swap(&mut client, path).await,
             40..50 => write_pair(&mut client).await,
             50..55 => recreate(&mut client, REGISTERS[2]).await,
-            55..58 => create_with_ttl(&mut client).await,
+            55..58 => {
+                let ttl_ms = client.random.random_range(300..3_000);
+                create_with_ttl(&mut client, ttl_ms).await;
+            }
+            58..70 => drop(read_behind_write(&mut client).await),
             _ => drop(read(&mut client, path).await),
         }
         client.pause().await;
@@ -43,8 +48,16 @@ fn put(path: &str, data: &str) -> Request {
 
 /// Reads a znode, and returns its version.
 async fn read(client: &mut Client, path: &str) -> Option<i32> {
-    let sent_us = client.now_us();
     let level = client.one_of(&["linearizable", "linearizable", "sequential", "stale"]);
+    read_at_level(client, path, level).await
+}
+
+async fn read_at_level(client: &mut Client, path: &str, level: &str) -> Option<i32> {
+    let sent_us = client.now_us();
+    if level != "stale" && client.is_node_lagging() {
+        client.checkers().record(Moment::ReadAtLaggingNode);
+    }
+
     let mut line = format!("GET /v1/znodes{path}?consistency={level}");
     if level == "sequential" {
         line += &format!("&min_zxid={}", client.last_zxid);
@@ -59,6 +72,32 @@ async fn read(client: &mut Client, path: &str) -> Option<i32> {
     Some(znode.1)
 }
 
+/// Writes at one node, and reads at another as soon as the write is acknowledged. An earlier read
+/// has started a ReadIndex round there, whose result may be older than the write.
+async fn read_behind_write(client: &mut Client) -> Option<()> {
+    let (path, writer) = (REGISTERS[0], client.node);
+    let nodes = client.handle.nodes();
+    let reader = client.one_of(&nodes);
+    let reader = client.plan.distant_node().filter(|_| client.chance(75)).unwrap_or(reader);
+
+    client.move_to(reader);
+    let mut earlier = client.send_aside(&Request::new(format!("GET /v1/znodes{path}"), "")).await;
+    let head_start_ms = client.random.random_range(0..=2 * client.plan.distance_ms);
+    client.handle.sleep_ms(head_start_ms).await;
+
+    client.move_to(writer);
+    write(client, path, |label| put(path, label)).await?;
+
+    client.move_to(reader);
+    let level = client.one_of(&["linearizable", "linearizable", "linearizable", "sequential"]);
+    if level == "linearizable" && client.is_node_lagging() && earlier.is_silent() {
+        client.checkers().record(Moment::ReadDuringRound);
+    }
+    read_at_level(client, path, level).await?;
+    client.move_to(writer);
+    Some(())
+}
+
 async fn overwrite(client: &mut Client, path: &str) {
     let mut writes = Vec::new();
     for _ in 0..client.manners.pipeline_length {
@@ -66,6 +105,11 @@ async fn overwrite(client: &mut Client, path: &str) {
         writes.push((label.clone(), put(path, &label)));
     }
     client.write_all(path, writes, client.manners.patience_ms).await;
+}
+
+pub(super) async fn overwrite_within(client: &mut Client, patience_ms: u64) {
+    client.manners.patience_ms = patience_ms;
+    write(client, REGISTERS[0], |label| put(REGISTERS[0], label)).await;
 }
 
 async fn compare_and_swap(client: &mut Client, path: &str) {
@@ -105,8 +149,7 @@ async fn recreate(client: &mut Client, path: &str) {
     write(client, path, |label| Request::new(format!("POST /v1/znodes{path}"), label)).await;
 }
 
-async fn create_with_ttl(client: &mut Client) {
-    let ttl_ms = client.random.random_range(300..3_000);
+pub(super) async fn create_with_ttl(client: &mut Client, ttl_ms: u64) {
     let until_us = client.now_us() + ttl_ms * 1_000;
     let path = format!("/t/{}-{}", client.name, client.labels);
 
@@ -131,6 +174,21 @@ pub(super) async fn upload(mut client: Client) {
     }
 }
 
+/// Sends `request`, and enough other writes to evict its result. Then moves to a node that has
+/// applied none of them, so that only the tree can recognize the copy that follows.
+async fn race_eviction(client: &mut Client, request: &Request) -> Vec<Connection> {
+    client.checkers().record(Moment::CopyRace);
+    let mut connections = vec![client.send_aside(request).await];
+    for index in 0..=client.plan.stored_results {
+        let key = format!("{}-{}-{index}", client.name, client.labels);
+        connections.push(client.send_aside(&put("/q", "").header("Idempotency-Key", key)).await);
+    }
+
+    client.wait_steps(2).await;
+    client.move_on();
+    connections
+}
+
 pub(super) async fn retry(mut client: Client) {
     // The copies that a proxy is holding back, each with the time of its arrival.
     let mut delayed: Vec<(u64, Request)> = Vec::new();
@@ -146,6 +204,9 @@ pub(super) async fn retry(mut client: Client) {
             delayed
                 .push((sent_us + (250_000 << client.random.random_range(0..9)), request.clone()));
         }
+
+        let races = client.plan.stored_results == 2 && client.chance(30);
+        let _racing = if races { race_eviction(&mut client, &request).await } else { Vec::new() };
 
         let response = loop {
             if let Some(response) =
@@ -167,7 +228,7 @@ pub(super) async fn retry(mut client: Client) {
         }
 
         while let Some(index) = delayed.iter().position(|(due_us, _)| *due_us <= sent_us) {
-            client.checkers().count("delayed copy");
+            client.checkers().record(Moment::DelayedCopy);
             client.request(delayed.swap_remove(index).1, client.manners.patience_ms).await;
         }
         client.pause().await;

@@ -4,13 +4,14 @@
 use rand::Rng;
 use roost_client::zk_client::{Connection, Message, ZkReply};
 use roost_core::jute::{
-    ConnectRequest, Create, PathWatch, ReadOp, Request, Response, SetWatches, WriteOp,
+    Auth, ConnectRequest, Create, PathWatch, ReadOp, Request, Response, SetWatches, WriteOp,
 };
-use roost_core::types::SessionId;
+use roost_core::types::{Data, SessionId};
 
 use super::http;
 use super::{Client, Ending, Outcome, REGISTERS, Write};
 use crate::faults::Kind;
+use crate::generator::moments::Moment;
 use crate::sockets::Protocol;
 
 const EPHEMERAL: i32 = 1;
@@ -19,28 +20,28 @@ const WATCHED: &str = REGISTERS[0];
 
 pub(super) async fn run(mut client: Client) {
     loop {
-        let timeout_ms = client.choose_timeout_ms();
-        let hello = ConnectRequest::new(timeout_ms as i32);
-        let connection = connect(&mut client, hello).await;
-
-        let session = Session {
-            id: connection.session.session,
-            timeout_ms,
-            connection,
-            sent_us: client.now_us(),
-            received_us: client.now_us(),
-            holds_since: None,
-            watched_version: None,
-            has_failed: false,
-            client: &mut client,
-        };
-        session.run().await;
+        Session::open(&mut client).await.run().await;
         client.pause().await;
     }
 }
 
+/// Holds an ephemeral znode and keeps reading, until `until_ms` or the loss of its connection.
+pub(super) async fn hold_until(client: &mut Client, until_ms: u64) -> Option<()> {
+    let mut session = Session::open(client).await;
+    session.create_ephemeral().await?;
+    session.client.checkers().sessions.abandon(session.id);
+
+    // Each reply tells a holder that it is still safe.
+    while session.client.elapsed_ms() < until_ms {
+        let xid = session.send(Request::Read(ReadOp::data(WATCHED)));
+        session.reply_to(xid).await?;
+        session.listen(None, session.client.now_us() + 200_000).await?;
+    }
+    Some(())
+}
+
 /// Tries the nodes in turn, until one responds to `hello`.
-async fn connect(client: &mut Client, hello: ConnectRequest) -> Connection {
+pub(super) async fn connect(client: &mut Client, hello: ConnectRequest) -> Connection {
     let hello = ConnectRequest { last_zxid_seen: client.last_zxid as i64, ..hello };
     loop {
         let socket = client.connect(Protocol::ZooKeeper);
@@ -49,9 +50,17 @@ async fn connect(client: &mut Client, hello: ConnectRequest) -> Connection {
         client.log(&format!("connects with session {}", hello.session));
 
         match client.handle.timeout(patience_ms, Connection::open(Box::new(socket), &hello)).await {
-            Some(Ok(connection)) => {
+            Some(Ok(mut connection)) => {
                 client.log(&format!("gets session {}", connection.session.session));
                 client.record_ending(sent_us, Ending::Served);
+                if client.plan.has_logins {
+                    let auth = Some(Data::new(client.user.credentials().as_bytes()));
+                    connection.push(&Request::Auth(Auth {
+                        kind: 0,
+                        scheme: "digest".into(),
+                        auth,
+                    }));
+                }
                 return connection;
             }
             Some(Err(_)) => client.record_ending(sent_us, Ending::Failed),
@@ -79,6 +88,22 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
+    async fn open(client: &mut Client) -> Session<'_> {
+        let timeout_ms = client.choose_timeout_ms();
+        let connection = connect(client, ConnectRequest::new(timeout_ms as i32)).await;
+        Session {
+            id: connection.session.session,
+            timeout_ms,
+            connection,
+            sent_us: client.now_us(),
+            received_us: client.now_us(),
+            holds_since: None,
+            watched_version: None,
+            has_failed: false,
+            client,
+        }
+    }
+
     async fn run(mut self) {
         if self.create_ephemeral().await.is_none() {
             return self.client.back_off().await;
@@ -267,7 +292,7 @@ impl Session<'_> {
 
         let mut checkers = self.client.checkers();
         if is_answered && checkers.conditions.is_calm(left_us) {
-            checkers.count("dead client");
+            checkers.record(Moment::DeadClient);
             checkers.sessions.record_live(self.id, self.client.last_zxid, self.timeout_ms, false);
             checkers.sessions.record_death(self.id, self.client.now_us());
         }
@@ -292,7 +317,7 @@ impl Session<'_> {
         let mut outcome = Outcome::Abandoned(left_us);
         let is_calm = client.checkers().conditions.is_calm(left_us);
         if let Some(response) = response.filter(|_| is_calm) {
-            client.checkers().count("last request before a FIN");
+            client.checkers().record(Moment::LastRequestBeforeFin);
             client.expect(!response.is_ok(), || "closeSession was dropped with its FIN".into());
             outcome = Outcome::DueBy(response.zxid);
         }

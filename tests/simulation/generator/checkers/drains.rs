@@ -1,0 +1,78 @@
+//! Checks that a confirmed drain has reached every consumer that it counts.
+//!
+//! A node counts a consumer as notified once it has written the change to its connection. That
+//! shows only in a consumer that keeps reading, or that has promised to send receipts.
+
+use super::Checkers;
+use super::model::Access;
+use crate::generator::moments::Moment;
+
+/// A consumer that a drain has counted as notified.
+pub(super) struct Notified {
+    mirror: usize,
+    /// Identifies the connection that was open during the whole drain.
+    connected_us: u64,
+    /// The consumer's latest receipt when the drain was confirmed.
+    receipt: Option<u64>,
+    zxid: u64,
+    /// What the drain has changed for this consumer.
+    paths: Vec<String>,
+    confirmed_us: u64,
+}
+
+impl Checkers {
+    /// Records that the drain at `zxid`, which was requested at `sent_us`, waits for nobody.
+    pub(crate) fn confirm_drain(&mut self, zxid: u64, sent_us: u64, confirmed_us: u64) {
+        let (before, after) = (self.states.at(zxid - 1), self.states.at(zxid));
+        for (index, mirror) in self.mirrors.iter().enumerate() {
+            let Some(connected_us) = mirror.connected_us.filter(|at_us| *at_us < sent_us) else {
+                continue;
+            };
+            if mirror.is_slow || mirror.is_refused || mirror.access(&after) != Access::Allowed {
+                continue;
+            }
+
+            let (mut changed, drained) = (mirror.expected(&before), mirror.expected(&after));
+            changed.retain(|path, item| drained.get(path) != Some(item));
+            if !changed.is_empty() {
+                self.notified.push(Notified {
+                    mirror: index,
+                    connected_us,
+                    receipt: mirror.receipt,
+                    zxid,
+                    paths: changed.into_keys().collect(),
+                    confirmed_us,
+                });
+            }
+        }
+    }
+
+    /// Checks the consumers that have had a step to read what was written before the confirmation.
+    pub(super) fn check_drains(&mut self, now_us: u64) {
+        let is_due = |it: &mut Notified| it.confirmed_us + self.step_us < now_us;
+        for notified in Vec::from_iter(self.notified.extract_if(.., is_due)) {
+            let Notified { zxid, receipt, paths, .. } = notified;
+            let mirror = &self.mirrors[notified.mirror];
+            if mirror.connected_us != Some(notified.connected_us) || mirror.is_refused {
+                continue;
+            }
+
+            // Until it reads the drain, a consumer that is busy with a receipt cannot know whether
+            // its connection is still open.
+            let has_read = mirror.position >= Some(zxid);
+            let is_unaware = match receipt {
+                Some(receipt) => has_read && receipt < zxid,
+                None => !has_read && paths.iter().any(|path| mirror.view.contains_key(path)),
+            };
+            if is_unaware {
+                let problem = format!("lags behind the confirmed drain at zxid {zxid}");
+                self.history.violation(mirror.describe(&problem));
+            }
+
+            self.record(Moment::DrainConfirmed);
+            if receipt.is_some() {
+                self.record(Moment::DrainWithReceipt);
+            }
+        }
+    }
+}
