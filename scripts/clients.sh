@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:compared nacos nacos:fleet nacos:config dns console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments names diagnostics released-tests applications chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-drains kazoo-login java-login roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:compared nacos nacos:fleet nacos:config dns browser console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments names diagnostics released-tests applications chaos)
 fi
 
 work=$target/clients
@@ -183,6 +183,8 @@ suite() {
     consul:kv) "$python" "$here/python/consul_kv.py" ;;
     # Vault, Patroni, OpenTofu and Traefik. This long suite runs only if it is named.
     consul:applications) "$here/install-applications.sh" "$work" && "$python" "$here/python/consul_applications.py" ;;
+    # A page that uses the HTTP API with plain `fetch` and `EventSource`.
+    browser) cp "$here"/node/{browser,page}.mjs "$work/node/" && "$python" "$here/python/browser_api.py" ;;
     console)
         # Modules are found beside the script.
         cp "$here"/node/{browser,console,shop}.mjs "$here/../../tests/manual-questions.txt" "$work/node/" &&

@@ -17,6 +17,7 @@ import org.apache.curator.x.discovery.ServiceDiscoveryBuilder;
 import org.apache.curator.x.discovery.ServiceInstance;
 import org.apache.curator.x.discovery.ServiceProvider;
 import org.apache.curator.x.discovery.details.JsonInstanceSerializer;
+import org.apache.zookeeper.data.Stat;
 
 /** Curator's service discovery, which Spring Cloud and others build on. */
 final class Discovery {
@@ -28,6 +29,7 @@ final class Discovery {
             tests.put("instances of Curator and of HTTP are one service, HTTP first", suite -> together(suite, false));
             tests.put("drains and overrides reach every consumer under /services", suite -> steer(suite, "/services"));
             tests.put("drains and overrides reach every consumer under another path", suite -> steer(suite, "/own"));
+            tests.put("a drain survives a reconnect, and ends with a restart in the same session", Discovery::redeploy);
         }
     }
 
@@ -196,6 +198,55 @@ final class Discovery {
         owner.unregisterService(instance("two", 8002));
         owner.registerService(instance("three", 8002));
         awaitAll(consumers, "one", "three");
+    }
+
+    private static void redeploy(Suite suite) throws Exception {
+        String base = "/ns/" + suite.root + "/services";
+        String path = base + "/web/one";
+        String drain = "{\"instance\":\"%s\",\"deadline_ms\":600000,\"wait\":\"none\"}".formatted(path);
+
+        // The HTTP requests go to the first server, so that one has to stay up.
+        String servers = Suite.SERVERS[1] + "," + Suite.SERVERS[2];
+        CuratorFramework client =
+                CuratorFrameworkFactory.newClient(servers, Suite.PATIENCE_MS, Suite.PATIENCE_MS, new RetryForever(20));
+        suite.closing(client).start();
+        ServiceDiscovery<String> owner =
+                suite.closing(ServiceDiscoveryBuilder.builder(String.class).client(client).basePath(base).build());
+        owner.start();
+        ServiceInstance<String> one = instance("one", 8001);
+        owner.registerService(one);
+        owner.registerService(instance("two", 8002));
+        Consumer consumer = Consumer.start(suite, builderAt(suite, base));
+
+        http("POST", "/v1/drain", null, drain);
+        consumer.await("two");
+        owner.unregisterService(one);
+        owner.registerService(one);
+        consumer.await("one", "two");
+
+        http("POST", "/v1/drain", null, drain);
+        consumer.await("two");
+        Stat drained = client.checkExists().forPath(path);
+        Stat other = client.checkExists().forPath(base + "/web/two");
+        Suite.kill(Suite.serverOf(client));
+        Stat recreated = awaitRecreation(client, path, drained);
+        awaitRecreation(client, base + "/web/two", other);
+        Suite.same(drained.getEphemeralOwner(), recreated.getEphemeralOwner());
+        String listed = http("GET", "/v1/services/web?consistency=linearizable&namespace=" + suite.root, null, null);
+        Suite.that(listed.contains("\"out_of_service\""), listed);
+
+        owner.unregisterService(one);
+        owner.registerService(instance("one", 8001));
+        Suite.await("the restarted instance", () -> ids(consumer.cache()).equals(Set.of("one", "two")));
+    }
+
+    private static Stat awaitRecreation(CuratorFramework client, String path, Stat before) throws Exception {
+        Stat[] current = new Stat[1];
+        Suite.await("a new znode at " + path, () -> {
+            current[0] = client.checkExists().forPath(path);
+            return current[0] != null && current[0].getCzxid() != before.getCzxid();
+        });
+        return current[0];
     }
 
     private static void awaitAll(List<Consumer> consumers, String... expected) throws Exception {

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{PathError, SessionId, ZnodePath, Zxid, escape_name, is_below_keys};
+use crate::types::{Owner, PathError, SessionId, ZnodePath, Zxid, escape_name, is_below_keys};
 
 /// The parent znode of drain records, each named after the path of a registration.
 ///
@@ -71,6 +71,33 @@ impl DrainedRun {
         json["is_exiting"] = self.is_exiting.into();
         json[LASTING_FIELD] = drain.is_overdue.into();
         json.to_string().into_bytes()
+    }
+}
+
+/// The field of a drain record that holds a [`DrainedClient`].
+const CLIENT_FIELD: &str = "client";
+
+/// What a drain record knows about a ZooKeeper client, to tell its reconnects from its restarts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainedClient {
+    /// The session's connection when the drain started, or when its deadline passed.
+    pub connection: Owner,
+    /// The fingerprint of a deleted registration that the client may restore after a reconnect.
+    pub removed: Option<u64>,
+}
+
+impl DrainedClient {
+    /// Reads the client from the `data` of a drain record.
+    pub fn read(data: &[u8]) -> Option<DrainedClient> {
+        let json: serde_json::Value = serde_json::from_slice(data).ok()?;
+        DrainedClient::deserialize(&json[CLIENT_FIELD]).ok()
+    }
+
+    /// Returns the `data` of a drain record with this client in it.
+    pub fn add_to(self, data: &[u8]) -> Vec<u8> {
+        let mut fields: serde_json::Map<_, _> = serde_json::from_slice(data).unwrap_or_default();
+        fields.insert(CLIENT_FIELD.to_owned(), serde_json::json!(self));
+        serde_json::Value::Object(fields).to_string().into_bytes()
     }
 }
 

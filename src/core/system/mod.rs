@@ -19,7 +19,9 @@ use crate::registry::HealthRecord;
 
 pub use crate::policy::pointer_to;
 pub use backup::{BACKUP, LastBackup};
-pub use drains::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, RUN_ID_FIELD, read_run_id};
+pub use drains::{
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, RUN_ID_FIELD, read_run_id,
+};
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};
 pub use mirrors::{MIRROR_REMOVAL_REASON, MIRRORS, is_mirror_record, mirror_record_path};

@@ -183,6 +183,7 @@ impl Tree {
             return Err(Code::NotEmpty);
         }
 
+        self.record_drained_deletion(path);
         self.unlink(path);
         Ok(Reply::Deleted)
     }

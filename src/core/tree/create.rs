@@ -187,6 +187,7 @@ impl Tree {
         let PendingZnode { client, path, data, lifetime } = *pending;
         let incarnation = Incarnation { path, czxid: self.zxid, owner: pending.owner() };
         let data = self.data_to_store(path, data);
+        self.end_drain_on_restart(incarnation, data.as_deref());
         let data = self.override_written_data(incarnation, data, client.session);
 
         let is_conditional = pending.is_conditional();

@@ -137,6 +137,7 @@ pub use crate::registry::{Health, health_record_target, is_health_path};
 pub use discovery::client_view::{ClientEvent, ClientView};
 pub use discovery::folders::{EmptyFolder, FolderOwner};
 pub use discovery::patterns::MissedList;
+pub use discovery::restarts::drained_client;
 pub use discovery::services::{ListState, Lists, Services};
 pub use etcd::watch_resume::ServiceRemovals;
 pub use guards::Guard;

@@ -27,9 +27,9 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first roost version that supports each level, starting with level 1.
-const KNOWN_SINCE: [&str; 11] = [
+const KNOWN_SINCE: [&str; 12] = [
     "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0",
-    "0.12.0",
+    "0.12.0", "0.13.0",
 ];
 
 /// The highest feature level that this binary supports.
@@ -248,6 +248,9 @@ table! {
         /// The tree records when an etcd candidate returns to its key, so that the cleanup after a
         /// cancelled call is safe however late it is.
         ClaimedKeys = 11,
+        /// A drain ends if its ZooKeeper session deletes the znode and creates it again, unless it
+        /// has reconnected and registers the same instance.
+        RestartsInSessions = 12,
     }
 
     /// Returns the feature level that activates the feature.

@@ -14,5 +14,6 @@ pub(super) mod patterns;
 mod plain_curator;
 mod protect;
 mod registered;
+pub(super) mod restarts;
 pub(super) mod services;
 mod textbook;

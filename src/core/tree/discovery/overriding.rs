@@ -291,8 +291,9 @@ impl Tree {
 
     /// Like [`Drain::applies_to`], by the rules of the active feature level.
     ///
-    /// Curator deletes and recreates its znodes whenever it reconnects, so only a new ZooKeeper
-    /// session means a restart. In other protocols, a client that deregisters ends its drain.
+    /// Curator deletes and recreates its znodes whenever it reconnects, so a drain follows its
+    /// ZooKeeper session, until a [restart](super::restarts) removes the record. In other
+    /// protocols, a client that deregisters ends its drain.
     pub(crate) fn is_drained_by(
         &self,
         drain: &Drain,

@@ -24,8 +24,10 @@ use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol};
-use roost_core::system::{BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedRun, read_run_id};
-use roost_core::tree::{Guard, Tree, Znode};
+use roost_core::system::{
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, read_run_id,
+};
+use roost_core::tree::{Guard, Tree, Znode, drained_client};
 use roost_core::types::{
     AclId, Code, CreateMode, Data, Error, Feature, NodeId, Op, Perms, SessionId, Txn, ZnodePath,
     Zxid,
@@ -280,18 +282,25 @@ fn plan(tree: &Tree, leaving: &DrainRequest, wall_ms: u64) -> Result<(ActiveDrai
     let mut ops = vec![Op::Check { path: path.clone(), version: Some(znode.stat().version) }];
     let run_id = znode.bytes().and_then(read_run_id).filter(|_| tree.has(Feature::RunIds));
     let is_exiting = znode.ephemeral_owner() == Some(leaving.session);
-    let data = Data::new(&match run_id {
+
+    // A run ID or the URL of a Dubbo provider already tells a restart from a reconnect.
+    let is_identified = run_id.is_some() || is_same_provider(path, path);
+    let mut data = match run_id {
         _ if !tree.is_instance(path, znode) => drain.to_confirmed_data(),
         Some(run_id) => DrainedRun { run_id, is_exiting }.to_data(&drain),
         None => drain.to_data(),
-    });
+    };
+    if !is_identified && let Some(client) = drained_client(tree, path) {
+        data = DrainedClient { removed: None, ..client }.add_to(&data);
+    }
+
     let mode = CreateMode::Ttl(leaving.deadline_ms);
     // Replace an earlier drain that was recorded under another path, since its deadline no longer
     // applies.
     let earlier =
         find_drain(tree, path).map(|(earlier, _)| earlier).filter(|other| *other != record);
     ops.extend(earlier.map(|path| Op::Delete { path, version: None }));
-    ops.extend(tree.replace_ops(&record, data, mode));
+    ops.extend(tree.replace_ops(&record, Data::new(&data), mode));
     ops.extend(overrides::drain_ops(tree, path, &drain).ok_or(Code::Unimplemented)?);
 
     let draining = ActiveDrain { path: path.clone(), czxid, zxid: Zxid(0) };
@@ -367,12 +376,24 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
         }
     }
 
+    // Curator's window has passed, but it can reconnect for as long as its session lives.
+    if drain.is_overdue
+        && let Some(client) = record_data.and_then(DrainedClient::read)
+    {
+        lifetime = Some(OverdueLifetime::Reconnects(client));
+    }
+
     match lifetime {
         Some(lifetime) => {
             let overdue = Drain { is_overdue: true, ..drain };
+            let window = CreateMode::Ttl(REREGISTRATION_WINDOW_MS);
             let (data, mode) = match lifetime {
-                OverdueLifetime::Window => {
-                    (overdue.to_data(), CreateMode::Ttl(REREGISTRATION_WINDOW_MS))
+                OverdueLifetime::Window => (overdue.to_data(), window),
+                OverdueLifetime::CuratorWindow(client) => {
+                    (client.add_to(&overdue.to_data()), window)
+                }
+                OverdueLifetime::Reconnects(client) => {
+                    (client.add_to(&overdue.to_lasting_data()), CreateMode::Persistent)
                 }
                 OverdueLifetime::Registration => (overdue.to_data(), CreateMode::Persistent),
                 OverdueLifetime::Session => (overdue.to_lasting_data(), CreateMode::Persistent),
@@ -389,6 +410,10 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
 enum OverdueLifetime {
     /// For [`REREGISTRATION_WINDOW_MS`].
     Window,
+    /// For the same time, after which [`OverdueLifetime::Reconnects`] follows.
+    CuratorWindow(DrainedClient),
+    /// For as long as the session, unless it registers a restarted instance.
+    Reconnects(DrainedClient),
     /// For as long as the restored or remaining registration, or the lease of a key.
     Registration,
     /// For as long as the session, which belongs to a single run of the process.
@@ -434,7 +459,12 @@ fn overdue_lifetime(
     // Its service discovery only does so when it reconnects, which can be much later.
     if session.owner().is_some() {
         let is_curator = tree.registered(path).is_some_and(|it| it["registrationTimeUTC"].is_u64());
-        return Some(if is_curator { OverdueLifetime::Session } else { OverdueLifetime::Window });
+        return Some(match drained_client(tree, path) {
+            _ if !is_curator => OverdueLifetime::Window,
+            Some(client) => OverdueLifetime::CuratorWindow(client),
+            // Older members cannot tell a reconnect from a restart.
+            None => OverdueLifetime::Session,
+        });
     }
 
     let instance = instance?;
@@ -450,6 +480,8 @@ fn overdue_lifetime(
 
 #[cfg(test)]
 mod tests {
+    mod restarts;
+
     use roost_core::types::{Failure, Outcome, Owner, Reply, Txn, TxnTime};
 
     use super::*;
@@ -509,7 +541,8 @@ mod tests {
     fn register(tree: &mut Tree, session: SessionId, instance: &ZnodePath, data: &str) {
         let ops =
             tree.create_ops(instance, Some(Data::new(data.as_bytes())), CreateMode::Ephemeral);
-        let txn = Txn { owner: Some(CONNECTION), ..Txn::new(session, Vec::new(), Op::Multi(ops)) };
+        let owner = tree.session(session).unwrap().owner();
+        let txn = Txn { owner, ..Txn::new(session, Vec::new(), Op::Multi(ops)) };
 
         let outcome = tree.apply(TxnTime::default(), &txn);
         assert!(
@@ -565,42 +598,6 @@ mod tests {
             pass_deadlines(&mut tree, 3_600_000);
             assert_eq!(tree.get(DRAINS).unwrap().num_children(), 0, "{at}");
         }
-    }
-
-    #[test]
-    fn curator_stays_drained_when_it_reconnects_but_not_when_it_restarts() {
-        const CURATOR: &str =
-            r#"{"name":"web","id":"a","address":"10.0.0.5","port":80,"registrationTimeUTC":1}"#;
-        let instance = path("/services/web/a");
-        let is_drained = |tree: &Tree| !tree.patched(&instance).shown.is_empty();
-        let start_process = |tree: &mut Tree| {
-            let open =
-                Op::OpenSession { timeout_ms: 1_000, password: [0; 16], owner: Some(CONNECTION) };
-            let Ok(Reply::Session { session, .. }) = apply(tree, 0, open) else { panic!() };
-            register(tree, session, &instance, CURATOR);
-            session
-        };
-
-        let mut tree = Tree::new().with_all_features();
-        let session = start_process(&mut tree);
-        let request = DrainRequest { path: instance.clone(), ..drain_request(1_000) };
-        let (_, op) = plan(&tree, &request, 0).unwrap();
-        apply(&mut tree, 0, op).unwrap();
-
-        apply(&mut tree, 0, Op::Delete { path: instance.clone(), version: None }).unwrap();
-        pass_deadlines(&mut tree, 0);
-        let mut restarted = tree.clone();
-        start_process(&mut restarted);
-        assert!(!is_drained(&restarted));
-
-        register(&mut tree, session, &instance, CURATOR);
-        assert!(is_drained(&tree), "before the deadline");
-        pass_deadlines(&mut tree, 1_001);
-        assert!(tree.get(instance.as_str()).is_none());
-
-        pass_deadlines(&mut tree, 3_600_000);
-        register(&mut tree, session, &instance, CURATOR);
-        assert!(is_drained(&tree), "long after the deadline");
     }
 
     #[tokio::test]
