@@ -5,8 +5,9 @@
 //! A replacement often registers before its predecessor has expired, so a registration that finds
 //! no gap is kept as a *spare* for one session timeout.
 //!
-//! If a replacement is soon lost itself, the service is in a *crash loop*. All losses of the loop
-//! then count, until a successor has run for twice as long as its predecessor.
+//! If two replacements in a row are soon lost themselves, the service is in a *crash loop*. All
+//! losses of the loop then count, until a successor has run for twice as long as its predecessor. A
+//! single short-lived replacement is no loop, because a rollback looks the same.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::node::NodeMonitoring;
 const TOLERANCE_MS: u64 = 2_000;
 /// The time that it takes to notice the loss of an instance without a session, in milliseconds.
 const SESSIONLESS_TIMEOUT_MS: u64 = 60_000;
-/// A replacement that is lost within this many milliseconds is part of a crash loop.
+/// A replacement that is lost within this many milliseconds is short-lived.
 const CRASH_LOOP_MS: u64 = 300_000;
 /// The number of entries in each list from which a service's session timeout is taken.
 const TIMEOUT_SAMPLE_SIZE: usize = 16;
@@ -185,6 +186,8 @@ fn session_timeout_ms(tree: &Tree, namespace: &str, name: &str) -> u64 {
 struct Gap<'a> {
     /// That instance, and its predecessors in a crash loop.
     lost: Vec<&'a ZnodePath>,
+    /// Whether that instance was a short-lived replacement.
+    is_short_lived: bool,
     /// How long a successor has to run before it counts as their replacement.
     probation_ms: u64,
 }
@@ -216,7 +219,8 @@ impl<'a> Successors<'a> {
         if let Some(index) = self.by_path.remove(path) {
             let (joined_ms, inherited) = &mut self.filled[index];
             let lifetime_ms = at_ms - *joined_ms;
-            if lifetime_ms < CRASH_LOOP_MS {
+            gap.is_short_lived = lifetime_ms < CRASH_LOOP_MS;
+            if gap.is_short_lived && inherited.is_short_lived {
                 gap.lost = std::mem::take(&mut inherited.lost);
                 gap.probation_ms = 2 * lifetime_ms + TOLERANCE_MS;
             }
@@ -312,9 +316,12 @@ mod tests {
             ("a slow restart of the others", "60!a 70-b 99+d 100-c 130+e", ""),
             ("a deployment just before", "52+d 53-b 54-c 55+e 60!a", ""),
             ("another instance returns", "60!a 61?b 70+b", ""),
-            ("a crash loop", "52+d 56+e 60!a 64!d 68!e", ""),
-            ("a crash loop that has just restarted", "975!a 980+d 988!d 995+e", ""),
-            ("a crash loop that has ended", "52+d 56+e 60!a 64!d", "ad"),
+            ("a crash loop", "52+d 56+e 60!a 64!d 68!e", "a"),
+            ("a crash loop that has just restarted", "960!a 965+d 975!d 980+e 988!e 995+f", "a"),
+            ("a crash loop that has ended", "52+d 56+e 60!a 60+f 64!d 68!e", "ade"),
+            ("a rollback", "900+d 908!a 985+e 993!d", "ad"),
+            ("a rollback that is incomplete", "900+d 908!a 993!d", "a"),
+            ("two rollbacks", "52+d 60!a 92+e 100!d 900+f 908!e 985+g 993!f", "adef"),
             ("two unrelated losses", "60!a 70+d 990!d 995+e", "ad"),
         ] {
             let steps: Steps = format!("0+a 0+b 1+c {steps}").split(' ').map(step).collect();

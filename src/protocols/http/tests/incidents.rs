@@ -141,6 +141,27 @@ async fn a_crash_loop_is_degraded_until_a_replacement_keeps_running() {
 }
 
 #[tokio::test]
+async fn a_deployment_and_its_rollback_leave_a_service_healthy() {
+    let api = TestApi::new().await;
+    let strict = Op::SetMode { mode: ClusterMode::Strict };
+    let request = Txn::new(SessionId::NONE, vec![superuser()], strict);
+    api.node.submit(request).await.unwrap().result.unwrap();
+
+    // No instance deregisters. Each generation expires shortly after the next one has started.
+    for (generation, timeout_ms) in [(1, 30_000), (2, 30_000), (3, 600_000)] {
+        for instance in 1..=3 {
+            register(&api, timeout_ms, &[("web", &format!("10.0.{generation}.{instance}"))]).await;
+        }
+        api.node.advance_time(20_000).await;
+    }
+    let are_gone = || api.node.monitoring().departures().len() == 6;
+    advance_until(&api.node, "two generations are gone", are_gone).await;
+
+    assert_eq!(service_conditions(&api).await, owned_pairs(&[("web", "ok")]));
+    assert!(!api.get("/metrics").await.text().contains("roost_service_providers_lost{"));
+}
+
+#[tokio::test]
 async fn a_service_whose_only_instance_was_taken_out_is_down_and_the_reason_is_known() {
     let api = TestApi::new().await;
     register(&api, 40_000, &[("web", "10.0.0.1")]).await;
