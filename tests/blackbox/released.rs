@@ -11,7 +11,7 @@ use roost::client::model::Cluster as Status;
 use roost_net::testing::sample_or_full;
 use serde_json::{Value, json};
 
-use crate::etcd::Etcd;
+use crate::etcd::{Etcd, encode};
 use crate::harness::{Node, Ports, Process, ROOST, Shell, eventually, roost, roost_with};
 use crate::versions::Release;
 
@@ -36,10 +36,10 @@ fn file(name: &str) -> String {
 /// CI builds only the latest release. A test that needs another one must have `older_release` in
 /// its name, which leaves it to `scripts/check.sh long`.
 pub(crate) fn program(commit: &str) -> PathBuf {
-    if let Some(program) = env::var_os("ROOST_RELEASED").map(PathBuf::from)
-        && program.components().any(|part| part.as_os_str() == commit)
+    if let Some(program) = env::var_os("ROOST_RELEASED")
+        && commit == Release::latest().commit
     {
-        return program;
+        return program.into();
     }
 
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/released.sh");
@@ -529,6 +529,23 @@ async fn a_generated_password_of_a_release_still_logs_its_user_in() {
     // This cluster does not require authentication, so a wrong password is not an error.
     let reversed: String = password.chars().rev().collect();
     assert_eq!(shell.json(&format!("--auth bob:{reversed} whoami")).await["user"], Value::Null);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_holder_of_a_claimed_etcd_lock_of_a_release_keeps_its_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let ports = Ports::reserve();
+    let (_node, [.., port]) = start_with_protocols("4d65958", dir.path(), &ports).await;
+    let etcd = Etcd { port };
+
+    // The record of the second request is part of the digest in `versions.txt`.
+    let lock = json!({ "name": encode("claimed"), "lease": "4711" });
+    let key = etcd.call("lock/lock", lock).await["key"].take();
+    let found = etcd.call("kv/range", json!({ "key": key })).await;
+    assert_eq!(found["kvs"][0]["mod_revision"], "171", "{found}");
+
+    etcd.call("lock/unlock", json!({ "key": key })).await;
+    assert!(etcd.list("claimed").await.is_empty());
 }
 
 /// Starts `node` with a wall clock that begins at `time` in UTC.

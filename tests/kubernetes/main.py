@@ -29,11 +29,12 @@ def prepare_files() -> None:
 
     variables = {
         "current": "ROOST",
-        "0.6.0": "ROOST_RELEASED",
+        "0.6.0": "ROOST_0_6",
         "0.7.0": "ROOST_0_7",
         "0.8.0": "ROOST_0_8",
         "0.9.0": "ROOST_0_9",
         "0.10.0": "ROOST_0_10",
+        "0.11.0": "ROOST_0_11",
         LATEST_VERSION: "ROOST_LATEST",
     }
     for image, variable in variables.items():

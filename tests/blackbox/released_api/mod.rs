@@ -39,3 +39,5 @@ mod v0_9_0;
 mod v0_10_0;
 #[rustfmt::skip]
 mod v0_11_0;
+#[rustfmt::skip]
+mod v0_12_0;

@@ -4,12 +4,14 @@ use roost::limits::{
     DATA_BYTES_MAX, KEYS_PER_TXN_MAX, MULTI_OPS_MAX, PARENT_PATH_BYTES_MAX, RAISED_ZXID_MAX,
     SUSPECT_SERVICES_BYTES_MAX,
 };
-use roost::system::Tombstone;
+use roost::system::{Drain, Tombstone};
 use roost::types::{
-    ClusterMode, ConsulOperation, ConsulVerb, CreateMode, Data, Feature, FeatureLevel,
-    ImportChange, KeyProjection, KeyQuery, KeyRange, KeyRequest, KeyTxn, Op, Reply, ReportedHealth,
-    Requirement, SessionId, Silence, Zxid, escape_name, parse_acl,
+    ClusterMode, CompareTarget, ConsulOperation, ConsulVerb, CreateMode, Data, Feature,
+    FeatureLevel, ImportChange, KeyCondition, KeyProjection, KeyQuery, KeyRange, KeyRequest,
+    KeyTxn, Op, Owner, Relation, Reply, ReportedHealth, Requirement, SessionId, Silence, Zxid,
+    escape_name, parse_acl,
 };
+use roost_core::system::DrainedClient;
 use roost_core::tree::{Guard, response_suffix};
 
 use super::generator::{Generator, HEALTH_REPORTS, Sample, path};
@@ -94,6 +96,9 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
             steered_curator_instances,
             recreated_drained_znodes,
         ]);
+    }
+    if log.tree.has(Feature::DrainsAcrossReconnects) {
+        scenarios.extend([drains_of_connected_sessions, claimed_keys]);
     }
     for scenario in scenarios {
         reset(&mut log);
@@ -848,5 +853,63 @@ fn recreated_drained_znodes(log: &mut Generator) {
         log.register(session, &sample, false);
         log.act_as_leader();
         log.close(session);
+    }
+}
+
+/// Like [`recreated_drained_znodes`], in ZooKeeper sessions that do and do not reconnect first. The
+/// drain records name the first connection, which levels before 12 must ignore.
+fn drains_of_connected_sessions(log: &mut Generator) {
+    let client = DrainedClient { connection: Owner { node: 1, generation: 1 }, removed: None };
+
+    for (template, node) in ZNODES.iter().flat_map(|template| [(template, 1), (template, 2)]) {
+        let sample = Sample::new(*template, 5);
+        let session = register_in_new_session(log, &sample);
+        log.attach(session, 1);
+
+        let drain = Drain {
+            czxid: log.tree.get(sample.path.as_str()).unwrap().stat().czxid.0,
+            session: session.to_string(),
+            set_by: "test".to_owned(),
+            reason: "test".to_owned(),
+            expires_at_ms: 0,
+            is_overdue: false,
+        };
+        let record = Drain::record_path(&sample.path).unwrap();
+        let data = Data::new(&client.add_to(&drain.to_data()));
+        log.administer(Op::Multi(log.tree.replace_ops(&record, data, CreateMode::Ttl(20_000))));
+
+        log.attach(session, node);
+        log.submit(session, Op::Delete { path: sample.path.clone(), version: None });
+        log.register(session, &sample, false);
+        log.act_as_leader();
+        log.close(session);
+    }
+}
+
+/// Lets an etcd candidate return to its key, and then sends the cleanups of both of its calls.
+fn claimed_keys(log: &mut Generator) {
+    let sample = Sample::new(("/etcd/claimed/=#a", ""), 1);
+    let key = sample.path.key().unwrap();
+    let range = KeyRange::single(key.clone());
+    let claim = |log: &mut Generator, lease| {
+        let value = Some(sample.data.clone());
+        let put = KeyRequest::Put { key: key.clone(), value, lease, wants_former: false };
+        let mut txn = KeyTxn::from_request(put);
+        let than = CompareTarget::Created(0);
+        txn.conditions.push(KeyCondition { range: range.clone(), relation: Relation::Equal, than });
+        log.submit(SessionId::NONE, Op::Keys(txn));
+        log.tree.zxid()
+    };
+
+    let leases = [log.open_for(&sample), log.open_for(&sample)];
+    let created = claim(log, Some(leases[0]));
+    let returned = claim(log, Some(leases[0]));
+    // A call with another lease does not claim the key.
+    claim(log, Some(leases[1]));
+
+    for (since, succeeds) in [(created, false), (returned, true)] {
+        let unclaimed = Guard::Unclaimed { znode: sample.path.as_str(), since };
+        let delete = Op::Delete { path: sample.path.clone(), version: None };
+        assert_eq!(log.submit_guarded(unclaimed, None, delete), succeeds);
     }
 }
