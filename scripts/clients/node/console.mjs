@@ -229,6 +229,20 @@ const tests = {
     });
   },
 
+  async 'a service is downloaded again only when it has changed'() {
+    await register('unchanged', '10.0.41.1');
+
+    await visit('ui/service?name=unchanged', async (page) => {
+      await row(page, '10.0.41.1').waitFor();
+      const notModified = page.waitForResponse((response) => response.url().includes('/services/unchanged?') && response.status() === 304);
+      await register('unchanged-other', '10.0.41.2');
+      await notModified;
+
+      await register('unchanged', '10.0.41.3');
+      await row(page, '10.0.41.3').waitFor();
+    });
+  },
+
   async 'a subscriber without a session has its address'() {
     const { body } = await fetch(`${NODES[1]}/v1/services/shop/subscribe`);
     // Node.js closes a body that has no reader when it garbage-collects the response.

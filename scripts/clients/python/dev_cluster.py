@@ -19,7 +19,11 @@ class DevCluster:
     def __init__(self, nodes, *options):
         self.dir = tempfile.TemporaryDirectory()
         self.ports = Ports()
-        command = ["roost", "--json", "dev", "--nodes", str(nodes), "--base-port", str(self.ports.base), "--dir", self.dir.name, *options]
+        self.options = ["--nodes", str(nodes), "--base-port", str(self.ports.base), *options]
+        self.start()
+
+    def start(self):
+        command = ["roost", "--json", "dev", "--dir", self.dir.name, *self.options]
         # The variables name the other cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ROOST_")}
         self.process = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, env=environment)
@@ -40,9 +44,18 @@ class DevCluster:
         config = f"{self.dir.name}/{node + 1}/"
         return next(int(pid) for pid in pids if config in pathlib.Path(f"/proc/{pid}/cmdline").read_text())
 
-    def stop(self):
+    def rebuild(self):
+        """Replaces the cluster with a new, empty one at the same addresses."""
+        self.destroy()
+        self.dir = tempfile.TemporaryDirectory()
+        self.start()
+
+    def destroy(self):
         self.process.terminate()
         self.process.wait(PATIENCE_S)
         self.process.stdout.close()
-        self.ports.release()
         self.dir.cleanup()
+
+    def stop(self):
+        self.destroy()
+        self.ports.release()

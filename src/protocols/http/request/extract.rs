@@ -24,6 +24,7 @@ use super::fields::FieldError;
 use super::{fields, guards, syntax};
 use crate::http::HttpServer;
 use crate::http::error::ServiceError;
+use crate::http::watch::bookmarks;
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
 use crate::services::auth::blocked_error;
 use crate::services::auth::{Identified, authenticate_session, validate_idempotency_key};
@@ -32,9 +33,9 @@ pub(crate) use crate::http_server::SESSION;
 pub(crate) use crate::services::Caller;
 
 pub(crate) const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static("idempotency-key");
+pub(crate) const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 const REASON: HeaderName = HeaderName::from_static("roost-reason");
-const LAST_EVENT_ID: HeaderName = HeaderName::from_static("last-event-id");
 
 /// Extracts the znode path that follows `/v1/<collection>` in the URL.
 #[derive(Debug)]
@@ -304,16 +305,22 @@ pub(super) fn move_last_event_id(request: &mut Request) {
 #[derive(Debug)]
 pub(crate) struct LastEventId(pub(crate) Option<u64>);
 
-impl<S: Sync> FromRequestParts<S> for LastEventId {
+impl FromRequestParts<HttpServer> for LastEventId {
     type Rejection = ServiceError;
 
-    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<LastEventId, ServiceError> {
-        match header(&parts.headers, &LAST_EVENT_ID)? {
-            None | Some("") => Ok(LastEventId(None)),
-            Some(id) => id.parse().map(|zxid| LastEventId(Some(zxid))).map_err(|_| {
-                ServiceError::bad_arguments(format!("Last-Event-ID is {id:?}: expected a zxid"))
-            }),
-        }
+    async fn from_request_parts(
+        parts: &mut Parts,
+        server: &HttpServer,
+    ) -> Result<LastEventId, ServiceError> {
+        let Some(text) = header(&parts.headers, &LAST_EVENT_ID)?.filter(|text| !text.is_empty())
+        else {
+            return Ok(LastEventId(None));
+        };
+
+        let id = text.parse().map_err(|_| {
+            ServiceError::bad_arguments(format!("Last-Event-ID is {text:?}: expected a zxid"))
+        })?;
+        Ok(LastEventId(bookmarks::position(server.node(), id)))
     }
 }
 

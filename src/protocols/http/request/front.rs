@@ -26,7 +26,7 @@ use crate::http::error::{self, PermissionDenied};
 use crate::http::metrics::RouteMeter;
 use crate::http::watch::events;
 use crate::http::{HttpServer, ServiceError, console};
-use crate::http_server::{BodyBudget, authorization, check_unblocked};
+use crate::http_server::{BodyBudget, authorization, check_unblocked, forbid_caching};
 use crate::services::auth::{
     Identified, authentication_required_error, check_authenticated, identify,
 };
@@ -374,6 +374,8 @@ pub(crate) async fn fallback(server: HttpServer, request: Request) -> Response {
 /// Adds `Roost-Node` and `Roost-Cluster`, and `Roost-Zxid` unless the handler has set it.
 fn add_node_headers(server: &HttpServer, response: &mut Response) {
     let headers = response.headers_mut();
+    // `http_server` does this too, but an application can run the router without it.
+    forbid_caching(headers);
     headers.insert(NODE, HeaderValue::from(server.node().id()));
     if let Some(cluster) = cluster_header(server) {
         headers.insert(CLUSTER, cluster.clone());

@@ -4,6 +4,7 @@ mod access;
 mod api;
 mod audited;
 mod backup;
+mod browsers;
 mod checks;
 mod consumer_limits;
 mod cost;

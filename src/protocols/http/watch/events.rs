@@ -162,10 +162,8 @@ fn event_stream(
     });
 
     let mut response = answer::with_content_type(EVENT_STREAM, Body::from_stream(chunks));
-    let headers = response.headers_mut();
-    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     // Stop proxies such as nginx from buffering the events.
-    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 
@@ -179,6 +177,13 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
     *method == Method::GET
         && headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
         && headers.get(header::CACHE_CONTROL).is_some_and(is_no_cache)
+}
+
+/// Like [`is_event_source`], but excludes the libraries that only imitate a browser. Many of them
+/// pass every event to the application, whereas `EventSource` drops those without a listener. Its
+/// cache mode also adds the obsolete `Pragma` header (Fetch, 4.5).
+pub(super) fn is_standard_event_source(method: &Method, headers: &HeaderMap) -> bool {
+    headers.contains_key(header::PRAGMA) && is_event_source(method, headers)
 }
 
 /// Turns a transient error response into an event stream that ends immediately. An `EventSource`

@@ -1,6 +1,7 @@
 //! Watches znodes, as a stream of events or with long polls. The service streams share the
 //! submodules.
 
+pub(crate) mod bookmarks;
 pub(crate) mod encoding;
 pub(crate) mod events;
 pub(crate) mod staleness;
@@ -176,7 +177,7 @@ async fn open_stream(
     last_event_id: Option<u64>,
 ) -> HttpResult {
     // A reconnecting client repeats its original URL, so `Last-Event-ID` is newer than `since`.
-    let since = last_event_id.or(since);
+    let since = last_event_id.or_else(|| bookmarks::position(server.node(), since?));
     let is_from_other_cluster = headers.is_from_other_cluster(server);
     let keep_alive = headers.keep_alive();
     let staleness = match Staleness::admit(server, consistency, headers, since).await {

@@ -13,6 +13,7 @@ use serde_json::json;
 use roost_cluster::node::{Consistency, Node};
 use roost_core::types::{Error, Zxid};
 
+use super::bookmarks;
 use super::events::{
     EventSource, retry_field, stream_events, stream_events_with_notices, write_event,
 };
@@ -163,7 +164,11 @@ impl Staleness {
         let headers = self.response_headers();
         let keep_alive = self.headers.keep_alive();
         let stop = self.server.stop().clone();
-        if self.is_stale {
+        let node = self.server.node().clone();
+        let StreamHeaders { is_event_source, is_reconnecting, .. } = self.headers;
+
+        // A page's previous stream may have ended as stale, and it cannot see `Roost-Stale`.
+        if self.is_stale || is_reconnecting {
             self.write_notice(&mut preamble);
         }
 
@@ -177,7 +182,7 @@ impl Staleness {
         let mut response =
             stream_events_with_notices(preamble, source, notices.boxed(), keep_alive, stop);
         response.headers_mut().extend(headers);
-        response
+        if is_event_source { bookmarks::insert(&node, is_reconnecting, response) } else { response }
     }
 
     /// Writes a `stale` or `current` event. Neither has an ID, because the position does not move.

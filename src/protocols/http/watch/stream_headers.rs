@@ -12,9 +12,10 @@ use utoipa::IntoParams;
 
 use roost_core::limits::{STREAM_KEEP_ALIVE_MS_MIN, STREAM_SIGN_MS_MAX};
 
+use super::events::is_standard_event_source;
 use crate::http::answer::CLUSTER;
 use crate::http::cluster::format_cluster_id;
-use crate::http::request::extract::header;
+use crate::http::request::extract::{LAST_EVENT_ID, header};
 use crate::http::{HttpServer, ServiceError};
 
 const KEEP_ALIVE_MS: HeaderName = HeaderName::from_static("roost-keep-alive-ms");
@@ -30,6 +31,13 @@ pub(crate) struct StreamHeaders {
     /// cluster, the subscription starts from the current state.
     #[param(rename = "Roost-Cluster")]
     cluster: Option<String>,
+    /// Whether the client is a browser's `EventSource`, which can neither send these headers nor
+    /// read those of the response.
+    #[param(ignore)]
+    pub(super) is_event_source: bool,
+    /// Whether that `EventSource` continues an earlier stream.
+    #[param(ignore)]
+    pub(super) is_reconnecting: bool,
 }
 
 impl<S: Sync> FromRequestParts<S> for StreamHeaders {
@@ -44,7 +52,11 @@ impl<S: Sync> FromRequestParts<S> for StreamHeaders {
             .map(|ms| ms.clamp(STREAM_KEEP_ALIVE_MS_MIN, STREAM_SIGN_MS_MAX));
 
         let cluster = header(&parts.headers, &CLUSTER)?.map(str::to_owned);
-        Ok(StreamHeaders { keep_alive_ms, cluster })
+
+        let is_event_source = is_standard_event_source(&parts.method, &parts.headers);
+        let is_reconnecting =
+            is_event_source && parts.headers.get(LAST_EVENT_ID).is_some_and(|id| !id.is_empty());
+        Ok(StreamHeaders { keep_alive_ms, cluster, is_event_source, is_reconnecting })
     }
 }
 

@@ -124,7 +124,8 @@ async function attemptUntilDeadline(target, request) {
 // Browsers offer `crypto.randomUUID` only over HTTPS.
 const newIdempotencyKey = () => crypto.getRandomValues(new Uint32Array(4)).join('-');
 
-async function ask(method, path, { params, body, more } = {}) {
+/** Returns the response to a request and its JSON. Throws if the node has rejected the request. */
+async function exchange(method, path, { params, body, more } = {}) {
   const kept = login.get();
   const request = { method, headers: headers(more), body };
   if (method !== 'GET') request.headers['Idempotency-Key'] = newIdempotencyKey();
@@ -132,11 +133,13 @@ async function ask(method, path, { params, body, more } = {}) {
   const { answer, content } = await attemptUntilDeadline(url(path, params), request);
   // Another tab may have lent its login since this was sent.
   if (answer.status === 401 && !more?.Authorization && login.get() && login.get() !== kept) {
-    return ask(method, path, { params, body, more });
+    return exchange(method, path, { params, body, more });
   }
-  if (!answer.ok) throw new Refused(answer.status, content);
-  return content;
+  if (!answer.ok && answer.status !== 304) throw new Refused(answer.status, content);
+  return { answer, content };
 }
+
+const ask = async (method, path, options) => (await exchange(method, path, options)).content;
 
 function note(answer, began) {
   contact.failing = false;
@@ -155,6 +158,20 @@ export const get = (path, params) => ask('GET', path, { params });
 
 /** Reads the state of this node, which answers at once and without a majority. */
 export const read = (path, params) => get(path, { consistency: 'stale', ...params });
+
+/** Returns a function that works like `read`, but downloads a response again only if it has changed. Browsers cache none. */
+export function conditionalReader(path, params) {
+  let last;
+  return async () => {
+    const known = last;
+    const more = known?.etag ? { 'If-None-Match': known.etag } : {};
+    const { answer, content } = await exchange('GET', path, { params: { consistency: 'stale', ...params }, more });
+    if (answer.status === 304) return { ...known.content, zxid: Number(answer.headers.get('Roost-Zxid')) };
+
+    last = { etag: answer.headers.get('ETag'), content };
+    return content;
+  };
+}
 
 /** Sends a request that may change something, with a JSON body. */
 export const send = (method, path, body, { params, more } = {}) =>

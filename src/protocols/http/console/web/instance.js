@@ -1,6 +1,6 @@
 // The page of one instance: whether it receives traffic and why, and what operators can do with it.
 
-import { get, read, znodeUrl } from './api.js';
+import { conditionalReader, get, read, znodeUrl } from './api.js';
 import { pathLink } from './config-names.js';
 import { historyParts, historyView } from './instance-history.js';
 import { html, nothing } from './lib/lit-html.js';
@@ -155,6 +155,7 @@ export const instance = {
   parts(params) {
     const { name = '', ns, path } = params;
     const url = `/v1/services/${encodeURIComponent(name)}`;
+    const readService = conditionalReader(url, { namespace: ns });
 
     // The other parts wait for the latest response about the service.
     let service;
@@ -165,7 +166,7 @@ export const instance = {
 
     let sites;
     return {
-      service: () => (service = read(url, { namespace: ns }).catch(nullIfMissing)),
+      service: () => (service = readService().catch(nullIfMissing)),
       departures: () => get('/v1/departures', { service: name, namespace: ns }),
       reasons: ifListed((listed) => reasonsFor([listed])),
       registeredMs: ifListed(async (listed) => (await read(znodeUrl('znodes', listed.path))).stat.ctime_ms),

@@ -1,6 +1,6 @@
 // One service: its instances of all protocols, who follows it, and what has happened to it.
 
-import { get, read, znodeUrl } from './api.js';
+import { conditionalReader, get, read, znodeUrl } from './api.js';
 import { button } from './actions.js';
 import { pathLink } from './config-names.js';
 import { html, nothing } from './lib/lit-html.js';
@@ -307,9 +307,10 @@ export const service = {
 
   parts({ name = '', ns, tab }) {
     const url = `/v1/services/${encodeURIComponent(name)}`;
+    const readService = conditionalReader(url, { namespace: ns });
     let latest;
     const ask = () => {
-      latest = read(url, { namespace: ns }).catch((error) => {
+      latest = readService().catch((error) => {
         // It does not exist, or no longer exists.
         if (error.status === 404) return null;
         throw error;
