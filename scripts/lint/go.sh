@@ -8,7 +8,7 @@ PATH=$(realpath --canonicalize-missing --no-symlinks "${CARGO_TARGET_DIR:-target
 . scripts/clients/go/settings.sh
 command -v go >/dev/null || { echo "lint: install Go, or run scripts/clients/install.sh target/clients" >&2; exit 1; }
 
-unformatted=$(gofmt -l examples/go scripts/clients/go jepsen-like/porcupine)
+unformatted=$(gofmt -l examples/go scripts/clients/go scripts/clients/openapi jepsen-like/porcupine)
 [ -z "$unformatted" ] || { printf 'lint: run gofmt -w on these files:\n%s\n' "$unformatted" >&2; exit 1; }
 
 go vet -C examples/go ./...

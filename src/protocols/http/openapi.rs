@@ -2,10 +2,10 @@
 //! what they all share: request and response headers, the error response, and the authentication
 //! schemes.
 
+mod headers;
 mod unions;
 
 use axum::http::Method;
-use utoipa::openapi::header::Header;
 use utoipa::openapi::path::{Operation, Parameter, ParameterBuilder, ParameterIn, Paths};
 use utoipa::openapi::response::Response;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, Schema, SchemaFormat, Type};
@@ -20,6 +20,8 @@ use super::request::guards::{FENCE, accepts_fences};
 
 const PASSWORD: &str = "password";
 const TOKEN: &str = "token";
+/// What the ID of an operation ends with in its variant for namespaces.
+const IN_NAMESPACE_SUFFIX: &str = "_in";
 /// The probes, which ignore credentials.
 const PROBES: [&str; 3] = ["/healthz", "/readyz", "/v1/cluster/restart-check"];
 /// The router's syntax for a parameter that matches the rest of the URL.
@@ -55,7 +57,8 @@ pub(crate) fn base_document() -> OpenApi {
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(
             "The HTTP API of roost, a replicated service registry. docs/HTTP.md describes \
-                 the conventions that apply to all requests.",
+                 the conventions that apply to all requests. Later versions can add fields to \
+                 responses and values to enumerations, so clients must ignore unknown ones.",
         ))
         .license(Some(license))
         .build();
@@ -116,7 +119,8 @@ fn describe_binary_bodies(operation: &mut Operation) {
 pub(crate) fn in_namespace(mut paths: Paths) -> Paths {
     for (template, mut item) in std::mem::take(&mut paths.paths) {
         for (_, operation) in operations(&mut item) {
-            operation.operation_id = operation.operation_id.take().map(|id| id + "_in");
+            let id = operation.operation_id.take();
+            operation.operation_id = id.map(|id| id + IN_NAMESPACE_SUFFIX);
             let summary = operation.summary.take();
             operation.summary = summary.map(|text| format!("{} In a namespace.", text.trim_end()));
         }
@@ -165,7 +169,6 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         }
     }
 
-    let allows_stale = parameters.iter().any(|parameter| parameter.name == "consistency");
     let is_client_route = template.starts_with("/v1/")
         && !template.starts_with("/v1/cluster")
         && template != "/v1/digest";
@@ -207,18 +210,12 @@ fn complete_operation(template: &str, is_write: bool, operation: &mut Operation)
         parameters.push(string_parameter(ParameterIn::Query, FENCE, description));
     }
 
-    // Document the response headers and the error response.
-    for response in operation.responses.responses.values_mut() {
-        if let RefOr::T(response) = response {
-            add_response_headers(response, allows_stale);
-        }
-    }
-
+    // Document the error response and the response headers.
     let mut error = Response::new("The request failed. `code` and `message` contain the reason");
     let schema = Ref::from_schema_name(ErrorBody::name());
     error.content.insert("application/json".to_owned(), Content::new(Some(RefOr::Ref(schema))));
-    add_response_headers(&mut error, false);
     operation.responses.responses.insert("default".to_owned(), RefOr::T(error));
+    headers::declare(operation);
 }
 
 /// Builds an optional string parameter. utoipa makes it required if it is part of the path.
@@ -230,24 +227,4 @@ fn string_parameter(location: ParameterIn, name: &str, description: &str) -> Par
         .description(Some(description))
         .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
         .build()
-}
-
-fn add_response_headers(response: &mut Response, allows_stale: bool) {
-    let age =
-        "For stale reads only: the time since the node was last known to be up to date, in ms";
-    let common = [
-        (
-            "Roost-Zxid",
-            "The zxid of the state that the response reflects, or of the write that it confirms",
-        ),
-        ("Roost-Node", "The node that served the request"),
-    ];
-
-    for (name, description) in
-        common.into_iter().chain(allows_stale.then_some(("Roost-Age-Ms", age)))
-    {
-        let number = ObjectBuilder::new().schema_type(Type::Integer);
-        let header = Header::builder().schema(number).description(Some(description)).build();
-        response.headers.insert(name.to_owned(), header);
-    }
 }

@@ -136,6 +136,7 @@ async fn responses_match_their_schemas() {
         (&format!("PUT /v1/sessions/{id}"), "/v1/sessions/{session}"),
         ("GET /v1/services", "/v1/services"),
         ("GET /v1/services/web", "/v1/services/{name}"),
+        ("GET /v1/overview", "/v1/overview"),
         ("GET /v1/sd/prometheus?service=web,none", "/v1/sd/prometheus"),
         ("GET /v1/poll?watch=subtree:/", "/v1/poll"),
         ("GET /v1/poll?watch=subtree:/&since=0", "/v1/poll"),
@@ -152,6 +153,14 @@ async fn responses_match_their_schemas() {
         let method = request_line.split(' ').next().unwrap().to_ascii_lowercase();
         let responses = &document["paths"][template][&method]["responses"];
         let described = responses.get(response.status.to_string()).unwrap_or(&responses["default"]);
+
+        let declared = described["headers"].as_object().unwrap();
+        for name in response.headers.keys().map(|name| name.as_str()) {
+            let is_declared = declared.keys().any(|known| known.eq_ignore_ascii_case(name));
+            let is_general = name.starts_with("content-") || name == "cache-control";
+            assert!(is_declared || is_general, "{request_line} does not declare {name}");
+        }
+
         let schema = &described["content"]["application/json"]["schema"];
         assert!(schema.is_object(), "{request_line} returns {} without a schema", response.status);
 
