@@ -102,7 +102,8 @@ export class AddressCheck {
       const problem = `refuses connections, although ${addressOf({ host: loopback, port: this.#port })} accepts them`;
       this.#warn(problem, `Make the server listen on ${wildcard}`);
     } else if (now() - this.#closedSince >= START_MS) {
-      this.#warn(`has refused connections for ${START_MS / 1_000} s`, "Check the port, and the address on which the server listens");
+      const problem = `has refused connections for ${START_MS / 1_000} s`;
+      this.#warn(problem, "Check the port, and the address on which the server listens");
     } else {
       return true;
     }
