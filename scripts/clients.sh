@@ -245,6 +245,7 @@ suite() {
 limit_s=600
 [[ " ${suites[*]} " != *" released-tests:"* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" chaos:long "* ]] || limit_s=1800
+[[ " ${suites[*]} " != *" openapi "* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" applications"* ]] || limit_s=1800
 [[ " ${suites[*]} " != *" applications:long "* ]] || limit_s=7200
 export -f suite java_class_path newer install_roost_clients rust_clients
