@@ -36,7 +36,9 @@ LISTEN = """(stream, origin) => {
   const events = ((window.events ??= {})[stream] = []);
   const source = new EventSource(origin + stream);
   for (const name of ['snapshot', 'change', 'reset', 'message', 'version', 'stale', 'current', 'error']) {
-    source.addEventListener(name, ({ data, lastEventId: id }) => events.push({ name, id, data: data && JSON.parse(data) }));
+    source.addEventListener(name, ({ data, lastEventId: id }) => {
+      events.push({ name, id, data: data && JSON.parse(data) });
+    });
   }
 }"""
 FETCH = """async (url, options) => {
