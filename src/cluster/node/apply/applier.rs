@@ -285,10 +285,12 @@ impl Applier {
 
         let previous_due_ms = subscribers.next_due_ms();
         let mut may_change_view = before.mode() != tree.mode();
+        let indirect_events = subscribers.indirect_events(&before, tree, &changes);
         for change in changes {
             may_change_view |= changes_policy(&change.1, Kind::Curator);
             subscribers.notify(now_ms, tree, change);
         }
+        subscribers.notify_curator(&indirect_events, tree);
         if may_change_view {
             subscribers.notify_view_change(&before, tree);
         }

@@ -9,6 +9,7 @@
 //! | `validity` | decides when a transaction is too late to be sent |
 //! | `subscribers` | all clients to notify of changes, and the services that the changes affect |
 //! | `channels`, `withheld` | connections of protocols that respond in request order |
+//! | `failing` | finds the entries of the Curator view that change because of other providers |
 //! | `replay` | skips needless roots while a starting node replays its log |
 //! | `spread` | delays events as policies require |
 //! | `drains` | tracks which clients must be notified of each drain |
@@ -18,6 +19,7 @@ pub(super) mod applier;
 pub(super) mod channels;
 mod deadlines;
 pub(super) mod drains;
+mod failing;
 pub(super) mod outbox;
 pub(super) mod receipts;
 mod replay;

@@ -15,7 +15,7 @@ use roost_core::watch::{
 use super::channels::ChannelTable;
 use super::drains::Drains;
 use super::receipts::Receipts;
-use super::spread;
+use super::{failing, spread};
 
 /// All clients that are notified of changes, and the state that paces the deliveries.
 pub(crate) struct Subscribers {
@@ -116,9 +116,27 @@ impl Subscribers {
             return;
         }
 
-        let events = tree.curator_view_events(before, self.curator_by_default);
+        self.notify_curator(&tree.curator_view_events(before, self.curator_by_default), tree);
+    }
+
+    /// Returns what `changes`, which have led from `before` to `tree`, mean for other entries of
+    /// the Curator view than their own.
+    pub(crate) fn indirect_events(
+        &self,
+        before: &Tree,
+        tree: &Tree,
+        changes: &[AppliedTxn],
+    ) -> Vec<Event> {
+        if self.channels.watches.is_empty() {
+            return Vec::new();
+        }
+        failing::curator_events((before, tree), changes, self.curator_by_default)
+    }
+
+    /// Fires the watches on entries of the Curator view.
+    pub(crate) fn notify_curator(&mut self, events: &[Event], tree: &Tree) {
         let timing = Timing::default();
-        self.channels.fire(tree.zxid(), &events, &timing, tree, |_| ClientEvent::default());
+        self.channels.fire(tree.zxid(), events, &timing, tree, |_| ClientEvent::default());
     }
 
     /// Removes a subscriber. It still counts towards the drains that it was notified of.

@@ -589,7 +589,8 @@ impl Tree {
     }
 
     /// Returns the zxid of the last probe result that affects how the provider at `native_path` is
-    /// shown. If its own probes are failing, the results of all providers in its list matter.
+    /// shown. If its own probes are failing, the results of all providers in its list matter, and
+    /// so does every provider that comes or goes.
     fn last_probe_change(&self, native_path: &str) -> Zxid {
         let Ok(path) = ZnodePath::parse(native_path) else { return Zxid(0) };
         let probe_zxid = |path: &ZnodePath| {
@@ -598,9 +599,10 @@ impl Tree {
         };
 
         let list = path.parent_str().and_then(|list| self.get(list));
-        let siblings =
-            list.filter(|_| self.is_failing(&path)).into_iter().flat_map(|list| list.children());
-        siblings.chain([&path]).filter_map(probe_zxid).max().unwrap_or_default()
+        let list = list.filter(|_| self.is_failing(&path));
+        let siblings = list.into_iter().flat_map(|list| list.children());
+        let probes = siblings.chain([&path]).filter_map(probe_zxid);
+        probes.chain(list.map(|list| list.pzxid())).max().unwrap_or_default()
     }
 
     /// Converts the provider at `native_path` to Curator's format. Returns `None` if its data
