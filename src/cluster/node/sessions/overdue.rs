@@ -316,6 +316,12 @@ pub(super) async fn run(node: Node) {
                 let is_complete = publish(&node, term).await;
                 let interval = if is_complete { PUBLISH_INTERVAL } else { RETRY_INTERVAL };
                 tokio::time::sleep_until(started + interval).await;
+
+                // After a pause, the times are outdated. Publishing them would keep the voters from
+                // deducting the pause, if they are about to elect another leader.
+                if started.elapsed() > Duration::from_millis(COUNTED_OUTAGE_MS) {
+                    wait_for_valid_deadlines(&node).await;
+                }
             }
         };
 
@@ -324,6 +330,15 @@ pub(super) async fn run(node: Node) {
             changed = leadership.changed() => if changed.is_err() { return },
             () = leading => {}
         }
+    }
+}
+
+/// Waits for the next tick at which sessions are able to expire.
+async fn wait_for_valid_deadlines(node: &Node) {
+    let last_valid = || node.inner.applier.expiry.lock().last_valid();
+    let outdated = last_valid();
+    while last_valid() == outdated {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
