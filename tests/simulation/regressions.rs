@@ -1,17 +1,21 @@
-//! Scenarios for faults that the generator has found in how a node serves a connection.
+//! Scenarios for faults that the generator has found.
 
 use std::net::SocketAddr;
 use std::task::{Context, Poll, Waker};
 
 use futures::FutureExt;
-use roost::types::{Acl, CreateMode, Op, Perms, ZnodePath};
-use roost_client::zk_client::Connection;
-use roost_core::jute::{ConnectRequest, Create, ReadOp, Request, WriteOp};
+use roost::probe::ProbeOutcome;
+use roost::raft;
+use roost::types::{Acl, CreateMode, Data, Op, Perms, Reply, ZnodePath};
+use roost_client::zk_client::{Connection, Message};
+use roost_core::jute::{ConnectRequest, Create, PathWatch, ReadOp, Request, Response, WriteOp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::ops::{create_op, submit_ok};
 use crate::sockets::{Listeners, Protocol, Socket};
 use crate::world::{Setup, World};
+
+const EPHEMERAL: i32 = 1;
 
 fn start() -> World {
     let mut world = World::start(1, Setup { has_sockets: true, ..Setup::default() });
@@ -40,8 +44,6 @@ fn finish<T>(world: &mut World, what: &str, work: impl Future<Output = T>) -> T 
 
 #[test]
 fn a_node_that_gives_up_a_lock_holder_sends_it_no_last_reply() {
-    const EPHEMERAL: i32 = 1;
-
     let mut world = start();
     let follower = if world.leader() == Some(2) { 3 } else { 2 };
     let socket = Box::new(connect(&world, follower, Protocol::ZooKeeper));
@@ -101,4 +103,79 @@ fn a_service_stream_reports_an_error_while_an_unreadable_list_has_instances() {
 
     world.run_on(1, |node| submit_ok(node, Op::Delete { path: path(INSTANCE), version: None }));
     expect(&mut world, "event: snapshot");
+}
+
+#[test]
+fn a_curator_consumer_learns_that_failing_providers_are_enabled_when_the_last_healthy_one_leaves() {
+    const POLICY: &[u8] = br#"{"set_by":"a test","reason":"a test","pattern":"/services/**",
+        "probe":"tcp","on":"continuous","interval_ms":1000,"fall":1,"networks":["10.0.0.0/8"]}"#;
+
+    let mut world = start();
+    world.ports.set(SocketAddr::from(([10, 0, 0, 1], 2)), ProbeOutcome::Answers);
+    for (path, data) in [("/roost/policies/probe/all", POLICY), ("/services/web/providers", b"")] {
+        let path = ZnodePath::parse(path).unwrap();
+        let ops = world.node(1).unwrap().local().put_ops(&path, Data::new(data));
+        world.run_on(1, |node| submit_ok(node, Op::Multi(ops)));
+    }
+
+    let socket = Box::new(connect(&world, 1, Protocol::ZooKeeper));
+    let mut client = finish(&mut world, "both providers are registered", async {
+        let mut client = Connection::open(socket, &ConnectRequest::new(60_000)).await.unwrap();
+        for (name, port) in [("failing", 1), ("healthy", 2)] {
+            let path = format!("/services/web/providers/{name}");
+            let data = format!(r#"{{"host":"10.0.0.1","port":{port}}}"#);
+            let create = WriteOp::Create(Create::open(&path, data.as_bytes(), EPHEMERAL));
+            client.ask(&Request::Write(create)).await.unwrap().1.unwrap();
+        }
+        client
+    });
+    world.until("a probe fails", |world| world.node(1).unwrap().local().unhealthy().count() == 1);
+
+    let read = async |client: &mut Connection| {
+        let watch = PathWatch { path: "/services/web/failing".into(), watch: true };
+        let (zxid, reply) = client.ask(&Request::Read(ReadOp::GetData(watch))).await.unwrap();
+        let Ok(Response::Data(entry)) = reply else { panic!("{reply:?}") };
+        let is_disabled = str::from_utf8(&entry.data.unwrap()).unwrap().contains("enabled\":false");
+        (is_disabled, entry.stat.mzxid.0, zxid as u64)
+    };
+    finish(&mut world, "the entry is enabled", async {
+        let (is_disabled, _, read_at) = read(&mut client).await;
+        assert!(is_disabled);
+
+        client.push(&Request::Write(WriteOp::delete("/services/web/providers/healthy")));
+        let message = client.next().await.unwrap();
+        assert!(matches!(message, Message::Event { .. }), "{message:?}");
+
+        // A watch that is restored after a reconnect fires only if the entry has a newer zxid.
+        let (is_disabled, modified, _) = read(&mut client).await;
+        assert!(!is_disabled && modified > read_at);
+    });
+}
+
+#[test]
+fn a_dead_session_ends_although_each_paused_leader_wakes_before_its_successor_is_elected() {
+    let mut world = World::start(1, Setup { raft: raft::Options::default(), ..Setup::default() });
+    world.until("all nodes are ready", |world| world.ids().iter().all(|id| world.is_ready(*id)));
+
+    // Every election during a pause needs the distant node, and so outlasts the pause.
+    for near in [1, 2] {
+        world.links.set_slow(near, 3, 60_000);
+        world.links.set_slow(3, near, 60_000);
+    }
+    let open = Op::OpenSession { timeout_ms: 3_000, password: [0; 16], owner: None };
+    let Reply::Session { session, .. } = world.run_on(1, |node| submit_ok(node, open)) else {
+        panic!("the reply has a session");
+    };
+
+    // At least 1.25 s of each round count, so this is more than two timeouts and three seconds.
+    for _ in 0..8 {
+        world.pass(500);
+        world.until("there is a leader", |world| world.leader().is_some());
+        let leader = world.leader().unwrap();
+        world.pause(leader);
+        world.pass(1_000);
+        world.resume(leader, true);
+    }
+    world.pass(500);
+    assert!(world.node(1).unwrap().local().session(session).is_none());
 }

@@ -22,8 +22,8 @@ use crate::{choose_seeds, env_number, sample};
 use moments::Moment;
 use run::run;
 
-/// Short runs that together catch many of the bugs in tests/mutants.
-const QUICK_SEEDS: &[u64] = &[1000, 1002, 1064, 1010];
+/// Runs that together have every dangerous moment several times.
+const QUICK_SEEDS: &[u64] = &[23, 12, 9, 3];
 
 /// The seeds that have found a fault in roost.
 const SEEDS_THAT_FAILED: &[u64] = &[

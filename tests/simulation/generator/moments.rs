@@ -1,4 +1,4 @@
-//! The dangerous moments. A bug shows only at such a moment, so a search without one is blind to it.
+//! The dangerous moments. Some bugs show only at such a moment, so a search must have all of them.
 
 macro_rules! moments {
     ($($moment:ident: $name:literal,)*) => {

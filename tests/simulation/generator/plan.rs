@@ -78,7 +78,7 @@ impl Plan {
         ];
         let (length_ms, faults_ms, step_ms) = one_of(random, &scales);
 
-        // Any range of seeds has the same share of scripted runs.
+        // Any range of seeds has the same share of the worlds that chance would rarely produce.
         let is_scripted = seed.is_multiple_of(3);
         let (faults_ms, step_ms) =
             if is_scripted { (script::length_ms(), 10) } else { (faults_ms, step_ms) };
@@ -120,6 +120,10 @@ impl Plan {
         plan.setup.tick_ms = one_of(random, &[50, 200]);
         if is_scripted {
             plan.add_script(random);
+        } else if seed % 12 == 1 {
+            return plan.with_long_queue(random);
+        } else if seed % 12 == 5 {
+            plan.add_busy_gateway(random);
         }
 
         // A write can overtake a message only if that takes several steps.
@@ -137,13 +141,53 @@ impl Plan {
     }
 
     fn add_script(&mut self, random: &mut StdRng) {
-        self.setup.nodes = self.setup.nodes.max(3);
+        // The script is long, so its world is small.
+        self.setup.nodes = 3;
+        self.clients.retain(|(role, _)| !matches!(role, Role::Uploader | Role::Gateway));
+        self.idle_sessions = 0;
+
+        if self.level >= Feature::Guards.level() && random.random() {
+            self.stored_results = 2;
+            self.clients.push((Role::Retrier, choose_manners(random, self.step_ms)));
+        }
+
         self.before_ms = 2_000;
         self.after_ms = 2_000;
         self.scenes = script::choose_scenes(random, self.before_ms, self.setup.nodes);
         for role in [Role::ScriptedWriter, Role::ScriptedHolder, Role::ScriptedZooKeeper] {
             self.clients.push((role, choose_manners(random, self.step_ms)));
         }
+    }
+
+    /// Makes the leader's queue several seconds long, in a cluster that has to serve everyone.
+    fn with_long_queue(mut self, random: &mut StdRng) -> Plan {
+        (self.step_ms, self.before_ms, self.faults_ms, self.after_ms) = (10, 500, 30_000, 2_000);
+        self.setup = Setup { nodes: 3, ..choose_setup(random, self.step_ms, true) };
+        self.idle_sessions = 0;
+        self.schedule = Schedule {
+            kinds: vec![Kind::SlowDisk],
+            targets: vec![Target::AllNodes],
+            length_ms: 10_000..=15_000,
+            gap_ms: 100..=200,
+            overlaps: false,
+        };
+
+        let roles = [Role::Writer; 2].into_iter().chain([Role::Uploader; 15]);
+        self.clients = roles.map(|role| (role, choose_manners(random, self.step_ms))).collect();
+        self
+    }
+
+    /// Gives a gateway time to lose its sessions in a large cluster, before any fault excuses that.
+    fn add_busy_gateway(&mut self, random: &mut StdRng) {
+        self.setup.nodes = self.setup.nodes.min(3);
+        self.setup.snapshot_log_bytes = 1 << 20;
+        self.idle_sessions = 1_000;
+        self.before_ms = 15_000;
+        self.faults_ms /= 4;
+
+        self.clients.retain(|(role, _)| *role != Role::Gateway);
+        let manners = choose_manners(random, self.step_ms);
+        self.clients.push((Role::Gateway, Manners { pool_size: 8, ..manners }));
     }
 
     /// Adds services, their consumers, and an operator.
@@ -160,7 +204,7 @@ impl Plan {
             (Role::Operator, 1..=1),
             (Role::Consumer, 3..=5),
             (Role::Subscriber, 1..=2),
-            (Role::Cache, 0..=2),
+            (Role::Cache, 1..=2),
         ];
         for (role, count) in population {
             for _ in 0..random.random_range(count) {

@@ -4,8 +4,8 @@
 use roost::tree::Tree;
 use roost::types::AclId;
 
-use super::Checkers;
 use super::model::{Access, Reader, Scope, UNPARSABLE, View};
+use super::{Checkers, States};
 use crate::generator::moments::Moment;
 
 /// A consumer's copy of one scope.
@@ -20,6 +20,8 @@ pub(crate) struct Mirror {
     pub(crate) is_refused: bool,
     /// When the consumer's current connection has delivered its first position.
     pub(crate) connected_us: Option<u64>,
+    /// The cluster's zxid when the consumer last asked for the changes that it has missed.
+    pub(crate) resumed_at: u64,
     /// Whether the consumer sometimes stops reading.
     pub(crate) is_slow: bool,
     /// The zxid of its latest receipt, if it sends any.
@@ -39,8 +41,17 @@ impl Mirror {
         self.reader(tree).view(&self.scope)
     }
 
+    /// Returns whether a node may keep the change to `path` at `zxid` from a consumer that resumes.
+    /// It does if the path has a hidden znode by then, and reports only the earlier one's deletion.
+    pub(crate) fn is_withheld(&self, states: &States, path: &str, zxid: u64) -> bool {
+        let all = states.all();
+        let mut later = all.range(zxid..).take_while(|(at, _)| **at <= self.resumed_at);
+        matches!(self.scope, Scope::Znodes(..) | Scope::Providers(_))
+            && later.any(|(_, state)| self.reader(&state.tree).is_hidden(path))
+    }
+
     /// Describes how the view differs from what the user reads in `tree`, if it can read it.
-    fn difference(&self, tree: &Tree) -> Option<String> {
+    fn difference(&self, states: &States, tree: &Tree) -> Option<String> {
         // A ZooKeeper client drops what an event has outdated, and gets no events without a grant.
         let is_partial = matches!(self.scope, Scope::Folder(_));
         match self.access(tree) {
@@ -51,7 +62,10 @@ impl Mirror {
 
         let expected = self.expected(tree);
         let mut paths = self.view.keys().chain(expected.keys().filter(|_| !is_partial));
-        let path = paths.find(|path| self.view.get(*path) != expected.get(*path))?;
+        let path = paths.find(|path| {
+            self.view.get(*path) != expected.get(*path)
+                && !(expected.contains_key(*path) && self.is_withheld(states, path, tree.zxid().0))
+        })?;
         let (actual, expected) = (self.view.get(path), expected.get(path));
         let zxid = tree.zxid();
         Some(self.describe(&format!("has {path} as {actual:?} at zxid {zxid}, not {expected:?}")))
@@ -76,7 +90,7 @@ impl Checkers {
 
         // A node checks the permissions when it sends an event, which can be much later.
         let problem = if self.has_access_since(index, zxid, |access| access != Access::Denied) {
-            self.mirrors[index].difference(&self.states.at(zxid))
+            self.mirrors[index].difference(&self.states, &self.states.at(zxid))
         } else {
             Some(self.mirrors[index].describe(&format!("is served without permission at {zxid}")))
         };
@@ -103,7 +117,7 @@ impl Checkers {
             .filter(|(_, state)| {
                 state.changed.iter().any(|path| path.self_and_ancestors().any(|own| own == root))
             })
-            .find_map(|(_, state)| mirror.difference(&state.tree));
+            .find_map(|(_, state)| mirror.difference(&self.states, &state.tree));
         if let Some(problem) = problem {
             self.history.violation(format!("a stream has a gap: {problem}"));
         }
@@ -132,7 +146,8 @@ impl Checkers {
     /// Returns whether there are changes that the mirror `index` has not received yet.
     pub(crate) fn has_missed_changes(&self, index: usize) -> bool {
         let mirror = &self.mirrors[index];
-        mirror.position.is_some() && mirror.difference(&self.states.latest()).is_some()
+        mirror.position.is_some()
+            && mirror.difference(&self.states, &self.states.latest()).is_some()
     }
 
     fn count_moments_between(&mut self, index: usize, from: u64, to: u64) {
@@ -172,7 +187,7 @@ impl Checkers {
             match (mirror.access(latest), mirror.position) {
                 (Access::Denied, _) => Some(mirror.describe("has not heard that it is denied")),
                 (_, None) => Some(mirror.describe("has no view")),
-                _ => mirror.difference(latest),
+                _ => mirror.difference(&self.states, latest),
             }
         })
     }

@@ -97,9 +97,12 @@ impl<'a> Reader<'a> {
         permits(znode.acl(), self.authority, Perms::READ)
     }
 
+    pub(super) fn is_hidden(self, path: &str) -> bool {
+        self.tree.get(path).is_some_and(|znode| !self.acl_permits(znode))
+    }
+
     fn may_follow(self, path: &str) -> bool {
-        self.tree.may(self.authority, path, Right::Follow)
-            && self.tree.get(path).is_none_or(|znode| self.acl_permits(znode))
+        self.tree.may(self.authority, path, Right::Follow) && !self.is_hidden(path)
     }
 
     fn access_to_znodes(self, kind: WatchKind, path: &str) -> Access {

@@ -7,7 +7,7 @@ use super::Client;
 use super::http::Request;
 use super::session::Session;
 use super::session_roles::open_session;
-use crate::generator::instances::Instance;
+use crate::generator::instances::{Instance, Layout};
 
 pub(super) async fn run(mut client: Client) {
     let mut instances = client.plan.instances.clone();
@@ -78,7 +78,10 @@ fn choose_ops(client: &mut Client, instance: &Instance) -> Vec<Value> {
     let path = instance.path();
     let (zone, group) = (client.one_of(&["a", "b"]), client.one_of(&["blue", "green"]));
     let data = instance.data(client.one_of(&[1, 10, 50, 100]), zone, group);
-    let data = if client.chance(5) { "{}".to_owned() } else { data };
+
+    // A native list with nothing but invalid entries turns the Curator view off, without an event.
+    let is_invalid = instance.layout != Layout::Native && client.chance(8);
+    let data = if is_invalid { "{}".to_owned() } else { data };
 
     let delete = json!({ "op": "delete", "path": path });
     let mut create = json!({ "op": "create", "path": path, "data": data, "mode": "ephemeral" });

@@ -19,6 +19,14 @@ const EPHEMERAL: i32 = 1;
 const WATCHED: &str = REGISTERS[0];
 
 pub(super) async fn run(mut client: Client) {
+    // Only a calm cluster is judged by how it treats a hang-up, and the first fault comes soon.
+    if client.chance(50) {
+        let mut session = Session::open(&mut client).await;
+        if session.create_ephemeral().await.is_some() {
+            session.hang_up().await;
+        }
+    }
+
     loop {
         Session::open(&mut client).await.run().await;
         client.pause().await;

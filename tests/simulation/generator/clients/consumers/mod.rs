@@ -65,6 +65,7 @@ impl Consumer {
             position: None,
             is_refused: false,
             connected_us: None,
+            resumed_at: 0,
             is_slow,
             receipt: None,
         }));
@@ -161,6 +162,9 @@ impl Consumer {
         self.client.expect(response.status != 400, || format!("invalid: {}", response.body));
         if response.status == 403 {
             self.refuse_all(zxid);
+        }
+        for index in 0..self.mirrors.len() {
+            self.mirror(index).resumed_at = self.client.states.latest().zxid().0;
         }
         response.is_ok()
     }

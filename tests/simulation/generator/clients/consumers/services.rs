@@ -68,7 +68,7 @@ async fn follow_deltas(client: Client, services: &[&'static str]) {
     let scopes = Vec::from_iter(services.iter().map(|name| Scope::Service(name, Filter::None)));
     let mut consumer = Consumer::new(client, &scopes);
 
-    let sends_receipts = !consumer.is_slow && consumer.client.chance(35);
+    let sends_receipts = !consumer.is_slow && consumer.client.chance(50);
     let receipt_id = sends_receipts.then(|| consumer.client.random.random::<u32>());
     for index in 0..services.len() {
         consumer.mirror(index).receipt = sends_receipts.then_some(0);

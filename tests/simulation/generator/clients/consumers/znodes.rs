@@ -181,9 +181,12 @@ fn apply_change(consumer: &Consumer, transaction: &Value) {
             let item = to_item(&mirror.scope, change);
             mirror.view.insert(path.to_owned(), item)
         };
+        let follows = previous.is_none() == (change["kind"] == "created")
+            || change["kind"] == "deleted"
+                && mirror.is_withheld(&consumer.client.states, path, zxid);
         drop(mirror);
 
-        consumer.client.expect(previous.is_none() == (change["kind"] == "created"), || {
+        consumer.client.expect(follows, || {
             format!("{change} at zxid {zxid} does not follow from {previous:?}")
         });
     }

@@ -40,9 +40,10 @@ struct Cache {
 
 pub(crate) async fn run(mut client: Client) {
     let lists = [Layout::Native, Layout::Curator].map(|layout| layout.list("web"));
-    let folder = client.one_of(&["/k", "/e", &lists[0], &lists[1]]).to_owned();
+    let folder = client.one_of(&["/k", "/k", "/e", &lists[0], &lists[1]]).to_owned();
     let folder = client.choose_list().filter(|_| client.chance(50)).unwrap_or(folder);
-    let mode = client.one_of(&[Mode::OneShot, Mode::OneShot, Mode::Persistent, Mode::Recursive]);
+    let other_mode = client.one_of(&[Mode::Persistent, Mode::Recursive]);
+    let mode = if client.chance(60) { Mode::OneShot } else { other_mode };
     client.log(&format!("uses {mode:?} watches"));
 
     let consumer = Consumer::new(client, &[Scope::Folder(folder.clone())]);
@@ -64,7 +65,7 @@ pub(crate) async fn run(mut client: Client) {
 
         cache.consumer.mark_disconnected();
         cache.consumer.client.back_off().await;
-        let away_ms = cache.consumer.client.one_of(&[0, TIMEOUT_MS / 3]);
+        let away_ms = cache.consumer.client.one_of(&[0, TIMEOUT_MS / 6, TIMEOUT_MS / 3]);
         cache.consumer.client.handle.sleep_ms(away_ms).await;
     }
 }
@@ -153,7 +154,7 @@ impl Cache {
         if *is_slow && client.chance(20) {
             client.handle.sleep_ms(client.random.random_range(0..TIMEOUT_MS / 3)).await;
         }
-        (!client.chance(if client.manners.roams { 10 } else { 2 })).then_some(())
+        (!client.chance(if client.manners.roams { 20 } else { 8 })).then_some(())
     }
 
     /// Returns the request for something that the cache lacks.
