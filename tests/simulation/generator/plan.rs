@@ -20,6 +20,8 @@ use super::users::User;
 use crate::faults::{Kind, Schedule, Target};
 use crate::world::Setup;
 
+const SMALL_MAILBOX: usize = 4;
+
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) setup: Setup,
@@ -136,6 +138,11 @@ impl Plan {
         plan
     }
 
+    /// Returns how long the clients keep making changes, unless a fault is slow to end.
+    pub(super) fn length_ms(&self) -> u64 {
+        self.before_ms + self.faults_ms + self.after_ms
+    }
+
     pub(super) fn distant_node(&self) -> Option<NodeId> {
         (self.distance_ms > 0).then_some(self.setup.nodes)
     }
@@ -206,9 +213,15 @@ impl Plan {
             (Role::Subscriber, 1..=2),
             (Role::Cache, 1..=2),
         ];
+
+        // Only a small mailbox ever overflows, so it always gets slow readers.
+        let is_mailbox_small = self.setup.watch_bounds.mailbox_messages_max == SMALL_MAILBOX;
         for (role, count) in population {
-            for _ in 0..random.random_range(count) {
-                self.clients.push((role, choose_manners(random, self.step_ms)));
+            for index in 0..random.random_range(count) {
+                let manners = choose_manners(random, self.step_ms);
+                let is_stream = matches!(role, Role::Consumer | Role::Subscriber);
+                let reads_slowly = is_mailbox_small && is_stream && index == 0;
+                self.clients.push((role, Manners { reads_slowly, ..manners }));
                 if role == Role::Publisher {
                     self.add_instances(random);
                 }
@@ -243,7 +256,7 @@ fn choose_setup(random: &mut StdRng, step_ms: u64, is_large: bool) -> Setup {
         snapshot_log_bytes: snapshot_log_bytes * if is_large { 64 } else { 1 },
         watch_bounds: Bounds {
             ring_txns_max: one_of(random, &[8, bounds.ring_txns_max]),
-            mailbox_messages_max: one_of(random, &[4, bounds.mailbox_messages_max]),
+            mailbox_messages_max: one_of(random, &[SMALL_MAILBOX, bounds.mailbox_messages_max]),
             resume_events_per_step: one_of(random, &[2, bounds.resume_events_per_step]),
             ..bounds
         },
@@ -307,6 +320,7 @@ fn choose_manners(random: &mut StdRng, step_ms: u64) -> Manners {
         backoff_ms_max: one_of(random, &[100, 100, 8_000]),
         hang_up_percent: one_of(random, &[0, 0, 10]),
         roams: random.random(),
+        reads_slowly: false,
         pause_ms_max: step_ms * one_of(random, &[100, 250, 500]),
     }
 }

@@ -90,6 +90,8 @@ pub(super) struct Manners {
     pub(super) hang_up_percent: u32,
     /// Whether it also moves to other nodes without a reason.
     pub(super) roams: bool,
+    /// Whether it is a slow consumer. The others become one by chance.
+    pub(super) reads_slowly: bool,
     /// Its longest pause between two operations.
     pub(super) pause_ms_max: u64,
 }

@@ -6,6 +6,7 @@ pub(super) mod znodes;
 pub(super) mod zookeeper;
 
 use std::cell::RefMut;
+use std::ops::RangeInclusive;
 
 use rand::Rng;
 use roost::types::AclId;
@@ -18,8 +19,8 @@ use crate::generator::moments::Moment;
 
 /// How long a client waits for the next event or keep-alive, as roost's libraries do.
 const SILENCE_MS: u64 = 4_000;
-/// The longest time for which a slow reader stops reading.
-const STALL_MS_MAX: u64 = 12_000;
+/// How long a slow reader stops reading. It takes some twenty events to fill its buffers.
+const STALL_MS: RangeInclusive<u64> = 5_000..=20_000;
 /// A slow reader's socket holds only a few events, so that the node soon has to hold them back.
 const SLOW_SOCKET_BYTES: usize = 1;
 
@@ -39,7 +40,8 @@ struct Stream {
     opened: u64,
     /// When the stream was requested, if its first state has to be linearizable.
     fresh_since_us: Option<u64>,
-    has_stalled: bool,
+    /// When the consumer last resumed reading after a stall.
+    woke_us: Option<u64>,
 }
 
 struct Event {
@@ -50,7 +52,7 @@ struct Event {
 
 impl Consumer {
     fn new(mut client: Client, scopes: &[Scope]) -> Consumer {
-        let is_slow = client.chance(25);
+        let is_slow = client.chance(15) || client.manners.reads_slowly;
         let mut authority = vec![AclId::new("ip", &client.address.ip().to_string())];
         authority.extend(client.plan.has_logins.then(|| client.user.identity()));
         client.log(&format!("follows {scopes:?} as {:?}, slow: {is_slow}", client.user));
@@ -154,7 +156,7 @@ impl Consumer {
         self.client.failures = 0;
         let is_fresh = self.position().is_none() && !response.is_stale;
         let fresh_since_us = is_fresh.then_some(sent_us);
-        Some(Stream { connection, text: String::new(), opened, fresh_since_us, has_stalled: false })
+        Some(Stream { connection, text: String::new(), opened, fresh_since_us, woke_us: None })
     }
 
     /// Returns whether `response` is a success, and judges a refusal by the states since `zxid`.
@@ -200,10 +202,15 @@ impl Consumer {
 
     async fn read_chunk(&mut self, stream: &mut Stream) -> Option<()> {
         let handle = self.client.handle.clone();
-        if self.is_slow && self.client.chance(4) {
-            stream.has_stalled = true;
+        let has_caught_up =
+            stream.woke_us.is_none_or(|woke_us| woke_us + 500_000 < handle.now_us());
+        if self.is_slow && has_caught_up && self.client.chance(20) {
             self.client.log("stops reading");
-            handle.sleep_ms(self.client.random.random_range(0..=STALL_MS_MAX)).await;
+
+            // Once nothing changes any more, a stall would only prolong the run.
+            let left_ms = self.client.plan.length_ms().saturating_sub(self.client.elapsed_ms());
+            handle.sleep_ms(self.client.random.random_range(STALL_MS).min(left_ms)).await;
+            stream.woke_us = Some(handle.now_us());
         }
 
         let chunk = handle.timeout(SILENCE_MS, stream.connection.chunk()).await??;
@@ -224,7 +231,9 @@ impl Consumer {
             checkers.count("reset of a stream");
             match event.data["reason"].as_str() {
                 Some("too_old") => checkers.record(Moment::ResumeTooOld),
-                Some("skipped") if stream.has_stalled => checkers.record(Moment::SlowReaderReset),
+                Some("skipped") if stream.woke_us.is_some() => {
+                    checkers.record(Moment::SlowReaderReset)
+                }
                 _ => {}
             }
         }
