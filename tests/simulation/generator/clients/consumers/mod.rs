@@ -123,9 +123,13 @@ impl Consumer {
 
         // Now and then, the process restarts.
         if self.client.chance(5) {
-            for index in 0..self.mirrors.len() {
-                self.mirror(index).position = None;
-            }
+            self.forget_position();
+        }
+    }
+
+    fn forget_position(&self) {
+        for index in 0..self.mirrors.len() {
+            self.mirror(index).position = None;
         }
     }
 

@@ -14,6 +14,9 @@ use crate::generator::moments::Moment;
 
 /// Stays below the time in which a calm cluster has to respond.
 const POLL_WAIT_MS: u64 = 1_000;
+/// With small limits, a response has only two events. A poller that has not caught up after this
+/// many starts over with a snapshot, because it might never do so.
+const LAGGING_POLLS_MAX: u32 = 15;
 
 pub(crate) async fn run(mut client: Client) {
     let watches = choose_watches(&mut client);
@@ -101,6 +104,7 @@ async fn read_stream(consumer: &mut Consumer, url: &str) -> Option<()> {
 }
 
 async fn poll(mut consumer: Consumer, query: &str) {
+    let mut lagging_polls = 0;
     loop {
         let mut line = format!("GET /v1/poll?{query}&wait_ms={POLL_WAIT_MS}");
         if let Some(position) = consumer.position() {
@@ -119,7 +123,13 @@ async fn poll(mut consumer: Consumer, query: &str) {
         }
 
         consumer.mark_disconnected();
-        if response.is_none() || consumer.client.chance(50) {
+        let has_missed = |index: &usize| consumer.client.checkers().has_missed_changes(*index);
+        let is_lagging = response.is_some() && consumer.mirrors.iter().any(has_missed);
+        lagging_polls = if is_lagging { lagging_polls + 1 } else { 0 };
+
+        if lagging_polls > LAGGING_POLLS_MAX {
+            consumer.forget_position();
+        } else if response.is_none() || !is_lagging && consumer.client.chance(50) {
             consumer.client.pause().await;
         }
     }
