@@ -7,7 +7,7 @@ use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value, json};
 
 use roost_cluster::blocking::SMALL_MAX;
-use roost_cluster::node::reach_of;
+use roost_cluster::node::{Work, reach_of};
 use roost_core::limits::{CONSUL_VALUE_BYTES_MAX, KEY_RANGE_BYTES_MAX};
 use roost_core::tree::Tree;
 use roost_core::types::{
@@ -16,12 +16,13 @@ use roost_core::types::{
 };
 use roost_core::watch::WatchKind;
 
+use super::ConsulServer;
 use super::query_options::QueryOptions;
 use super::request::ConsulRequest;
-use super::response::{ConsulError, JSON, json as json_response};
+use super::response::{ConsulError, IndexedBody, JSON, json as json_response};
 use super::store::{self, QueryResult};
 use super::write::RawBody;
-use crate::http_server::{EncodedBody, build_response};
+use crate::http_server::{EncodedBody, build_response, work_for};
 use crate::services::ServiceError;
 
 /// The approximate size of an entry in a response without its key and value, in bytes.
@@ -98,11 +99,10 @@ async fn list(request: &ConsulRequest, names_only: bool) -> Result<Response, Con
     };
     let read = |tree: &Tree| {
         let entries = tree.consul_entries(prefix, &request.caller.authority);
-        let versions: Vec<_> = entries.iter().map(|entry| (&entry.key, entry.modified)).collect();
 
         // A query for an empty prefix returns whenever the index rises. Spring Cloud Consul polls
         // its prefixes in turn, so it would otherwise be stuck here while another one changes.
-        let content_hash = tree.has_consul_znodes(prefix, 1).then(|| hash(&versions));
+        let content_hash = tree.has_consul_znodes(prefix, 1).then(|| hash_versions(&entries));
         let (index, bytes) = (tree.consul_prefix_index(prefix), response_bytes(&entries));
         Ok(QueryResult { value: entries, index, content_hash, bytes })
     };
@@ -131,10 +131,44 @@ async fn list(request: &ConsulRequest, names_only: bool) -> Result<Response, Con
         } else {
             entries.iter().map(entry_json).collect()
         };
-        EncodedBody::new(body.to_string(), request.accepts_gzip).to_response(JSON)
+        EncodedBody::new(body.to_string(), request.accepts_gzip)
     };
+    let body = build_list(request, &entries, bytes, build).await?;
+    Ok(headers.add_to(body.to_response(JSON)))
+}
+
+/// Returns a hash that changes whenever anything in `entries` does.
+fn hash_versions(entries: &[ConsulEntry]) -> u64 {
+    let versions: Vec<_> = entries.iter().map(|entry| (&entry.key, entry.modified)).collect();
+    hash(&versions)
+}
+
+/// Runs `build` to encode `entries`, which take about `bytes`.
+///
+/// One change ends all blocking queries for a prefix, so those that have read the same entries
+/// share a large body. Each build would take a thread, and several times the body's size in memory.
+async fn build_list(
+    request: &ConsulRequest,
+    entries: &[ConsulEntry],
+    bytes: usize,
+    build: impl FnOnce() -> EncodedBody,
+) -> Result<EncodedBody, ServiceError> {
+    let ConsulServer { node, response_cache, .. } = &*request.server;
     let site = request.caller.client_network();
-    Ok(headers.add_to(build_response(&request.server.node, site, bytes, build).await?))
+    if request.options.index.is_none() || work_for(0, bytes) == Work::Short {
+        return build_response(node, site, bytes, build).await;
+    }
+
+    // The entries are already limited to what this client may read, so the key needs no identity.
+    let content_hash = hash_versions(entries);
+    let key = (request.cache_key_for(&()), content_hash);
+    if let Some(shared) = response_cache.get(key) {
+        return Ok(shared.body);
+    }
+
+    // The response gets its index from the query, not from the cache.
+    let body = build_response(node, site, bytes, build).await?;
+    Ok(response_cache.insert(key, IndexedBody { index: 0, content_hash, body }).body)
 }
 
 /// Returns `folder` if it contains anything, or else its nearest ancestor that does. As in Consul,

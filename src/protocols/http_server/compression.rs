@@ -62,7 +62,8 @@ impl EncodedBody {
 pub(super) fn gzip(text: &[u8]) -> Bytes {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
     let written = encoder.write_all(text).and_then(|()| encoder.finish());
-    written.expect("it is written to memory").into()
+    // Only the length is counted, so do not keep the spare capacity.
+    written.expect("it is written to memory").into_boxed_slice().into()
 }
 
 /// Returns whether the request's `Accept-Encoding` allows gzip.

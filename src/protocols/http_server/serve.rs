@@ -37,7 +37,10 @@ use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
 use roost_net::overload::has_left;
 use roost_net::panics::for_one_client;
-use roost_net::process::{ConnectionClass, count_budget, descriptors_max, memory_budget};
+use roost_net::process::{
+    ConnectionClass, count_budget, descriptors_max, memory_budget, memory_bytes_max,
+    usable_memory_bytes,
+};
 use roost_net::tls::{Greeting, Listener, Port, Stream};
 
 use super::abandoned::cancel_if_abandoned;
@@ -62,6 +65,9 @@ const OPERATOR_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// A client does not give up on a TLS handshake sooner than this, in µs. An earlier failure has
 /// another cause, such as a wrong certificate.
 const ABANDONED_HANDSHAKE_US_MIN: u64 = 500_000;
+/// The memory that a connection counts as if `ulimit -d` limits the node, in bytes. That limit also
+/// covers the untouched parts of its buffers, of which a waiting request has the most.
+const CONNECTION_ADDRESS_BYTES: usize = 40 << 10;
 /// The retry delay in ms if there is no capacity for a request or its response.
 const RETRY_AFTER_MS: u64 = 1_000;
 
@@ -91,7 +97,9 @@ pub(crate) struct ServerSpec {
 
 /// Returns the limit on a port's connections: `max`, or fewer if the node has little memory.
 pub(crate) fn connection_limit(max: usize) -> FairLimit {
-    FairLimit::new(count_budget(max, CONNECTION_BYTES))
+    let limits_addresses = memory_bytes_max().is_some_and(|max| usable_memory_bytes(max) < max);
+    let bytes = if limits_addresses { CONNECTION_ADDRESS_BYTES } else { CONNECTION_BYTES };
+    FairLimit::new(count_budget(max, bytes))
 }
 
 /// Builds a plain-text error response, for clients that only look at the status code.

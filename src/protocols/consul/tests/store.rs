@@ -70,6 +70,26 @@ async fn keys_are_read_in_every_form() {
 }
 
 #[tokio::test]
+async fn blocking_queries_share_a_large_list_until_it_changes() {
+    let bed = TestBed::new().await;
+    bed.set("app/large", &"x".repeat(400_000)).await;
+
+    // All of these bodies stay alive, so only a shared one has the same address twice.
+    let query = async || {
+        let response = send(&bed.router, HOST, "GET /v1/kv/app/?recurse&index=1", &[], "").await;
+        axum::body::to_bytes(response.into_body(), usize::MAX).await.unwrap()
+    };
+    let (first, second) = (query().await, query().await);
+    assert!(first.len() > 400_000);
+    assert_eq!(first.as_ptr(), second.as_ptr());
+
+    bed.set("app/new", "1").await;
+    let entries: Value = serde_json::from_slice(&query().await).unwrap();
+    assert_eq!(entries[1]["Key"], "app/new");
+    bed.node.stop().await;
+}
+
+#[tokio::test]
 async fn only_large_reads_wait_for_a_turn() {
     let bed = TestBed::new().await;
     for folder in 0..=SMALL_MAX / 100 {
