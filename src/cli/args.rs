@@ -457,8 +457,8 @@ pub enum Verb {
     /// Drain instances: stop their traffic now, and remove them at a deadline.
     ///
     /// Consumers immediately see the instance as draining, with weight 0. Stop its process when
-    /// this command returns. Overrides do not cancel a drain, and neither does a new registration
-    /// by the same process. To change the deadline, drain the instance again. You need the
+    /// this command returns. Overrides do not cancel a drain, and neither does a reconnect of
+    /// the same process. To change the deadline, drain the instance again. You need the
     /// instance's session, the `steer` permission, or permission to delete its registration.
     Drain(DrainArgs),
     /// Manage policies for protection, admission, probes, notifications and more.

@@ -84,6 +84,9 @@ pub struct DrainedClient {
     pub connection: Owner,
     /// The fingerprint of a deleted registration that the client may restore after a reconnect.
     pub removed: Option<u64>,
+    /// Whether the client itself has deleted its registration during the drain.
+    #[serde(default)]
+    pub has_deregistered: bool,
 }
 
 impl DrainedClient {

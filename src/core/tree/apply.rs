@@ -183,7 +183,7 @@ impl Tree {
             return Err(Code::NotEmpty);
         }
 
-        self.record_drained_deletion(path);
+        self.record_drained_deletion(path, client.session);
         self.unlink(path);
         Ok(Reply::Deleted)
     }

@@ -859,7 +859,11 @@ fn recreated_drained_znodes(log: &mut Generator) {
 /// Like [`recreated_drained_znodes`], in ZooKeeper sessions that do and do not reconnect first. The
 /// drain records name the first connection, which levels before 12 must ignore.
 fn drains_of_connected_sessions(log: &mut Generator) {
-    let client = DrainedClient { connection: Owner { node: 1, generation: 1 }, removed: None };
+    let client = DrainedClient {
+        connection: Owner { node: 1, generation: 1 },
+        removed: None,
+        has_deregistered: false,
+    };
 
     for (template, node) in ZNODES.iter().flat_map(|template| [(template, 1), (template, 2)]) {
         let sample = Sample::new(*template, 5);

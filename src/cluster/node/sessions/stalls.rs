@@ -21,7 +21,7 @@ pub(in crate::node) const STALL_MS_MIN: u64 = 500;
 const RETRY_MS: u64 = 2_000;
 /// If tasks wait for a thread for this many milliseconds, the node can be the reason why a client
 /// abandons its attempt.
-const THREAD_WAIT_MS_MIN: u64 = 100;
+const THREAD_WAIT_MS_MIN: u64 = 250;
 /// How long the metric shows a delay, in milliseconds. No usual scrape interval is longer.
 const GAUGE_WINDOW_MS: u64 = 60_000;
 

@@ -4,6 +4,9 @@
 //! supervisor sends the same requests when it restarts a worker, which must get traffic. The drain
 //! therefore continues only if the session has moved to another connection, and then registers the
 //! same instance that it has deleted. Any other registration ends it.
+//!
+//! If somebody else has deleted the znode, such as an operator, the drain always continues. Recipes
+//! such as `PersistentNode` restore their znode, and nothing has restarted.
 
 use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_64;
@@ -24,7 +27,7 @@ pub fn drained_client(tree: &Tree, path: &ZnodePath) -> Option<DrainedClient> {
     let restored = tree.registered_for_editing(path).filter(|_| !tree.keeps_own_data(path));
     let own_data = restored.map(|json| json.to_data());
     let removed = fingerprint(own_data.as_deref().or(znode.bytes()));
-    Some(DrainedClient { connection, removed: Some(removed) })
+    Some(DrainedClient { connection, removed: Some(removed), has_deregistered: false })
 }
 
 /// Identifies the instance that registers `data`. Curator serializes its payload anew for each
@@ -36,9 +39,9 @@ fn fingerprint(data: Option<&[u8]>) -> u64 {
 }
 
 impl Tree {
-    /// Remembers the registration at `path`, which is about to be deleted, if it is drained and its
-    /// client may be registering again after a reconnect.
-    pub(in crate::tree) fn record_drained_deletion(&mut self, path: &ZnodePath) {
+    /// Remembers the registration at `path`, which the session `by` is about to delete, if it is
+    /// drained and its client may be registering again.
+    pub(in crate::tree) fn record_drained_deletion(&mut self, path: &ZnodePath, by: SessionId) {
         if self.record_counts.drains == 0 {
             return;
         }
@@ -48,13 +51,15 @@ impl Tree {
         let Some(current) = drained_client(self, path) else { return };
 
         let removed = current.removed.filter(|_| current.connection != drained.connection);
-        if removed == drained.removed {
+        let has_deregistered = drained.has_deregistered || owner == Some(by);
+        let updated = DrainedClient { removed, has_deregistered, ..drained };
+        if updated == drained {
             return;
         }
 
         let Some(znode) = self.get(record.as_str()) else { return };
         let lifetime = znode.lifetime();
-        let data = DrainedClient { removed, ..drained }.add_to(znode.bytes().unwrap_or_default());
+        let data = updated.add_to(znode.bytes().unwrap_or_default());
         let result = self.replace_data(&record, Some(Data::new(&data)), None);
         debug_assert!(result.is_ok(), "the record exists");
 
@@ -71,6 +76,10 @@ impl Tree {
     ) {
         let Incarnation { path, owner, .. } = incarnation;
         let Some((record, drain, drained)) = self.drain_of_client(path, owner) else { return };
+
+        if !drain.is_overdue && !drained.has_deregistered {
+            return;
+        }
 
         // Right after the deadline, recipes such as `PersistentNode` restore the removed znode.
         let record_data = self.get(record.as_str()).and_then(|znode| znode.bytes());

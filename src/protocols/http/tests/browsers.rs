@@ -1,26 +1,45 @@
 //! What browsers need from the API. `scripts/clients.sh browser` tests the same in Chromium.
 
 use axum::body::BodyDataStream;
+use futures::StreamExt;
 
-use super::{TestApi, next_event};
+use super::TestApi;
 
 const WATCH: &str = "GET /v1/children/?watch=true";
-const EVENT_SOURCE: [(&str, &str); 3] =
-    [("accept", "text/event-stream"), ("cache-control", "no-cache"), ("pragma", "no-cache")];
+const EVENT_SOURCE: [(&str, &str); 4] = [
+    ("accept", "text/event-stream"),
+    ("cache-control", "no-cache"),
+    ("pragma", "no-cache"),
+    ("user-agent", "Mozilla/5.0"),
+];
 
 async fn open(api: &TestApi, request: &str, headers: &[(&str, &str)]) -> BodyDataStream {
     api.send_streaming(request, headers, "").await.into_body().into_data_stream()
 }
 
 /// Checks the names of the first events of `stream`, and returns the ID of the last of them.
+/// An ID without an event goes by the name `bookmark`.
 async fn expect_events(stream: &mut BodyDataStream, names: &[&str]) -> Option<u64> {
     let mut buffer = String::new();
     let mut last_id = None;
-    for name in names {
-        let (kind, id, _) = next_event(stream, &mut buffer).await;
-        assert_eq!(kind, *name);
-        last_id = id;
+    let mut names = names.iter();
+
+    while names.len() > 0 {
+        let Some((text, rest)) = buffer.split_once("\n\n") else {
+            let chunk = stream.next().await.expect("the stream continues").unwrap();
+            buffer.push_str(std::str::from_utf8(&chunk).unwrap());
+            continue;
+        };
+
+        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
+        if field("event: ").or(field("id: ")).is_some() {
+            assert_eq!(field("event: ").unwrap_or("bookmark"), *names.next().unwrap());
+            assert_eq!(field("event: ").is_some(), field("data: ").is_some(), "{text}");
+            last_id = field("id: ").map(|id| id.parse().unwrap());
+        }
+        buffer = rest.to_owned();
     }
+
     assert_eq!(buffer, "");
     last_id
 }
@@ -53,6 +72,16 @@ async fn a_bookmark_resumes_a_stream_like_its_zxid() {
         let request = format!("GET /v1/watch?watch=children:/&{parameter}={bookmark}");
         assert_eq!(expect_events(&mut open(&api, &request, &[]).await, &["change"]).await, zxid);
     }
+}
+
+#[tokio::test]
+async fn a_bookmark_that_was_rounded_to_a_javascript_number_is_not_decoded() {
+    let api = TestApi::new().await;
+    let mut first = open(&api, WATCH, &EVENT_SOURCE).await;
+    let bookmark = expect_events(&mut first, &["snapshot", "bookmark"]).await.unwrap();
+
+    let rounded = bookmark / 1_000 * 1_000;
+    assert_eq!(crate::http::watch::bookmarks::position(&api.node, rounded), Some(rounded));
 }
 
 #[tokio::test]

@@ -1,12 +1,12 @@
 //! Keeps a browser's `EventSource` from resuming at a zxid of another cluster.
 //!
 //! `EventSource` cannot send `Roost-Cluster`. All it sends back is the last event ID, and the IDs
-//! of ordinary events have to stay zxids. A browser therefore gets a `bookmark` event after each of
-//! them, which a page never sees unless it listens for it.
+//! of ordinary events have to stay zxids. After each of them, a browser therefore gets a
+//! *bookmark*: another ID without an event, which no page or library has to handle.
 //!
-//! A bookmark's ID is the zxid, XORed with 63 random bits of the cluster's ID, and with the highest
-//! bit set. Another cluster decodes it to a zxid that it knows nothing about, and an older node
-//! takes it for one that it has not reached. Both respond with a reset.
+//! A bookmark is the zxid, XORed with 62 random bits of the cluster's ID, between two set bits.
+//! Another cluster decodes it to a zxid that it knows nothing about, and an older node takes it for
+//! one that it has not reached. Both respond with a reset.
 
 use axum::body::Body;
 use axum::response::Response;
@@ -16,24 +16,25 @@ use roost_cluster::node::Node;
 
 use super::events::append_fmt;
 
-/// The bit that tells a bookmark from a zxid, which always fits in an `i64`.
-const BOOKMARK_BIT: u64 = 1 << 63;
+/// The bits that mark a bookmark. No zxid has the highest one. The lowest one is lost if a page
+/// rounds the bookmark to a JavaScript number, which must then not decode to a nearby zxid.
+const BOOKMARK_BITS: u64 = (1 << 63) | 1;
 /// Stands in for the zxid of a client that has none yet.
-const NO_POSITION: u64 = !BOOKMARK_BIT;
+const NO_POSITION: u64 = !BOOKMARK_BITS >> 1;
 
 /// Returns the bits that turn a zxid into a bookmark, and back.
 fn mask(node: &Node) -> u64 {
     let random = node.cluster_id().unwrap_or_default() >> u64::BITS;
-    random as u64 | BOOKMARK_BIT
+    random as u64 | BOOKMARK_BITS
 }
 
 /// Returns the zxid after which a client resumes with the event ID `id`, or `None` if it has to
 /// start from the beginning.
 pub(crate) fn position(node: &Node, id: u64) -> Option<u64> {
-    if id & BOOKMARK_BIT == 0 {
+    if id & BOOKMARK_BITS != BOOKMARK_BITS {
         return Some(id);
     }
-    Some(id ^ mask(node)).filter(|zxid| *zxid != NO_POSITION)
+    Some((id ^ mask(node)) >> 1).filter(|zxid| *zxid != NO_POSITION)
 }
 
 /// Adds bookmarks to the event stream in `response`. `has_id` says whether the client already has
@@ -81,9 +82,8 @@ impl BookmarkWriter {
         } else if line == b"\n"
             && let Some(zxid) = self.pending.take()
         {
-            // Some browsers ignore the ID of an event without data.
-            let id = zxid ^ self.mask;
-            append_fmt(out, format_args!("id: {id}\nevent: bookmark\ndata: {{}}\n\n"));
+            let id = (zxid << 1) ^ self.mask;
+            append_fmt(out, format_args!("id: {id}\n\n"));
             self.has_id = true;
         }
     }
@@ -94,13 +94,13 @@ mod tests {
     use super::*;
 
     fn rewrite(has_id: bool, chunks: &[&str]) -> String {
-        let mut writer = BookmarkWriter::new(BOOKMARK_BIT, has_id);
+        let mut writer = BookmarkWriter::new(BOOKMARK_BITS, has_id);
         let text = chunks.iter().flat_map(|chunk| writer.rewrite(chunk.as_bytes())).collect();
         String::from_utf8(text).unwrap()
     }
 
     fn bookmark(zxid: u64) -> String {
-        format!("id: {}\nevent: bookmark\ndata: {{}}\n\n", zxid | BOOKMARK_BIT)
+        format!("id: {}\n\n", (zxid << 1) | BOOKMARK_BITS)
     }
 
     #[test]

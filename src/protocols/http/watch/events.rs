@@ -181,9 +181,12 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
 
 /// Like [`is_event_source`], but excludes the libraries that only imitate a browser. Many of them
 /// pass every event to the application, whereas `EventSource` drops those without a listener. Its
-/// cache mode also adds the obsolete `Pragma` header (Fetch, 4.5).
+/// cache mode also adds the obsolete `Pragma` header (Fetch, 4.5). So does `fetch` in Node.js, but
+/// only browsers call themselves Mozilla.
 pub(super) fn is_standard_event_source(method: &Method, headers: &HeaderMap) -> bool {
-    headers.contains_key(header::PRAGMA) && is_event_source(method, headers)
+    let agent = headers.get(header::USER_AGENT);
+    let is_browser = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
+    is_browser && headers.contains_key(header::PRAGMA) && is_event_source(method, headers)
 }
 
 /// Turns a transient error response into an event stream that ends immediately. An `EventSource`

@@ -51,6 +51,12 @@ fn is_drained_after(level: FeatureLevel, (at, template): (&str, &str), steps: &s
             }
             "delete" => {
                 let op = Op::Delete { path: instance.clone(), version: None };
+                let owner = tree.session(session).unwrap().owner();
+                let txn = Txn { owner, ..Txn::new(session, Vec::new(), op) };
+                tree.apply(TxnTime { wall_ms: 0, cluster_ms: now_ms }, &txn);
+            }
+            "operator-deletes" => {
+                let op = Op::Delete { path: instance.clone(), version: None };
                 apply(&mut tree, now_ms, op).unwrap();
             }
             "create" => register(&mut tree, session, &instance, &data("1")),
@@ -102,6 +108,15 @@ fn a_drain_survives_a_reconnect_and_keeps_its_deadline() {
             // The last step fails unless the deadline has removed the znode.
             "reconnect delete create deadline create hour",
         ] {
+            assert!(is_drained_after(FEATURE_LEVEL_MAX, layout, steps), "{layout:?}: {steps}");
+        }
+    }
+}
+
+#[test]
+fn an_instance_that_restores_what_an_operator_has_deleted_stays_drained() {
+    for layout in LAYOUTS {
+        for steps in ["operator-deletes create", "reconnect operator-deletes create"] {
             assert!(is_drained_after(FEATURE_LEVEL_MAX, layout, steps), "{layout:?}: {steps}");
         }
     }
