@@ -9,7 +9,6 @@ from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.protocol.states import KazooState
-
 from suite import HTTP_ADDRESSES, PATIENCE_S, EnsembleTest, main, wait_for
 
 SPRING_PAYLOAD = "org.springframework.cloud.zookeeper.discovery.ZookeeperInstance"
