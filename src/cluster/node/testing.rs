@@ -1,6 +1,6 @@
 //! Test helpers: in-memory nodes, requests that race with the next write, and tree fixtures.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,16 +26,10 @@ use crate::storage::{
     self, Disk, Log, MemoryDisk, MemoryDisks, SnapshotStore, WalHandle, spawn_writer,
 };
 
+pub use crate::raft::testing::{STATE_OBSERVER, StateObserver};
 pub use crate::timing::testing::set_safeguards;
 
-/// A function that is called with the state after a transaction, and with its outcome.
-pub type StateObserver = Box<dyn Fn(&Tree, &Outcome)>;
-
 thread_local! {
-    /// Sees every transaction that a node on this thread applies. A node publishes its state only
-    /// after a whole log entry.
-    pub static STATE_OBSERVER: RefCell<Option<StateObserver>> = const { RefCell::new(None) };
-
     /// The feature level beyond which the leaders on this thread do not raise their cluster, as if
     /// a member still ran an older version.
     pub static FEATURE_LEVEL_LIMIT: Cell<FeatureLevel> = const { Cell::new(FeatureLevel::MAX) };

@@ -29,6 +29,8 @@ mod runtime;
 mod slow_disk;
 mod snapshot;
 mod state_machine;
+#[cfg(any(test, feature = "testing"))]
+pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod typ;

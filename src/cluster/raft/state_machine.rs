@@ -152,7 +152,7 @@ impl StateMachine {
             let apply = |mut txn| {
                 let outcome = apply_txn(&mut self.tree, term, time, &mut txn);
                 #[cfg(any(test, feature = "testing"))]
-                crate::node::testing::STATE_OBSERVER.with_borrow(|observer| {
+                super::testing::STATE_OBSERVER.with_borrow(|observer| {
                     observer.iter().for_each(|observe| observe(&self.tree, &outcome));
                 });
                 (txn, outcome)

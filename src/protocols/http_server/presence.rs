@@ -94,7 +94,7 @@ impl Presence {
     /// Records that the node has just confirmed a heartbeat of `session` that it read at `read_us`.
     ///
     /// If an overloaded node has kept that heartbeat waiting behind others for half of the timeout,
-    /// this can delay expiry. Shorter rounds endanger no session, and are usual for punctual clients.
+    /// this can delay expiry. Shorter rounds endanger no session, and punctual clients have them.
     pub(crate) fn record_confirmation(&self, node: &Node, session: SessionId, read_us: u64) {
         let wait_ms = self.0.lock().round.record(session, read_us..node.now_micros());
 

@@ -37,8 +37,8 @@ pub(crate) struct Stalls {
     log_throttle: LogThrottle,
 }
 
-/// Returns the start of a wait that began at `start_ms`, or that of the `earlier` period if a client
-/// may merely have paused between the two.
+/// Returns the start of a wait that began at `start_ms`, or that of the `earlier` period if a
+/// client may merely have paused between the two.
 fn joined_start_ms(earlier_ms: Option<&Range<u64>>, start_ms: u64) -> u64 {
     match earlier_ms {
         Some(earlier_ms) if start_ms <= earlier_ms.end + RETRY_MS => start_ms.min(earlier_ms.start),
