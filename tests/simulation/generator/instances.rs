@@ -42,7 +42,7 @@ impl Layout {
     }
 }
 
-/// An instance that a publisher registers again and again. No other one has its address.
+/// An instance that a publisher registers repeatedly. No other one has its address.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Instance {
     pub(super) service: &'static str,
