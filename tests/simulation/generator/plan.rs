@@ -120,16 +120,19 @@ impl Plan {
                 vec![Kind::SlowDisk, Kind::SlowDisk, Kind::Latency, Kind::Backlog];
         }
         plan.setup.tick_ms = one_of(random, &[50, 200]);
+        let has_busy_gateway = seed % 12 == 5;
         if is_scripted {
             plan.add_script(random);
         } else if seed % 12 == 1 {
             return plan.with_long_queue(random);
-        } else if seed % 12 == 5 {
+        } else if has_busy_gateway {
             plan.add_busy_gateway(random);
         }
 
-        // A write can overtake a message only if that takes several steps.
-        if plan.setup.nodes >= 3 && step_ms <= 10 && random.random_ratio(2, 3) {
+        // A write can overtake a message only if that takes several steps. A gateway has fewer
+        // sessions then.
+        let may_be_distant = plan.setup.nodes >= 3 && step_ms <= 10 && !has_busy_gateway;
+        if may_be_distant && random.random_ratio(2, 3) {
             plan.distance_ms = 5 * step_ms;
         }
         if random.random_ratio(3, 4) {

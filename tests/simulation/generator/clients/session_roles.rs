@@ -146,9 +146,11 @@ pub(super) async fn renew_many(mut client: Client) {
     // Its rounds are too long to promise it anything during a fault.
     client.manners.backoff_ms_max = 1_000;
 
-    // A heartbeat takes up to six steps, so a healthy cluster serves a round in half a timeout.
+    // A healthy cluster serves a round in half a timeout. That must also hold if every heartbeat
+    // is late and needs the leader, or the rounds would never catch up after a fault.
+    let heartbeat_ms = 6 * client.plan.step_ms.max(5) + 2 * client.plan.distance_ms;
     let timeout_ms = client.choose_timeout_ms();
-    let count = timeout_ms / (12 * client.plan.step_ms.max(5));
+    let count = timeout_ms / (2 * heartbeat_ms);
 
     let mut sessions: VecDeque<Session> = VecDeque::new();
     loop {
