@@ -37,7 +37,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -150,7 +150,7 @@ def run(deployment: Deployment) -> Iterator[Report]:
         yield from run_clients(cluster, deployment)
 
 
-def run_clients(cluster: Cluster, deployment: Deployment) -> Iterator[Report]:
+def run_clients(cluster: Cluster, deployment: Deployment) -> Generator[Report, None, None]:
     """Yields the report of each phase, up to the first one that does not complete."""
     command = [str(deployment.generator), "--json", "bench", "deploy", "--step", f"--protocol={deployment.protocol}"]
     command += [f"--providers={deployment.providers}", f"--service-size={deployment.service_size}", *deployment.options]
