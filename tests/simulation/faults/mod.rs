@@ -36,6 +36,8 @@ pub(crate) struct Schedule {
     pub(crate) gap_ms: RangeInclusive<u64>,
     /// Whether the gap begins with the previous fault, instead of after it.
     pub(crate) overlaps: bool,
+    /// How strong a fault is, from 1 to 100.
+    pub(crate) strength: RangeInclusive<u64>,
 }
 
 /// Injects the faults of one run.
@@ -112,7 +114,7 @@ impl Faults {
         let gap_us = 1_000 * self.random.random_range(self.schedule.gap_ms.clone());
         self.next_us = world.now_us + gap_us + if self.schedule.overlaps { 0 } else { length_us };
 
-        let strength = self.random.random_range(1..=100);
+        let strength = self.random.random_range(self.schedule.strength.clone());
         for node in self.choose_victims(world, kind) {
             let peer = *world.ids().choose(&mut self.random).expect("there are nodes");
             let fault = Fault { kind, node, peer, strength };

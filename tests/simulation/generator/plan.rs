@@ -180,6 +180,7 @@ impl Plan {
             length_ms: 10_000..=15_000,
             gap_ms: 100..=200,
             overlaps: false,
+            strength: 70..=100,
         };
 
         let roles = [Role::Writer; 2].into_iter().chain([Role::Uploader; 15]);
@@ -195,9 +196,12 @@ impl Plan {
         self.before_ms = 15_000;
         self.faults_ms /= 4;
 
+        // A node only delays the heartbeats of a connection that has been idle for a while, and
+        // then until its next tick.
+        self.setup.tick_ms = 200;
         self.clients.retain(|(role, _)| *role != Role::Gateway);
         let manners = choose_manners(random, self.step_ms);
-        self.clients.push((Role::Gateway, Manners { pool_size: 8, ..manners }));
+        self.clients.push((Role::Gateway, Manners { pool_size: 16, ..manners }));
     }
 
     /// Adds services, their consumers, and an operator.
@@ -287,6 +291,7 @@ fn choose_schedule(random: &mut StdRng, length_ms: RangeInclusive<u64>) -> Sched
         length_ms,
         gap_ms,
         overlaps,
+        strength: 1..=100,
     }
 }
 

@@ -35,6 +35,7 @@ fn schedule() -> Schedule {
         length_ms: 50..=2_500,
         gap_ms: 50..=1_200,
         overlaps: true,
+        strength: 1..=100,
     }
 }
 
