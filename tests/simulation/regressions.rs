@@ -6,7 +6,7 @@ use std::task::{Context, Poll, Waker};
 use futures::FutureExt;
 use roost::probe::ProbeOutcome;
 use roost::raft;
-use roost::types::{Acl, CreateMode, Data, Op, Perms, Reply, ZnodePath};
+use roost::types::{Acl, CreateMode, Data, FEATURE_LEVEL_MAX, Op, Perms, Reply, ZnodePath};
 use roost_client::zk_client::{Connection, Message};
 use roost_core::jute::{ConnectRequest, Create, PathWatch, ReadOp, Request, Response, WriteOp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -150,6 +150,44 @@ fn a_curator_consumer_learns_that_failing_providers_are_enabled_when_the_last_he
         let (is_disabled, modified, _) = read(&mut client).await;
         assert!(!is_disabled && modified > read_at);
     });
+}
+
+#[test]
+fn a_curator_consumer_learns_that_the_last_valid_provider_has_left() {
+    const LIST: &str = "/services/web/providers";
+    const PROVIDER: &str = "/services/web/providers/valid";
+    let delete = |path| Op::Delete { path: ZnodePath::parse(path).unwrap(), version: None };
+    let invalid = create_op("/services/web/providers/invalid", b"{}", CreateMode::Persistent);
+
+    for (mode, removal) in [
+        (CreateMode::Folder, vec![invalid.clone(), delete(PROVIDER)]),
+        (CreateMode::Persistent, vec![invalid, delete(PROVIDER)]),
+        (CreateMode::Folder, vec![delete(PROVIDER), delete(LIST)]),
+    ] {
+        let mut world = start();
+        let creations = vec![
+            create_op("/services", b"", CreateMode::Persistent),
+            create_op("/services/web", b"", CreateMode::Persistent),
+            create_op(LIST, b"", mode),
+            create_op(PROVIDER, br#"{"host":"10.0.0.1","port":1}"#, CreateMode::Persistent),
+        ];
+        world.until("the feature level is raised", |world| {
+            world.node(1).unwrap().local().feature_level() == FEATURE_LEVEL_MAX
+        });
+        world.run_on(1, |node| submit_ok(node, Op::Multi(creations)));
+
+        let socket = Box::new(connect(&world, 1, Protocol::ZooKeeper));
+        let mut client = finish(&mut world, "the consumer has read the provider", async {
+            let mut client = Connection::open(socket, &ConnectRequest::new(60_000)).await.unwrap();
+            let watch = PathWatch { path: "/services/web/valid".into(), watch: true };
+            client.ask(&Request::Read(ReadOp::GetData(watch))).await.unwrap().1.unwrap();
+            client
+        });
+
+        world.run_on(1, |node| submit_ok(node, Op::Multi(removal)));
+        let message = finish(&mut world, "the watch fires", client.next()).unwrap();
+        assert!(matches!(message, Message::Event { .. }), "{mode:?}: {message:?}");
+    }
 }
 
 #[test]

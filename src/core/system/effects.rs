@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::json_text::unescape;
-use crate::types::{PathError, ZnodePath, escape_name};
+use crate::types::{PathError, ZnodePath};
 
 /// The parent znode of the records that track the effects of overrides, each named after the path
 /// of the affected znode.
@@ -74,11 +74,37 @@ pub fn set_at_pointer(json: &mut Value, pointer: &str, value: Value) {
     }
 }
 
+/// A record that can only be an [`Effect::Patched`].
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PatchedRecord {
+    shown: BTreeMap<String, Value>,
+    before: BTreeMap<String, Value>,
+    by: BTreeMap<String, String>,
+}
+
 impl Effect {
+    /// Decodes a record from the data of its znode. Returns `None` if the data is invalid.
+    pub fn read(data: &[u8]) -> Option<Effect> {
+        // serde copies all of the input before it tries the variants of an untagged enum, and each
+        // drain reads its record a dozen times.
+        match serde_json::from_slice(data) {
+            Ok(PatchedRecord { shown, before, by }) => {
+                Some(Effect::Patched(Patched { shown, before, by }))
+            }
+            Err(_) => serde_json::from_slice(data).ok(),
+        }
+    }
+
+    /// Encodes the record as the data of its znode.
+    pub fn to_data(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("JSON, texts and numbers always encode")
+    }
+
     /// Returns the path of the effect record for the znode at `target`. Fails if the path would be
     /// too long.
     pub fn record_path(target: &ZnodePath) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{EFFECTS}/{}", escape_name(target.as_str())))
+        super::record_path(EFFECTS, target)
     }
 
     /// Returns the path of the znode that the effect at `record` describes.

@@ -16,6 +16,7 @@ mod suspects;
 mod tombstones;
 
 use crate::registry::HealthRecord;
+use crate::types::{PathError, ZnodePath, escape_name};
 
 pub use crate::policy::pointer_to;
 pub use backup::{BACKUP, LastBackup};
@@ -52,7 +53,14 @@ macro_rules! notes {
     };
 }
 
-notes!(Drain, Effect, HealthRecord, IncidentRecord, LastBackup, Loss, Remark, Suspect);
+notes!(Drain, HealthRecord, IncidentRecord, LastBackup, Loss, Remark, Suspect);
+
+/// Returns the path of the record in the folder `parent` that is named after `target`.
+fn record_path(parent: &str, target: &ZnodePath) -> Result<ZnodePath, PathError> {
+    let mut path = String::with_capacity(parent.len() + 2 * target.as_str().len());
+    path.extend([parent, "/"].into_iter().chain(escape_name(target.as_str())));
+    ZnodePath::parse(&path)
+}
 
 /// Returns whether `path` belongs to a record that the registry creates automatically. Losing a
 /// rack can produce thousands of them.

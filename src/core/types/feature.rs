@@ -251,6 +251,11 @@ table! {
         /// A drain ends if its ZooKeeper session deletes the znode and creates it again, unless it
         /// has reconnected and registers the same instance.
         RestartsInSessions = 12,
+        /// A service keeps its Curator view whatever its providers contain, if roost has created
+        /// their directory.
+        StableCuratorView = 12,
+        /// A node asks the members about all of its waiting drains in one call.
+        SharedDrainQueries = 12,
     }
 
     /// Returns the feature level that activates the feature.

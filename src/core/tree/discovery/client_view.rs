@@ -176,19 +176,39 @@ impl Tree {
             } else {
                 (EventKind::Deleted, before)
             };
-            let Some(list) = shown_in.get(&native_list_path(service.as_str())) else { continue };
-
-            for provider in list.children() {
-                // An instance that a Curator client has registered under the same id stays.
-                let Ok(path) = service.child(provider.name()) else { continue };
-                if let Some(znode) = shown_in.get(provider.as_str())
-                    && self.get(path.as_str()).is_none()
-                {
-                    events.push(Event { path, ..shown_in.build_event(kind, provider, znode) });
-                }
-            }
+            events.extend(self.entry_events(service.as_str(), kind, shown_in));
         }
         events
+    }
+
+    /// Returns a deletion for each entry that the Curator view of `service` had in `before`, if the
+    /// service has stopped being a native one since. That happens if its directories are deleted
+    /// together with its providers, or if only foreign entries remain.
+    pub fn former_provider_events(
+        &self,
+        before: &Tree,
+        service: &str,
+        by_default: bool,
+    ) -> Vec<Event> {
+        let has_ended = before.has_curator_view(service, by_default)
+            && !self.is_native_service(service)
+            && before.is_native_service(service);
+        if has_ended { self.entry_events(service, EventKind::Deleted, before) } else { Vec::new() }
+    }
+
+    /// Returns an event of `kind` at the Curator path of each provider that `service` has in the
+    /// state `shown_in`.
+    fn entry_events(&self, service: &str, kind: EventKind, shown_in: &Tree) -> Vec<Event> {
+        let list = shown_in.get(&native_list_path(service));
+        let events = list.into_iter().flat_map(|list| list.children()).filter_map(|provider| {
+            let path = ZnodePath::parse(&format!("{service}/{}", provider.name())).ok()?;
+            let znode = shown_in.get(provider.as_str())?;
+
+            // An instance that a Curator client has registered under the same id stays.
+            let is_shown = self.get(path.as_str()).is_none();
+            is_shown.then(|| Event { path, ..shown_in.build_event(kind, provider, znode) })
+        });
+        events.collect()
     }
 
     /// Returns what a client with `authority` sees at `path`. Fails like [`Tree::readable`].
@@ -391,9 +411,17 @@ impl Tree {
     }
 
     /// Returns whether the directories of `service` belong to roost's native layout. That is the
-    /// case if a valid provider is found, or if the directories exist and contain nothing foreign.
+    /// case if roost has created `providers`, if a valid provider is found, or if the directories
+    /// exist and contain nothing foreign.
     fn is_native_service(&self, service: &str) -> bool {
         let [providers, consumers, metadata] = self.directories(service);
+
+        // One invalid entry must not take the view away from the consumers of a real service.
+        let is_generated = |list: &Arc<Znode>| matches!(list.lifetime, Lifetime::Folder { .. });
+        if self.has(Feature::StableCuratorView) && providers.is_some_and(is_generated) {
+            return true;
+        }
+
         let is_provider = |(path, znode): (&ZnodePath, &Znode)| {
             self.provider_for_curator(path.as_str(), znode).is_some()
         };

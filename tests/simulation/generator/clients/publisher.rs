@@ -1,6 +1,7 @@
 //! A client that registers, changes and removes instances in several services and layouts.
 
 use roost::probe::ProbeOutcome;
+use roost::types::FEATURE_LEVEL_MAX;
 use serde_json::{Value, json};
 
 use super::Client;
@@ -60,6 +61,12 @@ fn choose_change(client: &mut Client, instances: &[Instance]) -> Request {
     let entries = client.states.latest().get(&list).map(|list| list.num_children());
 
     match entries {
+        // Registering creates the list as roost's own.
+        None if instance.layout == Layout::Native => {
+            let Instance { service, address, .. } = instance;
+            let body = json!({ "id": address, "host": address.ip(), "port": address.port() });
+            Request::new(format!("POST /v1/services/{service}/providers"), body)
+        }
         None => Request::new(format!("POST /v1/znodes{list}?parents=true"), ""),
         Some(0) if client.chance(15) => Request::new(format!("DELETE /v1/znodes{list}"), ""),
         Some(_) => {
@@ -79,8 +86,9 @@ fn choose_ops(client: &mut Client, instance: &Instance) -> Vec<Value> {
     let (zone, group) = (client.one_of(&["a", "b"]), client.one_of(&["blue", "green"]));
     let data = instance.data(client.one_of(&[1, 10, 50, 100]), zone, group);
 
-    // A native list with nothing but invalid entries turns the Curator view off, without an event.
-    let is_invalid = instance.layout != Layout::Native && client.chance(8);
+    // At earlier levels, a native list with nothing but invalid entries has no Curator view.
+    let has_stable_view = client.plan.level == FEATURE_LEVEL_MAX;
+    let is_invalid = (instance.layout != Layout::Native || has_stable_view) && client.chance(8);
     let data = if is_invalid { "{}".to_owned() } else { data };
 
     let delete = json!({ "op": "delete", "path": path });
