@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use roost::identity::superuser;
-use roost::node::{Channel, Delivery, DrainRequest, Inbox, Node, Subscription};
+use roost::node::{ActiveDrain, Channel, Delivery, DrainRequest, Inbox, Node, Subscription};
 use roost::types::{AclId, CreateMode, Data, Op, SessionId, Txn};
 use roost::watch::{Filter, WatchKind, WatchMode};
 
@@ -115,6 +116,29 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
     cluster.crash(3, 0).await;
     let progress = nodes[0].instances().drain_progress(&draining).await;
     assert_eq!((progress.notified, progress.unknown), (2, vec![3]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn drains_that_ask_together_each_get_their_own_progress() {
+    let cluster = Cluster::start(3, Setup { seed: 93, ..Setup::default() }).await;
+    register_provider(&cluster).await;
+    let node = cluster.node(1);
+    let _lagging = [subscriber(&cluster.node(2)).await, subscriber(&cluster.node(3)).await];
+    let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+    cluster.settled().await;
+    cluster.crash(3, 0).await;
+
+    // Together, these are too large for one call.
+    let untracked =
+        ActiveDrain { path: path(&format!("/{}", "x".repeat(1_000))), ..draining.clone() };
+    let drains = Vec::from_iter([draining, untracked].into_iter().cycle().take(300));
+    let results = join_all(drains.iter().map(|it| node.instances().drain_consumers(it))).await;
+
+    for (index, (progress, unconnected)) in results.into_iter().enumerate() {
+        let expected = if index % 2 == 0 { (1, vec![3]) } else { (0, vec![1, 2, 3]) };
+        assert_eq!((progress.lagging, progress.unknown), expected, "drain {index}");
+        assert_eq!(unconnected.unknown, [3]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -272,6 +272,7 @@ struct Inner {
     sessions: SessionsState,
     watching: SubscriptionBudget,
     polls: Mutex<watching::unconnected::RecentPolls>,
+    drain_queries: Mutex<instances::overrides::drain_queries::DrainQueries>,
     monitoring: MonitoringState,
 
     /// Requests that a test has queued to be submitted just ahead of the next write.

@@ -167,6 +167,9 @@ impl Handler for PeerDispatcher {
             CallKind::DrainProgress => respond_now(member, &payload, |node, draining| {
                 node.instances().local_drain_progress(&draining)
             }),
+            CallKind::DrainConsumers => respond_now(member, &payload, |node, drains: Vec<_>| {
+                node.instances().local_drain_consumers(&drains)
+            }),
             CallKind::SiteContacts => {
                 respond_now(member, &payload, |node, ()| node.instances().local_site_contacts())
             }

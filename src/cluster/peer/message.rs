@@ -106,6 +106,8 @@ table! {
         HistoryFetched = 45,
         /// Asks the leader whether the caller has recently reported a heartbeat that was late.
         LateHeartbeats = 46,
+        /// Asks about several drains what `DrainProgress` and `Unconnected` ask about one.
+        DrainConsumers = 47,
     }
 
     /// Returns the byte that identifies this kind on the wire.

@@ -208,9 +208,16 @@ pub const LOST_CONNECTIONS_MAX: usize = 65_536;
 /// Maximum number of a session's ephemeral znodes that are checked against disconnect policies. The
 /// rest are ignored.
 pub const EPHEMERALS_SEEN_MAX: usize = 1_000;
-/// Maximum number of drains for which a node tracks the subscribers to notify. The oldest are
-/// evicted first.
+/// Maximum number of drains for which a node tracks the subscribers to notify, however many those
+/// are. The oldest are evicted first.
 pub const DRAINS_MAX: usize = 4_096;
+/// The same, as long as the drains together have fewer than [`DRAIN_CONSUMERS_MAX`] subscribers.
+pub const SMALL_DRAINS_MAX: usize = 32_768;
+/// See [`SMALL_DRAINS_MAX`]. A subscriber counts once for each drain that concerns it.
+pub const DRAIN_CONSUMERS_MAX: usize = 1 << 20;
+/// Size of the drains that one call to the other members asks about, in bytes. Further drains go
+/// into the next call.
+pub const DRAIN_QUERIES_BYTES_MAX: usize = 64 << 10;
 /// How long a drained process may be without a session and still be recognized, in ms. After that,
 /// it counts as restarted.
 pub const ABSENT_RUN_MS_MAX: u64 = 86_400_000;

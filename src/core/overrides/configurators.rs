@@ -144,8 +144,7 @@ impl Configurators {
         path: &ZnodePath,
         claimed: &Claim,
     ) -> Vec<String> {
-        let is_application = claimed.labels.keys().any(|key| key.starts_with("dubbo."));
-        let instances = path.parent_str().filter(|_| is_application);
+        let instances = path.parent_str().filter(|_| is_application(&claimed.labels));
         let Some(list) = instances.and_then(|parent| tree.layouts().list_at(parent)) else {
             return Vec::new();
         };
@@ -183,6 +182,16 @@ impl Configurators {
         let claimed = Layouts::default().read_claim(configurator.as_str(), None);
         RuleTarget::from_claim(list, &claimed).any(|target| self.settings.contains_key(&target))
     }
+}
+
+/// Returns whether an instance with these `labels` belongs to a Dubbo application.
+fn is_application(labels: &BTreeMap<String, String>) -> bool {
+    labels.keys().any(|key| key.starts_with("dubbo."))
+}
+
+/// Returns whether an override of the instance at `path`, which has `labels`, can lead to rules.
+pub(super) fn may_have_rules(path: &ZnodePath, labels: &BTreeMap<String, String>) -> bool {
+    is_application(labels) || rule_list_path(path).is_some()
 }
 
 /// Returns the path of the rule list for the Dubbo provider at `path`, or `None` for any other

@@ -22,19 +22,22 @@
 //!
 //! Each effect is recorded in the same transaction, along with the previous value ([`Effect`]).
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use serde_json::Value;
 
 use super::config_center;
-use super::configurators::{Configurators, RuleListsByApplication, is_same_provider};
+use super::configurators::{
+    Configurators, RuleListsByApplication, is_same_provider, may_have_rules,
+};
 use super::drain;
 use super::index::InstanceIndex;
 use super::selected::{Selected, overridable_claim, select_instances, set_at};
 use crate::codec;
 use crate::limits::{DRAIN_RULES_BYTES_MAX, EFFECTS_PER_LOOK_MAX, OBSERVED_MAX};
 use crate::policy::{Kind, Mode, Overrides, policy_path};
+use crate::registry::LayoutKind;
 use crate::system::{DRAINS, Drain, EFFECTS, EVACUATION_OVERRIDE, Effect, OverridePatch};
 use crate::tree::{Tree, Znode};
 use crate::types::{CreateMode, Data, Feature, Op, SessionId, ZnodePath};
@@ -53,6 +56,10 @@ struct DesiredState {
     /// They also stay if another drain has the same rule, because a Dubbo 3 consumer pauses for 5 s
     /// on each change, and would read the rules in the config center that much later.
     running_drains: HashSet<String>,
+    /// The paths of the drains whose instance has left, by the name of the drain.
+    ended_drains: HashMap<String, Vec<ZnodePath>>,
+    /// The instances that need no planning, because the tree has [applied](is_applied) their drain.
+    settled: HashSet<ZnodePath>,
 }
 
 /// Returns whether there are any overrides, drains or effects.
@@ -94,9 +101,10 @@ fn plan_with(tree: &Tree, index: &mut InstanceIndex, patch_op: PatchPlanner) -> 
     // one.
     let removals = effect_records(tree).filter_map(|(path, target, effect)| match effect {
         Effect::Patched(_) if wanted.patches.contains_key(&target) => None,
+        Effect::Patched(_) if wanted.settled.contains(&target) => None,
         Effect::Patched(_) => patch_op(tree, &target, &OverridePatch::default()),
         Effect::Made { .. } if desired.contains_key(&target) => None,
-        Effect::Made { policy, .. } if wanted.running_drains.contains(&policy) => None,
+        Effect::Made { policy, .. } if wanted.is_drain_running(tree, &policy) => None,
         Effect::Made { .. } if wanted.configurators.has_overrides_for(&target) => {
             Some(delete_existing(tree, [path, &target]))
         }
@@ -175,10 +183,37 @@ fn desired_state(tree: &Tree, index: &mut InstanceIndex) -> DesiredState {
         if let Some((drain, path)) = drain.zip(Drain::target_path(record))
             && !drain::has_successor(tree, &path, &drain)
         {
-            wanted.add_drain(tree, &path, &drain);
+            if !wanted.patches.contains_key(&path) && is_applied(tree, &path, &drain) {
+                wanted.running_drains.insert(drain.name());
+                wanted.settled.insert(path);
+            } else {
+                wanted.add_drain(tree, &path, &drain);
+            }
         }
     }
     wanted
+}
+
+/// Returns whether the tree has applied `drain`, and nothing else, to a native instance at `path`
+/// that needs no rules for Dubbo.
+///
+/// The tree does so whenever the instance or the drain is written. The leader would otherwise
+/// repeat that work for thousands of drains in each run.
+fn is_applied(tree: &Tree, path: &ZnodePath, drain: &Drain) -> bool {
+    let Some(znode) = tree.get(path.as_str()) else { return false };
+    let Some((list, _)) = tree.layouts().entry_at(path) else { return false };
+    if !tree.has(Feature::OverridesInWrites)
+        || list.layout != LayoutKind::Roost
+        || !drain.applies_to(path, znode.stat().czxid, znode.ephemeral_owner())
+    {
+        return false;
+    }
+
+    let (by, name) = (tree.patched(path).by, drain.name());
+    let instance = tree.layouts().parse_instance(&list, path.name(), znode.bytes());
+    !by.is_empty()
+        && by.values().all(|author| *author == name)
+        && instance.is_ok_and(|instance| !may_have_rules(path, &instance.metadata))
 }
 
 impl DesiredState {
@@ -195,6 +230,19 @@ impl DesiredState {
             && tree.is_plain_curator(path.as_str(), &json)
         {
             self.patches.entry((*path).clone()).or_default().add_for_curator(by.0, overrides);
+        }
+    }
+
+    /// Adds the overrides that select the instance at `path`.
+    fn add_overrides_of(&mut self, tree: &Tree, path: &ZnodePath) {
+        let Some(znode) = tree.get(path.as_str()) else { return };
+        let Some(claimed) = overridable_claim(tree, path, znode) else { return };
+
+        let entry = znode.entry(path);
+        for (name, overrides) in &tree.selecting_overrides(&entry, tree.role(&entry)) {
+            let claimed = claimed.clone();
+            let by = (name.as_str(), set_at(tree, name));
+            self.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
         }
     }
 
@@ -236,11 +284,16 @@ impl DesiredState {
                 self.configurators.add(tree, path, &claimed, &overrides, by, true);
             }
             InstanceLocation::Left => {
-                if drain::drained_session(tree, path).is_some() {
-                    self.running_drains.insert(drain.name());
-                }
+                self.ended_drains.entry(drain.name()).or_default().push(path.clone());
             }
         }
+    }
+
+    /// Returns whether the process of the drain `name` still runs.
+    fn is_drain_running(&self, tree: &Tree, name: &str) -> bool {
+        let mut left = self.ended_drains.get(name).into_iter().flatten();
+        self.running_drains.contains(name)
+            || left.any(|path| drain::drained_session(tree, path).is_some())
     }
 }
 
@@ -297,19 +350,11 @@ pub fn drain_ops(tree: &Tree, path: &ZnodePath, drain: &Drain) -> Option<Vec<Op>
     }
 
     // Apply the drain on top of the overrides that already select the instance.
-    let mut wanted = DesiredState::default();
-    let instance = tree
-        .get(path.as_str())
-        .and_then(|found| Some((found, overridable_claim(tree, path, found)?)));
-    if let Some((znode, claimed)) = instance {
-        let entry = znode.entry(path);
-        for (name, overrides) in &tree.selecting_overrides(&entry, tree.role(&entry)) {
-            let claimed = claimed.clone();
-            let by = (name.as_str(), set_at(tree, name));
-            wanted.add(tree, &Selected { path, znode, claimed, overrides, by }, false);
-        }
+    if !tree.policies().has_none(Kind::Overrides) {
+        wanted = DesiredState::default();
+        wanted.add_overrides_of(tree, path);
+        wanted.add_drain(tree, path, drain);
     }
-    wanted.add_drain(tree, path, drain);
 
     // Create only the drain's own configurators. The next run corrects those of the overrides.
     let mut desired = wanted.configurators.desired_znodes();

@@ -3,7 +3,7 @@
 use percent_encoding::percent_decode_str;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{Owner, PathError, SessionId, ZnodePath, Zxid, escape_name, is_below_keys};
+use crate::types::{Owner, PathError, SessionId, ZnodePath, Zxid, is_below_keys};
 
 /// The parent znode of drain records, each named after the path of a registration.
 ///
@@ -170,7 +170,7 @@ impl Drain {
     /// Returns the path of the drain record for the registration at `target`. Fails if the path
     /// would be too long.
     pub fn record_path(target: &ZnodePath) -> Result<ZnodePath, PathError> {
-        ZnodePath::parse(&format!("{DRAINS}/{}", escape_name(target.as_str())))
+        super::record_path(DRAINS, target)
     }
 
     /// Returns the path of the registration that the drain at `record` targets, or `None` if

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 
 use serde::{Deserialize, Serialize};
 
-use roost_core::limits::{DRAINS_MAX, SUBSCRIPTIONS_MAX};
+use roost_core::limits::{DRAIN_CONSUMERS_MAX, DRAINS_MAX, SMALL_DRAINS_MAX, SUBSCRIPTIONS_MAX};
 use roost_core::registry::{NativePath, is_health_path};
 use roost_core::system::Drain;
 use roost_core::tree::Tree;
@@ -29,6 +29,8 @@ struct PendingConsumers {
     /// The transaction that started the drain.
     zxid: Zxid,
 
+    /// How many streams and channels were to be notified. Their sets keep that capacity.
+    audience: usize,
     /// How many consumers have received the change.
     notified: u64,
     streams: HashSet<SubscriberId>,
@@ -45,6 +47,8 @@ pub(crate) struct Drains {
     waiting: BTreeMap<u64, PendingConsumers>,
     /// The keys of `waiting`, by the path and creation zxid of the drained instance.
     numbers: BTreeMap<(ZnodePath, Zxid), u64>,
+    /// The sum of the drains' audiences.
+    audience: usize,
 }
 
 impl Drains {
@@ -75,8 +79,8 @@ impl Drains {
 
             let incarnations = (path.clone(), Zxid(0))..=(path, Zxid(u64::MAX));
             let ended = Vec::from_iter(self.numbers.range(incarnations).map(|(_, number)| *number));
-            for drain in ended.iter().filter_map(|number| self.waiting.remove(number)) {
-                self.numbers.remove(&drain.instance);
+            for number in ended {
+                self.forget(number);
             }
         }
 
@@ -90,10 +94,10 @@ impl Drains {
                 continue;
             }
 
-            if self.waiting.len() == DRAINS_MAX
-                && let Some((_, oldest)) = self.waiting.pop_first()
+            while self.is_full()
+                && let Some(oldest) = self.waiting.keys().next()
             {
-                self.numbers.remove(&oldest.instance);
+                self.forget(*oldest);
             }
 
             // Service streams learn about changes other than an instance's data through its health
@@ -130,9 +134,12 @@ impl Drains {
 
             let number = self.waiting.last_key_value().map_or(0, |(newest, _)| newest + 1);
             self.numbers.insert(key.clone(), number);
+            let audience = streams.len() + notified.len();
+            self.audience += audience;
             let pending = PendingConsumers {
                 instance: key,
                 zxid,
+                audience,
                 notified: 0,
                 streams: streams.into_iter().collect(),
                 channels: notified,
@@ -146,6 +153,18 @@ impl Drains {
             self.waiting.len(),
             "every tracked drain has exactly one number"
         );
+    }
+
+    fn is_full(&self) -> bool {
+        let drains = self.waiting.len();
+        drains >= SMALL_DRAINS_MAX || (drains >= DRAINS_MAX && self.audience >= DRAIN_CONSUMERS_MAX)
+    }
+
+    fn forget(&mut self, number: u64) {
+        if let Some(drain) = self.waiting.remove(&number) {
+            self.numbers.remove(&drain.instance);
+            self.audience -= drain.audience;
+        }
     }
 
     /// Makes the drains that started at `zxid` wait for the receipts of the streams that send them,
@@ -218,4 +237,52 @@ impl Drains {
 /// Returns whether `path` is one of roost's system znodes.
 pub(crate) fn is_system_path(path: &ZnodePath) -> bool {
     path.as_str().starts_with("/roost/")
+}
+
+#[cfg(test)]
+mod tests {
+    use roost_core::types::{Data, Stat};
+    use roost_core::watch::Bounds;
+
+    use super::*;
+    use crate::node::testing::path;
+
+    #[test]
+    fn more_drains_are_tracked_if_they_have_few_consumers() {
+        let (tree, hub) = (Tree::new(), Hub::new(Zxid(0), Bounds::default()));
+        let channels = ChannelTable::new(Bounds::default());
+        let instance = |number: usize| path(&format!("/services/web/providers/{number}"));
+        let start = |drains: &mut Drains, number: usize| {
+            let record = br#"{"czxid":1,"set_by":"a","reason":"b","expires_at_ms":0}"#;
+            let event = Event {
+                kind: EventKind::Created,
+                path: Drain::record_path(&instance(number)).unwrap(),
+                data: Some(Data::new(record)),
+                stat: Stat::default(),
+                acl: [].into(),
+                parent_acl: [].into(),
+                is_silent: false,
+                former: None,
+                key_states: None,
+            };
+            drains.track(
+                &Change::new(Zxid(number as u64 + 2), vec![event]),
+                &tree,
+                &hub,
+                &channels,
+            );
+        };
+        let is_tracked = |drains: &mut Drains, number| {
+            let receipts = Receipts::default();
+            drains.progress(&instance(number), Zxid(1), &hub, &channels, &receipts).is_some()
+        };
+
+        let mut drains = Drains::default();
+        (0..=DRAINS_MAX).for_each(|number| start(&mut drains, number));
+        assert!(is_tracked(&mut drains, 0));
+
+        drains.audience = DRAIN_CONSUMERS_MAX;
+        start(&mut drains, DRAINS_MAX + 1);
+        assert!(!is_tracked(&mut drains, 1) && is_tracked(&mut drains, 2));
+    }
 }

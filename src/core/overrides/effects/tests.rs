@@ -42,6 +42,37 @@ fn configurator_urls(tree: &Tree) -> Vec<String> {
 }
 
 #[test]
+fn the_leader_skips_a_drain_only_while_the_tree_has_applied_nothing_else() {
+    let (mut tree, session) = with_session();
+    let instance = path("/services/web/providers/a");
+    put(&mut tree, session, instance.as_str(), r#"{"host":"10.0.0.5","port":80}"#);
+    let is_skipped = |tree: &Tree| {
+        desired_state(tree, &mut InstanceIndex::default()).settled.contains(&instance)
+    };
+
+    let drain = Drain {
+        czxid: tree.get(instance.as_str()).unwrap().stat().czxid.0,
+        session: session.to_string(),
+        set_by: "a".to_owned(),
+        reason: "b".to_owned(),
+        expires_at_ms: 0,
+        is_overdue: false,
+    };
+    let record = Drain::record_path(&instance).unwrap();
+    put(&mut tree, SessionId::NONE, record.as_str(), str::from_utf8(&drain.to_data()).unwrap());
+    assert!(is_skipped(&tree) && plan(&tree).is_empty());
+
+    set_override(&mut tree, "o", "/services/web/**", r#""labels":{"zone":"a"}"#);
+    settle(&mut tree);
+    assert!(tree.patched(&instance).shown.contains_key("/metadata/zone"));
+
+    delete(&mut tree, &policy_path(Kind::Overrides, "o"));
+    assert!(!is_skipped(&tree));
+    settle(&mut tree);
+    assert!(is_skipped(&tree) && !tree.patched(&instance).shown.contains_key("/metadata/zone"));
+}
+
+#[test]
 fn dubbo_override_has_a_configurator_until_it_is_removed() {
     let (mut tree, session) = with_session();
     let provider = format!("{PROVIDERS}/{PROVIDER}");

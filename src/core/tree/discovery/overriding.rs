@@ -42,7 +42,7 @@ impl Tree {
         writer: SessionId,
     ) -> Option<Data> {
         let path = incarnation.path;
-        if !self.may_have_overrides() || is_below_keys(path.as_str()) {
+        if !self.may_be_overridden(path) || is_below_keys(path.as_str()) {
             return data;
         }
         if self.is_textbook_provider(path) && !self.is_editable_provider(path, data.as_deref()) {
@@ -165,6 +165,20 @@ impl Tree {
             || self.has_effects()
             || self.has_withdrawals()
             || self.record_counts.drains > 0
+    }
+
+    /// Like [`Tree::may_have_overrides`], for one registration. In a deployment, the drains of the
+    /// old instances would otherwise make the tree parse each new one.
+    fn may_be_overridden(&self, path: &ZnodePath) -> bool {
+        let exists = |record: Option<ZnodePath>| {
+            record.is_some_and(|record| self.get(record.as_str()).is_some())
+        };
+
+        self.may_have_overrides()
+            && (!self.policies().has_none(Kind::Overrides)
+                || self.has_withdrawals()
+                || exists(Drain::record_path(path).ok())
+                || exists(Effect::record_path(path).ok()))
     }
 
     /// Returns the overlay for the stored znode, or `None` if it is missing or not a registration.

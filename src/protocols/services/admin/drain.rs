@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use futures::future::{join, join_all};
+use futures::future::join_all;
 
 use roost_cluster::node::{
     self, ActiveDrain, Consistency, DrainProgress, DrainRequest, Node, UnconnectedConsumers,
@@ -202,32 +202,41 @@ async fn wait_until_notified(
     age_ms: u64,
     wait_ms: u64,
 ) -> (DrainProgress, UnconnectedConsumers) {
-    let list = draining.path.parent_str().unwrap_or_default();
     let started_us = node.now_micros();
     let deadline_us = started_us + wait_ms.min(POLL_ANSWERED_MS_MAX) * 1_000;
-    loop {
-        let (unconnected, mut progress) =
-            join(node.watching().unconnected(list), node.instances().drain_progress(draining))
-                .await;
-        progress.unknown.extend(unconnected.reconnecting.keys().chain(&unconnected.unknown));
-        progress.unknown.sort_unstable();
-        progress.unknown.dedup();
+    let remaining_us = || deadline_us.saturating_sub(node.now_micros());
 
-        let sites = site_progress(node, draining).await;
-        progress.lagging += sites.iter().map(|(_, progress)| progress.lagging()).sum::<u64>();
-        let is_complete = progress.lagging == 0 && progress.unknown.is_empty();
-        let remaining_us = deadline_us.saturating_sub(node.now_micros());
-        if is_complete || remaining_us == 0 {
-            return (progress, unconnected);
+    loop {
+        if remaining_us() == 0 || !node.instances().has_lagging_consumers(draining) {
+            let (progress, unconnected) = check_progress(node, draining).await;
+            let is_complete = progress.lagging == 0 && progress.unknown.is_empty();
+            if is_complete || remaining_us() == 0 {
+                return (progress, unconnected);
+            }
         }
 
-        // Each check asks every member. Thousands of drains that kept the shortest interval would
-        // take the CPU from the subscribers that they are waiting for. The interval follows the age
-        // of the drain, so that a client's next request does not start with the shortest one again.
+        // Thousands of drains that kept the shortest interval would take the CPU from the
+        // subscribers that they are waiting for. The interval follows the age of the drain, so that
+        // a client's next request does not start with the shortest one again.
         let age_us = age_ms * 1_000 + node.now_micros().saturating_sub(started_us);
         let interval_us = (age_us / 2).clamp(POLL_INTERVAL_US_MIN, POLL_INTERVAL_US_MAX);
-        tokio::time::sleep(Duration::from_micros(interval_us.min(remaining_us))).await;
+        tokio::time::sleep(Duration::from_micros(interval_us.min(remaining_us()))).await;
     }
+}
+
+/// Asks the members and the linked sites how far a drain has got.
+async fn check_progress(
+    node: &Node,
+    draining: &ActiveDrain,
+) -> (DrainProgress, UnconnectedConsumers) {
+    let (mut progress, unconnected) = node.instances().drain_consumers(draining).await;
+    progress.unknown.extend(unconnected.reconnecting.keys().chain(&unconnected.unknown));
+    progress.unknown.sort_unstable();
+    progress.unknown.dedup();
+
+    let sites = site_progress(node, draining).await;
+    progress.lagging += sites.iter().map(|(_, progress)| progress.lagging()).sum::<u64>();
+    (progress, unconnected)
 }
 
 /// Checks that the request field `name` is between 1 and `max`.

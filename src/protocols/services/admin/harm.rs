@@ -3,11 +3,13 @@
 //! Every destructive command, the console and the HTTP API consult this module first, so they all
 //! report the same impact.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::on_behalf;
 use roost_core::access::Right;
 use roost_core::api::{EmptiedService, HarmedService, full_name};
+use roost_core::registry::Category;
 use roost_core::sites::{FailoverForecast, LostExport, copy_namespace};
 use roost_core::tree::Tree;
 use roost_core::types::{AclId, NodeId, ZnodePath};
@@ -237,7 +239,39 @@ pub(super) fn unserved_service(
     if has_left && let Some(callable) = overviews.count_callable(tree, namespace, name) {
         return (callable == 0).then(|| full_name(namespace, name));
     }
+    if has_left
+        && FailoverForecast::new(tree, tree).is_none()
+        && let Some(is_served) = is_plainly_served(&service, leaving)
+    {
+        return (!is_served).then(|| full_name(namespace, name));
+    }
     unserved_services(tree, std::slice::from_ref(leaving)).pop()
+}
+
+/// Returns whether an instance of `service` receives traffic, other than the one at `leaving`.
+/// Returns `None` if that depends on how several registrations of one address are merged.
+///
+/// It reads the newest registrations first, and stops at the first one that receives traffic. In a
+/// deployment, that is the very first one.
+fn is_plainly_served(service: &ServiceView<'_>, leaving: &ZnodePath) -> Option<bool> {
+    let mut entries = Vec::from_iter(service.entries(Category::is_instances));
+    if entries.iter().any(|entry| entry.path.parent_str() != leaving.parent_str()) {
+        return None;
+    }
+    entries.sort_by_cached_key(|entry| Reverse(entry.stat().czxid));
+
+    // Within one list, only a newer registration can hide another one at the same address.
+    let own = service.registered_at(leaving.as_str());
+    let mut addresses = BTreeSet::from_iter(own.map(|registered| registered.address()));
+
+    for entry in entries {
+        let Some(registered) = service.registered_at(entry.path.as_str()) else { continue };
+        let is_first_at_address = addresses.insert(registered.address());
+        if registered.instance.wants_traffic() {
+            return is_first_at_address.then_some(true);
+        }
+    }
+    Some(false)
 }
 
 /// Returns the instances registered at or under `path`. Runs in O(size of the subtree).
@@ -262,9 +296,38 @@ pub(crate) fn registrations_via_node(tree: &Tree, node: NodeId) -> Vec<ZnodePath
 
 #[cfg(test)]
 mod tests {
-    use roost_cluster::node::testing::{path, put, with_session};
+    use roost_cluster::node::testing::{open, path, put, with_session};
 
     use super::*;
+
+    #[test]
+    fn the_quick_check_for_traffic_agrees_with_the_full_one() {
+        // Each registration is one of two hosts, and wants traffic or not.
+        let kinds = [("a", 0), ("a", 100), ("b", 0), ("b", 100)];
+        let leaving = path("/services/web/providers/leaving");
+        let mut answers = BTreeSet::new();
+
+        for (first, second) in kinds.into_iter().flat_map(|it| kinds.map(|other| (it, other))) {
+            for position in 0..3 {
+                let mut registrations = vec![("first", first), ("second", second)];
+                registrations.insert(position, ("leaving", ("a", 0)));
+
+                let (mut tree, _) = with_session();
+                for (id, (host, weight)) in &registrations {
+                    let session = open(&mut tree);
+                    let data = format!(r#"{{"host":"{host}","port":80,"weight":{weight}}}"#);
+                    put(&mut tree, session, &format!("/services/web/providers/{id}"), &data);
+                }
+
+                let service = ServiceView::new(&tree, &[], Selection::new("", "web")).unwrap();
+                let quick = is_plainly_served(&service, &leaving);
+                let full = unserved_services(&tree, std::slice::from_ref(&leaving)).is_empty();
+                assert!(quick.is_none_or(|quick| quick == full), "{registrations:?}");
+                answers.insert(quick);
+            }
+        }
+        assert_eq!(answers, BTreeSet::from([None, Some(false), Some(true)]));
+    }
 
     #[test]
     fn impact_lists_the_lost_instances_and_how_many_remain() {

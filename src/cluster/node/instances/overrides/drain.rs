@@ -90,6 +90,19 @@ pub struct DrainProgress {
     pub unknown: Vec<NodeId>,
 }
 
+impl DrainProgress {
+    /// Adds the `progress` of the member `id`, which is `None` if it is unknown.
+    pub(super) fn add(&mut self, id: NodeId, progress: Option<LocalDrainProgress>) {
+        match progress {
+            Some(LocalDrainProgress { notified, lagging }) => {
+                self.notified += notified;
+                self.lagging += lagging;
+            }
+            None => self.unknown.push(id),
+        }
+    }
+}
+
 impl NodeInstances<'_> {
     /// Starts draining an instance, and waits until that is committed and applied on this node.
     /// Repeating the request sets a new deadline.
@@ -163,13 +176,7 @@ impl NodeInstances<'_> {
 
         let mut total = DrainProgress::default();
         for (id, progress) in responses {
-            match progress.flatten() {
-                Some(LocalDrainProgress { notified, lagging }) => {
-                    total.notified += notified;
-                    total.lagging += lagging;
-                }
-                None => total.unknown.push(id),
-            }
+            total.add(id, progress.flatten());
         }
         total
     }

@@ -2,14 +2,15 @@
 //!
 //! [`run`] writes whatever [`roost_core::overrides`] finds missing or obsolete, and records in the
 //! audit log what overrides in `observe` mode would change. [`drain`] marks an instance as
-//! draining, and removes it at a deadline. [`orphans`] removes the overrides that end with their
-//! instance.
+//! draining, and removes it at a deadline. [`drain_queries`] asks the members whether its consumers
+//! know. [`orphans`] removes the overrides that end with their instance.
 //!
 //! On a large cluster, planning takes longer than a tick, so it runs on its own thread. On the
 //! [`housekeeping`](crate::node::housekeeping) thread it would delay the next tick, and a late tick
 //! resets all session timeouts.
 
 pub(crate) mod drain;
+pub(crate) mod drain_queries;
 mod orphans;
 
 use std::collections::BTreeSet;
