@@ -2,10 +2,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::subscriber::{Mailbox, MessageSource, Subscriber, drain_mailbox};
-use super::table::Table;
+use super::table::{Lookup, Table};
 use super::{
     Bounds, Change, Delay, DelayQueue, HubMetrics, Message, Moment, Ring, Selection, Start,
-    SubscriberId, Taken, Timing, Wait, Wake, Watched,
+    SubscriberId, Taken, Timing, UnreadChanges, Wait, Wake, Watched,
 };
 use crate::limits;
 use crate::types::{Error, Event, SessionId, Zxid};
@@ -109,6 +109,7 @@ impl Hub {
             joined: self.ring.last(),
             upto,
             source,
+            positions: Vec::new(),
             signalled: false,
             delay: Delay::default(),
             address: Box::default(),
@@ -120,6 +121,14 @@ impl Hub {
         subscriber.signalled = !subscriber.is_drained();
         self.subscribers.insert(id, subscriber);
         Ok((id, start))
+    }
+
+    /// Makes a subscriber a log reader of the services that it watches now. It must call
+    /// [`Hub::take_unread`] before each [`Hub::take`].
+    pub fn read_logs(&mut self, id: SubscriberId) {
+        if let Some(subscriber) = self.subscribers.get(&id) {
+            self.table.move_to_logs(id, &subscriber.watched);
+        }
     }
 
     /// Adds `additions` to what a subscriber watches from now on. Returns the number of
@@ -147,6 +156,11 @@ impl Hub {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return false };
         let Ok(index) = subscriber.watched.binary_search(target) else { return false };
 
+        if let Watched::Service(service) = target
+            && let Some(log) = self.table.logs.get_mut(service)
+        {
+            log.skip(service, subscriber);
+        }
         subscriber.watched.remove(index);
         self.table.remove(id, std::slice::from_ref(target));
         self.counters.filters -= 1;
@@ -163,6 +177,7 @@ impl Hub {
         let subscriber = self.subscribers.get_mut(&id)?;
 
         self.counters.pending -= subscriber.pending();
+        self.table.read_to_end(subscriber);
         subscriber.upto = snapshot_zxid;
         subscriber.source = source;
         subscriber.signalled = !subscriber.is_drained();
@@ -175,6 +190,7 @@ impl Hub {
     pub fn unsubscribe(&mut self, id: SubscriberId) -> Option<(Zxid, Zxid)> {
         let mut subscriber = self.subscribers.remove(&id)?;
         self.delays.release(id, &mut subscriber.delay);
+        self.table.read_to_end(&mut subscriber);
         self.table.remove(id, &subscriber.watched);
         self.counters.filters -= subscriber.watched.len();
         self.counters.pending -= subscriber.pending();
@@ -186,7 +202,7 @@ impl Hub {
     /// subscribers.
     ///
     /// Must be called for every transaction, in order. A repeated zxid is ignored. Takes O(events ·
-    /// depth + matching subscribers).
+    /// depth + matching subscribers), not counting the log readers that are already behind.
     pub fn publish(&mut self, change: Change, timing: &Timing<'_>) -> usize {
         let zxid = change.zxid();
         let event_count = change.events().len();
@@ -199,13 +215,19 @@ impl Hub {
             return 0;
         }
 
-        let selected = self.table.select(&change, |_| true);
+        let log_readers = self.append_to_logs(&change, timing);
+        let (selected, unselected) = if change.is_routine {
+            (self.table.select(&change, Lookup::WithoutLogReaders, |_| true), log_readers)
+        } else {
+            (self.table.select(&change, Lookup::All, |_| true), 0)
+        };
+
         let is_spread = !timing.waves.is_empty() && timing.waves.iter().all(Option::is_some);
         let published_ms = timing.at.now_ms;
         self.ring.push(Arc::new(Change { published_ms, is_spread, ..change }));
         self.counters.published += 1;
 
-        let audience = selected.len();
+        let audience = selected.len() + unselected;
         for (id, selection) in selected {
             self.deliver(id, zxid, selection, event_count, timing);
         }
@@ -313,7 +335,7 @@ impl Hub {
         change: &Change,
         is_wanted: &dyn Fn(&Event) -> bool,
     ) -> Vec<SubscriberId> {
-        self.table.select(change, is_wanted).into_iter().map(|(id, _)| id).collect()
+        self.table.select(change, Lookup::All, is_wanted).into_iter().map(|(id, _)| id).collect()
     }
 
     /// Returns the subscriber `id`, if it exists.
@@ -333,6 +355,24 @@ impl Hub {
         if let Some(subscriber) = self.subscribers.get_mut(&id) {
             subscriber.session = session;
         }
+    }
+
+    /// Moves a log reader to the end of its logs, and returns the changes that it had not read. If
+    /// the ring has dropped one of them, returns nothing, and the reader is lost.
+    pub fn take_unread(&mut self, id: SubscriberId) -> Vec<UnreadChanges> {
+        let Some(reader) = self.subscribers.get_mut(&id) else { return Vec::new() };
+        let unread = self.table.read_to_end(reader);
+        if unread.iter().any(|changes| changes.first <= self.ring.floor()) {
+            overflow(reader, &mut self.counters);
+        }
+        if matches!(reader.source, MessageSource::Lost) {
+            return Vec::new();
+        }
+
+        // A change that is not routine is also in the mailbox, and is counted there.
+        let count: usize = unread.iter().map(|changes| changes.count).sum();
+        self.counters.delivered += count.saturating_sub(reader.pending()) as u64;
+        unread
     }
 
     /// Takes up to `messages_max` messages for a subscriber. If neither `lost` nor `more` is set in
@@ -436,6 +476,35 @@ impl Hub {
         }
     }
 
+    /// Appends `change` to the logs of its services, and wakes their readers now or after a delay.
+    /// Returns the number of those readers.
+    fn append_to_logs(&mut self, change: &Change, timing: &Timing<'_>) -> usize {
+        let (zxid, event_count) = (change.zxid(), change.events().len());
+        // A delta must not grow without bound either.
+        let limit = self.bounds.mailbox_messages_max;
+        let mut audience = 0;
+
+        for (service, events) in self.table.logged_events(change) {
+            let Some(log) = self.table.logs.get_mut(service) else { continue };
+            let selection = Selection::new(events, event_count);
+            audience += log.readers.len();
+
+            for id in log.append(zxid, timing, limit) {
+                let reader = self.subscribers.get_mut(&id).filter(|reader| reader.upto < zxid);
+                let Some(reader) = reader else { continue };
+
+                let backlog = log.mark_unread(service, reader);
+                if backlog > limit {
+                    log.skip(service, reader);
+                    overflow(reader, &mut self.counters);
+                }
+                let events = (&selection, event_count);
+                schedule(&mut self.delays, reader, events, timing, backlog * 2 > limit);
+            }
+        }
+        audience
+    }
+
     /// Adds the newest change to a subscriber's mailbox, and wakes the subscriber now or after a
     /// delay. A subscriber that is catching up has no mailbox, and will find the change in the
     /// ring.
@@ -459,36 +528,19 @@ impl Hub {
         let is_stale = subscriber.oldest().is_some_and(|oldest| oldest <= self.ring.floor());
         let overflows = is_stale || pending >= limit;
 
-        // The pacing window ends early once the mailbox is half full. The wait for a wave does not,
-        // because the subscriber gets the latest state in its wave anyway.
+        // The subscriber cannot take anything before this function has returned.
         let is_filling_up = overflows || (pending + 1) * 2 > limit;
-        let window_ms = if is_filling_up { 0 } else { timing.window_ms };
-        let timing = Timing { window_ms, ..*timing };
-        let due_ms =
-            timing.selection_due_ms(&subscriber.delay, subscriber.turn, &selection, event_count);
+        schedule(&mut self.delays, subscriber, (&selection, event_count), timing, is_filling_up);
 
-        if let MessageSource::Live(mailbox) = &mut subscriber.source {
-            if overflows {
-                self.counters.pending -= mailbox.len();
-                self.counters.overflows += 1;
-                subscriber.source = MessageSource::Lost;
-            } else {
-                debug_assert!(
-                    mailbox.back().is_none_or(|(newest, _)| *newest < zxid),
-                    "a mailbox must be in zxid order"
-                );
-                mailbox.push_back((zxid, selection));
-                self.counters.pending += 1;
-            }
-        }
-
-        if subscriber.signalled {
-            return;
-        }
-        let is_delayed = self.delays.delay(id, &mut subscriber.delay, due_ms, timing.at.now_ms);
-        if !is_delayed {
-            self.delays.delivered(id, &mut subscriber.delay, timing.at);
-            subscriber.wake();
+        if overflows {
+            overflow(subscriber, &mut self.counters);
+        } else if let MessageSource::Live(mailbox) = &mut subscriber.source {
+            debug_assert!(
+                mailbox.back().is_none_or(|(newest, _)| *newest < zxid),
+                "a mailbox must be in zxid order"
+            );
+            mailbox.push_back((zxid, selection));
+            self.counters.pending += 1;
         }
     }
 
@@ -500,6 +552,41 @@ impl Hub {
             return mailbox_messages_max;
         }
         (mailbox_messages_total_max / self.bounds.subscriptions_max).clamp(1, mailbox_messages_max)
+    }
+}
+
+/// Wakes `subscriber` now or after a delay, for a `selection` out of `event_count` events.
+///
+/// The pacing window ends early if the subscriber's backlog `is_filling_up`. The wait for a wave
+/// does not, because the subscriber gets the latest state in its wave anyway.
+fn schedule(
+    delays: &mut DelayQueue<SubscriberId>,
+    subscriber: &mut Subscriber,
+    (selection, event_count): (&Selection, usize),
+    timing: &Timing<'_>,
+    is_filling_up: bool,
+) {
+    if subscriber.signalled {
+        return;
+    }
+
+    let window_ms = if is_filling_up { 0 } else { timing.window_ms };
+    let timing = Timing { window_ms, ..*timing };
+    let Subscriber { id, delay, turn, .. } = subscriber;
+    let due_ms = timing.selection_due_ms(delay, *turn, selection, event_count);
+
+    if !delays.delay(*id, delay, due_ms, timing.at.now_ms) {
+        delays.delivered(*id, delay, timing.at);
+        subscriber.wake();
+    }
+}
+
+/// Makes a live subscriber lost, because it has fallen too far behind.
+fn overflow(subscriber: &mut Subscriber, counters: &mut HubMetrics) {
+    if let MessageSource::Live(mailbox) = &subscriber.source {
+        counters.pending -= mailbox.len();
+        counters.overflows += 1;
+        subscriber.source = MessageSource::Lost;
     }
 }
 

@@ -12,6 +12,11 @@
 //! - Each subscriber has a mailbox with the zxids of the changes that match its filters, and the
 //!   indexes of the matching events.
 //!
+//! A subscriber that only needs the outcome of a service's changes can be a *log reader*
+//! ([`Hub::read_logs`]). It has a position in the log of each of its services, and takes the range
+//! of zxids that it has not read ([`UnreadChanges`]). Its mailbox gets only the changes that are
+//! not [routine](Change::routine).
+//!
 //! ZooKeeper connections use [`Watches`] instead, which implements ZooKeeper's rules for one-shot
 //! and persistent watches.
 //!
@@ -39,6 +44,7 @@ mod delay;
 mod filter;
 mod hub;
 mod ring;
+mod service_log;
 mod subscriber;
 mod table;
 #[cfg(test)]
@@ -51,6 +57,7 @@ pub use delay::{
 pub use filter::{AffectedService, Filter, ServiceName, WatchKind, Watched};
 pub use hub::Hub;
 pub use ring::{Change, Message, Ring, Selection};
+pub use service_log::UnreadChanges;
 pub use subscriber::{Bounds, HubMetrics, Start, Subscriber, SubscriberId, Taken, Wake};
 pub use watches::{
     AclSource, Recipients, WATCH_MODES, WatchMode, WatchNotification, WatcherId, Watches,

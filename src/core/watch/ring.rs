@@ -205,6 +205,8 @@ pub struct Change {
     pub(super) services: Vec<Option<AffectedService>>,
     /// See [`Change::affecting_any_service`].
     pub(super) affects_any_service: bool,
+    /// See [`Change::routine`].
+    pub(super) is_routine: bool,
     /// A lazily filled cache of each event's encoding for znode streams.
     pub(super) encoded: OnceLock<Box<[OnceLock<Bytes>]>>,
     /// When this node published the change.
@@ -222,6 +224,7 @@ impl Change {
             events,
             services: Vec::new(),
             affects_any_service: false,
+            is_routine: false,
             encoded: OnceLock::new(),
             published_ms: 0,
             is_spread: false,
@@ -237,6 +240,12 @@ impl Change {
     /// Makes [`Ring::affecting`] return the change for every service.
     pub fn affecting_any_service(self) -> Change {
         Change { affects_any_service: true, ..self }
+    }
+
+    /// Declares that the [log readers](super::Hub::read_logs) of the affected services need not
+    /// examine the events, and so get no message.
+    pub fn routine(self) -> Change {
+        Change { is_routine: true, ..self }
     }
 
     /// Returns the transaction's zxid.

@@ -1,5 +1,6 @@
 use std::collections::VecDeque;
 
+use super::service_log::LogPosition;
 use super::{Delay, Message, Ring, Selection, Watched};
 use crate::limits;
 use crate::types::{SessionId, Zxid};
@@ -43,6 +44,8 @@ pub struct Subscriber {
     /// [`Ring::last`] only if the client has seen more on another node.
     pub upto: Zxid,
     pub(super) source: MessageSource,
+    /// For a log reader, its position in each log that has changes that it has not read.
+    pub(super) positions: Vec<LogPosition>,
     /// Whether the subscriber is expected to call `take` without a further wake-up, because it has
     /// just been woken or started and has not taken everything yet.
     pub(super) signalled: bool,
@@ -58,6 +61,7 @@ impl Subscriber {
     /// Returns whether there is nothing to take.
     pub(super) fn is_drained(&self) -> bool {
         matches!(&self.source, MessageSource::Live(mailbox) if mailbox.is_empty())
+            && self.positions.is_empty()
     }
 
     /// Returns the number of messages in the mailbox, which is 0 while the subscriber is lost or

@@ -2,8 +2,10 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
 use std::sync::Arc;
 
+use super::service_log::ServiceLog;
 use super::{
-    AffectedService, Change, Filter, Selection, ServiceName, SubscriberId, WatchKind, Watched,
+    AffectedService, Change, Filter, Selection, ServiceName, Subscriber, SubscriberId,
+    UnreadChanges, WatchKind, Watched,
 };
 use crate::types::{Event, EventKind, ZnodePath};
 
@@ -17,12 +19,22 @@ struct Hit<'a> {
     events: Vec<u32>,
 }
 
+/// Which subscribers a lookup returns.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Lookup {
+    All,
+    /// All but the readers of the affected services' logs.
+    WithoutLogReaders,
+}
+
 /// An index from events to their subscribers. A lookup takes O(depth + distinct lengths of watched
 /// prefixes + matching subscribers).
 #[derive(Default)]
 pub(super) struct Table {
     paths: [Audiences<ZnodePath>; WatchKind::ALL.len()],
     services: Audiences<ServiceName>,
+    /// The log readers of each service. They are not in `services`.
+    pub(super) logs: HashMap<ServiceName, ServiceLog>,
     namespaces: Audiences<Arc<str>>,
     names: Audiences<Arc<str>>,
     prefixes: Audiences<Arc<str>>,
@@ -58,6 +70,39 @@ impl Table {
         }
     }
 
+    /// Makes subscriber `id` a reader of the logs of the services in `watched`.
+    pub(super) fn move_to_logs(&mut self, id: SubscriberId, watched: &[Watched]) {
+        for target in watched {
+            if let Watched::Service(service) = target {
+                remove_from_audience(&mut self.services, service, id);
+                self.logs.entry(service.clone()).or_default().add_reader(id);
+            }
+        }
+    }
+
+    /// Moves `reader` to the end of all its logs, and returns the changes that it has passed.
+    pub(super) fn read_to_end(&mut self, reader: &mut Subscriber) -> Vec<UnreadChanges> {
+        let id = reader.id;
+        let positions = reader.positions.drain(..);
+        positions.filter_map(|it| Some(self.logs.get_mut(&it.service)?.read(id, it))).collect()
+    }
+
+    /// Returns the services of `change` that have a log, each with the indexes of its events.
+    pub(super) fn logged_events<'a>(
+        &self,
+        change: &'a Change,
+    ) -> BTreeMap<&'a ServiceName, Vec<u32>> {
+        let mut by_service = BTreeMap::<_, Vec<u32>>::new();
+        for (index, affected) in (0u32..).zip(&change.services) {
+            if let Some(AffectedService { service, .. }) = affected
+                && self.logs.contains_key(service)
+            {
+                by_service.entry(service).or_default().push(index);
+            }
+        }
+        by_service
+    }
+
     /// Unregisters subscriber `id` from everything in `watched`. Each entry takes O(audience).
     pub(super) fn remove(&mut self, id: SubscriberId, watched: &[Watched]) {
         for target in watched {
@@ -65,7 +110,15 @@ impl Table {
                 Watched::Znodes(Filter { path, kind }) => {
                     remove_from_audience(&mut self.paths[*kind as usize], path, id);
                 }
-                Watched::Service(service) => remove_from_audience(&mut self.services, service, id),
+                Watched::Service(service) => {
+                    remove_from_audience(&mut self.services, service, id);
+                    if let Some(log) = self.logs.get_mut(service) {
+                        log.remove_reader(id);
+                        if log.readers.is_empty() {
+                            self.logs.remove(service);
+                        }
+                    }
+                }
                 Watched::Services(namespace) => {
                     remove_from_audience(&mut self.namespaces, namespace, id)
                 }
@@ -86,7 +139,9 @@ impl Table {
     pub(super) fn contains(&self, target: &Watched) -> bool {
         match target {
             Watched::Znodes(Filter { path, kind }) => self.paths[*kind as usize].contains_key(path),
-            Watched::Service(service) => self.services.contains_key(service),
+            Watched::Service(service) => {
+                self.services.contains_key(service) || self.logs.contains_key(service)
+            }
             Watched::Services(namespace) => self.namespaces.contains_key(namespace),
             Watched::Names(namespace) => self.names.contains_key(namespace),
             Watched::Beginning(prefix) => self.prefixes.contains_key(prefix),
@@ -97,7 +152,9 @@ impl Table {
     /// watches. Takes O(depth · log audience).
     pub(super) fn is_subscribed(&self, id: SubscriberId, change: &Change, event: usize) -> bool {
         let mut seen = false;
-        self.visit(change, event, |audience| seen = seen || audience.binary_search(&id).is_ok());
+        self.visit(change, event, Lookup::All, |audience| {
+            seen = seen || audience.binary_search(&id).is_ok();
+        });
         seen
     }
 
@@ -107,9 +164,10 @@ impl Table {
     pub(super) fn select(
         &self,
         change: &Change,
+        lookup: Lookup,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Vec<(SubscriberId, Selection)> {
-        let hits = self.hits(change, is_wanted);
+        let hits = self.hits(change, lookup, is_wanted);
         if hits.is_empty() {
             return Vec::new();
         }
@@ -143,7 +201,12 @@ impl Table {
     }
 
     /// Returns the audiences of the events that satisfy `is_wanted`.
-    fn hits<'a>(&'a self, change: &Change, is_wanted: impl Fn(&Event) -> bool) -> Vec<Hit<'a>> {
+    fn hits<'a>(
+        &'a self,
+        change: &Change,
+        lookup: Lookup,
+        is_wanted: impl Fn(&Event) -> bool,
+    ) -> Vec<Hit<'a>> {
         let mut hits: Vec<Hit<'a>> = Vec::new();
 
         // Identify each audience by its address, which is unique because an audience is never
@@ -153,7 +216,7 @@ impl Table {
             if !is_wanted(event) {
                 continue;
             }
-            self.visit(change, index as usize, |audience| {
+            self.visit(change, index as usize, lookup, |audience| {
                 let position = *positions.entry(audience.as_ptr()).or_insert(hits.len());
                 if position == hits.len() {
                     hits.push(Hit { audience, events: Vec::new() });
@@ -171,6 +234,7 @@ impl Table {
         &'a self,
         change: &Change,
         event: usize,
+        lookup: Lookup,
         mut visitor: impl FnMut(&'a [SubscriberId]),
     ) {
         let affected = change.affected_service(event);
@@ -182,7 +246,8 @@ impl Table {
             let namespace = &service.namespace;
             let names = self.names.get(namespace).filter(|_| *is_list && is_create_or_delete);
             let audiences = [self.services.get(service), self.namespaces.get(namespace), names];
-            for audience in audiences.into_iter().flatten() {
+            let log = (lookup == Lookup::All).then(|| self.logs.get(service)).flatten();
+            for audience in audiences.into_iter().flatten().chain(log.map(|log| &log.readers)) {
                 visitor(audience);
             }
         }
@@ -251,7 +316,7 @@ mod tests {
     const KINDS: [EventKind; 3] = [Created, Deleted, DataChanged];
 
     fn select(table: &Table, events: Vec<Event>) -> Vec<(SubscriberId, Selection)> {
-        table.select(&Change::new(Zxid(1), events), |_| true)
+        table.select(&Change::new(Zxid(1), events), Lookup::All, |_| true)
     }
 
     /// Fires every kind of event at paths around `/a/b`, and returns those that a watch of `kind`
@@ -264,7 +329,7 @@ mod tests {
         for path in ["/", "/a", "/a/b", "/a/bb", "/a/b/c", "/a/b/c/d", "/x"] {
             for kind in KINDS {
                 let change = Change::new(Zxid(1), vec![event(kind, path)]);
-                let selected = !table.select(&change, |_| true).is_empty();
+                let selected = !table.select(&change, Lookup::All, |_| true).is_empty();
                 assert_eq!(
                     selected,
                     table.is_subscribed(SubscriberId(1), &change, 0),
@@ -394,7 +459,7 @@ mod tests {
             let concerned = AffectedService { service: ServiceName::new(namespace, name), is_list };
             let change = Change::new(Zxid(1), vec![event(Created, "/x"), event(Created, "/y")]);
             let change = change.with_services(vec![Some(concerned), None]);
-            let selected = table.select(&change, |_| true).into_iter();
+            let selected = table.select(&change, Lookup::All, |_| true).into_iter();
             let ids = selected.map(|(id, selection)| {
                 assert_eq!(selection, Selection::Only(Arc::from([0])));
                 id.0
@@ -426,7 +491,11 @@ mod tests {
         let seen = |key: &str| {
             let path = ZnodePath::from_key(key.as_bytes()).unwrap();
             let change = Change::new(Zxid(1), vec![event(DataChanged, path.as_str())]);
-            table.select(&change, |_| true).iter().map(|(id, _)| id.0).collect::<Vec<_>>()
+            table
+                .select(&change, Lookup::All, |_| true)
+                .iter()
+                .map(|(id, _)| id.0)
+                .collect::<Vec<_>>()
         };
         let keys = ["/s/user", "/s/user/1", "/s/users/1", "/s/users", "/s/use/r", "/s/us"];
         assert_eq!(keys.map(seen), [vec![1, 3], vec![1, 2], vec![1], vec![1], vec![], vec![]]);

@@ -1,13 +1,13 @@
 //! Fans out each applied transaction to the node's streams and channels.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 
 use roost_core::access;
 use roost_core::limits::PACING_MESSAGES_PER_NOTICE;
 use roost_core::policy::{self, Kind, Urgency};
-use roost_core::registry::{LayoutKind, Layouts, health_record_target};
-use roost_core::tree::{ClientEvent, Tree};
-use roost_core::types::{Event, EventKind, ZnodePath, Zxid};
+use roost_core::registry::{LayoutKind, Layouts, NativePath, health_record_target};
+use roost_core::tree::{ClientEvent, Tree, permits};
+use roost_core::types::{Event, EventKind, Perms, ZnodePath, Zxid};
 use roost_core::watch::{
     AffectedService, Change, ClockOffset, Hub, Pacer, Rate, ServiceName, SubscriberId, Timing,
 };
@@ -119,8 +119,8 @@ impl Subscribers {
         self.notify_curator(&tree.curator_view_events(before, self.curator_by_default), tree);
     }
 
-    /// Returns what `changes`, which have led from `before` to `tree`, mean for other entries of
-    /// the Curator view than their own.
+    /// Returns what `changes`, which have led from `before` to `tree`, mean for the Curator view
+    /// beyond their own events.
     pub(crate) fn indirect_events(
         &self,
         before: &Tree,
@@ -130,7 +130,16 @@ impl Subscribers {
         if self.channels.watches.is_empty() {
             return Vec::new();
         }
-        failing::curator_events((before, tree), changes, self.curator_by_default)
+
+        let by_default = self.curator_by_default;
+        let mut events = failing::curator_events((before, tree), changes, by_default);
+
+        let paths = changes.iter().flat_map(|(_, events, _)| events).map(|event| &event.path);
+        let services = paths.filter_map(|path| Some(NativePath::parse(path.as_str())?.service));
+        for service in BTreeSet::from_iter(services) {
+            events.extend(tree.former_provider_events(before, service, by_default));
+        }
+        events
     }
 
     /// Fires the watches on entries of the Curator view.
@@ -169,17 +178,29 @@ pub(super) fn changes_policy(events: &[Event], kind: Kind) -> bool {
 /// Builds a change, annotated with the service that each event affects. This is computed once per
 /// node and shared by all service subscribers.
 pub(crate) fn annotate_with_services(layouts: &Layouts, zxid: Zxid, events: Vec<Event>) -> Change {
-    let concerned = events.iter().map(|event| affected_service(layouts, event)).collect();
+    let mut is_routine = true;
+    let annotate = |event: &Event| {
+        let (affected, is_native_entry) = affected_service(layouts, event)?;
+
+        // Any other change to a service can alter what a subscriber is allowed to see of it.
+        is_routine &= is_native_entry && permits(&event.parent_acl, &[], Perms::READ);
+        Some(affected)
+    };
+    let concerned = events.iter().map(annotate).collect();
+
     let change = Change::new(zxid, events).with_services(concerned);
     if changes_policy(change.events(), Kind::Layout) {
         change.affecting_any_service()
+    } else if is_routine {
+        change.routine()
     } else {
         change
     }
 }
 
-/// Returns the service that `event` affects, if any.
-fn affected_service(layouts: &Layouts, event: &Event) -> Option<AffectedService> {
+/// Returns the service that `event` affects, if any, and whether the event is about an entry of
+/// its native list.
+fn affected_service(layouts: &Layouts, event: &Event) -> Option<(AffectedService, bool)> {
     // A health record affects the service of its instance.
     let instance = health_record_target(event.path.as_str());
     let path = instance.as_ref().unwrap_or(&event.path);
@@ -195,7 +216,9 @@ fn affected_service(layouts: &Layouts, event: &Event) -> Option<AffectedService>
     };
 
     let service = ServiceName::new(list.namespace, &list.service);
-    (is_list || list.category.is_instances()).then_some(AffectedService { service, is_list })
+    let is_native_entry = !is_list && list.layout == LayoutKind::Roost && instance.is_none();
+    let affected = AffectedService { service, is_list };
+    (is_list || list.category.is_instances()).then_some((affected, is_native_entry))
 }
 
 /// Returns the service that a change at `path` would affect, regardless of the znode's contents.

@@ -47,6 +47,23 @@ impl NodeWatching<'_> {
         self.selected_events(since, |ring| ring.affecting(services, since), is_wanted)
     }
 
+    /// Returns the transactions after `after` and up to `upto` that may affect `services`, oldest
+    /// first. Returns `None` if the node no longer retains all of them.
+    pub fn service_changes(
+        self,
+        services: &[ServiceName],
+        after: Zxid,
+        upto: Zxid,
+    ) -> Option<Vec<Arc<Change>>> {
+        let mut changes = {
+            let subscribers = self.node.inner.applier.subscribers.lock();
+            let ring = subscribers.hub.ring();
+            (after >= ring.floor()).then(|| ring.affecting(services, after))?
+        };
+        changes.retain(|change| change.zxid() <= upto);
+        Some(changes)
+    }
+
     fn selected_events(
         self,
         since: Zxid,

@@ -14,7 +14,7 @@ use roost_core::limits::{
 };
 use roost_core::tree::{Replay, Tree};
 use roost_core::types::{AclId, Error, Event, Feature, SessionId, ZnodePath, Zxid};
-use roost_core::watch::{Message, Selection, Start, SubscriberId, Watched};
+use roost_core::watch::{Message, Selection, Start, SubscriberId, UnreadChanges, Watched};
 use roost_net::process::{count_budget, memory_budget};
 
 use crate::fair_limit::{ClientNetwork, FairLimit, Permit};
@@ -90,6 +90,8 @@ pub struct Subscription {
     joined: Zxid,
     /// What the subscriber has taken but not sent, if it [reports that](Self::with_send_reports).
     unsent: Option<Arc<UnsentChanges>>,
+    /// See [`Subscription::take_unread`].
+    unread: Vec<UnreadChanges>,
     list: WatchList,
     /// The client's slot in the node's subscription budget.
     _permit: Option<Permit>,
@@ -234,6 +236,7 @@ impl Node {
             reset: since.map(|_| ResetReason::TooOld),
             joined,
             unsent: None,
+            unread: Vec::new(),
             list,
             _permit: None,
         })
@@ -291,6 +294,19 @@ impl Subscription {
         let unsent = self.list.applier.subscribers.lock().receipts.track_unsent(self.list.id);
         self.unsent = Some(unsent);
         self
+    }
+
+    /// Makes the subscription a [reader](roost_core::watch::Hub::read_logs) of its services' logs.
+    /// A delivery of messages may then have none, and the subscriber must call
+    /// [`Subscription::take_unread`] after each.
+    pub fn with_service_logs(self) -> Subscription {
+        self.list.applier.subscribers.lock().hub.read_logs(self.list.id);
+        self
+    }
+
+    /// Returns the changes in the services' logs that belong to the last delivery.
+    pub fn take_unread(&mut self) -> Vec<UnreadChanges> {
+        std::mem::take(&mut self.unread)
     }
 
     /// Reports that the client has been sent all deliveries so far. Has no effect between a
@@ -497,9 +513,11 @@ impl Subscription {
 
         let hub = &mut subscribers.hub;
         let position = hub.subscriber(self.list.id)?.upto;
+        self.unread = hub.take_unread(self.list.id);
         let taken = hub.take(self.list.id, MESSAGES_PER_DELIVERY_MAX)?;
+        let has_changes = !taken.messages.is_empty() || !self.unread.is_empty();
         if let Some(unsent) = &self.unsent
-            && (taken.lost || !taken.messages.is_empty())
+            && (taken.lost || has_changes)
         {
             unsent.add_after(position);
         }
@@ -516,7 +534,7 @@ impl Subscription {
 
         self.reset = Some(ResetReason::Skipped);
         self.drained = !taken.more;
-        if taken.messages.is_empty() {
+        if !has_changes {
             return Some(None);
         }
 

@@ -44,6 +44,21 @@ pub struct UnconnectedConsumers {
     pub polling: BTreeSet<PollingApi>,
 }
 
+/// How much longer one node's subscribers may need to reconnect, in ms, and the APIs through which
+/// a service is polled there.
+pub(crate) type LocalUnconnected = (u64, Vec<PollingApi>);
+
+impl UnconnectedConsumers {
+    /// Adds the `response` of the member `id`, which is `None` if it has not responded.
+    pub(crate) fn add(&mut self, id: NodeId, response: Option<LocalUnconnected>) {
+        let Some((reconnect_ms, polling)) = response else { return self.unknown.push(id) };
+        if reconnect_ms > 0 {
+            self.reconnecting.insert(id, reconnect_ms);
+        }
+        self.polling.extend(polling);
+    }
+}
+
 /// When each service was last polled on this node.
 #[derive(Default)]
 pub(crate) struct RecentPolls {
@@ -101,21 +116,13 @@ impl NodeWatching<'_> {
 
         let mut found = UnconnectedConsumers::default();
         for (id, response) in responses {
-            let Some((reconnect_ms, polling)) = response else {
-                found.unknown.push(id);
-                continue;
-            };
-            if reconnect_ms > 0 {
-                found.reconnecting.insert(id, reconnect_ms);
-            }
-            found.polling.extend(polling);
+            found.add(id, response);
         }
         found
     }
 
-    /// Returns how much longer this node's subscribers may need to reconnect, in ms, and the APIs
-    /// through which the service of `list` is polled here.
-    pub(crate) fn local_unconnected(self, list: &str) -> (u64, Vec<PollingApi>) {
+    /// Returns what this node knows about the unconnected consumers of the instances in `list`.
+    pub(crate) fn local_unconnected(self, list: &str) -> LocalUnconnected {
         let reconnect_ms = self.since_outage_ms().map_or(0, |ms| RECONNECT_MS.saturating_sub(ms));
 
         let tree = self.node.local();

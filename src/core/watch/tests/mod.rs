@@ -1,4 +1,5 @@
 //! Tests that compare subscriptions and watches with simple models.
 
+mod logs;
 mod model;
 mod watches;

@@ -1,20 +1,18 @@
 //! The JSON representation of a service, with its instances and consumers, and of changes to it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 
-use roost_cluster::node::RecentChange;
 use roost_core::api::{Consumer, Gone, Opaque, Origin, Provider, SiteFreshness};
 use roost_core::move_optional_fields;
 use roost_core::registry::{Category, CheckedService, Health, Instance};
 use roost_core::types::{ClusterMode, Stat, ZnodePath, Zxid, map_of};
 
+use super::change_log::{ChangeLog, Outcome};
 use super::lazy_array::LazyArray;
-use super::provider_cache::{DeltaInstance, ProviderCache};
 use crate::services::Registered;
 use crate::services::discovery::delta::{Delta, RecentChanges};
 use crate::services::discovery::view::ListEntry;
@@ -85,9 +83,9 @@ pub(crate) struct Conflict<'a> {
 #[schema(as = Unparsable)]
 pub(crate) struct UnparsableBody<'a> {
     #[serde(flatten)]
-    base: Opaque,
+    pub(super) base: Opaque,
     /// The layout of the registration.
-    layout: &'a str,
+    pub(super) layout: &'a str,
 }
 
 impl<'a> ServiceBody<'a> {
@@ -281,7 +279,7 @@ pub(crate) struct ServiceDelta<'a> {
     pub(crate) full: bool,
     /// New and changed registrations, sorted by list and ID.
     #[schema(value_type = Vec<Provider>)]
-    upsert: LazyArray<'a, UpsertedProvider>,
+    upsert: LazyArray<'a, UpsertedProvider<'a>>,
     /// New and changed registrations that could not be parsed.
     unparsable: Vec<UnparsableBody<'a>>,
     /// The paths of deleted registrations.
@@ -304,22 +302,26 @@ pub(crate) struct ServiceDelta<'a> {
 
 #[derive(Serialize)]
 #[serde(untagged)]
-enum UpsertedProvider {
-    Shared(Arc<RawValue>),
+enum UpsertedProvider<'a> {
+    Encoded(&'a RawValue),
     Own(Box<Provider>),
 }
 
 impl<'a> ServiceDelta<'a> {
-    /// Computes a [`Delta`], and shares the JSON of its instances through `cache`.
+    /// Computes a [`Delta`] from the tree.
     pub(crate) fn new(
         service: &'a ServiceView<'_>,
         since: Option<Zxid>,
         past: Option<&'a RecentChanges>,
         to: Zxid,
-        cache: Option<&ProviderCache>,
     ) -> ServiceDelta<'a> {
+        // To save memory, a large delta parses its instances again while it is encoded.
         let mut budget = LabelBudget::default();
-        let read = |entry: &ListEntry<'a>| DeltaInstance::read(service, entry, cache, &mut budget);
+        let read = |entry: &ListEntry<'a>| {
+            let instance = service.instance(entry)?.instance;
+            let is_selected = service.selection.matches(&instance);
+            Ok(is_selected.then(|| budget.admits(&instance.metadata).then(|| Box::new(instance))))
+        };
         let Delta { is_full, changed, removed: gone, revision, checksum: sign } =
             Delta::new(service, since, past, to, read);
 
@@ -339,29 +341,46 @@ impl<'a> ServiceDelta<'a> {
         }
 
         body.upsert = LazyArray::new(parsed.into_iter().map(move |(entry, instance)| {
-            let instance = match instance {
-                DeltaInstance::Shared(json) => return UpsertedProvider::Shared(json),
-                DeltaInstance::Parsed(instance) => *instance,
-                DeltaInstance::Dropped => service.parse_again(&entry),
-            };
+            let instance = instance.map_or_else(|| service.parse_again(&entry), |kept| *kept);
             let provider = to_provider(entry.path, &entry.stat(), entry.health, instance);
             UpsertedProvider::Own(Box::new(provider))
         }));
         body.with_removals(gone)
     }
 
-    /// Returns the delta for a service whose last list was deleted, together with the registrations
-    /// in `changes`. It is not marked as `full`, because clients keep the entries that are missing
-    /// from a full list for a while.
-    pub(crate) fn for_deleted_service(
+    /// Cuts the delta with the changes from `first` on out of `log`, for a client at `since`.
+    ///
+    /// It is not marked as `full` even if the service has been deleted, because clients keep the
+    /// entries that are missing from a full list for a while.
+    pub(super) fn from_log(
         selection: &'a Selection,
         since: Option<Zxid>,
-        to: Zxid,
-        changes: &'a [RecentChange],
+        log: &'a ChangeLog,
+        first: Zxid,
     ) -> ServiceDelta<'a> {
-        let gone = map_of(changes.iter().map(|change| (change.path.as_str(), change.is_silent)));
-        let nothing = ServiceDelta::empty(selection, since, to);
-        ServiceDelta { full: false, ..nothing }.with_removals(gone)
+        let (revision, sign) = log.version.unwrap_or_default();
+        let mut body = ServiceDelta {
+            full: false,
+            revision: revision.0,
+            sign: format_checksum(sign),
+            ..ServiceDelta::empty(selection, since, log.last_change)
+        };
+
+        let mut upsert = Vec::new();
+        let mut gone = Vec::new();
+        for entry in log.entries_from(first) {
+            match &entry.outcome {
+                Outcome::Listed(json) => upsert.push(UpsertedProvider::Encoded(json)),
+                Outcome::Removed { is_silent } => gone.push((entry.path.as_str(), *is_silent)),
+                Outcome::Unparsable(unparsable) => {
+                    let (base, layout) = &**unparsable;
+                    body.unparsable.push(UnparsableBody { base: base.clone(), layout });
+                }
+            }
+        }
+
+        body.upsert = LazyArray::new(upsert.into_iter());
+        body.with_removals(map_of(gone))
     }
 
     /// Sets the deleted registrations. `gone` maps each path to whether its instance had stopped

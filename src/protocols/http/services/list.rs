@@ -304,8 +304,8 @@ pub(crate) async fn get_service(
                 Some(ServiceAnswer::Service(body))
             }
             Some(_) => {
-                let delta = ServiceDelta::new(&service, since, past.as_ref(), zxid, None)
-                    .in_mode(tree.mode());
+                let delta =
+                    ServiceDelta::new(&service, since, past.as_ref(), zxid).in_mode(tree.mode());
                 if delta.is_empty() { None } else { Some(ServiceAnswer::Delta(delta)) }
             }
         };

@@ -1,6 +1,7 @@
 //! The service API: providers register instances, consumers discover them, and operators remove
 //! them. The rules live in [`crate::services`]. The `json` module converts its values to JSON.
 
+pub(crate) mod change_log;
 mod default_host;
 pub(crate) mod discovery;
 pub(crate) mod drain;
@@ -12,7 +13,6 @@ pub(crate) mod list_stream;
 pub(crate) mod live;
 pub(crate) mod metadata;
 pub(crate) mod mirrors;
-pub(crate) mod provider_cache;
 pub(crate) mod prune;
 pub(crate) mod receipts;
 pub(crate) mod registrations;

@@ -8,13 +8,13 @@ use std::time::Duration;
 use serde::Deserialize;
 use utoipa::ToSchema;
 
-use roost_cluster::node::{Delivery, RecentChange, ResetReason, Subscription};
+use roost_cluster::node::{Delivery, ResetReason, Subscription};
 use roost_core::access::Right;
 use roost_core::limits::{STREAM_SERVICES_MAX, STREAM_SILENCE_MS_MAX};
 use roost_core::registry::{Layouts, health_record_target, native_directory};
 use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, ClusterMode, Code, EventKind, Perms, ZnodePath, Zxid};
-use roost_core::watch::Message;
+use roost_core::types::{AclId, ClusterMode, Code, Perms, ZnodePath, Zxid};
+use roost_core::watch::{Message, ServiceName, UnreadChanges};
 
 use super::receipts::ReceiptId;
 use super::stream_events::{EncodedEvent, ServiceEvent};
@@ -87,13 +87,17 @@ pub(crate) async fn watch_services(
     let mut services = Vec::with_capacity(body.services.len());
     let mut watched = vec![layout_watch()];
     let mut lists = Vec::new();
-    let mut native_lists = NativeLists(Vec::new());
+    let mut native_lists = Vec::new();
+    let mut indexes = BTreeMap::<_, Vec<usize>>::new();
     for WatchedService { name, namespace, since } in body.services {
         let selection = Selection::new(&namespace, &name).resolve(&tree);
         view::authorize_subscriber(server.node(), &caller, &tree, &selection, Right::Follow)?;
         // Reject a name that is invalid in every layout, because it could never have instances.
         tree.layouts().instance_lists(&namespace, &name)?;
-        native_lists.0.push(native_directory(&namespace, &name, "providers").ok());
+        native_lists.extend(native_directory(&namespace, &name, "providers").ok());
+        for name in selection.watched_names() {
+            indexes.entry(name).or_default().push(services.len());
+        }
         watched.extend(selection.watches());
         lists.extend(selection.lists(&tree).into_iter().map(|(path, _)| path));
         match ServiceView::new(&tree, &caller.authority, selection.clone()) {
@@ -110,6 +114,7 @@ pub(crate) async fn watch_services(
     let subscription =
         server.node().subscribe_by_snapshot(watched, &lists, resume_from, caller.turn())?;
     let mut subscription = subscription
+        .with_service_logs()
         .with_permission_changes()
         .with_send_reports()
         .with_client(&caller.authority)?;
@@ -125,6 +130,7 @@ pub(crate) async fn watch_services(
         subscription,
         authority: Arc::from(caller.authority),
         services,
+        indexes,
         native_lists,
         layouts: tree.layouts().clone(),
         uses_custom_layout: false,
@@ -145,7 +151,10 @@ struct ServicesStream {
     authority: Arc<[AclId]>,
     /// The watched services, each with the zxid up to which the client has its changes.
     services: Vec<(Arc<Selection>, Option<Zxid>)>,
-    native_lists: NativeLists,
+    /// The indexes into `services` that a change to each service concerns.
+    indexes: BTreeMap<ServiceName, Vec<usize>>,
+    /// The provider lists of the services in roost's own layout, whether or not they exist.
+    native_lists: Vec<ZnodePath>,
     /// The layouts that the subscription's watches were derived from.
     layouts: Layouts,
     /// Whether the stream has sent an instance in a custom layout, which a `layout` policy
@@ -160,28 +169,8 @@ struct ServicesStream {
 
     /// The initial events that remain to be sent, at the start or after a reset.
     unsent: Option<PendingResponse<PendingServices>>,
-    /// The registrations that have changed since the last event, by index into `services`.
-    changed: BTreeMap<usize, Vec<RecentChange>>,
-}
-
-/// The provider list in roost's own layout for each of a stream's services. Most changes are in one
-/// of these, and comparing a path with them is much cheaper than finding its layout.
-struct NativeLists(Vec<Option<ZnodePath>>);
-
-impl NativeLists {
-    /// Yields the indexes of the services that have `path` in their native list.
-    fn services_of(&self, path: &ZnodePath) -> impl Iterator<Item = usize> {
-        let parent = path.parent_str().unwrap_or_default();
-        let lists = self.0.iter().enumerate();
-        lists.filter_map(move |(index, list)| (list.as_ref()?.as_str() == parent).then_some(index))
-    }
-
-    /// Returns whether `delivery` only consists of changes to entries of these lists.
-    fn contain_all(&self, delivery: &Delivery) -> bool {
-        let Delivery::Messages { messages, .. } = delivery else { return false };
-        let mut events = messages.iter().flat_map(|message| message.events());
-        events.all(|(_, event)| self.services_of(&event.path).next().is_some())
-    }
+    /// The changes since the last event, by index into `services`.
+    changed: BTreeMap<usize, UnreadChanges>,
 }
 
 /// Everything besides the registrations that determines the events of a stream.
@@ -222,13 +211,14 @@ impl EventSource for ServicesStream {
 
         let wait = Duration::from_millis(STREAM_SILENCE_MS_MAX);
         let Some(delivery) = self.subscription.next(wait).await else { return false };
-        let is_native = self.native_lists.contain_all(&delivery);
-        if !self.is_permitted(is_native) {
+        let is_routine =
+            matches!(&delivery, Delivery::Messages { messages, .. } if messages.is_empty());
+        if !self.is_permitted(is_routine) {
             // The client learns the reason when it reconnects.
             return false;
         }
 
-        if self.are_lists_outdated(&delivery, is_native) {
+        if self.are_lists_outdated(&delivery) {
             self.subscription.reset(ResetReason::Skipped);
             return true;
         }
@@ -236,9 +226,11 @@ impl EventSource for ServicesStream {
         match delivery {
             Delivery::Snapshot { tree, reset } => return self.start_snapshot(tree, reset, out),
             Delivery::Messages { messages, upto, tree } => {
-                if !self.record_changes(&messages, tree.as_deref()) {
+                if !self.are_watches_current(&messages, tree.as_deref()) {
                     return false;
                 }
+                self.record_changes(&messages);
+
                 // Without a tree, more changes follow, and all of them are sent together.
                 if let Some(tree) = tree {
                     return Box::pin(self.write_changes(tree, upto, out)).await.is_ok();
@@ -255,19 +247,18 @@ impl EventSource for ServicesStream {
 impl ServicesStream {
     /// Returns whether the client's current grants still allow it to watch all of the services.
     ///
-    /// The check costs several times as much as a delivery. If that `is_native`, which means that
+    /// The check costs several times as much as a delivery. If that `is_routine`, which means that
     /// only the entries of native lists have changed, the previous result usually still holds.
-    fn is_permitted(&mut self, is_native: bool) -> bool {
+    fn is_permitted(&mut self, is_routine: bool) -> bool {
         let tree = self.server.node().local();
         let is_unchanged = self.permitted_at >= Some(tree.last_permission_change());
-        if !tree.access().are_logins_required() || is_native && is_unchanged {
+        if !tree.access().are_logins_required() || is_routine && is_unchanged {
             return true;
         }
 
         // A list that the client may not follow is only tolerated until its first entry.
         let may_follow = |list: &ZnodePath| tree.may(&self.authority, list.as_str(), Right::Follow);
-        self.permitted_at =
-            self.native_lists.0.iter().flatten().all(may_follow).then(|| tree.zxid());
+        self.permitted_at = self.native_lists.iter().all(may_follow).then(|| tree.zxid());
 
         let is_denied = |(selection, _): &(Arc<Selection>, Option<Zxid>)| {
             view::find_denied_path(&tree, &self.authority, selection, Right::Follow).is_some()
@@ -277,16 +268,13 @@ impl ServicesStream {
 
     /// Returns whether the client needs complete lists instead of `delivery`, because of a change
     /// that no delta can express.
-    fn are_lists_outdated(&mut self, delivery: &Delivery, is_native: bool) -> bool {
+    fn are_lists_outdated(&mut self, delivery: &Delivery) -> bool {
         let Some(permissions) = &mut self.permissions else { return false };
         let tree = self.server.node().local();
 
         // A list that is created or deleted can be one that the client may not read.
         let has_list_event = |message: &Message| {
-            message.events().any(|(_, event)| {
-                self.native_lists.services_of(&event.path).next().is_none()
-                    && tree.layouts().list_at(event.path.as_str()).is_some()
-            })
+            message.events().any(|(_, event)| tree.layouts().list_at(event.path.as_str()).is_some())
         };
         // Such a list is only tolerated while it has no instances.
         let has_closed_entry = |message: &Message| {
@@ -297,8 +285,7 @@ impl ServicesStream {
         let may_change_access = match delivery {
             Delivery::Snapshot { .. } => return false,
             Delivery::Messages { messages, .. } => {
-                (!is_native && messages.iter().any(has_list_event))
-                    || messages.iter().any(has_closed_entry)
+                messages.iter().any(|message| has_list_event(message) || has_closed_entry(message))
             }
             Delivery::Idle { .. } => false,
         };
@@ -430,57 +417,65 @@ impl ServicesStream {
         Some(!is_last)
     }
 
-    /// Records which registrations `messages` have changed. Returns `false` if the watches no
-    /// longer cover the services.
-    fn record_changes(&mut self, messages: &[Message], tree: Option<&Tree>) -> bool {
+    /// Returns whether the watches still cover the services after `messages`.
+    fn are_watches_current(&mut self, messages: &[Message], tree: Option<&Tree>) -> bool {
+        if messages.is_empty() {
+            return true;
+        }
         let current = self.server.node().local();
         let current = tree.unwrap_or(&current);
+        let layouts = current.layouts();
 
-        for message in messages {
-            for (_, event) in message.events() {
-                let mut record = |index: usize, path: &ZnodePath| {
-                    if permits(&event.parent_acl, &self.authority, Perms::READ) {
-                        let (zxid, is_silent) = (message.change.zxid(), event.is_silent);
-                        let change = RecentChange { zxid, path: path.clone(), is_silent };
-                        self.changed.entry(index).or_default().push(change);
-                    }
-                };
-
-                let mut is_native = false;
-                for index in self.native_lists.services_of(&event.path) {
-                    record(index, &event.path);
-                    is_native = true;
-                }
-                if is_native {
-                    continue;
-                }
-
-                if affects_membership(&event.path, current.layouts()) {
-                    if is_layout_policy(&event.path) && !self.update_layouts(current) {
-                        continue;
-                    }
+        for (_, event) in messages.iter().flat_map(Message::events) {
+            if affects_membership(&event.path, layouts) {
+                if !is_layout_policy(&event.path) || self.update_layouts(current) {
                     return false;
                 }
+                continue;
+            }
 
-                // A system znode about an instance counts as a change to that instance.
-                let instance_path = health_record_target(event.path.as_str());
-                if instance_path.is_some() && event.kind == EventKind::Deleted {
-                    // These system znodes are deleted together with their instance.
-                    continue;
-                }
-
-                let path = instance_path.as_ref().unwrap_or(&event.path);
-                let Some((list, _)) = current.layouts().entry_at(path) else { continue };
-                self.uses_custom_layout |= current.layouts().read_since(list.layout) > Zxid(0);
-
-                for (index, (selection, _)) in self.services.iter().enumerate() {
-                    if selection.includes_list(&list) {
-                        record(index, path);
-                    }
-                }
+            let instance = health_record_target(event.path.as_str());
+            if let Some((list, _)) = layouts.entry_at(instance.as_ref().unwrap_or(&event.path)) {
+                self.uses_custom_layout |= layouts.read_since(list.layout) > Zxid(0);
             }
         }
         true
+    }
+
+    /// Records which services the last delivery, which had `messages`, has changed.
+    fn record_changes(&mut self, messages: &[Message]) {
+        for unread in self.subscription.take_unread() {
+            self.record_unread(&unread);
+        }
+
+        // While the stream catches up with the node, it gets messages for all changes.
+        for message in messages {
+            let (change, zxid) = (&message.change, message.change.zxid());
+            for affected in message.events().filter_map(|(index, _)| change.affected_service(index))
+            {
+                let service = affected.service.clone();
+                let unread = UnreadChanges {
+                    service,
+                    first: zxid,
+                    last: zxid,
+                    count: 0,
+                    oldest_needed: zxid,
+                };
+                self.record_unread(&unread);
+            }
+        }
+    }
+
+    fn record_unread(&mut self, unread: &UnreadChanges) {
+        for index in self.indexes.get(&unread.service).into_iter().flatten() {
+            let merge = |known: &mut UnreadChanges| {
+                known.first = known.first.min(unread.first);
+                known.last = known.last.max(unread.last);
+                known.count += unread.count;
+                known.oldest_needed = known.oldest_needed.min(unread.oldest_needed);
+            };
+            self.changed.entry(*index).and_modify(merge).or_insert_with(|| unread.clone());
+        }
     }
 
     /// Writes one event for each changed service.
@@ -491,15 +486,19 @@ impl ServicesStream {
         out: &mut Vec<u8>,
     ) -> Result<(), ServiceError> {
         let mut events = Vec::new();
-        for (index, changes) in std::mem::take(&mut self.changed) {
-            let to = changes.last().map_or(upto, |change| change.zxid);
-            let event = self.event(index, tree.clone(), to);
+        for (index, unread) in std::mem::take(&mut self.changed) {
+            let event = self.event(index, tree.clone(), unread.last);
             if event.since.is_none() {
                 // The client has been told that it may not read this service.
                 continue;
             }
 
-            let EncodedEvent { text, position } = event.for_changes(&self.server, changes).await?;
+            let Some(EncodedEvent { text, position }) =
+                event.for_changes(&self.server, &unread).await?
+            else {
+                self.subscription.reset(ResetReason::Skipped);
+                return Ok(());
+            };
             self.services[index].1 = position;
             events.push(text);
         }

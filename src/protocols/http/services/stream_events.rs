@@ -1,6 +1,8 @@
 //! Encodes the `snapshot`, `delta` and `error` events of a [stream](super::stream) of services.
-//! Clients that see the same content share the encoded event.
+//! Clients that see the same content share the encoded event. A delta is cut out of the service's
+//! [log](super::change_log).
 
+use std::hash::Hash;
 use std::slice;
 use std::sync::Arc;
 
@@ -10,9 +12,12 @@ use serde_json::json;
 use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::RecentChange;
 use roost_core::identity::{ClientNetwork, client_address};
-use roost_core::tree::Tree;
-use roost_core::types::{AclId, Code, Zxid, hash};
+use roost_core::registry::health_record_target;
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Code, Event, EventKind, Perms, Zxid, hash};
+use roost_core::watch::{Change, UnreadChanges};
 
+use super::change_log::ChangeLog;
 use super::json::ServiceDelta;
 use crate::http::watch::events::write_event;
 use crate::http::{HttpServer, ServiceError};
@@ -69,10 +74,10 @@ impl ServiceEvent {
             let position = position_after(&service, self.to);
             match &service {
                 Ok(service) if self.since.is_none() || past.is_none() => {
-                    (position, (self.request_hash(None), service.version()), service.entry_count())
+                    (position, (self.request_hash(()), service.version()), service.entry_count())
                 }
                 _ => {
-                    out.extend_from_slice(&self.encode(server, service, past).text);
+                    out.extend_from_slice(&self.encode_from_tree(service, past).text);
                     return Ok(position);
                 }
             }
@@ -84,7 +89,10 @@ impl ServiceEvent {
                 let selections = slice::from_ref(&*self.selection);
                 let bytes = view::estimate_large_response_bytes(&self.tree, selections);
                 let cost = BuildCost { items, bytes: bytes * BUILD_MEMORY_FACTOR };
-                self.build(server, key, cost, None).await?
+                let encode = |event: &ServiceEvent, _: &HttpServer| {
+                    event.encode_from_tree(event.view(), None)
+                };
+                self.clone().build(server, key, cost, encode).await?
             }
         };
 
@@ -100,84 +108,155 @@ impl ServiceEvent {
         Ok(position)
     }
 
-    /// Returns the event for `changes`, which are all changes to the service's registrations since
-    /// the last event.
+    /// Returns the event for the changes that the client lacks. Returns `None` if the node no
+    /// longer retains them, and fails if it has no memory for them.
     pub(super) async fn for_changes(
+        self,
+        server: &HttpServer,
+        unread: &UnreadChanges,
+    ) -> Result<Option<EncodedEvent>, ServiceError> {
+        let key = (self.request_hash((self.since, unread.first)), unread.last.0);
+        if let Some(event) = server.0.service_events.get(key) {
+            return Ok(Some(event));
+        }
+        let Some(update) = self.plan_log_update(server, unread) else { return Ok(None) };
+
+        // The watch hub limits how far a stream can fall behind, so a delta needs no reservation.
+        let events = update.missing.iter().map(|change| change.events().len()).sum::<usize>();
+        let cost = BuildCost { items: events.max(unread.count), bytes: 0 };
+        let unread = unread.clone();
+        let encode = move |event: &ServiceEvent, server: &HttpServer| {
+            event.encode_from_log(server, update, &unread)
+        };
+        self.build(server, key, cost, encode).await.map(Some)
+    }
+
+    /// Finds the service's log, and the transactions with which it covers `unread`.
+    fn plan_log_update(&self, server: &HttpServer, unread: &UnreadChanges) -> Option<LogUpdate> {
+        let names = Vec::from_iter(self.selection.watched_names());
+        let plan = |log: ChangeLog| {
+            let missing = server.node().watching().service_changes(&names, log.upto(), unread.last);
+            Some(LogUpdate { log, missing: missing? })
+        };
+
+        // A stream on another thread may have taken the log past this one's state.
+        let is_useful = |log: &ChangeLog| {
+            log.reaches_back_to(unread.first)
+                && (unread.oldest_needed..=unread.last).contains(&log.upto())
+        };
+        let cached = server.0.change_logs.get(self.log_key()).filter(is_useful);
+        cached.and_then(plan).or_else(|| plan(ChangeLog::starting_at(unread.first)))
+    }
+
+    /// Brings the log up to date, and cuts the event out of it.
+    fn encode_from_log(
         &self,
         server: &HttpServer,
-        changes: Vec<RecentChange>,
-    ) -> Result<EncodedEvent, ServiceError> {
-        let key = (self.request_hash(self.since), self.to.0);
-        if let Some(event) = server.0.service_events.get(key) {
-            return Ok(event);
+        LogUpdate { mut log, missing }: LogUpdate,
+        unread: &UnreadChanges,
+    ) -> EncodedEvent {
+        if log.upto() < unread.last {
+            let changes = self.changed_registrations(&missing);
+            match self.view() {
+                Ok(service) => log.extend(Some(&service), changes, unread.last),
+                Err(err) if err.has_code(Code::NoNode) || changes.is_empty() => {
+                    log.extend(None, changes, unread.last);
+                }
+                Err(_) => return self.encode_denial(),
+            }
+            log.drop_before(unread.oldest_needed);
+            server.0.change_logs.insert(self.log_key(), log.clone());
         }
 
-        // The subscriber's mailbox limits the size of a delta, so it needs no reservation.
-        let cost = BuildCost { items: changes.len(), bytes: 0 };
-        let past = RecentChanges { changes, is_complete: true };
-        self.build(server, key, cost, Some(past)).await
+        if log.last_change < unread.first {
+            return EncodedEvent { text: Bytes::new(), position: self.since };
+        }
+        let position = log.version.map_or(log.last_change, |(revision, _)| revision);
+        let delta = ServiceDelta::from_log(&self.selection, self.since, &log, unread.first);
+        self.encode_delta(delta, Some(position))
+    }
+
+    /// Returns the registrations of the service that `changes` have affected.
+    fn changed_registrations(&self, changes: &[Arc<Change>]) -> Vec<RecentChange> {
+        let layouts = self.tree.layouts();
+        let registration = |zxid: Zxid, event: &Event| {
+            // A health record counts as its instance, and is only deleted together with it.
+            let path = match health_record_target(event.path.as_str()) {
+                Some(_) if event.kind == EventKind::Deleted => return None,
+                Some(instance) => instance,
+                None => event.path.clone(),
+            };
+
+            let (list, _) = layouts.entry_at(&path)?;
+            let is_visible = self.selection.includes_list(&list)
+                && permits(&event.parent_acl, &self.authority, Perms::READ);
+            is_visible.then_some(RecentChange { zxid, path, is_silent: event.is_silent })
+        };
+
+        let mut registrations = Vec::new();
+        for change in changes {
+            // Other events, such as those of plain etcd keys, must not be revealed.
+            let events = change.events().iter().enumerate();
+            let events = events.filter(|(index, _)| change.affected_service(*index).is_some());
+            registrations.extend(events.filter_map(|(_, it)| registration(change.zxid(), it)));
+        }
+        registrations
     }
 
     fn view(&self) -> ServiceResult<'_> {
         ServiceView::new(&self.tree, &self.authority, Selection::clone(&self.selection))
     }
 
-    /// Identifies the deltas after `since` in the cache, or the complete list if that is `None`.
-    fn request_hash(&self, since: Option<Zxid>) -> u64 {
-        hash(&(&self.selection, since, self.visibility, self.tree.mode().is_strict()))
+    /// Returns a hash of `request` that clients share only if they see the same of the service.
+    fn request_hash(&self, request: impl Hash) -> u64 {
+        hash(&(&self.selection, request, self.visibility, self.tree.mode().is_strict()))
     }
 
-    /// Encodes and caches the event. A large one waits for the client's turn.
+    /// Identifies the service's log in the cache. New permissions start a new log.
+    fn log_key(&self) -> (u64, u64) {
+        (self.request_hash(()), self.tree.last_permission_change().0)
+    }
+
+    /// Encodes an event with `encode`, and caches it. A large one waits for the client's turn.
     async fn build(
-        &self,
+        self,
         server: &HttpServer,
         key: (u64, u64),
         cost: BuildCost,
-        past: Option<RecentChanges>,
+        encode: impl FnOnce(&ServiceEvent, &HttpServer) -> EncodedEvent + Send + 'static,
     ) -> Result<EncodedEvent, ServiceError> {
         let cache = &server.0.service_events;
         if cost.items <= SMALL_MAX {
-            return Ok(cache.insert(key, self.encode(server, self.view(), past.as_ref())));
+            return Ok(cache.insert(key, encode(&self, server)));
         }
 
         let site = ClientNetwork::parse_lossy(client_address(&self.authority));
-        let (event, owner) = (self.clone(), server.clone());
-        let encode = Box::new(move || event.encode(&owner, event.view(), past.as_ref()));
+        let owner = server.clone();
+        let encode = Box::new(move || encode(&self, &owner));
         // Box the future, because every stream would have to carry it.
         Box::pin(cache.clone().build_for_stream((server.node().clone(), site), key, cost, encode))
             .await
     }
 
-    /// Encodes the event, which is empty if the service has not changed.
-    fn encode(
+    /// Encodes the complete list from the tree, or else the changes in `past`.
+    fn encode_from_tree(
         &self,
-        server: &HttpServer,
         service: ServiceResult<'_>,
         past: Option<&RecentChanges>,
     ) -> EncodedEvent {
-        let (selection, since, to) = (&*self.selection, self.since, self.to);
-        let position = position_after(&service, to);
-        let mut out = Vec::new();
-
-        // A complete list is cached as a whole.
-        let providers = past.map(|_| &server.0.providers);
-        let delta = match (&service, past) {
-            (Ok(service), _) => ServiceDelta::new(service, since, past, to, providers),
-            (Err(err), Some(past)) if err.has_code(Code::NoNode) && past.is_complete => {
-                ServiceDelta::for_deleted_service(selection, since, to, &past.changes)
+        let delta = match &service {
+            Ok(service) => ServiceDelta::new(service, self.since, past, self.to),
+            Err(err) if err.has_code(Code::NoNode) => {
+                ServiceDelta::empty(&self.selection, self.since, self.to)
             }
-            (Err(err), _) if err.has_code(Code::NoNode) => {
-                ServiceDelta::empty(selection, since, to)
-            }
-            (Err(_), _) => {
-                let Selection { service, namespace, .. } = selection;
-                let code = Code::NoAuth.name();
-                let error = json!({ "service": service, "namespace": namespace, "code": code });
-                write_event(&mut out, "error", &error);
-                return EncodedEvent { text: out.into(), position };
-            }
+            Err(_) => return self.encode_denial(),
         };
+        self.encode_delta(delta, position_after(&service, self.to))
+    }
 
+    /// Encodes the event for `delta`, which is empty if the service has not changed.
+    fn encode_delta(&self, delta: ServiceDelta<'_>, position: Option<Zxid>) -> EncodedEvent {
+        let mut out = Vec::new();
         if !delta.is_empty() {
             let name = if delta.full { "snapshot" } else { "delta" };
             write_event(&mut out, name, &delta.in_mode(self.tree.mode()));
@@ -187,6 +266,23 @@ impl ServiceEvent {
         out.shrink_to_fit();
         EncodedEvent { text: out.into(), position }
     }
+
+    /// Encodes the event for a client that may not read the service.
+    fn encode_denial(&self) -> EncodedEvent {
+        let Selection { service, namespace, .. } = &*self.selection;
+        let code = Code::NoAuth.name();
+        let error = json!({ "service": service, "namespace": namespace, "code": code });
+
+        let mut out = Vec::new();
+        write_event(&mut out, "error", &error);
+        EncodedEvent { text: out.into(), position: None }
+    }
+}
+
+/// A log, and the transactions that it lacks.
+struct LogUpdate {
+    log: ChangeLog,
+    missing: Vec<Arc<Change>>,
 }
 
 fn shared_fields_offset(snapshot: &[u8]) -> usize {

@@ -140,7 +140,7 @@ fn read_with_cost(tree: &Tree, service: usize, since: Zxid) -> ((Value, u64), (V
     let delta = looked_up::during(|| {
         let view = ServiceView::new(tree, &[], selection_for(service)).unwrap();
         let past = RecentChanges { changes: Vec::new(), is_complete: false };
-        let delta = ServiceDelta::new(&view, Some(since), Some(&past), tree.zxid(), None);
+        let delta = ServiceDelta::new(&view, Some(since), Some(&past), tree.zxid());
         serde_json::to_value(delta).unwrap()
     });
     (whole, delta)

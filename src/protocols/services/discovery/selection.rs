@@ -64,7 +64,7 @@ impl Selection {
     }
 
     /// Iterates over the names of the service and its applications. Call `resolve` first.
-    pub(super) fn watched_names(&self) -> impl Iterator<Item = ServiceName> {
+    pub(crate) fn watched_names(&self) -> impl Iterator<Item = ServiceName> {
         let names = [&self.service].into_iter().chain(&self.applications);
         names.map(|name| ServiceName::new(&self.namespace, name))
     }

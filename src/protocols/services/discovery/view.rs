@@ -328,21 +328,6 @@ impl<'a> ServiceView<'a> {
         Ok(effective)
     }
 
-    /// Returns a hash of all that determines how `entry` is shown, unless it has health checks.
-    ///
-    /// Returns `None` if the client may not read the entry. Also returns `None` outside the native
-    /// layout, where an instance can depend on other znodes.
-    pub(crate) fn entry_version(&self, entry: &ListEntry<'_>) -> Option<u64> {
-        if !entry.may_read || entry.list.layout != LayoutKind::Roost {
-            return None;
-        }
-
-        let Stat { czxid, mzxid, version, ephemeral_owner, .. } = entry.stat();
-        let znode = (czxid, mzxid, version, ephemeral_owner, entry.znode.site());
-        let (health, health_since) = entry.health;
-        Some(hash(&(znode, health.name(), health_since, self.tree.feature_level())))
-    }
-
     fn instance_without_rules(&self, entry: &ListEntry<'_>) -> Result<EffectiveInstance, String> {
         let mut effective = self
             .tree
