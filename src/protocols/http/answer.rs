@@ -1,3 +1,4 @@
+use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
@@ -19,11 +20,19 @@ const EXACT_ETAG: HeaderName = HeaderName::from_static("roost-etag");
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 pub(crate) const OCTETS: HeaderValue = HeaderValue::from_static("application/octet-stream");
 
+/// The number of headers that a response usually has once it is sent.
+const HEADERS_EXPECTED: usize = 12;
+
 pub(crate) fn json<T: Serialize>(status: StatusCode, value: &T) -> Response {
     // Large enough for most responses, which contain a single stat.
     let mut bytes = Vec::with_capacity(384);
     serde_json::to_writer(&mut bytes, value).expect("answers can always be encoded");
-    (status, with_content_type(JSON, bytes)).into_response()
+
+    let mut response = Response::new(Body::from(bytes));
+    *response.status_mut() = status;
+    response.headers_mut().reserve(HEADERS_EXPECTED);
+    response.headers_mut().insert(header::CONTENT_TYPE, JSON);
+    response
 }
 
 /// Builds a JSON response with the `Roost-Zxid` header.

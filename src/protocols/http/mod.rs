@@ -144,6 +144,8 @@ struct Inner {
     extras: Arc<HttpExtras>,
     /// The serialized OpenAPI document. Set when the router is built.
     document: OnceLock<Bytes>,
+    /// The value of `Roost-Node`.
+    node_header: axum::http::HeaderValue,
     /// The value of `Roost-Cluster`. A node that has joined a cluster stays in it.
     cluster_header: OnceLock<axum::http::HeaderValue>,
     /// The memory budget for request bodies, derived from [`HTTP_BODIES_BYTES_MAX`].
@@ -157,8 +159,8 @@ struct Inner {
     lists: ResponseCache<Bytes>,
     /// The first lists and the latest deltas of the streams of changes.
     service_events: Arc<ResponseCache<services::stream_events::EncodedEvent>>,
-    /// The instances in those deltas.
-    providers: services::provider_cache::ProviderCache,
+    /// The encoded changes from which those deltas are cut.
+    change_logs: ResponseCache<services::change_log::ChangeLog>,
     /// The latest events of the streams of complete lists.
     list_events: Arc<ResponseCache<services::list_stream::ListEvent>>,
 }
@@ -171,8 +173,9 @@ impl HttpServer {
         HttpServer(Arc::new(Inner {
             lists: ResponseCache::new(node.sessions().read_memory()),
             service_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
-            providers: ResponseCache::new(node.sessions().read_memory()),
+            change_logs: ResponseCache::new(node.sessions().read_memory()),
             list_events: Arc::new(ResponseCache::new(node.sessions().read_memory())),
+            node_header: node.id().into(),
             node,
             meters: Meters::default(),
             stop,

@@ -21,8 +21,8 @@ use roost_cluster::node::Node;
 use roost_core::tree::Guard;
 use roost_core::types::{Error, Feature, Op, SessionId, Zxid};
 
-use super::request::extract::{Fingerprint, IDEMPOTENCY_KEY, with_fingerprint};
-use super::request::front::RouteState;
+use super::request::context::RequestContext;
+use super::request::extract::{Fingerprint, with_fingerprint};
 use super::request::layer::Next;
 use super::{Caller, HttpResult, HttpServer, ServiceError, answer};
 use crate::services::auth::Identified;
@@ -69,11 +69,13 @@ pub(super) fn stored<T: Serialize>(zxid: Zxid, body: &T) -> HttpResult {
 }
 
 /// The middleware that replays and stores responses.
-pub(super) async fn respond_once(route: &RouteState, request: Request, next: &Next) -> Response {
-    if !route.stores_responses
-        || request.method().is_safe()
-        || !request.headers().contains_key(IDEMPOTENCY_KEY)
-    {
+pub(super) async fn respond_once(
+    context: &RequestContext<'_>,
+    request: Request,
+    next: &Next,
+) -> Response {
+    let route = context.route;
+    if !route.stores_responses || context.method.is_safe() || !context.has_idempotency_key {
         return next.run(request).await;
     }
     Box::pin(respond_to_keyed(&route.server, request, next)).await.into_response()

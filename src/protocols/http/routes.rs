@@ -9,7 +9,8 @@ use super::changes::{audit, deletions, edits, preview, undo};
 use super::cluster::{access, access_trial, backup, operation};
 use super::incidents::{history, overview};
 use super::policies::{blocks, mode, overrides, policy_trial, protection};
-use super::request::front::{Gate, RouteState, fallback};
+use super::request::front::fallback;
+use super::request::route::{Gate, RouteState};
 use super::services::prune;
 use super::services::{
     discovery, drain, list, live, metadata, mirrors, receipts, registrations, stream, subscribers,

@@ -59,6 +59,9 @@ pub(super) fn reject_rebinding(
     headers: &HeaderMap,
     is_known: impl FnOnce(&str) -> bool,
 ) -> Option<Response> {
+    if !is_plaintext_browser(headers) {
+        return None;
+    }
     let host = headers.get(HOST)?.to_str().ok()?.to_ascii_lowercase();
 
     // A cross-origin page cannot read the response anyway, unless CORS allows it.
@@ -67,7 +70,7 @@ pub(super) fn reject_rebinding(
         origin.split_once("://").is_none_or(|(_, authority)| authority != host)
     });
     let name = strip_port(&host);
-    if !is_plaintext_browser(headers) || is_cross_origin || is_private(name) || is_known(name) {
+    if is_cross_origin || is_private(name) || is_known(name) {
         return None;
     }
 

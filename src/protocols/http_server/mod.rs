@@ -1,6 +1,9 @@
 //! The HTTP and gRPC server that all HTTP-based protocols share. It accepts connections, with or
 //! without TLS, and identifies the client. It serves no URLs of its own.
 //!
+//! A request passes through three files: `serve` accepts its connection, `connection` performs the
+//! handshakes, and `request` classifies it, admits it and runs its handler.
+//!
 //! [`serve()`] runs a protocol's router. It limits the number of connections, and closes those that
 //! are idle or whose client has stopped reading. It rejects responses for which there is no memory
 //! (`unread`). It makes reads wait for their turn, but never probes, writes or heartbeats
@@ -34,6 +37,7 @@ mod body;
 mod browser;
 mod busy_notice;
 mod compression;
+mod connection;
 mod final_request;
 mod frame;
 mod greeting;
@@ -52,6 +56,7 @@ mod presence;
 mod priority;
 mod read_ahead;
 mod renewal_round;
+mod request;
 mod response_cache;
 mod serve;
 mod socket;
@@ -80,10 +85,9 @@ pub(crate) use node::{check_readiness, client_network, wait_for_failover, with_l
 pub(crate) use parameters::parameters;
 pub(crate) use presence::Presence;
 pub(crate) use priority::SESSION;
+pub(crate) use request::BusyStatus;
 pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
-pub(crate) use serve::{
-    BusyStatus, PortState, ServerSpec, connection_limit, plain_text_error, serve,
-};
+pub(crate) use serve::{PortState, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
 pub(crate) use turns::{
     BUILD_MEMORY_FACTOR, admit, admit_read, build_response, hold_unread, reserve_read_memory,

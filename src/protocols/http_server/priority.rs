@@ -7,7 +7,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-use axum::http::{HeaderName, Method, Request, Version};
+use axum::http::{HeaderName, Method};
 
 use roost_cluster::node::Node;
 use roost_net::overload::RequestPriority;
@@ -32,11 +32,10 @@ pub(super) fn is_overloaded(node: &Node) -> bool {
     node.sessions().is_in_storm() || node.sessions().read_queue().is_saturated()
 }
 
-/// Returns whether `request` is a read that waits if its client has used more than its share.
-pub(super) fn needs_turn<B>(request: &Request<B>) -> bool {
-    let path = request.uri().path();
-    request.method().is_safe()
-        && !request.headers().contains_key(SESSION)
+/// Returns whether a request is a read that waits if its client has used more than its share.
+pub(super) fn needs_turn(method: &Method, path: &str, has_session: bool) -> bool {
+    method.is_safe()
+        && !has_session
         && !PROBE_PATHS.contains(&path)
         && !OPERATOR_PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
@@ -83,21 +82,15 @@ pub(super) struct ConnectionPriority {
 }
 
 impl ConnectionPriority {
-    /// Records the connection's next request, and returns whether it may be queued.
-    pub(super) fn may_queue<B>(&self, request: &Request<B>) -> bool {
-        // Only HTTP/1.1 has one request at a time, so that the connection limit bounds the queue.
-        if request.version() >= Version::HTTP_2 {
-            return false;
-        }
-
-        if !request.method().is_safe() || request.headers().contains_key(SESSION) {
+    /// Records the connection's next request, and returns whether it may be queued if it
+    /// [needs a turn](needs_turn).
+    pub(super) fn may_queue(&self, method: &Method, has_session: bool) -> bool {
+        if !method.is_safe() || has_session {
             self.may_carry_heartbeats.store(true, Relaxed);
         }
 
         // The first request has already waited for its turn, in the acceptor.
-        self.has_sent_request.swap(true, Relaxed)
-            && !self.may_carry_heartbeats.load(Relaxed)
-            && needs_turn(request)
+        self.has_sent_request.swap(true, Relaxed) && !self.may_carry_heartbeats.load(Relaxed)
     }
 }
 
@@ -107,22 +100,22 @@ mod tests {
 
     #[test]
     fn reads_are_queued_until_the_connection_carries_a_heartbeat() {
-        let read = Request::get("/v1/services/web").body(()).unwrap();
-        let probe = Request::get("/readyz?stale=true").body(()).unwrap();
-        let heartbeats = [
-            Request::put("/eureka/apps/WEB/1"),
-            Request::get("/v1/services/web").header(SESSION, "token"),
-        ];
-
-        for heartbeat in heartbeats {
+        for (method, has_session) in [(Method::PUT, false), (Method::GET, true)] {
             let connection = ConnectionPriority::default();
-            assert!(!connection.may_queue(&read));
-            assert!(!connection.may_queue(&probe));
-            assert!(connection.may_queue(&read));
+            assert!(!connection.may_queue(&Method::GET, false));
+            assert!(connection.may_queue(&Method::GET, false));
 
-            assert!(!connection.may_queue(&heartbeat.body(()).unwrap()));
-            assert!(!connection.may_queue(&read));
+            assert!(!connection.may_queue(&method, has_session));
+            assert!(!connection.may_queue(&Method::GET, false));
         }
+    }
+
+    #[test]
+    fn only_reads_that_are_neither_probes_nor_heartbeats_need_a_turn() {
+        assert!(needs_turn(&Method::GET, "/v1/services/web", false));
+        assert!(!needs_turn(&Method::GET, "/v1/services/web", true));
+        assert!(!needs_turn(&Method::GET, "/readyz", false));
+        assert!(!needs_turn(&Method::PUT, "/eureka/apps/WEB/1", false));
     }
 
     #[test]

@@ -1,5 +1,5 @@
-use std::cell::RefCell;
-use std::convert::Infallible;
+//! Accepts the connections of one port, within its limits, and holds the state that they share.
+
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -7,69 +7,41 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::body::{Body, HttpBody};
-use axum::http::header::{CONNECTION, DATE, RETRY_AFTER};
-use axum::http::{HeaderName, HeaderValue, Method, StatusCode};
+use axum::http::header::RETRY_AFTER;
+use axum::http::{HeaderName, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use chrono::DateTime;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use hyper::server::conn::http1;
-use hyper::service::{Service, service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
-#[cfg(target_os = "linux")]
-use socket2::SockRef;
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::Instrument;
 
 use roost_cluster::fair_limit::{ClientNetwork, FairLimit};
-use roost_cluster::node::{BLOCKED_DELAY, ClientMeter, ConnectionUsers, Node, RequestMeter, Work};
-use roost_core::identity::Peer;
+use roost_cluster::node::{ClientMeter, ConnectionUsers, Node};
 use roost_core::limits::{
-    BODY_BYTES_MAX, CONNECTION_BYTES, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP_IDLE_MS_MAX,
-    HTTP_UNSENT_BYTES_MAX, HTTP2_REQUEST_BYTES, HTTP2_REQUESTS_TOTAL_MAX, RESERVED_CONNECTIONS_MAX,
-    TLS_HANDSHAKES_MAX,
+    CONNECTION_BYTES, GRPC_MESSAGES_BYTES_MAX, HTTP_DRAIN_MS_MAX, HTTP2_REQUEST_BYTES,
+    HTTP2_REQUESTS_TOTAL_MAX, RESERVED_CONNECTIONS_MAX,
 };
 use roost_core::types::Code;
 use roost_net::log_throttle::LogThrottle;
-use roost_net::overload::has_left;
 use roost_net::panics::for_one_client;
 use roost_net::process::{
     ConnectionClass, count_budget, descriptors_max, memory_budget, memory_bytes_max,
     usable_memory_bytes,
 };
-use roost_net::tls::{Greeting, Listener, Port, Stream};
+use roost_net::tls::{Listener, Port};
 
-use super::abandoned::cancel_if_abandoned;
-use super::blocked::{blocked_response, is_blockable};
-use super::browser;
-use super::busy_notice::{BusyNotices, wants_notices};
-use super::final_request::{finish_if_cancelled, is_final_request};
-use super::grpc::{self, Status};
-use super::http2::{self, Connection, Http2, detect_http2};
-use super::presence::Presence;
-use super::priority::{ConnectionPriority, SESSION, classify, is_overloaded, needs_turn};
-use super::read_ahead::BodyReaders;
-use super::socket::Socket;
-use super::turns::admit;
-use super::unread::{NoCapacity, ReadTracker, UnreadResponses};
-use super::unread_heartbeat::UnreadHeartbeat;
+use super::connection::open_connection;
+use super::http2::Http2;
+use super::priority::classify;
+use super::unread::UnreadResponses;
 use super::wake::PollOnWake;
 use crate::services::ServiceError;
 
-/// How long a request may take to arrive on a reserved connection.
-const OPERATOR_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// A client does not give up on a TLS handshake sooner than this, in µs. An earlier failure has
-/// another cause, such as a wrong certificate.
-const ABANDONED_HANDSHAKE_US_MIN: u64 = 500_000;
 /// The memory that a connection counts as if `ulimit -d` limits the node, in bytes. That limit also
 /// covers the untouched parts of its buffers, of which a waiting request has the most.
 const CONNECTION_ADDRESS_BYTES: usize = 40 << 10;
-/// The retry delay in ms if there is no capacity for a request or its response.
-const RETRY_AFTER_MS: u64 = 1_000;
 
 /// Describes what a protocol serves on its port.
 pub(crate) struct ServerSpec {
@@ -117,20 +89,20 @@ pub(crate) fn plain_text_error(err: ServiceError) -> Response {
 
 /// The state shared by all connections to one port.
 pub(crate) struct PortState {
-    port: Port,
-    spec: ServerSpec,
+    pub(super) tls: Port,
+    pub(super) spec: ServerSpec,
     /// The host names that browsers may use without TLS.
-    hosts: Arc<[String]>,
+    pub(super) hosts: Arc<[String]>,
     /// The memory budget for incoming gRPC messages, in bytes.
-    messages: FairLimit,
+    pub(super) messages: FairLimit,
     /// Limits the number of in-flight requests that no connection limit bounds: those of HTTP/2,
     /// and those that can outlive their connection.
-    requests: FairLimit,
-    unread: Arc<UnreadResponses>,
+    pub(super) requests: FairLimit,
+    pub(super) unread: Arc<UnreadResponses>,
     /// Each TLS handshake in progress holds a token.
-    handshakes: TaskTracker,
-    node: Node,
-    shutdown: CancellationToken,
+    pub(super) handshakes: TaskTracker,
+    pub(super) node: Node,
+    pub(super) shutdown: CancellationToken,
     /// Closes the connections that have not finished in time after the shutdown.
     force_close: CancellationToken,
 }
@@ -239,11 +211,6 @@ async fn accept_connections(
     Ok(())
 }
 
-/// An extension of a response. If the node has no memory left for that response, the error that
-/// replaces it has this status instead of the protocol's usual one.
-#[derive(Clone, Copy)]
-pub(crate) struct BusyStatus(pub(crate) StatusCode);
-
 impl PortState {
     pub(crate) fn new(
         port: Port,
@@ -253,7 +220,7 @@ impl PortState {
         shutdown: CancellationToken,
     ) -> Arc<PortState> {
         Arc::new(PortState {
-            port: match spec.http2 {
+            tls: match spec.http2 {
                 Some(Http2 { offers_alpn: true, .. }) => port.with_http2(),
                 _ => port,
             },
@@ -315,412 +282,13 @@ impl PortState {
             drop(permits);
         }
     }
-
-    /// Performs a client's TLS handshake.
-    ///
-    /// Handshakes space clients out, even if the acceptor has no backlog. If many are in progress,
-    /// the node is therefore in a storm, or else each new session would get its own log entry.
-    ///
-    /// `has_left` says that the client closed the connection before the handshake could start.
-    async fn secure(
-        &self,
-        socket: Socket,
-        peer: SocketAddr,
-        has_left: bool,
-    ) -> Option<Stream<Socket>> {
-        let _token = self.handshakes.token();
-        let started_us = self.node.now_micros();
-
-        let Some(stream) = self.port.secure(socket, peer).await else {
-            // TLS hides the request of a client that has given up, so it may have been a heartbeat.
-            let was_slow = self.node.now_micros() >= started_us + ABANDONED_HANDSHAKE_US_MIN;
-            if self.spec.is_heartbeat.is_some() && (has_left || was_slow) {
-                self.node.sessions().record_abandoned_heartbeat();
-            }
-            return None;
-        };
-
-        if self.handshakes.len() > TLS_HANDSHAKES_MAX {
-            self.node.sessions().record_storm();
-        }
-        Some(stream)
-    }
-
-    /// Builds the rejection of a request when there is no capacity for it or its response.
-    fn busy_response(&self, is_grpc: bool) -> Response {
-        let reason = "this node is out of memory for requests and unread responses: retry, or use \
-                      another node";
-        if is_grpc {
-            grpc::unary(Err(Status::out_of_memory()))
-        } else {
-            (self.spec.reject)(ServiceError::busy(reason, RETRY_AFTER_MS))
-        }
-    }
-}
-
-/// Performs a connection's handshakes, and returns a future that serves it until either side closes
-/// it. If the client closed it, that future returns the sessions that were using it.
-async fn open_connection(
-    stream: TcpStream,
-    peer: SocketAddr,
-    holder: ConnectionClass,
-    id: u64,
-    users: Arc<ConnectionUsers>,
-    shared: Arc<PortState>,
-) -> Option<BoxFuture<'static, Option<Presence>>> {
-    let PortState { port, spec: served, shutdown, .. } = &*shared;
-
-    // Responses are written in one go, so waiting to fill a packet would only add latency.
-    if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, %peer, "cannot set TCP_NODELAY");
-    }
-    // Otherwise the kernel would buffer megabytes for a client that is not reading, and its
-    // messages would count as sent.
-    #[cfg(target_os = "linux")]
-    if let Err(error) = SockRef::from(&stream).set_tcp_notsent_lowat(HTTP_UNSENT_BYTES_MAX as u32) {
-        tracing::debug!(%error, %peer, "cannot set TCP_NOTSENT_LOWAT");
-    }
-
-    // Perform the TLS handshake, if any, and detect the HTTP version.
-    let idle_timeout = match holder {
-        ConnectionClass::Operator => OPERATOR_READ_TIMEOUT,
-        _ => Duration::from_millis(HTTP_IDLE_MS_MAX),
-    };
-    let accepting = shutdown.run_until_cancelled(port.detect_tls(&stream, peer, idle_timeout));
-    let greeting = accepting.await?.ok()?;
-    let presence = Presence::default();
-    // Only a busy node spends a system call on this.
-    let has_left =
-        matches!(greeting, Greeting::Secure) && is_overloaded(&shared.node) && has_left(&stream);
-    let (socket, wire) = Socket::new(stream);
-    let socket = match greeting {
-        Greeting::Secure => {
-            shutdown.run_until_cancelled(shared.secure(socket, peer, has_left)).await??
-        }
-        Greeting::Plain | Greeting::Refused => Stream::Plain(socket),
-    };
-
-    let subjects = Arc::from(socket.subjects());
-    let detecting =
-        tokio::time::timeout(idle_timeout, detect_http2(socket, served.http2.is_some()));
-    let (socket, is_http2) = shutdown.run_until_cancelled(detecting).await?.ok()?.ok()?;
-    if is_http2 && holder == ConnectionClass::Operator {
-        // Operators use HTTP/1.1. A gRPC client only moves to another node if it cannot connect.
-        return None;
-    }
-    let http2 = is_http2.then(|| {
-        let (go_away, handshake) = Default::default();
-        Connection { id, messages: shared.messages.clone(), go_away, handshake }
-    });
-
-    // Canonicalize the address, so that IPv4 rules also apply to IPv4 clients of an IPv6 socket.
-    let address = Arc::from(peer.ip().to_canonical().to_string());
-    let identity = Peer { address, subjects };
-    let request_presence = presence.clone();
-    let go_away = http2.as_ref().map(|connection| connection.go_away.clone());
-
-    let router = match (greeting, &served.without_tls) {
-        (Greeting::Refused, Some(router)) => router,
-        _ => &served.router,
-    };
-    let router = TowerToHyperService::new(router.clone());
-
-    let state = shared.clone();
-    let reader = ReadTracker::new(&shared.unread, ClientNetwork::from_ip(peer.ip()), is_http2);
-    let service_reader = reader.clone();
-    let bodies = is_http2.then(Arc::<BodyReaders>::default);
-    let call_bodies = bodies.clone();
-    let priority = ConnectionPriority::default();
-    let notices = BusyNotices::default();
-    let request_notices = notices.clone();
-
-    let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-        let PortState { node, hosts, spec: served, .. } = &*state;
-        if request.method() == Method::GET {
-            node.monitoring()
-                .record_request(&identity.address, || format!("GET {}", request.uri().path()));
-        }
-
-        let is_heartbeat =
-            served.is_heartbeat.is_some_and(|check| check(request.method(), request.uri().path()));
-        let may_renew = is_heartbeat || request.headers().contains_key(SESSION);
-        let heartbeat = may_renew.then(|| UnreadHeartbeat::new(node));
-
-        let extensions = request.extensions_mut();
-        extensions.insert(identity.clone());
-        extensions.insert(request_presence.clone());
-        extensions.insert(wire.clone());
-        if let Some(connection) = &http2 {
-            extensions.insert(connection.clone());
-        }
-        if holder == ConnectionClass::Operator && !is_heartbeat {
-            extensions.insert(holder);
-        }
-
-        // Reject plaintext requests on a TLS port, and possible DNS rebinding.
-        let is_known = |name: &str| hosts.iter().any(|host| host == name) || is_member(node, name);
-        let rejection = match greeting {
-            Greeting::Secure => None,
-            Greeting::Refused if served.without_tls.is_none() => {
-                let why = "this port requires TLS: use https://";
-                Some((served.reject)(ServiceError::bad_request(why)))
-            }
-            _ => browser::reject_rebinding(request.headers(), is_known),
-        };
-
-        let span = tracing::debug_span!(
-        "request",
-        method = %request.method(),
-        route = route_prefix(request.uri().path()),
-        );
-
-        let (method, uri) = (request.method().clone(), request.uri().clone());
-        // The length is the client's claim, so it must not be able to overflow the totals.
-        let request_bytes = request.body().size_hint().lower().min(BODY_BYTES_MAX as u64);
-
-        let is_queued = priority.may_queue(&request) && is_overloaded(node);
-        let is_read = needs_turn(&request);
-        let is_grpc = grpc::has_grpc_content_type(request.headers());
-        let request = request.map(|body| match &call_bodies {
-            Some(bodies) if is_grpc => {
-                bodies.start(body, state.messages.empty_permit(ClientNetwork::from_ip(peer.ip())))
-            }
-            _ => Body::new(body),
-        });
-
-        let slot = if is_http2 {
-            service_reader.acquire_request_permit(&state.requests, is_heartbeat)
-        } else {
-            Ok(None)
-        };
-        let is_blocked =
-            node.access().is_address_blocked(peer.ip()) && is_blockable(&method, uri.path());
-        let mut delayed = None;
-        let handling = match (rejection, slot) {
-            (Some(rejection), _) => Err(rejection),
-            (None, Err(NoCapacity)) => Err(state.busy_response(is_grpc)),
-            (None, Ok(slot)) if is_blocked => {
-                delayed = Some(slot);
-                Err(blocked_response(served.reject, is_grpc))
-            }
-            (None, Ok(slot)) => {
-                let sends_notices = wants_notices(&request);
-
-                // Box the future, because it is moved several times before it runs.
-                let mut handler = router.call(request).boxed();
-                if is_final_request(&method, uri.path())
-                    && let Some(permit) = state.requests.take(ClientNetwork::from_ip(peer.ip()), 1)
-                {
-                    handler = finish_if_cancelled(handler, permit);
-                } else if !is_http2 && !is_heartbeat && !method.is_safe() {
-                    // A heartbeat is exempt, because a final request can be waiting behind it.
-                    handler = cancel_if_abandoned(handler, wire.clone(), served.reject).boxed();
-                }
-                if sends_notices {
-                    handler = request_notices.clone().send_during(handler, node.clone()).boxed();
-                }
-                Ok((handler, slot))
-            }
-        };
-
-        let state = state.clone();
-        let wire = wire.clone();
-        let reader = service_reader.clone();
-        let users = users.clone();
-        async move {
-            if let Some(heartbeat) = heartbeat {
-                heartbeat.start();
-            }
-            if let Some(_slot) = delayed {
-                Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
-            }
-            if is_queued {
-                // Box the future, so that requests that do not wait stay small.
-                Box::pin(state.node.sessions().read_queue().wait_for_turn()).await;
-            }
-
-            let mut response = match handling {
-                Ok((handling, slot)) => {
-                    let network = ClientNetwork::from_ip(peer.ip());
-                    if is_read {
-                        admit(&state.node, network, Work::Short).await;
-                    }
-
-                    let describe = || format!("{method} {}", public_path(uri.path()));
-                    let mut meter = RequestMeter::new(&state.node, network, users, describe);
-                    let response = meter.run(handling).await?;
-                    meter.add_bytes(request_bytes + response.body().size_hint().lower());
-
-                    // Only the handler knows the user, so it has rejected a blocked one itself.
-                    let is_user_blocked = |name| state.node.access().is_user_blocked(name);
-                    if meter.user().is_some_and(is_user_blocked)
-                        && is_blockable(&method, uri.path())
-                    {
-                        Box::pin(tokio::time::sleep(BLOCKED_DELAY)).await;
-                    }
-
-                    let busy_status = response.extensions().get::<BusyStatus>().copied();
-                    reader.track(response, slot).unwrap_or_else(|NoCapacity| {
-                        let mut busy = state.busy_response(is_grpc);
-                        if let Some(BusyStatus(status)) = busy_status {
-                            *busy.status_mut() = status;
-                        }
-                        busy
-                    })
-                }
-                Err(rejection) => rejection,
-            };
-
-            if let Some(name) = &state.spec.node_header {
-                response.headers_mut().entry(name).or_insert_with(|| state.node.id().into());
-            }
-            wire.prepare_response(&response);
-
-            // gRPC clients need none of these headers. Each distinct value would stay in the
-            // connection's header table, which the dates alone would grow by several kilobytes.
-            if !(is_http2 && is_grpc) {
-                browser::add_security_headers(&mut response);
-            }
-            if is_http2 && !is_grpc {
-                response
-                    .headers_mut()
-                    .entry(DATE)
-                    .or_insert_with(|| http_date(state.node.wall_ms()));
-            }
-
-            if !is_http2 && state.node.cluster().is_isolated() {
-                // Behind a load balancer or a name with several addresses, the client's next
-                // connection may reach another node.
-                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-            }
-
-            tracing::debug!(status = response.status().as_u16(), "sending the response");
-            Ok::<_, Infallible>(response)
-        }
-        .instrument(span)
-    });
-
-    let shutdown = shutdown.clone();
-    if let Some(go_away) = go_away
-        && let Some(Http2 { requests_max, .. }) = served.http2
-        && let Some(bodies) = bodies
-    {
-        let node = shared.node.clone();
-        let should_close = async move {
-            tokio::select! {
-                () = go_away.cancelled() => {}
-                () = node.cluster().wait_for_failover() => {}
-                () = shutdown.cancelled() => {}
-            }
-        };
-        let serving = http2::serve(
-            socket,
-            service,
-            idle_timeout,
-            requests_max,
-            reader,
-            bodies,
-            should_close.boxed(),
-        );
-        let serving =
-            serving.map(move |result| was_closed_by_client(&result?, peer).then_some(presence));
-        return Some(serving.boxed());
-    }
-
-    let mut http = http1::Builder::new();
-    http.timer(TokioTimer::new());
-    http.header_read_timeout(idle_timeout);
-    // Few connections are reserved, so close them after one request.
-    http.keep_alive(holder != ConnectionClass::Operator);
-    // Do not enable `pipeline_flush`. With it, hyper buffers an entire response body even if the
-    // client is not reading.
-    http.max_buf_size(HTTP_UNSENT_BYTES_MAX);
-
-    let socket = TokioIo::new(notices.attach(socket));
-    let mut connection = Box::pin(http.serve_connection(socket, service));
-    let serving = async move {
-        let stopping = pin!(shutdown.cancelled());
-        let result = tokio::select! {
-            result = connection.as_mut() => result,
-            () = PollOnWake::new(stopping) => {
-                connection.as_mut().graceful_shutdown();
-                drop(connection.await);
-                return None;
-            }
-        };
-        was_closed_by_client(&result, peer).then_some(presence)
-    };
-    Some(serving.boxed())
-}
-
-/// Formats a time, in milliseconds since the Unix epoch, for the `Date` header.
-fn http_date(wall_ms: u64) -> HeaderValue {
-    thread_local! {
-        /// The second that this thread formatted last, and the result.
-        static LATEST: RefCell<Option<(u64, HeaderValue)>> = const { RefCell::new(None) };
-    }
-
-    let second = wall_ms / 1_000;
-    let format = || {
-        let time = DateTime::from_timestamp(second as i64, 0).unwrap_or_default();
-        let date = time.format("%a, %d %b %Y %H:%M:%S GMT").to_string();
-        HeaderValue::try_from(date).expect("a date consists of printable ASCII characters")
-    };
-
-    LATEST.with_borrow_mut(|latest| {
-        latest.take_if(|(formatted, _)| *formatted != second);
-        latest.get_or_insert_with(|| (second, format())).1.clone()
-    })
-}
-
-/// Returns the first two segments of a request path, such as `/v1/sessions`. The rest must not be
-/// logged, because it can contain a session token.
-fn route_prefix(path: &str) -> &str {
-    match path.match_indices('/').nth(2) {
-        Some((end, _)) => &path[..end],
-        None => path,
-    }
-}
-
-/// Returns a request path without the token or ID of a session, which would let its reader end that
-/// session.
-fn public_path(path: &str) -> &str {
-    if path.starts_with("/v1/session") { route_prefix(path) } else { path }
-}
-
-/// Returns whether a connection ended because the client closed it.
-fn was_closed_by_client(result: &hyper::Result<()>, peer: SocketAddr) -> bool {
-    let Err(error) = result else { return true };
-    tracing::debug!(%error, %peer, "HTTP connection closed");
-    // After a timeout, it was this node that closed the connection. If the host is unreachable, the
-    // client may still be running.
-    !error.is_timeout() && !is_unreachable(error)
-}
-
-/// Returns whether `name` is the host in a cluster member's HTTP address.
-fn is_member(node: &Node, name: &str) -> bool {
-    let members = node.cluster().local_status().members;
-    members
-        .iter()
-        .any(|status| browser::strip_port(&status.member.http_addr).eq_ignore_ascii_case(name))
-}
-
-/// Returns whether a connection failed because the network could not reach the client.
-fn is_unreachable(error: &(dyn std::error::Error + 'static)) -> bool {
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
-    causes.filter_map(|error| error.downcast_ref::<io::Error>()).any(|error| {
-        matches!(
-            error.kind(),
-            io::ErrorKind::TimedOut
-                | io::ErrorKind::HostUnreachable
-                | io::ErrorKind::NetworkUnreachable
-        )
-    })
 }
 
 #[cfg(test)]
 mod tests {
-    use hyper_util::rt::TokioExecutor;
+    use axum::body::Body;
+    use axum::http::header::DATE;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
     use tokio::net::{TcpListener, TcpSocket};
     use tokio::task::JoinHandle;
@@ -767,7 +335,7 @@ mod tests {
         let stream = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let peer = stream.local_addr().unwrap();
         let shared = PortState {
-            port: Port::default(),
+            tls: Port::default(),
             spec: ServerSpec {
                 name: "test",
                 router: Router::new(),
@@ -950,26 +518,6 @@ mod tests {
 
         stop.cancel();
         server.await.unwrap().unwrap();
-    }
-
-    #[test]
-    fn a_timeout_means_unreachable_and_a_reset_does_not() {
-        for (kind, expected) in
-            [(io::ErrorKind::TimedOut, true), (io::ErrorKind::ConnectionReset, false)]
-        {
-            let error = axum::Error::new(io::Error::from(kind));
-            assert_eq!(is_unreachable(&error), expected, "{kind}");
-        }
-    }
-
-    #[test]
-    fn dates_have_the_format_of_rfc_9110() {
-        assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(http_date(784_111_777_999), "Sun, 06 Nov 1994 08:49:37 GMT");
-        assert_eq!(http_date(784_111_778_000), "Sun, 06 Nov 1994 08:49:38 GMT");
-
-        // The clock can be set back.
-        assert_eq!(http_date(784_111_776_000), "Sun, 06 Nov 1994 08:49:36 GMT");
     }
 
     #[tokio::test]

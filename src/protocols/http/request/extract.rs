@@ -468,16 +468,12 @@ pub(crate) fn parse_body(bytes: &[u8], is_form: bool) -> Result<Value, ServiceEr
 #[derive(Clone, Debug)]
 pub(crate) struct Fingerprint(pub(crate) String);
 
-/// If the request has an idempotency key, attaches its `Fingerprint`: a hash of the method, path,
+/// Attaches the `Fingerprint` of a request that has an idempotency key: a hash of the method, path,
 /// query and body.
 pub(crate) async fn with_fingerprint(
     request: Request,
     server: &HttpServer,
 ) -> Result<Request, ServiceError> {
-    if !request.headers().contains_key(IDEMPOTENCY_KEY) {
-        return Ok(request);
-    }
-
     let bytes_max = body_bytes_max(request.uri().path());
     let (mut parts, body) = request.into_parts();
     // The handler charges the memory budget when it reads the body again.

@@ -49,6 +49,10 @@ where
     A: DeserializeOwned,
     B: DeserializeOwned,
 {
+    if query.is_empty() {
+        return Ok((from_query(Vec::new())?, from_query(query)?));
+    }
+
     let first = field_names::<A>();
     let second = field_names::<B>();
     let known = [first, second].concat();

@@ -13,7 +13,8 @@ use axum::routing::Route;
 use futures::future::BoxFuture;
 use tower::{Layer, Service};
 
-use super::front::{RouteState, front};
+use super::front::front;
+use super::route::RouteState;
 
 /// The handler that the middleware surrounds.
 pub(crate) struct Next(Route);

@@ -19,41 +19,48 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 
 use roost_cluster::node::{ClientStream, Node};
+use roost_core::identity::Credentials;
 use roost_core::types::{AclId, Code, Error};
 
-use super::front::{Gate, RouteState, is_session_upkeep};
+use super::context::RequestContext;
 use super::layer::Next;
+use super::route::Gate;
 use crate::http::ServiceError;
 use crate::http::retries::respond_once;
 use crate::http::watch::events::EVENT_STREAM;
-use crate::http::watch::staleness::asks_for_stale;
-use crate::http_server::{PollOnWake, authorization};
-use crate::services::auth::{Identified, Login};
+use crate::http_server::PollOnWake;
+use crate::services::auth::Login;
 
 /// Runs the handler, and cuts its response short if the node becomes isolated or the client's
 /// credentials become invalid.
-pub(crate) async fn run(front: &RouteState, request: Request, next: &Next) -> Response {
-    if front.is_operator_route {
-        return run_while_authenticated(front, request, next).await;
-    }
+pub(super) async fn run(
+    context: &RequestContext<'_>,
+    login: Option<LoginExpiry>,
+    request: Request,
+    next: &Next,
+) -> Response {
+    let (node, accepts_stale) = (context.node(), context.accepts_stale);
+    let may_fail_over = !context.route.is_operator_route;
 
-    let node = front.server.node().clone();
-    let is_read = [Method::GET, Method::HEAD].contains(request.method());
-    let accepts_stale = asks_for_stale(request.uri());
-    let response = tokio::select! {
+    let mut response = tokio::select! {
         biased;
-        response = run_while_authenticated(front, request, next) => response,
+        response = respond_once(context, request, next) => response,
 
         // A write that is aborted may still be applied.
-        () = wait_for_failover(&node, accepts_stale) => {
-            let error = if is_read { Error::NoLeader } else { Error::OutcomeUnknown };
+        () = wait_for_failover(node, accepts_stale), if may_fail_over => {
+            let error = if context.is_read() { Error::NoLeader } else { Error::OutcomeUnknown };
             return ServiceError::from(error).into_response();
         }
     };
 
-    if response.headers().get(header::CONTENT_TYPE) != Some(&EVENT_STREAM) {
+    if let Some(login) = login {
+        response = while_authenticated(context, login, response);
+    }
+    if !may_fail_over || response.headers().get(header::CONTENT_TYPE) != Some(&EVENT_STREAM) {
         return response;
     }
+
+    let node = node.clone();
     let isolated = Box::pin(async move { wait_for_failover(&node, accepts_stale).await });
     let isolated = PollOnWake::new(isolated);
     response.map(|body| Body::from_stream(body.into_data_stream().take_until(isolated)))
@@ -71,7 +78,7 @@ async fn wait_for_failover(node: &Node, accepts_stale: bool) {
 }
 
 /// The client's identity at the time of its request, kept to detect when it becomes invalid.
-struct LoginExpiry {
+pub(super) struct LoginExpiry {
     node: Node,
     authority: Vec<AclId>,
     login: Login,
@@ -83,19 +90,18 @@ struct LoginExpiry {
 }
 
 impl LoginExpiry {
-    fn from_request(front: &RouteState, request: &Request) -> Option<LoginExpiry> {
-        // A heartbeat needs no credentials, and is by far the most frequent request.
-        if is_session_upkeep(request.method(), request.uri().path(), request.headers()) {
-            return None;
+    pub(super) fn new(
+        context: &RequestContext<'_>,
+        authority: &[AclId],
+        credentials: Option<&Credentials>,
+    ) -> LoginExpiry {
+        LoginExpiry {
+            node: context.node().clone(),
+            authority: authority.to_vec(),
+            login: Login::new(context.node(), authority, credentials),
+            gate: (context.method == Method::GET).then_some(context.route.gate),
+            _stream_guard: None,
         }
-
-        let node = front.server.node().clone();
-        let identified: &Identified = request.extensions().get()?;
-        let authority = identified.0.clone().ok()?;
-        let credentials = authorization(request.headers()).ok().flatten();
-        let login = Login::new(&node, &authority, credentials.as_ref());
-        let gate = (request.method() == Method::GET).then_some(front.gate);
-        Some(LoginExpiry { node, authority, login, gate, _stream_guard: None })
     }
 
     fn has_expired(&self) -> bool {
@@ -104,14 +110,14 @@ impl LoginExpiry {
     }
 }
 
-/// Runs the handler, and checks that the client's credentials stay valid. A stream ends before the
+/// Passes on `response` for as long as the client's credentials are valid. A stream ends before the
 /// first chunk after they expire, and the client learns the reason when it reconnects. A long poll
 /// returns the error directly.
-async fn run_while_authenticated(front: &RouteState, request: Request, next: &Next) -> Response {
-    let expiry = LoginExpiry::from_request(front, &request);
-    let response = respond_once(front, request, next).await;
-    let Some(mut expiry) = expiry else { return response };
-
+fn while_authenticated(
+    context: &RequestContext<'_>,
+    mut expiry: LoginExpiry,
+    response: Response,
+) -> Response {
     if expiry.gate.is_some() && expiry.has_expired() {
         let message = "the credentials expired or were revoked while the request was waiting";
         return ServiceError::with_message(Code::AuthFailed, message).into_response();
@@ -120,7 +126,7 @@ async fn run_while_authenticated(front: &RouteState, request: Request, next: &Ne
     // A body of known size is not a stream.
     if response.body().size_hint().exact().is_some() {
         // A client that has finished a long poll will send another one.
-        if !front.is_limited && !front.is_operator_route {
+        if !context.route.is_limited && !context.route.is_operator_route {
             expiry.node.access().record_poll(&expiry.authority);
         }
         return response;
