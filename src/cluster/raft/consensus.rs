@@ -103,7 +103,14 @@ pub(super) fn quorum_ack_age_ms(raft: &Raft) -> Option<u64> {
     // A sole voter is its own quorum. It receives no acknowledgements, so openraft's timestamp does
     // not advance while it is idle.
     let node = raft.node_id();
-    if raft.is_leader() && raft.voter_ids().all(|voter| voter == *node) {
+    let is_sole_voter = || {
+        // `voter_ids` would copy the whole membership, and this runs for every round of reads.
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let configs = metrics.membership_config.membership().get_joint_config();
+        configs.iter().flatten().all(|voter| voter == node)
+    };
+    if raft.is_leader() && is_sole_voter() {
         return Some(0);
     }
 

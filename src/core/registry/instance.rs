@@ -109,6 +109,58 @@ pub struct Instance {
 }
 }
 
+/// Defines [`PlainRegistration`], which has the optional fields too.
+macro_rules! plain_registration {
+    ({} $($(#[$meaning:meta])* $field:ident: $type:ty,)+) => {
+        /// A registration in the form in which roost itself writes it. Parsing it in one step is
+        /// several times as fast as going through a [`Value`].
+        #[derive(Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct PlainRegistration {
+            host: String,
+            port: u16,
+            weight: u32,
+            metadata: BTreeMap<String, String>,
+            status: String,
+            #[serde(rename = "roost_run_id")]
+            _run_id: Option<String>,
+            $($field: Option<$type>,)+
+        }
+
+        impl PlainRegistration {
+            fn into_instance(self) -> Instance {
+                Instance {
+                    host: self.host,
+                    port: self.port,
+                    weight: self.weight,
+                    metadata: self.metadata,
+                    status: self.status,
+                    layout: own_layout(),
+                    $($field: self.$field,)+
+                    ..Instance::default()
+                }
+            }
+        }
+    };
+}
+
+crate::with_optional_fields! { plain_registration! {} }
+
+impl PlainRegistration {
+    /// Returns `None` for any data that a [`Value`] might read differently, because the tree's
+    /// rules depend on the result.
+    fn parse(data: &[u8]) -> Option<Instance> {
+        if !data.starts_with(b"{") {
+            return None;
+        }
+
+        // serde_json gives a meaning to some keys that start with a dollar sign.
+        let plain: PlainRegistration = serde_json::from_slice(data).ok()?;
+        let has_special_key = plain.metadata.keys().any(|key| key.starts_with('$'));
+        (!has_special_key).then(|| plain.into_instance())
+    }
+}
+
 fn default_weight() -> u32 {
     WEIGHT_DEFAULT
 }
@@ -182,6 +234,13 @@ impl Instance {
         edition: Edition,
         data: Option<&[u8]>,
     ) -> Result<Instance, EntryError> {
+        match data.and_then(PlainRegistration::parse) {
+            Some(instance) => instance.require_host(),
+            None => Instance::parse_any_form(edition, data),
+        }
+    }
+
+    fn parse_any_form(edition: Edition, data: Option<&[u8]>) -> Result<Instance, EntryError> {
         let mut object = parse_object(data)?;
 
         // Convert numbers written as `"80"` or `80.0`, which serde would reject.
@@ -313,6 +372,31 @@ mod tests {
         ] {
             assert_eq!(addr(host, 80), expected);
         }
+    }
+
+    #[test]
+    fn a_plain_registration_is_read_like_any_other() {
+        let fields = r#""host":"h","port":80,"weight":5,"status":"up""#;
+        for (more, is_plain) in [
+            (r#""metadata":{"a":"1","a":"2"}"#, true),
+            (r#""metadata":{},"group":"g","removed_after_ms":7,"metadata_revision":null"#, true),
+            (r#""metadata":{},"roost_run_id":"0a""#, true),
+            (r#""metadata":{},"port":81"#, false),
+            (r#""metadata":{"a":1}"#, false),
+            (r#""metadata":{"$serde_json::private::RawValue":"1"}"#, false),
+            (r#""metadata":{},"other":1e999"#, false),
+            (r#""metadata":{},"roost_run_id":"\ud800""#, false),
+        ] {
+            let data = format!("{{{fields},{more}}}");
+            let plain = PlainRegistration::parse(data.as_bytes());
+            assert_eq!(plain.is_some(), is_plain, "{data}");
+
+            let general = Instance::parse_any_form(Edition::Present, Some(data.as_bytes()));
+            assert!(plain.is_none() || plain == general.ok(), "{data}");
+        }
+
+        let own = Instance::new("roost", "h", 80).unwrap();
+        assert_eq!(PlainRegistration::parse(&own.to_data(Map::new())), Some(own));
     }
 
     #[test]

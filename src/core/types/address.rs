@@ -1,4 +1,4 @@
-use core::net::IpAddr;
+use core::net::{IpAddr, Ipv6Addr};
 
 /// Splits `host`, `host:port`, `[v6]:port` or a bare IPv6 address into a normalized host and a
 /// port. Returns `None` if the host is missing or the address is malformed.
@@ -32,7 +32,8 @@ pub fn bare_host(host: &str) -> &str {
 /// Normalizes `host` for comparison: IP addresses take their canonical form, and names are
 /// lowercased.
 pub fn normalize_host(host: &str) -> String {
-    match host.parse::<IpAddr>() {
+    // An IPv4 address has only one valid spelling.
+    match host.parse::<Ipv6Addr>() {
         Ok(ip) => ip.to_canonical().to_string(),
         Err(_) => host.to_ascii_lowercase(),
     }

@@ -284,7 +284,11 @@ pub(super) struct Author {
 /// Extracts the author and reason from a znode's JSON data, truncating each to `REASON_BYTES_MAX`.
 pub(super) fn author_from_data(data: Option<&[u8]>) -> Author {
     let data = data.filter(|data| data.len() <= POLICY_BYTES_MAX);
-    let json: Option<serde_json::Value> = data.and_then(|data| serde_json::from_slice(data).ok());
+
+    // Most records have neither field, and searching the text is much faster than parsing it.
+    let text = data.and_then(|data| std::str::from_utf8(data).ok());
+    let text = text.filter(|text| ["set_by", "reason", "\\u"].iter().any(|it| text.contains(it)));
+    let json: Option<serde_json::Value> = text.and_then(|text| serde_json::from_str(text).ok());
 
     let field = |name: &str| {
         let value = json.as_ref()?.get(name)?.as_str()?;

@@ -113,14 +113,21 @@ pub(super) fn provider_at(tree: &Tree, reach: &ProbeScope, path: &ZnodePath) -> 
     let znode = tree.get(path.as_str())?;
     let session = znode.ephemeral_owner()?;
     let host = tree.session(session)?.source();
-    let claim = probed_claim(tree, path, znode)?;
 
+    // Parsing the registration costs far more than finding out that nothing probes it.
+    let policy = policy_for(tree, path);
+    let has_default_probe = tree.checks_liveness(path.parent_str()?) && !is_dubbo_for_python(path);
+    if policy.is_none() && !has_default_probe {
+        return None;
+    }
+
+    let claim = probed_claim(tree, path, znode)?;
     let mut targets = Vec::new();
-    if let Some(probing) = policy_for(tree, path) {
+    if let Some(probing) = policy {
         add_policy_targets(&mut targets, &claim, probing, reach.prober.as_ref());
     }
     let is_governed = !targets.is_empty();
-    if !is_governed && tree.checks_liveness(path.parent_str()?) && !is_dubbo_for_python(path) {
+    if !is_governed && has_default_probe {
         targets = default_targets(&claim, host, reach);
     }
     if targets.is_empty() {
