@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::task::{Context, Poll, Waker};
 
 use futures::FutureExt;
+use roost::node::Node;
 use roost::probe::ProbeOutcome;
 use roost::raft;
 use roost::types::{Acl, CreateMode, Data, FEATURE_LEVEL_MAX, Op, Perms, Reply, ZnodePath};
@@ -107,6 +108,22 @@ fn a_service_stream_reports_an_error_while_an_unreadable_list_has_instances() {
 
 #[test]
 fn a_curator_consumer_learns_that_failing_providers_are_enabled_when_the_last_healthy_one_leaves() {
+    check_that_a_failing_provider_is_enabled(|_, path| Op::Delete { path, version: None });
+}
+
+#[test]
+fn a_curator_consumer_learns_that_failing_providers_are_enabled_when_the_last_healthy_one_dies() {
+    check_that_a_failing_provider_is_enabled(|node, path| {
+        let tree = node.local();
+        let znode = tree.get(path.as_str()).unwrap();
+        let owner = tree.session(znode.ephemeral_owner().unwrap()).unwrap().owner();
+        let instances = vec![(path, znode.stat().czxid, owner)];
+        Op::SetDead { instances, dead: true, term: node.leadership().term }
+    });
+}
+
+/// `remove` returns the op that takes the only healthy provider away.
+fn check_that_a_failing_provider_is_enabled(remove: fn(&Node, ZnodePath) -> Op) {
     const POLICY: &[u8] = br#"{"set_by":"a test","reason":"a test","pattern":"/services/**",
         "probe":"tcp","on":"continuous","interval_ms":1000,"fall":1,"networks":["10.0.0.0/8"]}"#;
 
@@ -138,11 +155,14 @@ fn a_curator_consumer_learns_that_failing_providers_are_enabled_when_the_last_he
         let is_disabled = str::from_utf8(&entry.data.unwrap()).unwrap().contains("enabled\":false");
         (is_disabled, entry.stat.mzxid.0, zxid as u64)
     };
-    finish(&mut world, "the entry is enabled", async {
-        let (is_disabled, _, read_at) = read(&mut client).await;
-        assert!(is_disabled);
+    let (is_disabled, _, read_at) = finish(&mut world, "the entry is read", read(&mut client));
+    assert!(is_disabled);
 
-        client.push(&Request::Write(WriteOp::delete("/services/web/providers/healthy")));
+    let healthy = ZnodePath::parse("/services/web/providers/healthy").unwrap();
+    let op = remove(&world.node(1).unwrap(), healthy);
+    world.run_on(1, |node| submit_ok(node, op));
+
+    finish(&mut world, "the entry is enabled", async {
         let message = client.next().await.unwrap();
         assert!(matches!(message, Message::Event { .. }), "{message:?}");
 

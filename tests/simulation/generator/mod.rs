@@ -37,6 +37,8 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     100_015,
     // Each of many leader changes added up to two ticks to the life of a dead session.
     112_022,
+    // The last valid provider left an invalid one behind, and Curator consumers were not told.
+    900_012,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

@@ -1,16 +1,17 @@
 //! Curator consumers see a provider whose probes fail as disabled, unless that is true of all
-//! providers in its list. Its entry therefore also changes when another provider comes or goes.
+//! live providers in its list. Its entry therefore also changes when another provider comes, goes,
+//! dies or recovers.
 
 use std::collections::BTreeSet;
 
-use roost_core::registry::{Health, NativePath};
+use roost_core::registry::{Health, NativePath, health_record_target};
 use roost_core::tree::Tree;
 use roost_core::types::{Event, EventKind, ZnodePath};
 
 use super::subscribers::AppliedTxn;
 
 /// Returns an event for each entry of the Curator view that `changes` have enabled or disabled by
-/// creating or deleting other providers. Takes O(events + failing providers in their lists).
+/// adding or removing live providers. Takes O(events + failing providers in their lists).
 pub(super) fn curator_events(
     (before, tree): (&Tree, &Tree),
     changes: &[AppliedTxn],
@@ -23,9 +24,16 @@ pub(super) fn curator_events(
     let mut curator_events = Vec::new();
 
     for event in changes.iter().flat_map(|(_, events, _)| events) {
-        let Some(list) = event.path.parent_str() else { continue };
-        let may_matter = event.kind != EventKind::DataChanged && is_provider(&event.path);
-        if !may_matter || !lists.insert(list) || all_fail(before, list) == all_fail(tree, list) {
+        let target = health_record_target(event.path.as_str());
+        let (provider, may_matter) = match &target {
+            Some(path) => (path, is_gone(before, path) != is_gone(tree, path)),
+            None => (&event.path, event.kind != EventKind::DataChanged),
+        };
+        let Some(list) = provider.parent_str().filter(|_| may_matter && is_provider(provider))
+        else {
+            continue;
+        };
+        if !lists.insert(list.to_owned()) || all_fail(before, list) == all_fail(tree, list) {
             continue;
         }
 
@@ -44,10 +52,18 @@ fn providers<'a>(tree: &'a Tree, list: &str) -> impl Iterator<Item = &'a ZnodePa
 }
 
 fn all_fail(tree: &Tree, list: &str) -> bool {
-    providers(tree, list).all(|path| is_failing(tree, path))
+    providers(tree, list).all(|path| health(tree, path) >= Health::Unhealthy)
 }
 
 fn is_failing(tree: &Tree, path: &ZnodePath) -> bool {
+    health(tree, path) == Health::Unhealthy
+}
+
+fn is_gone(tree: &Tree, path: &ZnodePath) -> bool {
+    health(tree, path) == Health::Gone
+}
+
+fn health(tree: &Tree, path: &ZnodePath) -> Health {
     let znode = tree.get(path.as_str());
-    znode.is_some_and(|znode| tree.health(path, znode.stat().czxid).0 == Health::Unhealthy)
+    znode.map(|znode| tree.health(path, znode.stat().czxid).0).unwrap_or_default()
 }

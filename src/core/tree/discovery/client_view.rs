@@ -525,7 +525,8 @@ impl Tree {
 
         let list = path.parent_str().and_then(|list| self.get(list));
         let others = list.into_iter().flat_map(|list| list.children());
-        let others: Vec<&ZnodePath> = others.filter(|other| **other != path).collect();
+        let is_other = |other: &&ZnodePath| **other != path && !self.is_gone(other);
+        let others: Vec<&ZnodePath> = others.filter(is_other).collect();
 
         // When the probes of all providers fail, all of them are enabled. So if all the others are
         // failing, this result flips them instead of this provider.
@@ -616,6 +617,12 @@ impl Tree {
         znode.is_some_and(|znode| self.health(path, znode.czxid).0 == Health::Unhealthy)
     }
 
+    /// Returns whether the instance at `path` is dead, and thus no alternative to a failing one.
+    fn is_gone(&self, path: &ZnodePath) -> bool {
+        let znode = self.get(path.as_str());
+        znode.is_some_and(|znode| self.health(path, znode.czxid).0 == Health::Gone)
+    }
+
     /// Returns the zxid of the last probe result that affects how the provider at `native_path` is
     /// shown. If its own probes are failing, the results of all providers in its list matter, and
     /// so does every provider that comes or goes.
@@ -643,7 +650,7 @@ impl Tree {
         let mut provider =
             self.effective_instance(&list, &path, znode.bytes(), health).ok()?.instance;
 
-        let mut siblings = self.get(list_path)?.children();
+        let mut siblings = self.get(list_path)?.children().filter(|path| !self.is_gone(path));
         // If the probes of all providers fail, the registry probably cannot reach them, so keep
         // them enabled.
         if health == Health::Unhealthy && siblings.any(|sample| !self.is_failing(sample)) {
