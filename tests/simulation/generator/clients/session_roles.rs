@@ -147,8 +147,9 @@ pub(super) async fn renew_many(mut client: Client) {
     client.manners.backoff_ms_max = 1_000;
 
     // A healthy cluster serves a round in half a timeout. That must also hold if every heartbeat
-    // is late and needs the leader, or the rounds would never catch up after a fault.
-    let heartbeat_ms = 6 * client.plan.step_ms.max(5) + 2 * client.plan.distance_ms;
+    // is late and needs the leader, or the rounds would never catch up after a fault. It then takes
+    // up to two round trips, because it waits for the node's report that is already on its way.
+    let heartbeat_ms = 6 * client.plan.step_ms.max(5) + 4 * client.plan.distance_ms;
     let timeout_ms = client.choose_timeout_ms();
     let count = timeout_ms / (2 * heartbeat_ms);
 
