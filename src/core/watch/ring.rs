@@ -203,6 +203,8 @@ pub struct Change {
     pub(super) events: Vec<Event>,
     /// The service that each event affects. Empty if no event affects a service.
     pub(super) services: Vec<Option<AffectedService>>,
+    /// The indexes of the events that affect a service, sorted by that service.
+    pub(super) by_service: Box<[usize]>,
     /// See [`Change::affecting_any_service`].
     pub(super) affects_any_service: bool,
     /// See [`Change::routine`].
@@ -223,6 +225,7 @@ impl Change {
             zxid,
             events,
             services: Vec::new(),
+            by_service: Box::default(),
             affects_any_service: false,
             is_routine: false,
             encoded: OnceLock::new(),
@@ -233,8 +236,13 @@ impl Change {
 
     /// Attaches, for each event, the service whose instances it may change.
     pub fn with_services(self, services: Vec<Option<AffectedService>>) -> Change {
-        let has_any = services.iter().any(Option::is_some);
-        Change { services: if has_any { services } else { Vec::new() }, ..self }
+        let mut indexes = Vec::from_iter((0..services.len()).filter(|it| services[*it].is_some()));
+        if indexes.is_empty() {
+            return self;
+        }
+
+        indexes.sort_by_key(|index| services[*index].as_ref().map(|it| &it.service));
+        Change { services, by_service: indexes.into(), ..self }
     }
 
     /// Makes [`Ring::affecting`] return the change for every service.
@@ -261,6 +269,17 @@ impl Change {
     /// Returns the service that the event at `index` affects, if any.
     pub fn affected_service(&self, index: usize) -> Option<&AffectedService> {
         self.services.get(index)?.as_ref()
+    }
+
+    /// Iterates over the events that affect `service`, in order. Takes O(log events + results),
+    /// which matters when a session with thousands of services ends.
+    pub fn events_of(&self, service: &ServiceName) -> impl Iterator<Item = &Event> {
+        let service_at = |index: &usize| self.affected_service(*index).map(|it| &it.service);
+        let start = self.by_service.partition_point(|index| service_at(index) < Some(service));
+
+        let rest = self.by_service[start..].iter();
+        let indexes = rest.take_while(move |index| service_at(index) == Some(service));
+        indexes.map(|index| &self.events[*index])
     }
 
     /// Iterates over the change's entries in the ring's index of services.

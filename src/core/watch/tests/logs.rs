@@ -178,3 +178,19 @@ fn a_reader_is_lost_if_the_ring_has_dropped_a_change_that_it_lacks() {
     assert_eq!(web.read(&mut hub), None);
     assert_eq!(pay.read(&mut hub), Some(vec![(4, 4, 1)]));
 }
+
+#[test]
+fn a_change_to_many_services_yields_the_events_of_one_in_order() {
+    let services = [Some("web"), Some("pay"), None, Some("web"), Some("zip")];
+    let events = (0..services.len()).map(|index| event(EventKind::Deleted, &format!("/{index}")));
+    let affected = |service| AffectedService { service: name(service), is_list: false };
+    let change = Change::new(Zxid(1), events.collect())
+        .with_services(services.iter().map(|service| service.map(affected)).collect());
+
+    let paths = |service| {
+        Vec::from_iter(change.events_of(&name(service)).map(|event| event.path.to_string()))
+    };
+    assert_eq!(paths("web"), ["/0", "/3"]);
+    assert_eq!(paths("zip"), ["/4"]);
+    assert!(paths("other").is_empty());
+}

@@ -15,7 +15,7 @@ use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::registry::health_record_target;
 use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Code, Event, EventKind, Perms, Zxid, hash};
-use roost_core::watch::{Change, UnreadChanges};
+use roost_core::watch::{Change, ServiceName, UnreadChanges};
 
 use super::change_log::ChangeLog;
 use super::json::ServiceDelta;
@@ -122,8 +122,7 @@ impl ServiceEvent {
         let Some(update) = self.plan_log_update(server, unread) else { return Ok(None) };
 
         // The watch hub limits how far a stream can fall behind, so a delta needs no reservation.
-        let events = update.missing.iter().map(|change| change.events().len()).sum::<usize>();
-        let cost = BuildCost { items: events.max(unread.count), bytes: 0 };
+        let cost = BuildCost { items: update.events().count().max(unread.count), bytes: 0 };
         let unread = unread.clone();
         let encode = move |event: &ServiceEvent, server: &HttpServer| {
             event.encode_from_log(server, update, &unread)
@@ -136,7 +135,7 @@ impl ServiceEvent {
         let names = Vec::from_iter(self.selection.watched_names());
         let plan = |log: ChangeLog| {
             let missing = server.node().watching().service_changes(&names, log.upto(), unread.last);
-            Some(LogUpdate { log, missing: missing? })
+            Some((log, missing?))
         };
 
         // A stream on another thread may have taken the log past this one's state.
@@ -145,18 +144,22 @@ impl ServiceEvent {
                 && (unread.oldest_needed..=unread.last).contains(&log.upto())
         };
         let cached = server.0.change_logs.get(self.log_key()).filter(is_useful);
-        cached.and_then(plan).or_else(|| plan(ChangeLog::starting_at(unread.first)))
+        let (log, missing) =
+            cached.and_then(plan).or_else(|| plan(ChangeLog::starting_at(unread.first)))?;
+        Some(LogUpdate { log, names, missing })
     }
 
     /// Brings the log up to date, and cuts the event out of it.
     fn encode_from_log(
         &self,
         server: &HttpServer,
-        LogUpdate { mut log, missing }: LogUpdate,
+        update: LogUpdate,
         unread: &UnreadChanges,
     ) -> EncodedEvent {
+        let changes = self.changed_registrations(&update);
+        let mut log = update.log;
+
         if log.upto() < unread.last {
-            let changes = self.changed_registrations(&missing);
             match self.view() {
                 Ok(service) => log.extend(Some(&service), changes, unread.last),
                 Err(err) if err.has_code(Code::NoNode) || changes.is_empty() => {
@@ -176,10 +179,10 @@ impl ServiceEvent {
         self.encode_delta(delta, Some(position))
     }
 
-    /// Returns the registrations of the service that `changes` have affected.
-    fn changed_registrations(&self, changes: &[Arc<Change>]) -> Vec<RecentChange> {
+    /// Returns the registrations of the service that have changed since the end of its log.
+    fn changed_registrations(&self, update: &LogUpdate) -> Vec<RecentChange> {
         let layouts = self.tree.layouts();
-        let registration = |zxid: Zxid, event: &Event| {
+        let registration = |(zxid, event): (Zxid, &Event)| {
             // A health record counts as its instance, and is only deleted together with it.
             let path = match health_record_target(event.path.as_str()) {
                 Some(_) if event.kind == EventKind::Deleted => return None,
@@ -193,14 +196,7 @@ impl ServiceEvent {
             is_visible.then_some(RecentChange { zxid, path, is_silent: event.is_silent })
         };
 
-        let mut registrations = Vec::new();
-        for change in changes {
-            // Other events, such as those of plain etcd keys, must not be revealed.
-            let events = change.events().iter().enumerate();
-            let events = events.filter(|(index, _)| change.affected_service(*index).is_some());
-            registrations.extend(events.filter_map(|(_, it)| registration(change.zxid(), it)));
-        }
-        registrations
+        update.events().filter_map(registration).collect()
     }
 
     fn view(&self) -> ServiceResult<'_> {
@@ -282,7 +278,20 @@ impl ServiceEvent {
 /// A log, and the transactions that it lacks.
 struct LogUpdate {
     log: ChangeLog,
+    /// The names under which the service's instances are registered.
+    names: Vec<ServiceName>,
     missing: Vec<Arc<Change>>,
+}
+
+impl LogUpdate {
+    /// Iterates over the service's own events in the missing transactions. Others, such as those of
+    /// plain etcd keys, must not be revealed.
+    fn events(&self) -> impl Iterator<Item = (Zxid, &Event)> {
+        self.missing.iter().flat_map(|change| {
+            let events = self.names.iter().flat_map(|name| change.events_of(name));
+            events.map(|event| (change.zxid(), event))
+        })
+    }
 }
 
 fn shared_fields_offset(snapshot: &[u8]) -> usize {
