@@ -48,6 +48,7 @@ const CONFINED_LIBRARIES: [(&str, &[&str]); 19] = [
             "src/core/tree/",
             "src/core/policy/",
             "src/core/overrides/",
+            "src/protocols/http/services/change_log.rs",
             "src/protocols/services/",
         ],
     ),

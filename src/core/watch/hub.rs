@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::subscriber::{Mailbox, MessageSource, Subscriber, drain_mailbox};
-use super::table::{Lookup, Table};
+use super::table::{LookupScope, Table};
 use super::{
     Bounds, Change, Delay, DelayQueue, HubMetrics, Message, Moment, Ring, Selection, Start,
     SubscriberId, Taken, Timing, UnreadChanges, Wait, Wake, Watched,
@@ -217,9 +217,9 @@ impl Hub {
 
         let log_readers = self.append_to_logs(&change, timing);
         let (selected, unselected) = if change.is_routine {
-            (self.table.select(&change, Lookup::WithoutLogReaders, |_| true), log_readers)
+            (self.table.select(&change, LookupScope::WithoutLogReaders, |_| true), log_readers)
         } else {
-            (self.table.select(&change, Lookup::All, |_| true), 0)
+            (self.table.select(&change, LookupScope::All, |_| true), 0)
         };
 
         let is_spread = !timing.waves.is_empty() && timing.waves.iter().all(Option::is_some);
@@ -335,7 +335,11 @@ impl Hub {
         change: &Change,
         is_wanted: &dyn Fn(&Event) -> bool,
     ) -> Vec<SubscriberId> {
-        self.table.select(change, Lookup::All, is_wanted).into_iter().map(|(id, _)| id).collect()
+        self.table
+            .select(change, LookupScope::All, is_wanted)
+            .into_iter()
+            .map(|(id, _)| id)
+            .collect()
     }
 
     /// Returns the subscriber `id`, if it exists.

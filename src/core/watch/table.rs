@@ -21,7 +21,7 @@ struct Hit<'a> {
 
 /// Which subscribers a lookup returns.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Lookup {
+pub(super) enum LookupScope {
     All,
     /// All but the readers of the affected services' logs.
     WithoutLogReaders,
@@ -152,7 +152,7 @@ impl Table {
     /// watches. Takes O(depth · log audience).
     pub(super) fn is_subscribed(&self, id: SubscriberId, change: &Change, event: usize) -> bool {
         let mut seen = false;
-        self.visit(change, event, Lookup::All, |audience| {
+        self.visit(change, event, LookupScope::All, |audience| {
             seen = seen || audience.binary_search(&id).is_ok();
         });
         seen
@@ -164,10 +164,10 @@ impl Table {
     pub(super) fn select(
         &self,
         change: &Change,
-        lookup: Lookup,
+        scope: LookupScope,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Vec<(SubscriberId, Selection)> {
-        let hits = self.hits(change, lookup, is_wanted);
+        let hits = self.hits(change, scope, is_wanted);
         if hits.is_empty() {
             return Vec::new();
         }
@@ -204,7 +204,7 @@ impl Table {
     fn hits<'a>(
         &'a self,
         change: &Change,
-        lookup: Lookup,
+        scope: LookupScope,
         is_wanted: impl Fn(&Event) -> bool,
     ) -> Vec<Hit<'a>> {
         let mut hits: Vec<Hit<'a>> = Vec::new();
@@ -216,7 +216,7 @@ impl Table {
             if !is_wanted(event) {
                 continue;
             }
-            self.visit(change, index as usize, lookup, |audience| {
+            self.visit(change, index as usize, scope, |audience| {
                 let position = *positions.entry(audience.as_ptr()).or_insert(hits.len());
                 if position == hits.len() {
                     hits.push(Hit { audience, events: Vec::new() });
@@ -234,7 +234,7 @@ impl Table {
         &'a self,
         change: &Change,
         event: usize,
-        lookup: Lookup,
+        scope: LookupScope,
         mut visitor: impl FnMut(&'a [SubscriberId]),
     ) {
         let affected = change.affected_service(event);
@@ -246,7 +246,7 @@ impl Table {
             let namespace = &service.namespace;
             let names = self.names.get(namespace).filter(|_| *is_list && is_create_or_delete);
             let audiences = [self.services.get(service), self.namespaces.get(namespace), names];
-            let log = (lookup == Lookup::All).then(|| self.logs.get(service)).flatten();
+            let log = (scope == LookupScope::All).then(|| self.logs.get(service)).flatten();
             for audience in audiences.into_iter().flatten().chain(log.map(|log| &log.readers)) {
                 visitor(audience);
             }
@@ -316,7 +316,7 @@ mod tests {
     const KINDS: [EventKind; 3] = [Created, Deleted, DataChanged];
 
     fn select(table: &Table, events: Vec<Event>) -> Vec<(SubscriberId, Selection)> {
-        table.select(&Change::new(Zxid(1), events), Lookup::All, |_| true)
+        table.select(&Change::new(Zxid(1), events), LookupScope::All, |_| true)
     }
 
     /// Fires every kind of event at paths around `/a/b`, and returns those that a watch of `kind`
@@ -329,7 +329,7 @@ mod tests {
         for path in ["/", "/a", "/a/b", "/a/bb", "/a/b/c", "/a/b/c/d", "/x"] {
             for kind in KINDS {
                 let change = Change::new(Zxid(1), vec![event(kind, path)]);
-                let selected = !table.select(&change, Lookup::All, |_| true).is_empty();
+                let selected = !table.select(&change, LookupScope::All, |_| true).is_empty();
                 assert_eq!(
                     selected,
                     table.is_subscribed(SubscriberId(1), &change, 0),
@@ -459,7 +459,7 @@ mod tests {
             let concerned = AffectedService { service: ServiceName::new(namespace, name), is_list };
             let change = Change::new(Zxid(1), vec![event(Created, "/x"), event(Created, "/y")]);
             let change = change.with_services(vec![Some(concerned), None]);
-            let selected = table.select(&change, Lookup::All, |_| true).into_iter();
+            let selected = table.select(&change, LookupScope::All, |_| true).into_iter();
             let ids = selected.map(|(id, selection)| {
                 assert_eq!(selection, Selection::Only(Arc::from([0])));
                 id.0
@@ -492,7 +492,7 @@ mod tests {
             let path = ZnodePath::from_key(key.as_bytes()).unwrap();
             let change = Change::new(Zxid(1), vec![event(DataChanged, path.as_str())]);
             table
-                .select(&change, Lookup::All, |_| true)
+                .select(&change, LookupScope::All, |_| true)
                 .iter()
                 .map(|(id, _)| id.0)
                 .collect::<Vec<_>>()

@@ -26,7 +26,7 @@ use crate::services::discovery::delta::{Delta, RecentChanges};
 use crate::services::discovery::view::ListEntry;
 
 /// What a change has made of a registration.
-pub(super) enum Outcome {
+pub(super) enum EntryState {
     /// An instance, as JSON.
     Listed(Box<RawValue>),
     /// A registration that is not an instance for these clients, and the name of its layout.
@@ -40,13 +40,13 @@ pub(super) struct LogEntry {
     pub(super) path: ZnodePath,
     /// The length of the path of its list.
     list_len: usize,
-    pub(super) outcome: Outcome,
+    pub(super) state: EntryState,
 }
 
 impl LogEntry {
-    fn new(zxid: Zxid, path: &ZnodePath, outcome: Outcome) -> LogEntry {
+    fn new(zxid: Zxid, path: &ZnodePath, state: EntryState) -> LogEntry {
         let list_len = path.parent_str().map_or(0, str::len);
-        LogEntry { zxid, path: path.clone(), list_len, outcome }
+        LogEntry { zxid, path: path.clone(), list_len, state }
     }
 
     /// Returns the key that sorts registrations by list and ID.
@@ -55,12 +55,12 @@ impl LogEntry {
     }
 
     fn bytes(&self) -> usize {
-        let outcome_bytes = match &self.outcome {
-            Outcome::Listed(json) => json.get().len(),
-            Outcome::Unparsable(entry) => size_of_val(&**entry) + 2 * entry.0.path.len(),
-            Outcome::Removed { .. } => 0,
+        let state_bytes = match &self.state {
+            EntryState::Listed(json) => json.get().len(),
+            EntryState::Unparsable(entry) => size_of_val(&**entry) + 2 * entry.0.path.len(),
+            EntryState::Removed { .. } => 0,
         };
-        size_of::<LogEntry>() + self.path.as_str().len() + outcome_bytes
+        size_of::<LogEntry>() + self.path.as_str().len() + state_bytes
     }
 }
 
@@ -154,7 +154,7 @@ fn encode_changes(
     let last_changes: BTreeMap<&str, &RecentChange> =
         map_of(past.changes.iter().map(|change| (change.path.as_str(), change)));
     let removal = |change: &RecentChange, is_silent| {
-        LogEntry::new(change.zxid, &change.path, Outcome::Removed { is_silent })
+        LogEntry::new(change.zxid, &change.path, EntryState::Removed { is_silent })
     };
     let Some(service) = service else {
         return last_changes.values().map(|change| removal(change, change.is_silent)).collect();
@@ -165,12 +165,12 @@ fn encode_changes(
 
     let mut entries = Vec::with_capacity(changed.len() + removed.len());
     for (entry, json) in changed {
-        let outcome = json.map_or_else(|reason| unparsable(&entry, reason), Outcome::Listed);
+        let state = json.map_or_else(|reason| unparsable(&entry, reason), EntryState::Listed);
 
         // A later change to its health record may have left the instance as it was.
         let modified = entry.stat().mzxid.max(entry.health.1);
         let last_change = last_changes.get(entry.path.as_str()).map_or(upto, |it| it.zxid);
-        entries.push(LogEntry::new(modified.min(last_change), entry.path, outcome));
+        entries.push(LogEntry::new(modified.min(last_change), entry.path, state));
     }
     for (path, is_silent) in removed {
         entries.extend(last_changes.get(path).map(|change| removal(change, is_silent)));
@@ -193,9 +193,9 @@ fn encode_instance(
     Ok(Some(to_raw_value(&provider).expect("texts and numbers always encode")))
 }
 
-fn unparsable(entry: &ListEntry<'_>, reason: String) -> Outcome {
+fn unparsable(entry: &ListEntry<'_>, reason: String) -> EntryState {
     let UnparsableBody { base, layout } = UnparsableBody::new(entry, reason);
-    Outcome::Unparsable(Box::new((base, layout.to_owned())))
+    EntryState::Unparsable(Box::new((base, layout.to_owned())))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use roost_core::move_optional_fields;
 use roost_core::registry::{Category, CheckedService, Health, Instance};
 use roost_core::types::{ClusterMode, Stat, ZnodePath, Zxid, map_of};
 
-use super::change_log::{ChangeLog, Outcome};
+use super::change_log::{ChangeLog, EntryState};
 use super::lazy_array::LazyArray;
 use crate::services::Registered;
 use crate::services::discovery::delta::{Delta, RecentChanges};
@@ -369,10 +369,10 @@ impl<'a> ServiceDelta<'a> {
         let mut upsert = Vec::new();
         let mut gone = Vec::new();
         for entry in log.entries_from(first) {
-            match &entry.outcome {
-                Outcome::Listed(json) => upsert.push(UpsertedProvider::Encoded(json)),
-                Outcome::Removed { is_silent } => gone.push((entry.path.as_str(), *is_silent)),
-                Outcome::Unparsable(unparsable) => {
+            match &entry.state {
+                EntryState::Listed(json) => upsert.push(UpsertedProvider::Encoded(json)),
+                EntryState::Removed { is_silent } => gone.push((entry.path.as_str(), *is_silent)),
+                EntryState::Unparsable(unparsable) => {
                     let (base, layout) = &**unparsable;
                     body.unparsable.push(UnparsableBody { base: base.clone(), layout });
                 }
