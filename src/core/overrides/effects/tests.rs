@@ -43,7 +43,8 @@ fn configurator_urls(tree: &Tree) -> Vec<String> {
 
 #[test]
 fn the_leader_skips_a_drain_only_while_the_tree_has_applied_nothing_else() {
-    let (mut tree, session) = with_session();
+    let (tree, session) = with_session();
+    let mut tree = tree.with_all_features();
     let instance = path("/services/web/providers/a");
     put(&mut tree, session, instance.as_str(), r#"{"host":"10.0.0.5","port":80}"#);
     let is_skipped = |tree: &Tree| {
