@@ -129,7 +129,7 @@ class Counter:
         self.directory = directory
         self.profiles: pathlib.Path | None = args.profiles
         self.is_json: bool = args.json
-        self.idle_per_s = Cost(0, 0, 0)
+        self.idle_per_s = Cost(0, 0, 0, 0)
 
     def command(self, *words: str) -> None:
         for pid in self.pids:

@@ -221,8 +221,8 @@ pub(super) fn unserved_services(tree: &Tree, leaving: &[ZnodePath]) -> Vec<Strin
     removal_impact(tree, tree, leaving).unserved()
 }
 
-/// Like [`unserved_services`], for one instance. If that is already draining, the cost does not
-/// depend on the size of its service.
+/// Like [`unserved_services`], for one instance. If that is already draining, the others are
+/// usually parsed only up to the newest one that receives traffic.
 pub(super) fn unserved_service(
     tree: &Tree,
     overviews: &OverviewCache,
