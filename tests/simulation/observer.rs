@@ -169,7 +169,8 @@ impl Observer {
             }
         }
 
-        for (id, copy) in world.copies() {
+        // A copy of the only node is a second cluster, which has its own leader.
+        for (id, copy) in world.copies().into_iter().filter(|_| world.ids().len() > 1) {
             if copy.is_ok_and(|copy| copy.cluster().local_status().state == "leader") {
                 checker.violation(format!("a copy of node {id} leads"));
             }
