@@ -2,7 +2,7 @@
 """Measures roost, ZooKeeper and etcd, and generates the tables of the README and the manual.
 
     scripts/bench/measure.py                       build, measure and render; resumes if it was stopped
-    scripts/bench/measure.py --only deploy,storms  only these sections
+    scripts/bench/measure.py --only deploy,storms  only these sections, in this order
     scripts/bench/measure.py --restart             replace the results of another commit or machine
     scripts/bench/measure.py --quick               tiny sizes, which only show that everything works
     scripts/bench/measure.py render                regenerate the tables from the raw results
@@ -137,10 +137,11 @@ def check_pages(out: pathlib.Path) -> int:
 
 
 def parse_sections(text: str) -> list[type[Section]]:
-    names = text.split(",")
-    if unknown := set(names) - {section.NAME for section in page.SECTIONS}:
+    names = dict.fromkeys(text.split(","))
+    sections = {section.NAME: section for section in page.SECTIONS}
+    if unknown := set(names) - set(sections):
         raise argparse.ArgumentTypeError(f"unknown section {', '.join(sorted(unknown))}: see --help")
-    return [section for section in page.SECTIONS if section.NAME in names]
+    return [sections[name] for name in names]
 
 
 def parse_path(text: str) -> pathlib.Path:
@@ -151,7 +152,7 @@ def parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("command", nargs="?", choices=["render"], help="only regenerate the tables")
     parser.add_argument("--check", action="store_true", help="with render: write nothing, and fail if they are stale")
-    parser.add_argument("--only", type=parse_sections, default=page.SECTIONS, metavar="NAME,...", help="the sections")
+    parser.add_argument("--only", type=parse_sections, default=page.SECTIONS, metavar="NAME,...", help="in this order")
     parser.add_argument("--restart", action="store_true", help="delete the raw results of these sections first")
     parser.add_argument("--quick", action="store_true", help="use tiny sizes, and write to target/measure")
     parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")

@@ -29,7 +29,7 @@ class Storms(Section):
     TITLE = "Reconnect storm"
     TESTS: ClassVar[dict[str, tuple[System, ...]]] = {TEST: (ROOST_HTTP, ROOST_SECURED, ROOST_CURATOR, CURATOR)}
     METRICS = (TIME, Metric("CPU time per client in a storm (ms)", TEST, "cpu_ms", 2), FAILED)
-    FULL: ClassVar[Sizes] = {"rounds": ROUNDS, "clients": 3_000, "rest_s": EXPIRY_S, "warm_up_s": 25}
+    FULL: ClassVar[Sizes] = {"rounds": ROUNDS, "clients": 3_000, "rest_s": EXPIRY_S, "warm_up_s": 110}
     QUICK: ClassVar[Sizes] = {"rounds": 1, "clients": 30, "rest_s": 0, "warm_up_s": 0}
 
     def rest_s(self) -> float:
