@@ -138,7 +138,9 @@ impl Plan {
         if may_be_distant && random.random_ratio(2, 3) {
             plan.distance_ms = 5 * step_ms;
         }
-        if random.random_ratio(3, 4) {
+        if seed % 12 == 4 {
+            plan.add_staggered_streams(random);
+        } else if random.random_ratio(3, 4) {
             plan.add_registry(random);
         } else if level == FEATURE_LEVEL_MAX {
             plan.add_curator_service(random);
@@ -244,6 +246,24 @@ impl Plan {
                     self.add_instances(random);
                 }
             }
+        }
+    }
+
+    /// Adds a service that changes faster than its waves of notifications go round. Its streams
+    /// then read one log of changes, each from another position.
+    fn add_staggered_streams(&mut self, random: &mut StdRng) {
+        self.waves = Some((250, 1_000));
+        self.usual_style = Style::Deltas;
+        for role in [Role::Consumer; 8].into_iter().chain([Role::Operator, Role::Publisher]) {
+            let manners = choose_manners(random, self.step_ms);
+            let pause_ms_max = 100 * self.step_ms;
+            self.clients.push((role, Manners { roams: false, pause_ms_max, ..manners }));
+        }
+
+        let host = User::Admin.address(self.clients.len() as u8);
+        for port in 9_000..9_003 {
+            let address = SocketAddr::new(host, port);
+            self.instances.push(Instance { service: "web", layout: Layout::Native, address });
         }
     }
 
