@@ -229,7 +229,7 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     let mut setup = Setup { snapshot_log_bytes: 4 << 10, ..Setup::default() };
     setup.raft.log_entries_kept = 0;
     let mut world = World::start(8, setup);
-    let (_, through, slow) = leader_and_followers(&world);
+    let (leader, through, slow) = leader_and_followers(&world);
 
     let write = |world: &mut World| {
         world.run_on(through, |node| submit_ok(node, set_data_op("/x", &[7; 500], None)));
@@ -249,10 +249,14 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
         deadline.check();
         write(&mut world);
     }
+
+    // It first looks for unused snapshots, which takes it 5 s, and then as long again to write.
+    world.pass(5_100);
     world.make_sluggish(None);
 
     // Let it fall so far behind that the leader has to send it a snapshot.
     set_isolated(&world, slow, true);
+    world.links.reset(leader, slow);
     for _ in 0..100 {
         write(&mut world);
     }
@@ -261,8 +265,11 @@ fn a_node_that_receives_a_snapshot_while_it_writes_its_own_can_restart() {
     world.until("the slow node has caught up", |world| zxid(world, slow) == zxid(world, through));
     assert!(is_writing(&world), "the write finished too early");
 
+    let status = world.node(slow).expect("the node is running").cluster().local_status();
+    assert!(status.snapshot.is_some(), "the node has caught up without a snapshot");
+
+    // The node crashes before its next snapshot can repair any damage.
     world.until("its own snapshot is finished", |world| !is_writing(world));
-    world.pass(100);
     world.crash(slow, 0, true);
     world.boot(slow);
     world.until("the slow node has started", |world| world.node(slow).is_some());
