@@ -5,6 +5,7 @@ mod replication;
 mod snapshots;
 mod start;
 mod suite;
+mod terms;
 mod threads;
 mod votes;
 
