@@ -382,12 +382,6 @@ impl Consensus {
         self.last_applied().map(|id| id.committed_leader_id().term)
     }
 
-    /// Waits until this node has applied an entry of `term` or a later one, or Raft has stopped.
-    pub(crate) async fn wait_for_applied_term(&self, term: u64) {
-        let mut metrics = self.raft.data_metrics();
-        while self.applied_term() < Some(term) && metrics.changed().await.is_ok() {}
-    }
-
     /// Returns the addresses of `node`, if it is in the membership that this node knows.
     pub fn member(&self, node: NodeId) -> Option<Member> {
         let metrics = self.raft.server_metrics();

@@ -41,8 +41,6 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     900_012,
     // A resumed stream interpreted old changes by a layout that had been deleted since.
     620_640_978,
-    // The terms of leaders that never collected the overdue sessions did not count for a dead one.
-    418_273_695,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

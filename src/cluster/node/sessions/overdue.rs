@@ -306,9 +306,6 @@ pub(super) async fn run(node: Node) {
     loop {
         let Leadership { term, leader } = *leadership.borrow_and_update();
         let leading = async {
-            if leader.is_some() {
-                deduct_once_established(&node, term).await;
-            }
             if leader != Some(node.id()) {
                 return std::future::pending().await;
             }
@@ -333,16 +330,6 @@ pub(super) async fn run(node: Node) {
             changed = leadership.changed() => if changed.is_err() { return },
             () = leading => {}
         }
-    }
-}
-
-/// Deducts the election of the leader of `term` from this voter's list, once that leader has
-/// committed an entry. If it failed before it collected the list, the next leader would otherwise
-/// count both elections as one.
-async fn deduct_once_established(node: &Node, term: u64) {
-    node.consensus().wait_for_applied_term(term).await;
-    if node.local().has(Feature::SessionLimits) {
-        node.inner.sessions.overdue.stored.lock().deduct_election(term, node.monotonic_time());
     }
 }
 
