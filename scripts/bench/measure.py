@@ -152,7 +152,9 @@ def parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("command", nargs="?", choices=["render"], help="only regenerate the tables")
     parser.add_argument("--check", action="store_true", help="with render: write nothing, and fail if they are stale")
-    parser.add_argument("--only", type=parse_sections, default=page.SECTIONS, metavar="NAME,...", help="in this order")
+    parser.add_argument(
+        "--only", type=parse_sections, default=page.SECTIONS, metavar="NAME,...", help="the sections, in this order"
+    )
     parser.add_argument("--restart", action="store_true", help="delete the raw results of these sections first")
     parser.add_argument("--quick", action="store_true", help="use tiny sizes, and write to target/measure")
     parser.add_argument("--out", type=parse_path, metavar="DIR", help="write benchmarks/ and docs/ here instead")
