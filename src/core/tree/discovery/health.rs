@@ -354,6 +354,7 @@ impl Tree {
         finding: HealthRecord,
     ) -> Option<ZnodePath> {
         let record = health_record_path(path).ok()?;
+        let first_event = self.events.len();
         if !self.put_record(&record, &finding.to_data(), Lifetime::Persistent) {
             return None;
         }
@@ -361,6 +362,15 @@ impl Tree {
         self.sync_health_acl(path);
         if let Some(list) = path.parent() {
             self.sync_health_acl(&list);
+        }
+
+        // A new record has inherited the readers of its folder, which may be those of an earlier
+        // list at the same path. Its event must reach the readers of the instance.
+        let acl_of = |path: Option<&str>| Some(self.get(path?)?.acl.clone());
+        let acls = acl_of(Some(record.as_str())).zip(acl_of(record.parent_str()));
+        let event = self.events[first_event..].iter_mut().find(|event| event.path == record);
+        if let Some((event, acls)) = event.zip(acls) {
+            (event.acl, event.parent_acl) = acls;
         }
         Some(record)
     }

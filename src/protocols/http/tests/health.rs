@@ -193,6 +193,31 @@ async fn a_held_instance_is_suspect_until_its_next_heartbeat() {
 }
 
 #[tokio::test]
+async fn health_changes_reach_streams_after_a_private_list_is_replaced_by_a_public_one() {
+    let api = TestApi::new().await;
+    let (_, token) = api.open_session().await;
+    register(&api, &token, "web", "a", 1).await;
+    set_health(&api, "a", false).await;
+
+    // The folder of the health records outlives the list, and keeps its access control list.
+    let write_only = r#"{"acl":[{"perms":"cdwa","scheme":"world","id":"anyone"}]}"#;
+    assert_eq!(api.send(&format!("PUT /v1/acl{WEB}"), &[], write_only).await.status, 200);
+    for znode in [&format!("{WEB}/a"), WEB] {
+        let path = ZnodePath::parse(znode).unwrap();
+        api.node.submit_ok(SessionId::NONE, Op::Delete { path, version: None }).await;
+    }
+
+    register(&api, &token, "web", "b", 1).await;
+    let (mut stream, mut buffer) = open_stream(&api, json!([{"name": "web"}])).await;
+    next_event(&mut stream, &mut buffer).await;
+
+    set_health(&api, "b", false).await;
+    let (kind, _, update) = next_event(&mut stream, &mut buffer).await;
+    assert_eq!(kind, "delta");
+    assert_eq!(healths(&update["upsert"]), pairs(&[("b", "unhealthy")]));
+}
+
+#[tokio::test]
 async fn clients_cannot_write_health_records() {
     let (api, _) = setup_three_instances().await;
     set_health(&api, "a", false).await;
