@@ -219,6 +219,20 @@ impl Cluster {
         self.pass(working_ms);
     }
 
+    /// Pauses the leader until the only other voter has given up on it. Then lets the next leader
+    /// work for `working_ms`, counted from its first commit.
+    fn pause_leader_of_two(&mut self, working_ms: u64) {
+        self.history.push((Stall::PauseLeader, 1_000, working_ms));
+        let leader = self.world.leader().expect("a write has just been committed");
+        self.pause(&[leader], 1_000);
+
+        let before = self.committed;
+        while self.committed == before || self.world.leader().is_none() {
+            self.pass(STEP_MS);
+        }
+        self.pass(working_ms);
+    }
+
     fn pause(&mut self, ids: &[NodeId], ms: u64) {
         for id in ids {
             self.world.pause(*id);
@@ -271,6 +285,23 @@ fn no_repeated_stall_keeps_a_dead_session_or_ends_a_live_one() {
         let mut cluster = Cluster::start(seed, 3);
         while cluster.has_dead_sessions() {
             cluster.stutter(stall, 1_200, 300);
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_is_paused_while_it_waits_for_a_missing_voter_keeps_no_dead_session() {
+    for (seed, brief_ms) in sample((1..).zip([50, 0, 20, 80, 120, 200])) {
+        let mut cluster = Cluster::start(seed, 3);
+        let leader = cluster.world.leader().unwrap();
+        cluster.set_cut(&[leader % 3 + 1], true);
+
+        // A new leader waits 100 ms for all voters to say which sessions are overdue.
+        for working_ms in [400, brief_ms].into_iter().cycle() {
+            if !cluster.has_dead_sessions() {
+                break;
+            }
+            cluster.pause_leader_of_two(working_ms);
         }
     }
 }

@@ -310,18 +310,23 @@ pub(super) async fn run(node: Node) {
                 return std::future::pending().await;
             }
 
+            while leading_term(&node) != Some(term) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+
+            let mut started = Instant::now();
             inherit(&node, term).await;
             loop {
-                let started = Instant::now();
-                let is_complete = publish(&node, term).await;
-                let interval = if is_complete { PUBLISH_INTERVAL } else { RETRY_INTERVAL };
-                tokio::time::sleep_until(started + interval).await;
-
                 // After a pause, the times are outdated. Publishing them would keep the voters from
                 // deducting the pause, if they are about to elect another leader.
                 if started.elapsed() > Duration::from_millis(COUNTED_OUTAGE_MS) {
                     wait_for_valid_deadlines(&node).await;
                 }
+
+                started = Instant::now();
+                let is_complete = publish(&node, term).await;
+                let interval = if is_complete { PUBLISH_INTERVAL } else { RETRY_INTERVAL };
+                tokio::time::sleep_until(started + interval).await;
             }
         };
 
@@ -343,12 +348,9 @@ async fn wait_for_valid_deadlines(node: &Node) {
 }
 
 /// Collects what earlier leaders knew, and applies it once this leader has restarted the deadlines.
+/// This node must have applied an entry of `term`.
 async fn inherit(node: &Node, term: u64) {
     let applier = &node.inner.applier;
-    while leading_term(node) != Some(term) {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-
     let collect = Action::Collect { previous_term: applier.previous_term() };
     let call = node.inner.sessions.overdue.published.lock().next_call(term, collect);
     let quorum = node.consensus().voters().len() / 2 + 1;
