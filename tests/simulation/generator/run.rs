@@ -164,7 +164,7 @@ impl Run {
                 }
             }
             self.observer.step(&self.world, &mut checkers.history);
-            checkers.step(self.world.now_us, &self.observer.latest);
+            checkers.step(&self.world, &self.observer.latest);
             drop(checkers);
 
             self.executor.step(&self.world);

@@ -16,6 +16,7 @@ use super::moments::Moment;
 use crate::check::Checker;
 use crate::faults::Conditions;
 use crate::timeline::seconds;
+use crate::world::World;
 use drains::Notified;
 pub(super) use mirrors::Mirror;
 pub(super) use model::{Filter, Item, Scope, UNPARSABLE, View, describe_instance, text};
@@ -66,9 +67,9 @@ impl Checkers {
         *self.counts.entry(event).or_default() += 1;
     }
 
-    pub(super) fn step(&mut self, now_us: u64, latest: &Tree) {
-        self.sessions.check(now_us, latest, &self.conditions, &mut self.history);
-        self.check_drains(now_us);
+    pub(super) fn step(&mut self, world: &World, latest: &Tree) {
+        self.sessions.check(world, latest, &self.conditions, &mut self.history);
+        self.check_drains(world.now_us);
     }
 
     /// Checks that a node that belongs to a connected majority has served a request.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use roost::tree::Tree;
-use roost::types::{Feature, SessionId};
+use roost::types::{Feature, NodeId, SessionId};
 
 use crate::check::Checker;
 use crate::faults::Conditions;
 use crate::timeline::seconds;
+use crate::world::World;
 
 /// How much of a gap between two commits counts towards the bound of guarantee 15.
 const GAP_US_MAX: u64 = 1_000_000;
@@ -21,6 +22,32 @@ enum State {
     Live { is_diligent: bool },
     /// The client has died. `uptime_us` is the cluster's uptime at that moment.
     Dead { since_us: u64, uptime_us: u64 },
+    /// The bound has passed, so the expiry must be one of the writes that the leader has `queued`.
+    Overdue { since_us: u64, queued: Option<QueuedWrites> },
+}
+
+/// The writes that a leader has submitted itself, and has not applied yet.
+#[derive(Clone, Copy)]
+struct QueuedWrites {
+    leader: NodeId,
+    term: u64,
+    last_seq: u64,
+}
+
+impl QueuedWrites {
+    fn of_leader(world: &World) -> Option<QueuedWrites> {
+        let node = world.node(world.leader()?)?;
+        let (_, applied_seq) = node.local().origin_last(node.id())?;
+        let last_seq = applied_seq + node.monitoring().writes_waiting() as u64;
+        Some(QueuedWrites { leader: node.id(), term: node.leadership().term, last_seq })
+    }
+
+    /// Returns whether some of the writes are not in `latest`, and can still be committed.
+    fn is_waiting(self, world: &World, latest: &Tree) -> bool {
+        let is_leading =
+            world.node(self.leader).is_some_and(|node| node.leadership().term == self.term);
+        is_leading && latest.origin_last(self.leader).is_some_and(|(_, seq)| seq < self.last_seq)
+    }
 }
 
 struct Session {
@@ -61,7 +88,7 @@ impl Sessions {
     }
 
     pub(crate) fn abandon_all(&mut self) {
-        self.sessions.retain(|_, session| matches!(session.state, State::Dead { .. }));
+        self.sessions.retain(|_, session| !matches!(session.state, State::Live { .. }));
     }
 
     fn uptime_at(&self, now_us: u64) -> u64 {
@@ -70,12 +97,12 @@ impl Sessions {
 
     pub(super) fn check(
         &mut self,
-        now_us: u64,
+        world: &World,
         latest: &Tree,
         conditions: &Conditions,
         history: &mut Checker,
     ) {
-        let zxid = latest.zxid().0;
+        let (now_us, zxid) = (world.now_us, latest.zxid().0);
         if zxid == self.last_commit.0 {
             return;
         }
@@ -99,17 +126,26 @@ impl Sessions {
                     }
                 }
                 State::Dead { since_us, uptime_us } if exists => {
-                    let is_overdue = if conditions.is_calm(since_us) {
+                    let is_calm = conditions.is_calm(since_us);
+                    let is_overdue = if is_calm {
                         now_us - since_us > *timeout_us + CALM_MARGIN_US
                     } else {
                         self.unbounded_until_us < since_us && self.uptime_us > uptime_us + bound_us
                     };
                     if is_overdue && conditions.majority_remembers(since_us) {
-                        let (session, since) = (describe(), seconds(since_us));
-                        history.violation(format!("a client dead since {since} keeps {session}"));
+                        let queued = QueuedWrites::of_leader(world).filter(|_| !is_calm);
+                        *state = State::Overdue { since_us, queued };
                     }
                 }
                 _ => {}
+            }
+
+            if let State::Overdue { since_us, queued } = *state
+                && exists
+                && !queued.is_some_and(|queued| queued.is_waiting(world, latest))
+            {
+                let (session, since) = (describe(), seconds(since_us));
+                history.violation(format!("a client dead since {since} keeps {session}"));
             }
             exists
         });
