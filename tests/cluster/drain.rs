@@ -119,6 +119,25 @@ async fn subscribers_on_all_nodes_are_counted_once_they_are_notified() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn consumers_of_a_removed_node_get_time_to_reconnect() {
+    let cluster = Cluster::start(4, Setup { seed: 94, ..Setup::default() }).await;
+    register_provider(&cluster).await;
+    let node = cluster.node(1);
+    let _stream = subscriber(&cluster.node(4)).await;
+    until("node 1 is current", || (!node.watching().is_stale()).then_some(())).await;
+
+    node.cluster().remove(4).await.unwrap();
+    let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+    let (_, unconnected) = node.instances().drain_consumers(&draining).await;
+    assert_eq!(Vec::from_iter(unconnected.reconnecting.keys()), [&4]);
+
+    // This sleeps in simulated time.
+    tokio::time::sleep(Duration::from_millis(unconnected.reconnecting[&4])).await;
+    let (_, unconnected) = node.instances().drain_consumers(&draining).await;
+    assert!(unconnected.reconnecting.is_empty(), "{unconnected:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn drains_that_ask_together_each_get_their_own_progress() {
     let cluster = Cluster::start(3, Setup { seed: 93, ..Setup::default() }).await;
     register_provider(&cluster).await;

@@ -272,6 +272,7 @@ struct Inner {
     sessions: SessionsState,
     watching: SubscriptionBudget,
     polls: Mutex<watching::unconnected::RecentPolls>,
+    removed_members: Mutex<watching::unconnected::RemovedMembers>,
     drain_queries: Mutex<instances::overrides::drain_queries::DrainQueries>,
     monitoring: MonitoringState,
 

@@ -282,6 +282,7 @@ impl Node {
                 sessions: SessionsState::new(&clock, options.timeouts_ms),
                 watching: Default::default(),
                 polls: Mutex::default(),
+                removed_members: Mutex::default(),
                 drain_queries: Mutex::default(),
                 monitoring: MonitoringState::new(options.surroundings, start_ms),
                 #[cfg(any(test, feature = "testing"))]

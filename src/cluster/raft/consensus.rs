@@ -377,6 +377,13 @@ impl Consensus {
         self.raft.voter_ids().collect()
     }
 
+    /// Returns the voters and learners of the membership that [`Consensus::status`] reports.
+    pub(crate) fn member_ids(&self) -> BTreeSet<NodeId> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.membership_config.nodes().map(|(id, _)| *id).collect()
+    }
+
     /// Returns the term of the last entry that this node applied.
     pub fn applied_term(&self) -> Option<u64> {
         self.last_applied().map(|id| id.committed_leader_id().term)

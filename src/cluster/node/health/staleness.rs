@@ -201,6 +201,7 @@ pub(super) async fn run(node: Node) {
     let staleness = &node.inner.health.staleness;
     loop {
         tokio::time::sleep(node.timing().check).await;
+        node.watching().track_members();
 
         let mut history = staleness.history.lock();
         let verdict = history.check(&node);

@@ -1,8 +1,9 @@
 //! The consumers that have no subscription at the moment, and so cannot confirm a drain.
 //!
 //! After a restart or an outage, a node does not know which of its subscribers will come back, so a
-//! drain gives them time to do so. Other consumers only poll. A drain cannot wait for those, but it
-//! can tell the operator that they exist.
+//! drain gives them time to do so. The subscribers of a node that has been removed get the same
+//! time to move to a member. Other consumers only poll. A drain cannot wait for those, but it can
+//! tell the operator that they exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -56,6 +57,25 @@ impl UnconnectedConsumers {
             self.reconnecting.insert(id, reconnect_ms);
         }
         self.polling.extend(polling);
+    }
+}
+
+/// The nodes that have left the cluster so recently that their subscribers may not have moved yet.
+#[derive(Default)]
+pub(crate) struct RemovedMembers {
+    /// The members at the last update.
+    members: BTreeSet<NodeId>,
+    /// When the subscribers of each removed node have had enough time.
+    moved_at_ms: BTreeMap<NodeId, u64>,
+}
+
+impl RemovedMembers {
+    fn update(&mut self, members: BTreeSet<NodeId>, now_ms: u64) {
+        self.moved_at_ms.retain(|_, at_ms| now_ms < *at_ms);
+
+        let removed = self.members.difference(&members);
+        self.moved_at_ms.extend(removed.map(|id| (*id, now_ms + RECONNECT_MS)));
+        self.members = members;
     }
 }
 
@@ -114,11 +134,36 @@ impl NodeWatching<'_> {
             vec![(self.node.id(), local)]
         };
 
-        let mut found = UnconnectedConsumers::default();
+        let mut found = self.consumers_of_removed_members();
         for (id, response) in responses {
             found.add(id, response);
         }
         found
+    }
+
+    /// Notices which members have been removed since the last call. Call this periodically.
+    pub(crate) fn track_members(self) {
+        // A node that is catching up replays removals that may be old. If it has served clients
+        // before, a drain waits for those anyway.
+        if self.is_stale() {
+            self.node.inner.removed_members.lock().members.clear();
+            return;
+        }
+
+        let mut removed = self.node.inner.removed_members.lock();
+        removed.update(self.node.consensus().member_ids(), self.node.now_ms());
+    }
+
+    /// Returns the removed nodes whose subscribers may not have reached a member yet. Call this
+    /// after asking the members, so that no node is missing from both.
+    pub(crate) fn consumers_of_removed_members(self) -> UnconnectedConsumers {
+        self.track_members();
+
+        let now_ms = self.node.now_ms();
+        let removed = self.node.inner.removed_members.lock();
+        let waiting = removed.moved_at_ms.iter().filter(|(_, at_ms)| now_ms < **at_ms);
+        let reconnecting = waiting.map(|(id, at_ms)| (*id, at_ms - now_ms)).collect();
+        UnconnectedConsumers { reconnecting, ..UnconnectedConsumers::default() }
     }
 
     /// Returns what this node knows about the unconnected consumers of the instances in `list`.

@@ -1,6 +1,6 @@
 //! What a drain cannot know or has not achieved, in words for the operator.
 
-use roost_cluster::node::{PollingApi, UnconnectedConsumers};
+use roost_cluster::node::{Node, PollingApi, UnconnectedConsumers};
 use roost_core::api::DrainDelay;
 use roost_core::registry::{PERSISTENT, Protocol};
 use roost_core::system::{BY_HEARTBEAT_FIELD, RUN_ID_FIELD};
@@ -71,15 +71,18 @@ pub(super) fn polling_caveat(api: PollingApi) -> String {
 /// Adds the time that subscribers may need to reconnect to the `delay` of their framework, which
 /// only starts after that.
 pub(super) fn with_reconnect_delay(
+    node: &Node,
     delay: Option<DrainDelay>,
     unconnected: &UnconnectedConsumers,
 ) -> Option<DrainDelay> {
-    let Some((node, ms)) = unconnected.reconnecting.iter().max_by_key(|(_, ms)| **ms) else {
+    let Some((id, ms)) = unconnected.reconnecting.iter().max_by_key(|(_, ms)| **ms) else {
         return delay;
     };
 
+    let is_member = node.cluster().local_status().members.iter().any(|it| it.member.node == *id);
+    let event = if is_member { "an outage" } else { "the removal" };
     let mut total = DrainDelay {
-        cause: format!("consumers that are reconnecting after an outage of node {node}"),
+        cause: format!("consumers that are reconnecting after {event} of node {id}"),
         remaining_ms: *ms,
     };
     if let Some(DrainDelay { cause, remaining_ms }) = delay {

@@ -91,7 +91,7 @@ pub(crate) async fn preview_drain(node: &Node, path: &ZnodePath) -> ConsumerStat
     let frameworks = FrameworkConsumers::new(&node.local(), path);
     let unreachable = frameworks.find_unreachable(node).await;
     let unconnected = node.watching().unconnected(path.parent_str().unwrap_or_default()).await;
-    let delay = with_reconnect_delay(frameworks.delay_after(0), &unconnected);
+    let delay = with_reconnect_delay(node, frameworks.delay_after(0), &unconnected);
     ConsumerStatus { delay, unreachable, ..ConsumerStatus::default() }
 }
 
@@ -131,7 +131,7 @@ async fn wait_for_status(
     // The time that consumers need to be notified does not count towards their delay.
     let (progress, unconnected) = wait_until_notified(node, draining, age_ms, wait_ms).await;
     let delay = frameworks.wait(node, age_ms, (started_us, wait_ms)).await;
-    let delay = with_reconnect_delay(delay, &unconnected);
+    let delay = with_reconnect_delay(node, delay, &unconnected);
 
     let polling = unconnected.polling.into_iter().filter(|api| !frameworks.waits_for(*api));
     let mut caveats: Vec<String> = polling.map(polling_caveat).collect();

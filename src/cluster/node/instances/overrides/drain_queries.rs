@@ -113,8 +113,9 @@ async fn send(node: Node, DrainQueries { drains, waiters, .. }: DrainQueries) {
     let mut members = Vec::from_iter(
         responses.into_iter().map(|(id, response)| (id, response.into_iter().flatten())),
     );
+    let of_removed_members = node.watching().consumers_of_removed_members();
     for waiter in waiters {
-        let mut consumers = Consumers::default();
+        let mut consumers = (DrainProgress::default(), of_removed_members.clone());
         for (id, responses) in &mut members {
             let (progress, unconnected) = responses.next().unzip();
             consumers.0.add(*id, progress.flatten());
