@@ -31,22 +31,23 @@ enum State {
 struct QueuedWrites {
     leader: NodeId,
     term: u64,
-    last_seq: u64,
+    /// The incarnation and the sequence number of the last write.
+    last: (u64, u64),
 }
 
 impl QueuedWrites {
     fn of_leader(world: &World) -> Option<QueuedWrites> {
         let node = world.node(world.leader()?)?;
-        let (_, applied_seq) = node.local().origin_last(node.id())?;
-        let last_seq = applied_seq + node.monitoring().writes_waiting() as u64;
-        Some(QueuedWrites { leader: node.id(), term: node.leadership().term, last_seq })
+        let (incarnation, applied_seq) = node.local().origin_last(node.id())?;
+        let last = (incarnation, applied_seq + node.monitoring().writes_waiting() as u64);
+        Some(QueuedWrites { leader: node.id(), term: node.leadership().term, last })
     }
 
     /// Returns whether some of the writes are not in `latest`, and can still be committed.
     fn is_waiting(self, world: &World, latest: &Tree) -> bool {
-        let is_leading =
-            world.node(self.leader).is_some_and(|node| node.leadership().term == self.term);
-        is_leading && latest.origin_last(self.leader).is_some_and(|(_, seq)| seq < self.last_seq)
+        let leader = world.leader().and_then(|id| world.node(id));
+        let is_leading = leader.is_some_and(|node| node.leadership().term == self.term);
+        is_leading && latest.origin_last(self.leader) < Some(self.last)
     }
 }
 
