@@ -12,6 +12,7 @@
 //! backwards.
 
 use super::services::EntryStamp;
+use crate::identity::permits;
 use crate::limits::EPHEMERALS_SEEN_MAX;
 use crate::registry::{
     self, Absence, Category, HEALTH, Health, HealthRecord, health_folder_path, health_record_path,
@@ -20,7 +21,9 @@ use crate::registry::{
 use crate::system::{SUSPECTS, Suspect};
 use crate::tree::apply::check_not_health_record;
 use crate::tree::{Lifetime, Tree, Znode};
-use crate::types::{Code, EventKind, Feature, Owner, Reply, SessionId, ZnodePath, Zxid};
+use crate::types::{
+    Code, Event, EventKind, Feature, Owner, Perms, Reply, SessionId, ZnodePath, Zxid,
+};
 
 impl Tree {
     /// Returns the health of the instance that was registered at `path` by `czxid`, and the zxid of
@@ -364,14 +367,24 @@ impl Tree {
             self.sync_health_acl(&list);
         }
 
-        // A new record has inherited the readers of its folder, which may be those of an earlier
-        // list at the same path. Its event must reach the readers of the instance.
-        let acl_of = |path: Option<&str>| Some(self.get(path?)?.acl.clone());
-        let acls = acl_of(Some(record.as_str())).zip(acl_of(record.parent_str()));
-        let event = self.events[first_event..].iter_mut().find(|event| event.path == record);
-        if let Some((event, acls)) = event.zip(acls) {
-            (event.acl, event.parent_acl) = acls;
-        }
+        self.correct_creation_event(&record, first_event);
         Some(record)
+    }
+
+    /// Gives the creation of `record` the readers of its list, if it is among the events from
+    /// `first_event` on. The record has inherited those of its folder, which outlives the list, and
+    /// so may have had the readers of an earlier list at the same path.
+    fn correct_creation_event(&mut self, record: &ZnodePath, first_event: usize) {
+        let Some(folder) = record.parent_str().and_then(|folder| self.get(folder)) else { return };
+        let readers = folder.acl.clone();
+
+        let is_creation = |it: &&mut Event| it.kind == EventKind::Created && it.path == *record;
+        let Some(event) = self.events[first_event..].iter_mut().find(is_creation) else { return };
+
+        // A public event gets the readers of its instance at the end of the transaction.
+        if !permits(&event.acl, &[], Perms::READ) {
+            event.acl = readers.clone();
+        }
+        event.parent_acl = readers;
     }
 }
