@@ -131,6 +131,13 @@ async fn consumers_of_a_removed_node_get_time_to_reconnect() {
     let (_, unconnected) = node.instances().drain_consumers(&draining).await;
     assert_eq!(Vec::from_iter(unconnected.reconnecting.keys()), [&4]);
 
+    // A replacement has never known that node.
+    let replacement = cluster.boot(5).await;
+    node.cluster().add_learner(cluster.member(5)).await.unwrap();
+    until("node 5 is current", || (!replacement.watching().is_stale()).then_some(())).await;
+    let (_, unconnected) = replacement.instances().drain_consumers(&draining).await;
+    assert_eq!(Vec::from_iter(unconnected.reconnecting.keys()), [&4]);
+
     // This sleeps in simulated time.
     tokio::time::sleep(Duration::from_millis(unconnected.reconnecting[&4])).await;
     let (_, unconnected) = node.instances().drain_consumers(&draining).await;

@@ -49,7 +49,18 @@ pub struct UnconnectedConsumers {
 /// a service is polled there.
 pub(crate) type LocalUnconnected = (u64, Vec<PollingApi>);
 
+/// How much longer the subscribers of some nodes may need to reconnect, in ms.
+pub(crate) type ReconnectTimes = BTreeMap<NodeId, u64>;
+
 impl UnconnectedConsumers {
+    /// Adds the nodes that one member knows to have been `removed`.
+    pub(crate) fn add_removed(&mut self, removed: &ReconnectTimes) {
+        for (id, ms) in removed {
+            let longest_ms = self.reconnecting.entry(*id).or_default();
+            *longest_ms = (*longest_ms).max(*ms);
+        }
+    }
+
     /// Adds the `response` of the member `id`, which is `None` if it has not responded.
     pub(crate) fn add(&mut self, id: NodeId, response: Option<LocalUnconnected>) {
         let Some((reconnect_ms, polling)) = response else { return self.unknown.push(id) };
@@ -134,7 +145,8 @@ impl NodeWatching<'_> {
             vec![(self.node.id(), local)]
         };
 
-        let mut found = self.consumers_of_removed_members();
+        let mut found = UnconnectedConsumers::default();
+        found.add_removed(&self.removed_members());
         for (id, response) in responses {
             found.add(id, response);
         }
@@ -156,14 +168,13 @@ impl NodeWatching<'_> {
 
     /// Returns the removed nodes whose subscribers may not have reached a member yet. Call this
     /// after asking the members, so that no node is missing from both.
-    pub(crate) fn consumers_of_removed_members(self) -> UnconnectedConsumers {
+    pub(crate) fn removed_members(self) -> ReconnectTimes {
         self.track_members();
 
         let now_ms = self.node.now_ms();
         let removed = self.node.inner.removed_members.lock();
         let waiting = removed.moved_at_ms.iter().filter(|(_, at_ms)| now_ms < **at_ms);
-        let reconnecting = waiting.map(|(id, at_ms)| (*id, at_ms - now_ms)).collect();
-        UnconnectedConsumers { reconnecting, ..UnconnectedConsumers::default() }
+        waiting.map(|(id, at_ms)| (*id, at_ms - now_ms)).collect()
     }
 
     /// Returns what this node knows about the unconnected consumers of the instances in `list`.

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use futures::future::join;
+use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use roost_core::limits::DRAIN_QUERIES_BYTES_MAX;
@@ -14,7 +15,7 @@ use roost_core::types::Feature;
 
 use super::drain::{ActiveDrain, DrainProgress};
 use crate::node::apply::drains::LocalDrainProgress;
-use crate::node::watching::unconnected::LocalUnconnected;
+use crate::node::watching::unconnected::{LocalUnconnected, ReconnectTimes};
 use crate::node::{Node, NodeInstances, UnconnectedConsumers};
 use crate::peer::CallKind;
 
@@ -22,8 +23,17 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What all members know about the consumers of one drain.
 type Consumers = (DrainProgress, UnconnectedConsumers);
-/// What one member knows about them. Nodes send this to each other.
+/// What one member knows about them.
 type LocalConsumers = (Option<LocalDrainProgress>, LocalUnconnected);
+
+/// A member's response to one call.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct MemberReport {
+    /// One entry for each drain in the call.
+    drains: Vec<LocalConsumers>,
+    /// The nodes that have just been removed. The caller may have joined only after that.
+    removed: ReconnectTimes,
+}
 
 /// The drains that the next call will ask about.
 #[derive(Default)]
@@ -62,12 +72,13 @@ impl NodeInstances<'_> {
     }
 
     /// Returns what this node knows about the consumers of each of `drains`.
-    pub(crate) fn local_drain_consumers(self, drains: &[ActiveDrain]) -> Vec<LocalConsumers> {
+    pub(crate) fn local_drain_consumers(self, drains: &[ActiveDrain]) -> MemberReport {
         let describe = |draining| {
             let unconnected = self.node.watching().local_unconnected(list_of(draining));
             (self.local_drain_progress(draining), unconnected)
         };
-        drains.iter().map(describe).collect()
+        let drains = drains.iter().map(describe).collect();
+        MemberReport { drains, removed: self.node.watching().removed_members() }
     }
 }
 
@@ -107,13 +118,17 @@ async fn send_next_batch(node: Node) {
 
 async fn send(node: Node, DrainQueries { drains, waiters, .. }: DrainQueries) {
     let local = Some(node.instances().local_drain_consumers(&drains));
-    let responses =
-        node.query_members(CallKind::DrainConsumers, &drains, QUERY_TIMEOUT, local).await;
+    let reports = node.query_members(CallKind::DrainConsumers, &drains, QUERY_TIMEOUT, local).await;
+
+    let mut of_removed_members = UnconnectedConsumers::default();
+    of_removed_members.add_removed(&node.watching().removed_members());
+    for report in reports.iter().filter_map(|(_, report)| report.as_ref()) {
+        of_removed_members.add_removed(&report.removed);
+    }
 
     let mut members = Vec::from_iter(
-        responses.into_iter().map(|(id, response)| (id, response.into_iter().flatten())),
+        reports.into_iter().map(|(id, report)| (id, report.into_iter().flat_map(|it| it.drains))),
     );
-    let of_removed_members = node.watching().consumers_of_removed_members();
     for waiter in waiters {
         let mut consumers = (DrainProgress::default(), of_removed_members.clone());
         for (id, responses) in &mut members {
