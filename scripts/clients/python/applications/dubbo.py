@@ -57,7 +57,7 @@ TEST_OPTIONS = (
 # What Dubbo and its clients log about their own situation.
 NO_PROVIDER = r"No provider available|Received url with EMPTY protocol|Received empty url (address )?list"
 # Two providers that start together compete to publish their interface's mapping.
-SAME_MAPPING = r"ZNode /dubbo/mapping/\S+ already exists|publishConfigCas failed"
+SAME_MAPPING = r"ZNode /dubbo/mapping/\S+ already exists|publishConfigCas failed|/nacos/mapping/\S+ does not match"
 PROVIDER_GONE = r" Netty\w+: .*(Failed to connect|Channel error|has exception)|ReconnectTimerTask: .*Fail to connect"
 FAILED_CALL = (
     r" (AsyncRpcResult|FilterChainBuilder\S+|DefaultFuture|ReferenceCountInvokerWrapper|InvokerInvocationHandler): "
