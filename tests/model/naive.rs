@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use roost::registry::Layouts;
 use roost::tree::Lifetime;
 use roost::types::{
     Acl, AclId, Applied, Code, CreateMode, Data, Event, EventKind, Failure, Op, Outcome, Owner,
@@ -229,6 +230,13 @@ impl Naive {
                 let added_bytes = len(data).saturating_sub(len(&node.data));
                 self.check_quota(path.as_str(), 0, added_bytes)?;
 
+                // New data can turn an entry of most lists into an instance, so its event says what
+                // the entry was before.
+                let is_entry = Layouts::default().entry_at(path).is_some()
+                    && !parent_of(path.as_str()).ends_with("/providers");
+                let before = (self.nodes[path.as_str()].data.clone(), self.stat(path.as_str()));
+                let former = is_entry.then(|| Box::new(before));
+
                 let node = self.nodes.get_mut(path.as_str()).unwrap();
                 check_version(*version, node.version)?;
                 (node.data, node.mzxid, node.mtime) = (data.clone(), zxid, wall);
@@ -238,7 +246,7 @@ impl Naive {
                 }
 
                 self.write_quota_stats();
-                events.push(self.event(EventKind::DataChanged, path.as_str()));
+                events.push(Event { former, ..self.event(EventKind::DataChanged, path.as_str()) });
                 Ok(Reply::DataSet { stat: self.stat(path.as_str()) })
             }
             Op::SetOwn { path, data } => {
