@@ -239,6 +239,10 @@ impl<'a> Reader<'a> {
             if health == Health::Gone || !filter.accepts_list(&list) {
                 continue;
             }
+            // A hidden list is tolerated while all its entries are invalid, and those stay hidden.
+            if self.is_hidden(path.parent_str().expect("an entry is in a list")) {
+                continue;
+            }
 
             let text = match self.instance(&list, path, znode, health) {
                 None => UNPARSABLE.to_owned(),
