@@ -6,13 +6,10 @@
 mod decisions;
 mod queue;
 
-use futures::FutureExt;
 use roost::raft;
 use roost::types::{ClusterMode, CreateMode, NodeId, Op, Reply, SessionId};
-use tokio::io::AsyncWriteExt;
 
 use crate::ops::{create_op, request, submit_ok};
-use crate::sockets::{Listeners, Protocol};
 use crate::world::{Setup, World};
 
 /// These tests simulate minutes, so they take longer steps than the others.
@@ -133,6 +130,11 @@ fn a_session_is_closed_late_but_not_taken_over_and_a_lease_is_not_revoked() {
 #[cfg(target_os = "linux")]
 #[test]
 fn pipelined_http_writes_are_withdrawn_once_their_client_has_left() {
+    use futures::FutureExt;
+    use tokio::io::AsyncWriteExt;
+
+    use crate::sockets::{Listeners, Protocol};
+
     let mut world = start(4);
     let (leader, followers) = roles(&mut world);
 

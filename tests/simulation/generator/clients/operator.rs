@@ -159,7 +159,7 @@ async fn set_waves(client: &mut Client, (ratio_permille, interval_ms): (u64, u64
 
 async fn set_acl(client: &mut Client, instance: &Instance) {
     let (path, list, register) = (instance.path(), instance.list(), client.one_of(&REGISTERS));
-    let path = client.one_of(&[&path, &path, &path, &list, register, register, "/k"]);
+    let path = client.one_of::<&str>(&[&path, &path, &path, &list, register, register, "/k"]);
 
     // A consumer that stays locked out of a whole folder would test nothing.
     let is_restricted = client
