@@ -2,6 +2,7 @@
 //! for locks, drains and overrides, and version 0.6.0 does not know the cluster's mode. Version
 //! 0.7.0 knows the mode, and version 0.8.0 also knows the blocks of clients.
 
+use roost::types::Feature;
 use serde_json::json;
 
 use crate::etcd::{Etcd, encode};
@@ -57,7 +58,10 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
 
 /// Writes under `roost lock`, which must work whether or not the cluster supports fences.
 async fn write_under_lock(node: &Node, name: &str) {
-    let has_locks = node.client().lock_queue("/job").await.is_ok();
+    // An upgraded node shows the queue of a lock before all members are able to grant it.
+    let level = node.client().cluster().await.unwrap().feature_level;
+    let has_locks = level >= Feature::LocksAreNotInstances.level()
+        && node.client().lock_queue("/job").await.is_ok();
     if has_locks && cfg!(target_os = "linux") {
         let args = ["lock", "/job", "--ttl", "10m", "--", ROOST, "kv", "put", name, "done"];
         let output = roost(&node.endpoint(), &args).await;
