@@ -343,11 +343,10 @@ impl Drill {
         .await;
         assert_eq!(alone.ok("--stale get /drill/http").await, "x\n");
 
+        // A change whose command has timed out can still take effect if the quorum returns within
+        // seconds, so none of these may remove a real member.
         let node = self.start_new_node().await;
-        let dead = self.id(first);
-        for line in
-            [&*join_command(&node), &format!("leave --node {dead}"), "transfer --to 200", "get /"]
-        {
+        for line in [&*join_command(&node), "leave --node 200", "transfer --to 200", "get /"] {
             // A command that blocks for minutes, as a join without a timeout may, fails the test.
             let output = alone.run(&format!("--timeout 2s {line}")).await;
             assert!(output.code != 0 && output.err.lines().count() == 1, "{line}: {output:?}");
