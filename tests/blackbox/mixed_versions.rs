@@ -58,11 +58,12 @@ pub(crate) async fn use_registry(cluster: &Cluster, round: usize, leader: usize)
 
 /// Writes under `roost lock`, which must work whether or not the cluster supports fences.
 async fn write_under_lock(node: &Node, name: &str) {
-    // An upgraded node shows the queue of a lock before all members are able to grant it.
+    let has_locks = node.client().lock_queue("/job").await.is_ok();
+
+    // `roost kv` writes Consul's keys, which version 0.5.0 does not have.
     let level = node.client().cluster().await.unwrap().feature_level;
-    let has_locks = level >= Feature::LocksAreNotInstances.level()
-        && node.client().lock_queue("/job").await.is_ok();
-    if has_locks && cfg!(target_os = "linux") {
+    let has_keys = level >= Feature::ConsulKeys.level();
+    if has_locks && has_keys && cfg!(target_os = "linux") {
         let args = ["lock", "/job", "--ttl", "10m", "--", ROOST, "kv", "put", name, "done"];
         let output = roost(&node.endpoint(), &args).await;
         assert_eq!(output.code, 0, "{output:?}");
