@@ -27,9 +27,9 @@ use super::table;
 pub type FeatureLevel = u32;
 
 /// The first roost version that supports each level, starting with level 1.
-const KNOWN_SINCE: [&str; 12] = [
+const KNOWN_SINCE: [&str; 13] = [
     "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0", "0.10.0", "0.11.0",
-    "0.12.0", "0.13.0",
+    "0.12.0", "0.13.0", "0.14.0",
 ];
 
 /// The highest feature level that this binary supports.
