@@ -489,7 +489,7 @@ mod tests {
             panic!()
         };
         assert!(
-            reason.contains("node 2 at 2:1") && reason.contains("run roost 0.13.0"),
+            reason.contains("node 2 at 2:1") && reason.contains("run roost 0.14.0"),
             "{reason}"
         );
 
