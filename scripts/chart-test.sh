@@ -8,7 +8,7 @@
 #     scripts/chart-test.sh run COMMAND...  a command such as `bash`, with helm and kubectl set up
 #
 # Released charts and binaries come from the Git history. In a copy of the sources, ROOST_CHECKOUT must name a clone.
-# ROOST_0_6 to ROOST_0_11 and ROOST_LATEST can name existing binaries of releases. Set the numbered ones to nothing if
+# ROOST_0_6 to ROOST_0_12 and ROOST_LATEST can name existing binaries of releases. Set the numbered ones to nothing if
 # no scenario needs them.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -33,8 +33,10 @@ if [ $# -gt 0 ] && [ "$1" != run ]; then
     ROOST_0_9=${ROOST_0_9-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 1331344)}
     ROOST_0_10=${ROOST_0_10-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 295d881)}
     ROOST_0_11=${ROOST_0_11-$(cd "$ROOST_CHECKOUT" && scripts/released.sh e4cd17c)}
+    ROOST_0_12=${ROOST_0_12-$(cd "$ROOST_CHECKOUT" && scripts/released.sh 4d65958)}
 fi
-export ROOST ROOST_0_6 ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_0_10 ROOST_0_11 ROOST_LATEST ROOST_CHECKOUT KUBERNETES_TOOLS
+export ROOST ROOST_0_6 ROOST_0_7 ROOST_0_8 ROOST_0_9 ROOST_0_10 ROOST_0_11 ROOST_0_12
+export ROOST_LATEST ROOST_CHECKOUT KUBERNETES_TOOLS
 
 # The test has its own network, and all its processes, mounts and files disappear when it exits.
 exec unshare --mount --net --pid --fork --kill-child --mount-proc python3 -B -u tests/kubernetes/main.py "$@"

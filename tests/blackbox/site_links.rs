@@ -103,6 +103,12 @@ async fn a_site_links_with_the_latest_release_in_both_directions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
+async fn a_site_links_with_the_older_release_0_12_in_both_directions() {
+    link_in_both_directions("4d65958").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn a_site_links_with_the_older_release_0_11_in_both_directions() {
     link_in_both_directions("e4cd17c").await;
 }

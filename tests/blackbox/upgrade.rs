@@ -277,6 +277,12 @@ async fn an_upgrade_from_the_latest_release_keeps_the_mode_and_the_blocks() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "builds a released version from the Git history"]
+async fn an_upgrade_from_the_older_release_0_12_keeps_the_mode_and_the_blocks() {
+    upgrade_with_a_mode_and_a_block("4d65958", 11).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "builds a released version from the Git history"]
 async fn an_upgrade_from_the_older_release_0_11_keeps_the_mode_and_the_blocks() {
     upgrade_with_a_mode_and_a_block("e4cd17c", 10).await;
 }
@@ -550,7 +556,7 @@ async fn assert_old_node_cannot_join(cluster: &Cluster, released: &Path) {
     let err = cluster.client_from(0).add_learner(&member(cluster, &old)).await.unwrap_err();
     let message = err.to_string();
     assert!(
-        message.contains("node 4") && message.contains("run roost 0.13.0 or later"),
+        message.contains("node 4") && message.contains("run roost 0.14.0 or later"),
         "{message}"
     );
     let status = old.client().impatient().cluster().await.unwrap();

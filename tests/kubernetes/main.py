@@ -35,6 +35,7 @@ def prepare_files() -> None:
         "0.9.0": "ROOST_0_9",
         "0.10.0": "ROOST_0_10",
         "0.11.0": "ROOST_0_11",
+        "0.12.0": "ROOST_0_12",
         LATEST_VERSION: "ROOST_LATEST",
     }
     for image, variable in variables.items():

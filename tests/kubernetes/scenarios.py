@@ -201,6 +201,10 @@ def the_released_chart_upgrades_in_place(release: Release) -> None:
     upgrade_released_chart(release, LATEST_VERSION, DEFAULTS)
 
 
+def the_chart_of_the_older_release_0_12_upgrades_in_place(release: Release) -> None:
+    upgrade_released_chart(release, "0.12.0", DEFAULTS)
+
+
 def the_chart_of_the_older_release_0_11_upgrades_in_place(release: Release) -> None:
     upgrade_released_chart(release, "0.11.0", DEFAULTS)
 
@@ -886,6 +890,7 @@ LONG: list[Scenario] = [
     the_chart_of_the_older_release_0_9_upgrades_in_place,
     the_chart_of_the_older_release_0_10_upgrades_in_place,
     the_chart_of_the_older_release_0_11_upgrades_in_place,
+    the_chart_of_the_older_release_0_12_upgrades_in_place,
     the_older_release_0_9_starts_under_a_tag_without_a_version,
     the_released_manifest_upgrades_in_place,
 ]

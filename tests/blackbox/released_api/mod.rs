@@ -41,3 +41,5 @@ mod v0_10_0;
 mod v0_11_0;
 #[rustfmt::skip]
 mod v0_12_0;
+#[rustfmt::skip]
+mod v0_13_0;

@@ -100,6 +100,9 @@ pub(super) fn generate(level: FeatureLevel, seed: u64) -> Generator {
     if log.tree.has(Feature::DrainsAcrossReconnects) {
         scenarios.extend([drains_of_connected_sessions, claimed_keys]);
     }
+    if log.tree.has(Feature::RestartsInSessions) {
+        scenarios.extend([restarts_in_sessions, repaired_providers]);
+    }
     for scenario in scenarios {
         reset(&mut log);
         scenario(&mut log);
@@ -915,5 +918,78 @@ fn claimed_keys(log: &mut Generator) {
         let unclaimed = Guard::Unclaimed { znode: sample.path.as_str(), since };
         let delete = Op::Delete { path: sample.path.clone(), version: None };
         assert_eq!(log.submit_guarded(unclaimed, None, delete), succeeds);
+    }
+}
+
+/// Removes a drained znode and registers it again in the same ZooKeeper session, with each of the
+/// circumstances that decide whether the drain ends.
+fn restarts_in_sessions(log: &mut Generator) {
+    let client = DrainedClient {
+        connection: Owner { node: 1, generation: 1 },
+        removed: None,
+        has_deregistered: false,
+    };
+    let curator = |started| {
+        let data = CURATOR.replace('}', &format!(r#","registrationTimeUTC":{started}}}"#));
+        Sample::new(("/services/app/i#", &data), 1)
+    };
+    let native = |digit| Sample::new(("/services/web/providers/i", NATIVE), digit);
+
+    for (first, restarted) in [(curator(1), curator(2)), (native(1), native(2))] {
+        for case in 0..32 {
+            let [reconnects, restarts, deregisters, is_overdue, is_lasting] =
+                [1, 2, 4, 8, 16].map(|bit| case & bit != 0);
+            let session = register_in_new_session(log, &first);
+            log.attach(session, 1);
+
+            let drain = Drain {
+                czxid: log.tree.get(first.path.as_str()).unwrap().stat().czxid.0,
+                session: session.to_string(),
+                set_by: "test".to_owned(),
+                reason: "test".to_owned(),
+                expires_at_ms: 0,
+                is_overdue,
+            };
+            let record = Drain::record_path(&first.path).unwrap();
+            let data = if is_lasting { drain.to_lasting_data() } else { drain.to_data() };
+            let data = Data::new(&client.add_to(&data));
+            log.administer(Op::Multi(log.tree.replace_ops(&record, data, CreateMode::Ttl(20_000))));
+
+            if reconnects {
+                log.attach(session, 2);
+            }
+            let deleter = if deregisters { session } else { SessionId::NONE };
+            log.submit(deleter, Op::Delete { path: first.path.clone(), version: None });
+            log.register(session, if restarts { &restarted } else { &first }, false);
+
+            if deregisters && !is_overdue {
+                let is_drained = log.tree.get(record.as_str()).is_some();
+                assert_eq!(is_drained, reconnects && !restarts, "{}: {case}", first.path);
+            }
+            log.act_as_leader();
+            log.close(session);
+        }
+    }
+}
+
+/// Gives an invalid provider valid data, in both modes. Its directories are created by roost or by
+/// a client.
+fn repaired_providers(log: &mut Generator) {
+    for mode in [ClusterMode::Protective, ClusterMode::Strict] {
+        log.administer(Op::SetMode { mode });
+        log.put(&Sample::new(("/services/manual/providers", ""), 1));
+
+        for at in ["/services/generated/providers/i#", "/services/manual/providers/i#"] {
+            let session = register_in_new_session(log, &Sample::new((at, "{}"), 1));
+            let (service, _) = at.split_once("/providers").unwrap();
+            let pzxid = |log: &Generator| log.tree.get(service).unwrap().stat().pzxid;
+            let before = pzxid(log);
+
+            for data in [NATIVE, NATIVE, "{}", NATIVE] {
+                log.put(&Sample::new((at, data), 1));
+            }
+            assert!(mode.is_strict() || pzxid(log) > before, "{at}");
+            log.close(session);
+        }
     }
 }
