@@ -44,6 +44,7 @@ export const now = () => (process.platform === "linux" ? os.uptime() * 1_000 : p
  * @property {Array<AbortSignal | undefined>} [signals] Nothing is sent after one of them is aborted.
  * @property {boolean} [isStream] See `Connection`.
  * @property {boolean} [statesAddresses] See `Connection`.
+ * @property {boolean} [isFenced] Whether it is a write that the cluster only applies while a lock is held.
  * @property {boolean} [isBackground] Whether the process may exit during the call.
  * @property {Connection} [firstRoute] What the first attempt uses if there is no idle connection. It may still be busy.
  * @property {number} [dueAt] When the response is needed. Attempts become more frequent towards that time.
@@ -108,8 +109,12 @@ class Call {
   constructor(registry, method, url, options) {
     const { body, timeout, since = now(), isStream, statesAddresses } = options;
     const payload = body && !Buffer.isBuffer(body) ? Buffer.from(JSON.stringify(body)) : body;
+    // A session or a lock already ties a request to its cluster.
+    const isTied = options.headers?.["Roost-Session"] || options.isFenced;
+    const choosesCluster = method !== "GET" && !isStream && !isTied;
+
     this.#registry = registry;
-    this.#request = { method, url, body: payload, isStream, statesAddresses };
+    this.#request = { method, url, body: payload, isStream, statesAddresses, choosesCluster };
     this.#options = options;
     this.#timeout = Math.min(Math.max(Math.ceil(timeout), 1), TIMER_MS_MAX);
     this.#deadline = since + this.#timeout;

@@ -31,6 +31,7 @@ const BUSY_NOTICES = { "Keep-Alive": "roost-processing" };
  * @property {boolean} [isStream] Whether the caller reads the body of a successful response, and closes the connection.
  * @property {boolean} [statesAddresses] Whether to state both ends of the connection, which reveals a proxy to the node.
  * @property {() => number} [timeLeft] Returns in how many ms the response is needed.
+ * @property {boolean} [choosesCluster] Whether it opens a session or writes without one, and so waits for the name server.
  * @property {() => void} [beforeSending] Runs just before the first byte is sent.
  */
 
@@ -117,8 +118,8 @@ export class Connection {
   /** @type {Set<http.ClientRequest>} The requests in progress. Only a deregistration ever waits behind another one. */
   #requests = new Set();
   #hasUnansweredWrite = false;
-  /** @type {Request["timeLeft"]} That of the latest request. */
-  #timeLeft;
+  /** @type {Pick<Request, "timeLeft" | "choosesCluster">} What a dialer has to know about the latest request. */
+  #purpose = {};
 
   /**
    * @param {Node} node
@@ -184,8 +185,8 @@ export class Connection {
   }
 
   /** @type {(registry: Registry, request: Request) => Promise<http.IncomingMessage>} */
-  #send(registry, { method, url, body, headers, statesAddresses, timeLeft, beforeSending }) {
-    this.#timeLeft = timeLeft;
+  #send(registry, { method, url, body, headers, statesAddresses, timeLeft, choosesCluster, beforeSending }) {
+    this.#purpose = { timeLeft, choosesCluster };
     return new Promise((resolve, reject) => {
       const { protocol, origin, pathname } = registry.urls.get(this.node.endpoint);
       const transport = protocol === "https:" ? https : http;
@@ -246,7 +247,7 @@ export class Connection {
   async #dial(registry, options) {
     if (this.#isClosed) throw new Error("the connection is closed");
 
-    const dialer = new Dialer(registry, this.#route, this.#avoided, this.#timeLeft?.() ?? 0);
+    const dialer = new Dialer(registry, this.#route, this.#avoided, this.#purpose);
     this.#dialers.add(dialer);
     const socket = await dialer.connect(options, address => (this.node = { endpoint: this.node.endpoint, address }));
     return socket.once("close", () => this.#dialers.delete(dialer));

@@ -10,11 +10,11 @@ import { hostOf } from "./names.js";
 
 // How long an address has before the next one is tried too.
 export const HEAD_START_MS = 100;
-// A lookup gets this share of the call's remaining time before the name's old addresses are tried, within these bounds. Only
-// the name server can tell that the cluster at those addresses has been replaced.
-const LOOKUP_FRACTION = 1 / 3;
-const LOOKUP_MS_MIN = 500;
-const LOOKUP_MS_MAX = 3_000;
+// A lookup gets a share of the call's remaining time, within bounds in ms, before the name's old addresses are tried. Only
+// the name server can tell that the cluster at those addresses has been replaced, so a new lock or a write waits.
+const LONG_SHARE = { fraction: 1 / 3, min: 500, max: 3_000 };
+// Other requests only allow for a healthy name server. A signal can end them long before their deadline.
+const SHORT_SHARE = { fraction: 1 / 10, min: 100, max: 300 };
 // How long a TCP connection may take once its address is known. The kernel's own retries become too rare to notice that a
 // partition has healed.
 const CONNECT_MS = 3_000;
@@ -91,9 +91,9 @@ export class Dialer {
    * @param {import("./registry.js").Registry} registry
    * @param {Node} node If it has no address, all addresses of its name are tried.
    * @param {Node[]} avoided
-   * @param {number} timeLeft In how many ms the response is needed.
+   * @param {Pick<import("./connection.js").Request, "timeLeft" | "choosesCluster">} request
    */
-  constructor({ urls, names }, { endpoint, address }, avoided, timeLeft) {
+  constructor({ urls, names }, { endpoint, address }, avoided, { timeLeft, choosesCluster }) {
     this.#endpoint = endpoint;
     this.#url = urls.get(endpoint);
     this.#names = names;
@@ -103,7 +103,8 @@ export class Dialer {
     this.#old = names.oldAddresses(host);
     if (this.#old.length) {
       const age = names.lookupAge(host);
-      const patience = Math.min(Math.max((age + timeLeft) * LOOKUP_FRACTION, LOOKUP_MS_MIN), LOOKUP_MS_MAX);
+      const { fraction, min, max } = choosesCluster ? LONG_SHARE : SHORT_SHARE;
+      const patience = Math.min(Math.max((age + (timeLeft?.() ?? 0)) * fraction, min), max);
       // If the event loop was blocked, the result may be waiting, and timers run before it is read.
       setTimeout(() => setImmediate(() => this.#stopWaitingForLookup()), Math.max(patience - age, 0)).unref();
     }

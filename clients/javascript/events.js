@@ -1,14 +1,24 @@
 // Parses server-sent events.
 
+import { now } from "./calls.js";
+
 /** Takes a stream in pieces of any size, and searches each piece only once. */
 export class EventParser {
   #line = "";
   #name = "message";
   /** @type {number | undefined} The zxid up to which the stream is complete after the event, if it says so. */
   #position;
+  /** The snapshots of several services form a group, of which only the last one has a position. */
+  #isWithinGroup = false;
+  #beganAt = 0;
 
   get isWithinLine() {
     return this.#line !== "";
+  }
+
+  /** For how many ms the unfinished event, or group of snapshots, has been arriving. It is 0 if there is none. */
+  get unfinishedMs() {
+    return this.isWithinLine || this.#isWithinGroup ? now() - this.#beganAt : 0;
   }
 
   /**
@@ -16,6 +26,8 @@ export class EventParser {
    * @returns {Generator<{name: string, data: any, position?: number}>}
    */
   *feed(piece) {
+    if (!this.isWithinLine && !this.#isWithinGroup) this.#beganAt = now();
+
     const ends = piece.split("\n");
     const rest = ends.pop();
 
@@ -30,6 +42,8 @@ export class EventParser {
         this.#name = value;
       } else if (line.startsWith("data:")) {
         yield { name: this.#name, data: JSON.parse(value), position: this.#position };
+        this.#isWithinGroup = this.#name === "snapshot" && this.#position === undefined;
+        if (!this.#isWithinGroup) this.#beganAt = now();
         this.#name = "message";
         this.#position = undefined;
       }

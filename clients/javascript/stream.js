@@ -59,8 +59,7 @@ export class Stream {
   }
 
   /** Passes the events of a response to `handle`, until the response ends or `handle` returns true. */
-  async read({ body: response, connection }, silence, handle) {
-    const parser = new EventParser();
+  async read({ body: response, connection }, silence, handle, parser = new EventParser()) {
     let isHeld = this.hold > 0;
     const leaveIfOutdated = () => this.isOutdated && !isHeld && !parser.isWithinLine && connection.close();
     const timer = setTimeout(() => {

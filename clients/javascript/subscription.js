@@ -2,7 +2,8 @@
 
 import { now } from "./calls.js";
 import { Connection } from "./connection.js";
-import { Unavailable } from "./errors.js";
+import { RoostError, Unavailable } from "./errors.js";
+import { EventParser } from "./events.js";
 import { ANSWER_MS, EndOfStream, OPEN_MS, Stream, log } from "./stream.js";
 import { findNewest } from "./survey.js";
 
@@ -17,6 +18,11 @@ const SILENCE_MS = 25_000;
 const SEARCH_MS = 3_000;
 // How long a state may be stale without a warning. It is a provider's default TTL.
 const STALE_WARNING_MS = 15_000;
+// A node ends a stream whose snapshot is unread after 120 s. Its first bytes reach the client some time into that period.
+const SLOW_SNAPSHOT_MS = 100_000;
+
+/** A node has given up on a client that receives its snapshot too slowly. The next one will probably do the same. */
+class SlowSnapshot extends Error {}
 
 /**
  * A stream that keeps the states of its subscribers up to date. A subclass has these methods:
@@ -36,6 +42,7 @@ export class Subscription extends Stream {
   #failingSince;
   /** @type {string | undefined} What the warning about the current outage has named, if there was one. */
   #warnedOf;
+  #hasWarnedOfSnapshot = false;
 
   /**
    * @param {string} path
@@ -67,18 +74,43 @@ export class Subscription extends Stream {
 
     // Nodes before version 0.8.0 ignore the requested interval.
     const silence = headers["roost-keep-alive-ms"] ? KEEP_ALIVE_TIMEOUT_MS : SILENCE_MS;
-    await this.read(reply, silence, async ({ name, data, position }) => {
+    await this.#follow(reply, silence);
+  }
+
+  /**
+   * Handles the events of a response, and throws the reason for its end.
+   *
+   * @type {(reply: {body: any, connection: Connection}, silence: number) => Promise<never>}
+   */
+  async #follow(reply, silence) {
+    const { endpoint } = reply.connection.node;
+    const parser = new EventParser();
+    const handle = async ({ name, data, position }) => {
       if (!this.isClosed) await this.take(name, data);
       if (!this.isClosed && position !== undefined) this.reached(position);
       return this.isClosed;
-    });
+    };
 
-    this.abandon(reply.connection);
-    throw new EndOfStream(`${reply.connection.node.endpoint} has ended its answer`);
+    try {
+      await this.read(reply, silence, handle, parser);
+      this.abandon(reply.connection);
+      throw new EndOfStream(`${endpoint} has ended its answer`);
+    } catch (error) {
+      if (error instanceof RoostError || parser.unfinishedMs < SLOW_SNAPSHOT_MS) throw error;
+
+      const problem = `the snapshot from ${endpoint} was still incomplete after ${Math.round(parser.unfinishedMs / 1_000)} s`;
+      throw new SlowSnapshot(`${problem}, and a node allows 120 s for it: follow less data, or use a faster link`);
+    }
   }
 
   /** @param {Error & {code?: string}} error */
   warnIfCutOff(error) {
+    // This also concerns subscribers without a state, which may be waiting without a timeout.
+    if (error instanceof SlowSnapshot && !this.#hasWarnedOfSnapshot) {
+      this.#hasWarnedOfSnapshot = true;
+      log(`a subscription cannot get its state, but the client keeps trying: ${error.message}`);
+    }
+
     this.#failingSince ??= now();
     if (this.#warnedOf || now() - this.#failingSince < STALE_WARNING_MS) return;
     const [first, ...others] = this.subjects();
@@ -92,6 +124,7 @@ export class Subscription extends Stream {
   noteCurrent() {
     if (this.#warnedOf) log(`the subscription to ${this.#warnedOf} is up to date again`);
     this.#failingSince = this.#warnedOf = undefined;
+    this.#hasWarnedOfSnapshot = false;
   }
 
   async #open() {

@@ -246,7 +246,8 @@ export class Tree {
     // because the calls ahead of this one have earlier deadlines.
     const since = Math.max(madeAt, this.#respondedAt);
     try {
-      const { body } = await call(this.#registry, method, url, { ...request, headers, since, timeout: this.#timeout });
+      const options = { ...request, headers, since, timeout: this.#timeout, isFenced: Boolean(this.#fence) };
+      const { body } = await call(this.#registry, method, url, options);
       this.#noteResponse(since);
       return body;
     } catch (error) {

@@ -7,12 +7,13 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import uuid
 
 import roost
 from balancer_network import WORK, Process
 from behaviours import CountingLink, accept_registration
-from calls import MockNode, in_both_languages
+from calls import MockNode, MockRequest, in_both_languages
 from locks import ProcessTest, ask
 from suite import HTTP_ADDRESSES, main, wait_for
 
@@ -122,6 +123,46 @@ class Contact(DiagnosticsTest):
             expected += [f"{name}.* is {state}" for name in ("web", "/value", "/lock") for state in ("stale", "up to")]
             for pattern in expected:
                 self.assertEqual(len(program.lines(pattern)), 1, program.output())
+
+
+class Snapshots(DiagnosticsTest):
+    def follow_slowly(self, start: bytes, python: str, js: str) -> None:
+        """Subscribes at a node that sends only `start` in each stream, before it gives up on the client."""
+        gives_up = threading.Event()
+        self.addCleanup(gives_up.set)
+
+        def respond(request: MockRequest) -> None:
+            request.send_response(200)
+            request.send_header("Roost-Node", "1")
+            request.end_headers()
+            request.wfile.write(start)
+            gives_up.wait()
+            request.disconnect()
+
+        program = self.launch(self.serve(MockNode(respond)).endpoint)
+        self.assertIn("no answer", program.run(python, js))
+        self.assertEqual(program.lines("incomplete"), [])
+
+        program.run("skip(120)")
+        gives_up.set()
+        program.expect("a node allows 120 s for it")
+        self.assertEqual(len(program.lines("a subscription cannot get its state")), 1)
+
+    @in_both_languages
+    def test_a_folder_whose_snapshot_takes_too_long_causes_a_warning(self) -> None:
+        self.follow_slowly(
+            b'id: 7\nevent: snapshot\ndata: {"zxid": 7, "watches": [',
+            "kept = roost.follow_children('/large'); kept.get(timeout=2)",
+            "kept = roost.followChildren('/large'); await kept.get(2000)",
+        )
+
+    @in_both_languages
+    def test_services_whose_snapshots_take_too_long_together_cause_a_warning(self) -> None:
+        self.follow_slowly(
+            b'event: snapshot\ndata: {"service": "first", "namespace": ""}\n\n',
+            "kept = roost.service('last'); kept.pick(timeout=2)",
+            "kept = roost.service('last'); await kept.pick(2000)",
+        )
 
 
 class Addresses(DiagnosticsTest):

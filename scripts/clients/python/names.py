@@ -409,6 +409,33 @@ class Lookups(NamesTest):
         """
         self.check(python(textwrap.dedent(source)))
 
+    def test_subscriptions_and_registrations_with_a_short_timeout_do_not_wait_for_a_hung_lookup(self) -> None:
+        prelude = """
+            import socket, threading
+            roost.Client().get("/")
+            socket.getaddrinfo = lambda *_, **__: threading.Event().wait()
+        """
+        for call in (
+            "roost.register('hung', port=9001).start(timeout=2)",
+            "roost.service('hung').pick(timeout=2)",
+            "roost.follow('/').get(timeout=2)",
+        ):
+            self.check(python(textwrap.dedent(prelude) + call))
+
+        prelude = """
+            import dns from "node:dns";
+            const first = new roost.Client();
+            await first.get("/");
+            await first.close();
+            dns.lookup = () => {};
+        """
+        for call in (
+            "await roost.register('hung', { port: 9002, timeout: 2000 })",
+            "await roost.service('hung').pick(2000)",
+            "await new roost.Client().get('/', { signal: AbortSignal.timeout(2000) })",
+        ):
+            self.check(javascript(prelude + call))
+
     def test_a_first_lookup_that_gets_no_response_is_repeated(self):
         source = """
             import socket, threading

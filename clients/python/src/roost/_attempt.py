@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from . import _tls
-from ._dialer import Dialer
+from ._dialer import LONG_SHARE, SHORT_SHARE, Dialer
 from ._errors import ERROR_TYPES, KeyForgotten, RoostError
 from ._failures import Node
 from ._http import Connection, Response
@@ -34,6 +34,14 @@ class Request(NamedTuple):
     is_stream: bool = False
     # Whether the request states both ends of its connection, from which a node can tell that there is a proxy.
     states_addresses: bool = False
+    # Whether it is a write that the cluster only applies while a lock is held.
+    is_fenced: bool = False
+
+    @property
+    def chooses_cluster(self) -> bool:
+        """Whether it opens a session or writes without one. A session or a lock already ties a request to its cluster."""
+        is_tied = "Roost-Session" in self.headers or self.is_fenced
+        return self.method != "GET" and not self.is_stream and not is_tied
 
 
 class Reply(NamedTuple):
@@ -158,7 +166,8 @@ class Attempt:
         return self.connection
 
     def _connect(self, avoided: Sequence[Node]) -> MixedSteps[Connection]:
-        dialer = Dialer(self._registry, self.node, avoided, self._due_at)
+        share = LONG_SHARE if self._request.chooses_cluster else SHORT_SHARE
+        dialer = Dialer(self._registry, self.node, avoided, self._due_at, share)
         while self.connection is None:
             connection = yield from dialer.connect()
             self.node = connection.node

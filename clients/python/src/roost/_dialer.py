@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from ._failures import Node
 from ._http import Connection
@@ -14,19 +15,31 @@ from ._registry import Registry
 
 # How long an address has before the next one is tried too.
 HEAD_START_S = 0.1
-# A lookup gets this share of the call's remaining time before the name's old addresses are tried, within these bounds.
-# Only the name server can tell that the cluster at those addresses has been replaced.
-LOOKUP_FRACTION = 1 / 3
-LOOKUP_S_MIN = 0.5
-LOOKUP_S_MAX = 3.0
 # How long a TCP connection may take. The kernel's own retries become too rare to notice that a partition has healed.
 CONNECT_S = 3.0
+
+
+class LookupShare(NamedTuple):
+    """The share of a call's remaining time that a lookup gets before the name's old addresses are tried, and its bounds."""
+
+    fraction: float
+    min_s: float
+    max_s: float
+
+    def of(self, left_s: float) -> float:
+        return min(max(left_s * self.fraction, self.min_s), self.max_s)
+
+
+# Only the name server can tell that the cluster at the old addresses has been replaced, so a new lock or a write waits.
+LONG_SHARE = LookupShare(1 / 3, 0.5, 3.0)
+# Other requests only allow for a healthy name server. The caller of a stream may give up long before its deadline.
+SHORT_SHARE = LookupShare(1 / 10, 0.1, 0.3)
 
 
 class Dialer:
     """Connects to `node`. If that has no address, it tries all addresses of its name, and those in `avoided` last."""
 
-    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node], due_at: float) -> None:
+    def __init__(self, registry: Registry, node: Node, avoided: Sequence[Node], due_at: float, share: LookupShare) -> None:
         endpoint = registry.endpoints[node.endpoint]
         self._endpoint = node.endpoint
         self._port = endpoint.port
@@ -37,7 +50,7 @@ class Dialer:
         self._old = list(name.last_addresses) if registry.names.cluster_id else []
         self._lookup = Lookup([node.address]) if node.address else name.look_up()
         started_at = self._lookup.started_at
-        self._slow_at = started_at + min(max((due_at - started_at) * LOOKUP_FRACTION, LOOKUP_S_MIN), LOOKUP_S_MAX)
+        self._slow_at = started_at + share.of(due_at - started_at)
 
     def is_old(self, address: str) -> bool:
         return address not in self._lookup.addresses

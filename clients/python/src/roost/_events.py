@@ -6,6 +6,8 @@ import json
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
+from ._io import now
+
 
 class Event(NamedTuple):
     name: str
@@ -21,12 +23,23 @@ class EventParser:
         self._line: list[bytes] = []
         self._name = "message"
         self._position: int | None = None
+        # The snapshots of several services form a group, of which only the last one has a position.
+        self._is_within_group = False
+        self._began_at = now()
 
     @property
     def is_within_line(self) -> bool:
         return bool(self._line)
 
+    @property
+    def unfinished_s(self) -> float:
+        """For how long the unfinished event, or group of snapshots, has been arriving. It is 0 if there is none."""
+        return now() - self._began_at if self._line or self._is_within_group else 0.0
+
     def feed(self, piece: bytes) -> Iterator[Event]:
+        if not self._line and not self._is_within_group:
+            self._began_at = now()
+
         *ends, rest = piece.split(b"\n")
         for end in ends:
             field, _, value = b"".join([*self._line, end]).decode().rstrip("\r").partition(": ")
@@ -38,6 +51,9 @@ class EventParser:
                 self._name = value
             elif field == "data":
                 yield Event(self._name, json.loads(value), self._position)
+                self._is_within_group = self._name == "snapshot" and self._position is None
+                if not self._is_within_group:
+                    self._began_at = now()
                 self._name = "message"
                 self._position = None
 

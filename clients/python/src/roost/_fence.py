@@ -26,7 +26,8 @@ class FencedTree(Tree):
     def _send(self, request: Request, made_at: float) -> Steps[Any]:
         if request.write is not None:
             fence = urllib.parse.quote(f"{self.token}:{plain(self._path)}", safe="")
-            request = request._replace(url=f"{request.url}{'&' if '?' in request.url else '?'}fence={fence}")
+            url = f"{request.url}{'&' if '?' in request.url else '?'}fence={fence}"
+            request = request._replace(url=url, is_fenced=True)
 
         try:
             return (yield from super()._send(request, made_at))

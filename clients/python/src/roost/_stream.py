@@ -96,9 +96,9 @@ class Stream:
                 self._socket = None
         self._registry.release(response.connection)
 
-    def _events(self, response: Response, silence_s: float) -> Iterator[Event]:
+    def _events(self, response: Response, silence_s: float, parser: Optional[EventParser] = None) -> Iterator[Event]:
         """Yields the events of a response until it ends, or is no longer needed."""
-        parser = EventParser()
+        parser = parser or EventParser()
         held_until = now() + self._hold_s
         deadline = now() + silence_s
         reading = response.read_some()

@@ -7,6 +7,7 @@ from typing import Any, cast
 from . import _stream
 from ._attempt import Request
 from ._errors import RoostError, Unavailable, error_code
+from ._events import EventParser
 from ._failures import Node
 from ._http import Response
 from ._io import now
@@ -27,6 +28,12 @@ SEARCH_S = 3.0
 REFRESH_S = 5.0
 # How long a state may be stale without a warning. It is a provider's default TTL.
 STALE_WARNING_S = 15.0
+# A node ends a stream whose snapshot is unread after 120 s. Its first bytes reach the client some time into that period.
+SLOW_SNAPSHOT_S = 100.0
+
+
+class SlowSnapshot(ConnectionError):
+    """A node has given up on a client that receives its snapshot too slowly. The next one will probably do the same."""
 
 
 class Subscription(Stream):
@@ -45,6 +52,7 @@ class Subscription(Stream):
         self._failing_since: float | None = None
         # What the warning about the current outage has named, if there was one.
         self._warned_of = ""
+        self._has_warned_of_snapshot = False
 
     def _run(self) -> None:
         super()._run()
@@ -66,13 +74,27 @@ class Subscription(Stream):
 
             # Nodes before version 0.8.0 ignore the requested interval.
             silence_s = KEEP_ALIVE_TIMEOUT_S if "roost-keep-alive-ms" in response.headers else SILENCE_S
-            for event in self._events(response, silence_s):
+            self._follow(response, silence_s)
+
+    def _follow(self, response: Response, silence_s: float) -> None:
+        """Handles the events of a response, and raises the reason for its end."""
+        endpoint = response.connection.node.endpoint
+        parser = EventParser()
+        try:
+            for event in self._events(response, silence_s, parser):
                 if self._closed.is_set():
                     break
                 self._take(event.name, event.data)
                 if event.position is not None:
                     self._reached(event.position)
-            raise EOFError(f"{response.connection.node.endpoint} has ended its answer")
+            raise EOFError(f"{endpoint} has ended its answer")
+        except (OSError, EOFError) as error:
+            if parser.unfinished_s < SLOW_SNAPSHOT_S:
+                raise
+            raise SlowSnapshot(
+                f"the snapshot from {endpoint} was still incomplete after {parser.unfinished_s:.0f} s, and a node allows"
+                " 120 s for it: follow less data, or use a faster link"
+            ) from error
 
     def _open(self) -> Response:
         self._is_fallback = False
@@ -124,6 +146,11 @@ class Subscription(Stream):
             self._note_outage()
 
     def _warn_if_cut_off(self, error: Exception) -> None:
+        # This also concerns subscribers without a state, which may be waiting without a timeout.
+        if isinstance(error, SlowSnapshot) and not self._has_warned_of_snapshot:
+            self._has_warned_of_snapshot = True
+            log.warning("a subscription cannot get its state, but the client keeps trying: %s", error)
+
         if self._failing_since is None:
             self._failing_since = now()
         if self._warned_of or now() - self._failing_since < STALE_WARNING_S or not (names := self._subjects()):
@@ -138,6 +165,7 @@ class Subscription(Stream):
             log.warning("the subscription to %s is up to date again", self._warned_of)
         self._failing_since = None
         self._warned_of = ""
+        self._has_warned_of_snapshot = False
 
     def _subjects(self) -> list[str]:
         """Returns the names of the subscribers that have a state. The others report an outage by raising an error."""
