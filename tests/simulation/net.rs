@@ -242,6 +242,11 @@ impl Links {
         self.state.lock().bottlenecks.insert((from, to), bottleneck);
     }
 
+    /// Removes the limits on the bandwidth of all links towards `node`.
+    pub(crate) fn restore_bandwidth(&self, node: NodeId) {
+        self.state.lock().bottlenecks.retain(|(_, to), _| *to != node);
+    }
+
     /// Sets how long TCP and TLS take to open a connection.
     pub(crate) fn set_connect_time(&self, connect_time: Duration) {
         self.state.lock().connect_time = connect_time;

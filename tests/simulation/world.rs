@@ -24,7 +24,7 @@ use roost::node::{AutomaticMembership, Node, NodeOptions, UNASSIGNED_ID, VoterPo
 use roost::peer::Secret;
 use roost::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 use roost::raft;
-use roost::storage::{MemoryDisk, MemoryDisks};
+use roost::storage::{Disk, MemoryDisk, MemoryDisks};
 use roost::types::{ClusterMode, Member, NodeId};
 use roost::watch::Bounds;
 use tokio::runtime::{Builder, Runtime};
@@ -319,6 +319,14 @@ impl World {
     pub(crate) fn disk_of(&self, id: NodeId) -> Disks {
         let place = &self.slots[&id];
         (place.disk.copied(), place.snapshots.copied())
+    }
+
+    /// Returns the size of a node's log files.
+    pub(crate) fn log_bytes(&self, id: NodeId) -> u64 {
+        let disk = &self.slots[&id].disk;
+        let files = disk.files().expect("the files are in memory");
+        let size = |file| disk.read(file, 0..u64::MAX).expect("the file exists").len() as u64;
+        files.into_iter().map(size).sum()
     }
 
     /// Replaces the disks of a stopped node.

@@ -6,6 +6,9 @@ use roost::types::NodeId;
 
 use crate::world::World;
 
+/// The bandwidth of a narrow link for each unit of the fault's strength.
+pub(crate) const NARROW_BYTES_PER_S_STEP: u64 = 10_000;
+
 macro_rules! kinds {
     ($($(#[$doc:meta])* $kind:ident: $name:literal,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +54,8 @@ kinds! {
     Replacement: "replacement",
     /// The node keeps reporting that its new connections wait for half a second.
     Backlog: "backlog",
+    /// The links towards the node have little bandwidth.
+    NarrowLink: "narrow link",
 }
 
 impl Kind {
@@ -99,6 +104,11 @@ impl Fault {
             }
             Kind::Reset => world.ids().into_iter().for_each(|id| world.links.reset(node, id)),
             Kind::Latency => world.links.set_slow(node, peer, strength * 1_000),
+            Kind::NarrowLink => {
+                for from in world.ids() {
+                    world.links.set_bandwidth(from, node, strength * NARROW_BYTES_PER_S_STEP);
+                }
+            }
             Kind::PacketLoss => world.links.set_loss(3 + (100 - strength as u32) / 4),
             Kind::Damage => world.links.set_damaging(node, true),
             Kind::SlowDisk => world.slow_down_disk(node, strength * 9),
@@ -127,6 +137,7 @@ impl Fault {
             Kind::Crash | Kind::PowerFailure => world.boot(node),
             Kind::Pause | Kind::Suspension => world.resume(node, kind == Kind::Pause),
             Kind::Latency => world.links.set_slow(node, peer, 0),
+            Kind::NarrowLink => world.links.restore_bandwidth(node),
             Kind::PacketLoss => world.links.set_loss(0),
             Kind::Damage => world.links.set_damaging(node, false),
             Kind::SlowDisk => world.slow_down_disk(node, 0),

@@ -15,7 +15,7 @@ use roost::types::NodeId;
 use crate::timeline::{self, seconds};
 use crate::world::World;
 pub(crate) use conditions::Conditions;
-pub(crate) use kinds::{Fault, Kind};
+pub(crate) use kinds::{Fault, Kind, NARROW_BYTES_PER_S_STEP};
 use replacement::Replacement;
 
 /// The nodes that a fault hits.

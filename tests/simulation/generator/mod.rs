@@ -11,6 +11,7 @@ mod moments;
 mod plan;
 mod run;
 mod script;
+mod slow_member;
 mod users;
 
 use std::collections::BTreeMap;
@@ -41,6 +42,10 @@ const SEEDS_THAT_FAILED: &[u64] = &[
     900_012,
     // A resumed stream interpreted old changes by a layout that had been deleted since.
     620_640_978,
+    // The leader purged its log during each snapshot, so a slow member never caught up.
+    8,
+    // The leader never purged its log while a member that could not keep up was reading it.
+    20,
 ];
 
 /// A search of this many seeds must have every dangerous moment.

@@ -45,6 +45,8 @@ moments! {
     HiddenInstance: "a consumer may read a service, but not one of its instances",
     PermissionChange: "new permissions change what a connected consumer may see",
     Refusal: "a consumer is refused",
+    MemberCatchesUp: "a member catches up over a narrow link",
+    MemberFallsBehind: "a member's link carries less than the writes",
     DrainWaits: "a drain waits for a consumer",
     DrainAtSilentNode: "only consumers at a node that does not report have missed a drain",
     DrainConfirmed: "a drain is confirmed for a connected consumer",

@@ -16,6 +16,7 @@ use roost::watch::Bounds;
 use super::clients::{Manners, Role, Style};
 use super::instances::{Instance, Layout, SERVICES_WEIGHTED};
 use super::script::{self, Scene};
+use super::slow_member::{self, SlowMemberPlan};
 use super::users::User;
 use crate::faults::{Kind, Schedule, Target};
 use crate::world::Setup;
@@ -40,6 +41,8 @@ pub(super) struct Plan {
     pub(super) schedule: Schedule,
     /// If there are any, they take the place of the schedule.
     pub(super) scenes: Vec<Scene>,
+    /// This also takes the place of the schedule.
+    pub(super) slow_member: Option<SlowMemberPlan>,
     pub(super) clients: Vec<(Role, Manners)>,
     /// The delay of every message to and from the last node, apart from faults.
     pub(super) distance_ms: u64,
@@ -53,6 +56,8 @@ pub(super) struct Plan {
     pub(super) has_logins: bool,
     /// Whether access control lists hide some znodes from some consumers.
     pub(super) has_acls: bool,
+    /// An instance whose list only some users may read, and which comes and goes with that list.
+    pub(super) private_instance: Option<Instance>,
     /// The share of consumers in each wave of notifications, in thousandths, and the interval
     /// between the waves, in ms.
     pub(super) waves: Option<(u64, u64)>,
@@ -108,11 +113,13 @@ impl Plan {
             schedule: choose_schedule(random, length_ms),
             clients,
             scenes: Vec::new(),
+            slow_member: None,
             distance_ms: 0,
             instances: Vec::new(),
             is_about_curator: false,
             has_logins: false,
             has_acls: false,
+            private_instance: None,
             waves: None,
             usual_style: Style::Deltas,
         };
@@ -128,6 +135,8 @@ impl Plan {
             plan.add_script(random);
         } else if seed % 12 == 1 {
             return plan.with_long_queue(random);
+        } else if seed % 12 == 8 {
+            return plan.with_slow_member(random, seed % 24 == 8);
         } else if has_busy_gateway {
             plan.add_busy_gateway(random);
         }
@@ -201,6 +210,21 @@ impl Plan {
         self
     }
 
+    /// Makes one follower return over a narrow link, while the others have to serve everyone.
+    fn with_slow_member(mut self, random: &mut StdRng, can_keep_up: bool) -> Plan {
+        (self.step_ms, self.before_ms, self.after_ms) = (10, 500, 2_000);
+        self.faults_ms = slow_member::LENGTH_MS;
+        self.setup = choose_setup(random, self.step_ms, false);
+        self.setup.nodes = one_of(random, &[3, 3, 5]);
+        self.setup.snapshot_log_bytes = slow_member::SNAPSHOT_LOG_BYTES;
+        self.setup.raft.log_entries_kept = one_of(random, &[0, 20]);
+        self.idle_sessions = 0;
+
+        self.clients.retain(|(role, _)| !matches!(role, Role::Uploader | Role::Gateway));
+        self.slow_member = Some(SlowMemberPlan::choose(random, can_keep_up));
+        self
+    }
+
     /// Gives a gateway time to lose its sessions in a large cluster, before any fault excuses that.
     fn add_busy_gateway(&mut self, random: &mut StdRng) {
         self.setup.nodes = self.setup.nodes.min(3);
@@ -265,6 +289,10 @@ impl Plan {
             let address = SocketAddr::new(host, port);
             self.instances.push(Instance { service: "web", layout: Layout::Native, address });
         }
+
+        let address = SocketAddr::new(host, 9_003);
+        self.private_instance =
+            Some(Instance { service: "web", layout: Layout::Textbook, address });
     }
 
     /// Adds a service that is so small that each change matters to its Curator consumers.
@@ -330,7 +358,9 @@ fn choose_schedule(random: &mut StdRng, length_ms: RangeInclusive<u64>) -> Sched
     };
 
     // Each new leader adds a backlog's wait again, which the bound on dead sessions does not allow.
-    let kinds = Vec::from_iter(Kind::ALL.iter().copied().filter(|kind| *kind != Kind::Backlog));
+    // A narrow link only matters in the worlds that are made for it.
+    let is_general = |kind: &Kind| !matches!(kind, Kind::Backlog | Kind::NarrowLink);
+    let kinds = Vec::from_iter(Kind::ALL.iter().copied().filter(is_general));
 
     Schedule {
         kinds: some_of(random, &kinds, &[1, 1, 2, 3, 5, kinds.len()]),

@@ -16,6 +16,7 @@ use roost_net::process::raise_descriptors_max;
 use super::checkers::{Checkers, States};
 use super::clients::{self, ZNODES};
 use super::plan::Plan;
+use super::slow_member::SlowMember;
 use super::users::require_logins;
 use crate::env_number;
 use crate::executor::Executor;
@@ -45,6 +46,7 @@ struct Run {
     checkers: Rc<RefCell<Checkers>>,
     /// When the clients were started.
     started_us: Option<u64>,
+    slow_member: Option<SlowMember>,
 }
 
 pub(super) fn run(seed: u64) -> Report {
@@ -63,6 +65,11 @@ fn play(run: &mut Run) {
 
     run.started_us = Some(run.world.now_us);
     clients::spawn_all(&run.world, &plan, &mut run.executor, &run.checkers);
+    if let Some(slow_member) = plan.slow_member {
+        let checkers = &mut run.checkers.borrow_mut();
+        run.slow_member =
+            Some(SlowMember::start(slow_member, &mut run.world, &mut run.faults, checkers));
+    }
     run.pass(plan.before_ms + plan.faults_ms / 2);
     if plan.upgrades {
         FEATURE_LEVEL_LIMIT.set(FeatureLevel::MAX);
@@ -127,13 +134,14 @@ impl Run {
             }
         }
 
-        let first_fault_us = match plan.scenes.is_empty() {
+        let first_fault_us = match plan.scenes.is_empty() && plan.slow_member.is_none() {
             true => world.now_us + plan.before_ms * 1_000,
             false => u64::MAX,
         };
         Run {
             faults: Faults::new(seed, plan.schedule.clone(), first_fault_us),
             started_us: None,
+            slow_member: None,
             executor: Executor::new(&world),
             checkers: Rc::new(RefCell::new(Checkers::new(states, plan.step_ms))),
             observer,
@@ -162,6 +170,9 @@ impl Run {
                 {
                     self.faults.begin(&mut self.world, &mut checkers.conditions, fault, ms * 1_000);
                 }
+            }
+            if let Some(slow_member) = &mut self.slow_member {
+                slow_member.step(&self.world, &mut checkers);
             }
             self.observer.step(&self.world, &mut checkers.history);
             checkers.step(&self.world, &self.observer.latest);

@@ -164,7 +164,16 @@ fn a_snapshot_arrives_although_it_delays_the_probes() {
         world.links.set_bandwidth(from, lagging, 40_000);
     }
     world.boot(lagging);
-    within(&mut world, 35_000, "the node has caught up", |world| has_caught_up(world, lagging));
+    pass(&mut world, 10_000);
+
+    // By now, every node has learned why its probes are late.
+    for _ in 0..10 {
+        assert!(
+            !has_detour(&mut world, leader, lagging) && !has_detour(&mut world, lagging, leader)
+        );
+        pass(&mut world, 1_000);
+    }
+    within(&mut world, 15_000, "the node has caught up", |world| has_caught_up(world, lagging));
 }
 
 #[test]
