@@ -3,7 +3,8 @@
 //! A starting node loads its latest snapshot and replays the rest of the log. The size of that rest
 //! determines the disk usage, and the number of changes in it determines the start time. Both are
 //! kept proportional to the state, so that snapshots remain a constant fraction of the cost of
-//! writes. A node that is short of disk space compacts sooner, and keeps no entries for followers.
+//! writes. A node that is short of disk space compacts sooner, and keeps only those entries for
+//! followers that it can afford.
 //!
 //! A quiet node would take days to reach those thresholds. It therefore also takes a snapshot a
 //! minute after the last one if the tree has changed, so that sled holds a recent tree. The
@@ -136,17 +137,10 @@ pub(super) async fn run(node: Node, log_bytes_min: u64, interval: Duration) {
         let is_retry = stats.failure.is_some() && now_ms - schedule.last_attempt_ms >= retry_ms;
 
         // To free up disk space, first drop the entries that the last snapshot already covers.
-        let mut is_urgent = false;
-        if capacity.disk.needs_compaction() {
-            let status = consensus.status();
-            if let Some(index) = status.snapshot.filter(|_| status.purged < status.snapshot) {
-                if consensus.purge_log(index).await.is_err() {
-                    return;
-                }
-            } else {
-                is_urgent = status.applied > status.snapshot && stats.failure.is_none();
-            }
-        }
+        let Ok(needs_snapshot) = consensus.set_disk_shortage(capacity.disk.shortage()).await else {
+            return;
+        };
+        let is_urgent = needs_snapshot && stats.failure.is_none();
 
         if schedule.is_due(applied, state, now_ms) || is_retry || is_urgent {
             schedule.record_attempt(applied, state, now_ms);

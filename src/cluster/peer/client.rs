@@ -137,6 +137,14 @@ impl Peer {
         self.shared.link.lock().connection.is_some()
     }
 
+    /// Closes the connection for calls, and discards what is queued on it. The next call opens a
+    /// new one.
+    pub(crate) fn disconnect(&self) {
+        if let Some(connection) = &self.shared.link.lock().connection {
+            connection.stop.cancel();
+        }
+    }
+
     /// Returns whether new connections take a detour.
     pub(crate) fn is_relayed(&self) -> bool {
         self.shared.dialer.route().is_some_and(|route| route.is_detour())
@@ -270,26 +278,25 @@ impl Shared {
 
         let (outbox, queue) = outbox(PEER_QUEUE_BYTES_MAX);
         let progress = self.progress.clone();
-        let connection = Arc::new(Connection { outbox, calls: Mutex::default(), progress });
+        let stop = self.calls.token().child_token();
+        let connection = Arc::new(Connection { outbox, calls: Mutex::default(), progress, stop });
         link.connection = Some(connection.clone());
 
-        let stop = self.calls.token().clone();
         let dialer = self.dialer.clone();
         let link = self.link.clone();
-        let task = drive(dialer, link, connection.clone(), queue, stop);
+        let task = drive(dialer, link, connection.clone(), queue);
         self.tasks.spawn(boxed(task));
         Ok(connection)
     }
 }
 
-/// The connection task: connects, then reads and writes until the connection fails or `stop` is
-/// cancelled.
+/// The connection task: connects, then reads and writes until the connection fails or is
+/// stopped.
 async fn drive(
     dialer: Dialer,
     link: Arc<Mutex<Link>>,
     connection: Arc<Connection>,
     mut queue: Queue,
-    stop: CancellationToken,
 ) {
     let mut was_open = false;
     let run = async {
@@ -309,7 +316,7 @@ async fn drive(
         }
     };
 
-    let error = match stop.run_until_cancelled(run).await {
+    let error = match connection.stop.run_until_cancelled(run).await {
         None => PeerError::Stopping,
         Some(Err(error)) => error,
         Some(Ok(_)) => PeerError::closed(),
@@ -326,6 +333,8 @@ struct Connection {
     outbox: Outbox,
     calls: Mutex<Calls>,
     progress: TransferProgress,
+    /// Cancelling it closes the connection.
+    stop: CancellationToken,
 }
 
 #[derive(Default)]

@@ -108,6 +108,8 @@ table! {
         LateHeartbeats = 46,
         /// Asks about several drains what `DrainProgress` and `Unconnected` ask about one.
         DrainConsumers = 47,
+        /// Asks the leader which members keep up with it, and how far the others are.
+        Replication = 48,
     }
 
     /// Returns the byte that identifies this kind on the wire.

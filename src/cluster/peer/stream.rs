@@ -93,10 +93,11 @@ pub(super) fn start(
     tasks: &TaskTracker,
     shutdown: CancellationToken,
 ) -> (StreamSender, StreamReceiver) {
-    // A tunnel's user has a queue of its own. Large ones on every hop would only cost memory.
-    let is_tunnel = matches!(kind, CallKind::Relay | CallKind::Callback);
+    // A tunnel's user has a queue of its own. Large ones on every hop would only cost memory. The
+    // sender of a snapshot counts what it has queued as sent, so that must not be much.
+    let is_short = matches!(kind, CallKind::Relay | CallKind::Callback | CallKind::Snapshot);
     let (outbox, queue) =
-        outbox(if is_tunnel { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
+        outbox(if is_short { RELAY_QUEUE_BYTES_MAX } else { PEER_QUEUE_BYTES_MAX });
     let (events, incoming) = mpsc::channel(BATCHES_MAX);
     let failure = Arc::new(OnceLock::new());
     let sender = StreamSender { outbox, failure: failure.clone() };

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,10 +28,13 @@ use super::failover::{self, LeaderWatch};
 use super::heartbeat;
 use super::log_store::LogStore;
 use super::network::{ControlConnections, Dial, Network};
+use super::progress::{self, ProgressTracker};
 use super::roster::describe_pending_change;
+use super::snapshot::Snapshots;
 use super::state_machine::StateMachine;
 use super::typ::{EncodedBatch, LogId, Raft, TypeConfig};
 use crate::ordered_watch;
+use crate::storage::LogOffsets;
 use crate::timing::Timing;
 
 /// Raft timing and log retention settings.
@@ -134,6 +137,11 @@ pub struct Consensus {
     pub(super) clock: Clock,
     pub(crate) timing: Timing,
     pub(super) control: Arc<ControlConnections>,
+    pub(super) progress: Arc<ProgressTracker>,
+    pub(super) log_entries_kept: u64,
+    /// Neither of these keeps the store open after Raft has stopped.
+    pub(super) log_offsets: LogOffsets,
+    pub(super) snapshots: Weak<Snapshots>,
     leadership: ordered_watch::Receiver<Leadership>,
     contact: Arc<Mutex<LeaderContact>>,
 }
@@ -175,7 +183,8 @@ impl Consensus {
             enable_pre_vote: Some(true),
             enable_leader_restore: Some(options.restore_leader),
             max_payload_entries: 2048,
-            max_in_snapshot_log_to_keep: options.log_entries_kept,
+            // `progress` purges the log.
+            max_in_snapshot_log_to_keep: u64::MAX,
             snapshot_policy: SnapshotPolicy::Never,
             install_snapshot_timeout: 60_000,
             ..openraft::Config::default()
@@ -187,12 +196,16 @@ impl Consensus {
         let started = Arc::default();
         let is_quiet = Arc::default();
         let backoff = log.backoff.clone();
+        let log_offsets = log.offsets();
+        let snapshots = Arc::downgrade(state_machine.snapshots());
+        let progress = Arc::new(ProgressTracker::new(clock.clone(), timing.stale_ms));
         let network = Network::new(
             dial.clone(),
             Arc::clone(&started),
             timing,
             backoff,
             Arc::clone(&is_quiet),
+            progress.clone(),
         );
         let control = network.control();
         let raft = Raft::new(node, Arc::new(config), network, log, state_machine)
@@ -208,11 +221,22 @@ impl Consensus {
 
         let leadership = watch_leadership(&raft);
         let leader_watch = Arc::new(LeaderWatch::new(options, clock.clone()));
-        let contact = Arc::default();
-        let consensus =
-            Consensus { raft, leader_watch, clock, timing, control, leadership, contact };
+        let consensus = Consensus {
+            raft,
+            leader_watch,
+            clock,
+            timing,
+            control,
+            progress,
+            log_entries_kept: options.log_entries_kept,
+            log_offsets,
+            snapshots,
+            leadership,
+            contact: Arc::default(),
+        };
         spawn(failover::run(consensus.clone(), dial));
         spawn(heartbeat::run(consensus.clone(), is_quiet));
+        spawn(progress::run(consensus.clone()));
         Ok(consensus)
     }
 
@@ -468,12 +492,6 @@ impl Consensus {
     /// Starts writing a snapshot in the background.
     pub async fn snapshot(&self) -> Result<(), Error> {
         self.raft.trigger().snapshot().await.map_err(|_| Error::Stopping)
-    }
-
-    /// Removes the entries up to `index`, which a snapshot must cover, regardless of
-    /// [`Options::log_entries_kept`]. A leader first finishes sending them.
-    pub(crate) async fn purge_log(&self, index: u64) -> Result<(), Error> {
-        self.raft.trigger().purge_log(index).await.map_err(|_| Error::Stopping)
     }
 
     /// Stops Raft on this node and waits until it has stopped.

@@ -20,13 +20,17 @@ use super::snapshot::Meta;
 use super::typ::{EncodedBatch, Entry, LogId, TypeConfig, Vote};
 use super::wire::{self, LogIdFormat, Wire, encode};
 use crate::blocking;
-use crate::storage::{self, Log, LogEntry, LogRecord, Recovered, WalHandle, Write};
+use crate::storage::{self, Log, LogEntry, LogOffsets, LogRecord, Recovered, WalHandle, Write};
 
 /// The variant index of a batch in an encoded entry.
 const BATCH: u32 = 1;
 /// The offset of the batch in an encoded entry. It follows the log id (term and index), [`BATCH`]
 /// and the batch length.
 const BATCH_OFFSET: usize = 8 + 8 + 4 + 8;
+
+/// The most bytes of entries in one message to a member, unless a single entry is larger. A member
+/// only acknowledges whole messages, so small ones show its progress over a narrow link.
+pub(super) const MESSAGE_BYTES_MAX: usize = 256 << 10;
 
 /// openraft's log, backed by the node's WAL. Entries are readable as soon as they are appended, and
 /// acknowledged once they are durable.
@@ -52,6 +56,10 @@ impl LogStore {
     /// up to there before it starts.
     pub(crate) fn committed_index(&self) -> Option<u64> {
         self.committed.map(|id| id.index)
+    }
+
+    pub(super) fn offsets(&self) -> LogOffsets {
+        self.reader.offsets()
     }
 
     async fn read(&self, range: std::ops::Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -154,7 +162,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, APPEND_BYTES_MAX).await
+        self.read(start..end, MESSAGE_BYTES_MAX).await
     }
 
     /// Reads a long range in chunks, so that no single read takes long.

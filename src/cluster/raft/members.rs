@@ -32,7 +32,8 @@ use super::wire::VoteMessage;
 /// How long a node that is catching up may be unresponsive before it counts as down. It may be busy
 /// installing a large snapshot.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one round of catching up may take. A node whose disk hangs keeps responding.
+/// How long one round of catching up may take, unless the node is gaining. A node whose disk hangs
+/// keeps responding.
 const CATCH_UP_ROUND_TIMEOUT_MS: u64 = 120_000;
 /// The maximum number of catch-up rounds for a new voter. See section 4.2.1 of the Raft thesis.
 const CATCH_UP_ROUNDS_MAX: u32 = 10;
@@ -453,6 +454,7 @@ impl Consensus {
                 match progress.await? {
                     Some(true) => break,
                     Some(false) if self.clock.now_ms() - start_ms < CATCH_UP_ROUND_TIMEOUT_MS => {}
+                    Some(false) if self.is_gaining(node) => {}
                     Some(false) => {
                         return Err(Error::Refused(format!(
                             "node {node} responds, but has not caught up yet: see `roost doctor`, \
@@ -478,6 +480,11 @@ impl Consensus {
             "node {node} cannot catch up because the log is growing too fast: try again when \
                  there are fewer writes"
         )))
+    }
+
+    fn is_gaining(&self, node: NodeId) -> bool {
+        let members = self.replication_report().unwrap_or_default().catching_up;
+        members.iter().any(|member| member.node == node && member.is_gaining == Some(true))
     }
 
     /// Transfers leadership to a responsive voter in `next`, which can then remove this node.

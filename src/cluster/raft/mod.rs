@@ -14,6 +14,8 @@
 //!   leader.
 //! - *The node triggers snapshots*, not openraft, which would count entries. An entry can hold one
 //!   write or a thousand.
+//! - *`progress` purges the log*, not openraft, so that a slow member can catch up but cannot fill
+//!   the leader's disk.
 //! - *Heartbeats and snapshots use their own connections*, so that they do not queue behind a large
 //!   append. Votes use the connection for heartbeats.
 
@@ -24,6 +26,8 @@ mod inspect;
 mod log_store;
 mod members;
 mod network;
+mod progress;
+mod retention;
 mod roster;
 mod runtime;
 mod slow_disk;
@@ -33,6 +37,7 @@ mod state_machine;
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod typ;
 mod wire;
 
@@ -54,4 +59,5 @@ pub use state_machine::{
 pub use typ::{EncodedBatch, TypeConfig};
 
 pub(crate) use log_store::{purge_covered_entries, write_durably};
-pub(crate) use snapshot::receive as receive_snapshot;
+pub(crate) use progress::ReplicationReport;
+pub(crate) use transfer::receive as receive_snapshot;

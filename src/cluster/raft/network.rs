@@ -24,8 +24,10 @@ use roost_core::limits::{APPENDS_IN_FLIGHT_BYTES_MAX, APPENDS_IN_FLIGHT_MAX};
 use roost_core::types::{Member, NodeId};
 
 use super::consensus::{Consensus, quorum_ack_age_ms};
+use super::progress::ProgressTracker;
 use super::slow_disk::ElectionBackoff;
-use super::snapshot::{self, SnapshotData};
+use super::snapshot::SnapshotData;
+use super::transfer;
 use super::typ::{LogId, Raft, Snapshot, SnapshotMeta, TypeConfig, Vote};
 use super::wire::{self, AppendResponse, VoteMessage, Wire};
 use crate::peer::{CallKind, Peer, PeerError};
@@ -50,6 +52,7 @@ pub(super) struct Network {
     /// Whether this node, as a leader that gives way, sends no heartbeats. See `heartbeat`.
     is_quiet: Arc<AtomicBool>,
     control: Arc<ControlConnections>,
+    progress: Arc<ProgressTracker>,
 }
 
 impl Network {
@@ -59,9 +62,10 @@ impl Network {
         timing: Timing,
         backoff: ElectionBackoff,
         is_quiet: Arc<AtomicBool>,
+        progress: Arc<ProgressTracker>,
     ) -> Network {
         let control = Arc::new(ControlConnections { dial: dial.clone(), peers: Mutex::default() });
-        Network { dial, raft, timing, backoff, is_quiet, control }
+        Network { dial, raft, timing, backoff, is_quiet, control, progress }
     }
 
     pub(super) fn control(&self) -> Arc<ControlConnections> {
@@ -75,6 +79,7 @@ impl Network {
             peer,
             raft: self.raft.clone(),
             control: self.control.clone(),
+            progress: self.progress.clone(),
             is_quiet: self.is_quiet.clone(),
             vote_timeout: self.timing.vote,
             backoff: self.backoff.clone(),
@@ -137,6 +142,7 @@ pub(super) struct Link {
     peer: Peer,
     raft: Arc<OnceLock<Raft>>,
     control: Arc<ControlConnections>,
+    progress: Arc<ProgressTracker>,
     is_quiet: Arc<AtomicBool>,
     vote_timeout: Duration,
     backoff: ElectionBackoff,
@@ -178,6 +184,7 @@ impl Link {
 
         loop {
             if let Ok(response) = tokio::time::timeout(interval, &mut response).await {
+                self.progress.record_heartbeat(self.target, response.is_ok());
                 return response;
             }
             self.check_not_quiet()?;
@@ -242,6 +249,8 @@ impl Link {
 
     /// Pipelines append requests and yields the responses in order. The stream ends at the first
     /// failure, because openraft resends the later requests.
+    ///
+    /// An interruption counts as a failure, which makes openraft release the entries.
     fn pipeline_appends(
         &self,
         input: BoxStream<'static, AppendEntriesRequest<TypeConfig>>,
@@ -252,12 +261,24 @@ impl Link {
         });
         let responses = sent.buffered(APPENDS_IN_FLIGHT_MAX).boxed();
 
-        let until_failure = stream::unfold(Some(responses), |responses| async {
-            let mut responses = responses?;
-            let response = responses.next().await?;
-            let is_success = matches!(response, Ok(Ok(_)));
-            Some((response, is_success.then_some(responses)))
-        });
+        let interrupted = self.progress.wait_for_interruption(self.target).boxed();
+
+        let until_failure =
+            stream::unfold(Some((responses, interrupted)), move |state| async move {
+                let (mut responses, mut interrupted) = state?;
+                let response = tokio::select! {
+                    biased;
+                    () = &mut interrupted => {
+                        // The entries that are still queued would only compete with the snapshot.
+                        self.peer.disconnect();
+                        Err(Unreachable::from_string("the member is too far behind").into())
+                    }
+                    response = responses.next() => response?,
+                };
+
+                let is_success = matches!(response, Ok(Ok(_)));
+                Some((response, is_success.then_some((responses, interrupted))))
+            });
         until_failure.boxed()
     }
 }
@@ -357,7 +378,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let sent = snapshot::send(&self.peer, vote, snapshot);
+        let sent = transfer::send(&self.peer, self.target, &self.progress, vote, snapshot);
         let response: Bytes = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

@@ -1,4 +1,4 @@
-//! Writes, sends, receives and installs snapshots of the tree.
+//! Writes, stores and installs snapshots of the tree. `transfer` sends them between nodes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,9 +10,8 @@ use bytes::Bytes;
 use openraft::Membership;
 
 use roost_core::codec;
-use roost_core::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use roost_core::tree::{Loader, SnapshotWriter, Tree};
-use roost_core::types::{FeatureLevel, Member, NodeId, Requirement, Zxid};
+use roost_core::types::{Feature, FeatureLevel, Member, NodeId, Requirement, Zxid};
 use roost_net::clock::Clock;
 
 use super::consensus::Consensus;
@@ -20,16 +19,11 @@ use super::log_store::{run_blocking_io, write_durably};
 use super::typ::{LogId, Snapshot, SnapshotMeta, StoredMembership, Vote};
 use super::wire;
 use crate::blocking;
-use crate::peer::{CallKind, Peer, StreamReceiver, StreamSender};
 use crate::storage::{
     GenerationWriter, LogRecord, SnapshotPointer, SnapshotStore, StoredSnapshot, WalHandle, Write,
 };
 use crate::watchdog::WorkTracker;
 
-/// The stream item that marks the end of a snapshot. Real chunks are never empty.
-const END: Bytes = Bytes::new();
-/// How long the receiver may take to persist and install a snapshot.
-const INSTALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// The term and index of a cluster's initial state. The first leader is elected in the next term.
 const INITIAL_LOG_ID: (u64, u64) = (1, 1);
 /// A placeholder for the leader before the first election. No node has this id, so the voters are
@@ -57,7 +51,7 @@ impl Meta {
         })
     }
 
-    fn into_openraft(self) -> SnapshotMeta {
+    pub(super) fn into_openraft(self) -> SnapshotMeta {
         SnapshotMeta { last_log_id: self.last_log_id, last_membership: self.membership }
     }
 }
@@ -69,6 +63,13 @@ pub struct SnapshotData {
     /// `None` for the empty state before the first snapshot.
     pub(super) stored: Option<StoredSnapshot>,
     tree: Option<Tree>,
+}
+
+impl SnapshotData {
+    /// Returns whether the cluster has `feature`, so that every member supports it.
+    pub(super) fn has_feature(&self, feature: Feature) -> bool {
+        self.owner.required_level.load(Ordering::Relaxed) >= feature.level()
+    }
 }
 
 /// Statistics on the snapshots that this node has taken since it started.
@@ -152,7 +153,7 @@ impl Snapshots {
         current.and_then(|current| current.missing())
     }
 
-    pub(crate) fn receiving(&self) -> &WorkTracker {
+    pub(crate) fn receiving(&self) -> &Arc<WorkTracker> {
         &self.receiving
     }
 
@@ -162,6 +163,11 @@ impl Snapshots {
 
     pub(crate) fn current_generation(&self) -> Option<u64> {
         self.current.lock().as_ref().map(|current| current.pointer.generation)
+    }
+
+    /// Returns how many bytes it takes to send the current snapshot.
+    pub(super) fn current_bytes(&self) -> u64 {
+        self.current.lock().as_ref().map_or(0, StoredSnapshot::bytes)
     }
 
     /// Starts a new generation with an expected size of `bytes`.
@@ -227,7 +233,7 @@ impl Snapshots {
     }
 
     /// Deletes the snapshots that are neither current nor in use.
-    async fn remove_unused(self: &Arc<Self>) -> io::Result<()> {
+    pub(super) async fn remove_unused(self: &Arc<Self>) -> io::Result<()> {
         let _publishing = self.publishing.lock().await;
         let snapshots = self.clone();
         run_blocking_io(move || snapshots.store.remove_unused()).await
@@ -391,103 +397,45 @@ fn invalid_data(reason: impl ToString) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason.to_string())
 }
 
-/// Streams a snapshot to a peer and returns the encoded response. The stream carries the vote and
-/// [`Meta`], then the chunks, then an empty item.
-pub(super) async fn send(peer: &Peer, vote: Vote, snapshot: Snapshot) -> Result<Bytes, String> {
-    let (sender, mut receiver) = peer.open_stream(CallKind::Snapshot).await?;
-    sender.send(wire::encode(&(vote, Meta::from_openraft(&snapshot.meta)))).await?;
-
-    let stored = snapshot.snapshot.stored.ok_or("there is no snapshot")?;
-    let opened = stored.clone();
-    let mut reader = run_blocking_io(move || opened.read()).await.map_err(|err| err.to_string())?;
-    loop {
-        let reading = run_blocking_io(move || Ok((reader.next_chunk()?, reader)));
-        let (chunk, returned) = reading.await.map_err(|err| err.to_string())?;
-        let Some(chunk) = chunk else { break };
-        sender.send(chunk.into()).await?;
-        reader = returned;
-    }
-    sender.send(END).await?;
-
-    // Release the snapshot now, so that a newer one can replace it on disk while the receiver is
-    // still installing.
-    drop(stored);
-
-    let response = tokio::time::timeout(INSTALL_TIMEOUT, receiver.next()).await;
-    match response {
-        Ok(Some(response)) => Ok(response?),
-        Ok(None) => Err("the receiver closed the stream without responding".into()),
-        Err(_) => Err("the receiver did not respond in time".into()),
-    }
+/// A snapshot that is arriving from the leader. It is stored and decoded chunk by chunk. Dropping
+/// it deletes its files, which blocks.
+pub(super) struct IncomingSnapshot {
+    snapshots: Arc<Snapshots>,
+    writer: GenerationWriter,
+    loader: Loader,
 }
 
-/// Receives a snapshot from [`send`], persists and decodes it as it arrives, installs it, and sends
-/// the response.
-pub(crate) async fn receive(
-    snapshots: &Arc<Snapshots>,
-    consensus: &Consensus,
-    sender: StreamSender,
-    mut receiver: StreamReceiver,
-) -> Result<(), String> {
-    let header = next_item(&mut receiver).await?;
-    let (vote, meta): (Vote, Meta) = wire::decode(&header)?;
+impl IncomingSnapshot {
+    pub(super) async fn begin(snapshots: &Arc<Snapshots>) -> io::Result<IncomingSnapshot> {
+        let snapshots = snapshots.clone();
+        run_blocking_io(move || {
+            // The chunks are compressed, so the size of the stream would overstate the space.
+            let writer = snapshots.begin(0)?;
+            Ok(IncomingSnapshot { snapshots, writer, loader: Loader::default() })
+        })
+        .await
+    }
 
-    // The sender does not announce the size.
-    let store = snapshots.clone();
-    let mut writer =
-        run_blocking_io(move || store.begin(0)).await.map_err(|err| err.to_string())?;
-    let mut loader = Loader::default();
-    let mut work = None;
-    loop {
-        let chunk = match next_chunk(&mut receiver).await {
-            Ok(chunk) if chunk.is_empty() => break,
-            Ok(chunk) => chunk,
-            Err(reason) => {
-                // Dropping the writer deletes its files.
-                drop(crate::blocking::run(move || drop(writer)).await);
-                return Err(reason);
-            }
-        };
-        work.get_or_insert_with(|| snapshots.receiving.begin());
-        snapshots.receiving.record_progress();
-
-        let writing = snapshots.writing.begin();
-        let pushed = run_blocking_io(move || {
-            writer.push(&chunk)?;
+    pub(super) async fn push(mut self, chunk: Bytes) -> io::Result<IncomingSnapshot> {
+        let writing = self.snapshots.writing.begin();
+        run_blocking_io(move || {
+            self.writer.push(&chunk)?;
             drop(writing);
-            loader.feed(&chunk).map_err(invalid_data)?;
-            Ok((writer, loader))
-        });
-        (writer, loader) = pushed.await.map_err(|err| err.to_string())?;
+            self.loader.feed(&chunk).map_err(invalid_data)?;
+            Ok(self)
+        })
+        .await
     }
 
-    let encoded = wire::encode(&meta);
-    let writing = snapshots.writing();
-    let finished = run_blocking_io(move || {
-        let tree = loader.into_tree().map_err(invalid_data)?;
-        let _work = writing.begin();
-        Ok((tree, writer.finish(encoded)?))
-    });
-    let (tree, stored) = finished.await.map_err(|err| err.to_string())?;
-
-    let data = snapshots.data(Some(stored), Some(tree));
-    let response = consensus.install(vote, meta.into_openraft(), data).await;
-    // Raft ignores an outdated snapshot, which then has to be deleted.
-    snapshots.remove_unused().await.map_err(|err| err.to_string())?;
-    Ok(sender.send(response?).await?)
-}
-
-async fn next_chunk(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
-    let chunk = next_item(receiver).await?;
-    if chunk.len() > 2 * SNAPSHOT_CHUNK_BYTES_MAX.max(roost_core::limits::TXN_BYTES_MAX) {
-        return Err("a snapshot chunk is too large".into());
-    }
-    Ok(chunk)
-}
-
-async fn next_item(receiver: &mut StreamReceiver) -> Result<Bytes, String> {
-    match receiver.next().await {
-        Some(item) => Ok(item?),
-        None => Err("the snapshot is incomplete".into()),
+    /// Makes the snapshot durable, and returns it for Raft to install.
+    pub(super) async fn finish(self, meta: &Meta) -> io::Result<SnapshotData> {
+        let IncomingSnapshot { snapshots, writer, loader } = self;
+        let encoded = wire::encode(meta);
+        run_blocking_io(move || {
+            let tree = loader.into_tree().map_err(invalid_data)?;
+            let _work = snapshots.writing.begin();
+            Ok(snapshots.data(Some(writer.finish(encoded)?), Some(tree)))
+        })
+        .await
     }
 }

@@ -135,6 +135,10 @@ impl StateMachine {
         }
     }
 
+    pub(super) fn snapshots(&self) -> &Arc<Snapshots> {
+        &self.snapshots
+    }
+
     /// Applies a batch. An error stops this node, and is returned before the batch has changed
     /// anything.
     fn apply_batch(&mut self, id: LogId, encoded: &Bytes) -> io::Result<()> {

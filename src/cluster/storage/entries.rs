@@ -50,6 +50,10 @@ pub(super) struct Entries {
     recent_bytes: usize,
     /// The cache size above which entries that are on disk are evicted from `recent`.
     pub(super) recent_bytes_max: usize,
+    /// For each entry from `first` on, the total size of all that were added before it.
+    offsets: VecDeque<u64>,
+    /// The same for the next entry.
+    end_offset: u64,
     /// The number of entries ever appended.
     appended: u64,
 
@@ -126,12 +130,14 @@ impl Entries {
     pub(super) fn restore(&mut self, index: u64, position: EntryPosition) -> bool {
         self.set_start_if_new(index);
         self.stored.push_back(position);
+        self.push_offset(position.length.into());
         index + 1 == self.span().end
     }
 
     /// Restarts the log at `index`, because the files before it are missing.
     pub(super) fn restart_at(&mut self, index: u64) {
         self.stored.clear();
+        self.offsets.clear();
         self.first = index.max(self.purged_end());
     }
 
@@ -141,7 +147,10 @@ impl Entries {
         // `end` is only below `first` when recovery replays a truncation that reaches into missing
         // files.
         self.first = self.first.min(end);
-        self.stored.truncate((end - self.first) as usize);
+        let count = (end - self.first) as usize;
+        self.stored.truncate(count);
+        self.end_offset = self.offsets.get(count).copied().unwrap_or(self.end_offset);
+        self.offsets.truncate(count);
 
         while self.recent.back().is_some_and(|recent| recent.entry.index >= end) {
             self.recent_bytes -= self.recent.pop_back().map_or(0, |removed| cost(&removed.entry));
@@ -162,10 +171,12 @@ impl Entries {
         }
 
         self.purged = Some(upto);
-        let count = (upto + 1).saturating_sub(self.first).min(self.stored.len() as u64);
-        self.stored.drain(..count as usize);
+        let count = (upto + 1).saturating_sub(self.first);
+        self.stored.drain(..count.min(self.stored.len() as u64) as usize);
+        self.offsets.drain(..count.min(self.offsets.len() as u64) as usize);
         // Release the capacity that a large log needed.
         self.stored.shrink_to(2 * self.stored.len());
+        self.offsets.shrink_to(2 * self.offsets.len());
 
         while self.recent.front().is_some_and(|recent| recent.entry.index <= upto) {
             self.evict_oldest();
@@ -179,6 +190,18 @@ impl Entries {
     pub(super) fn span(&self) -> Range<u64> {
         let stored_end = self.first + self.stored.len() as u64;
         self.first..self.recent.back().map_or(stored_end, |recent| recent.entry.index + 1)
+    }
+
+    /// See [`LogOffsets::after`](super::LogOffsets::after).
+    pub(super) fn offset_after(&self, index: u64) -> u64 {
+        let next = index.saturating_add(1).saturating_sub(self.first);
+        let offset = usize::try_from(next).ok().and_then(|next| self.offsets.get(next));
+        offset.copied().unwrap_or(self.end_offset)
+    }
+
+    fn push_offset(&mut self, entry_bytes: u64) {
+        self.offsets.push_back(self.end_offset);
+        self.end_offset += entry_bytes;
     }
 
     pub(super) fn epoch(&self) -> u64 {
@@ -237,6 +260,7 @@ impl Entries {
         assert_eq!(entry.index, self.span().end, "appended entries follow the last one");
 
         self.appended += 1;
+        self.push_offset(entry.bytes.len() as u64);
         self.recent_bytes += cost(entry);
         self.recent.push_back(CachedEntry { entry: entry.clone(), sequence: self.appended });
     }

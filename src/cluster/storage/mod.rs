@@ -76,6 +76,7 @@ pub use files::{Disk, LogFiles};
 pub(crate) use history::HistoryStore;
 pub use legacy::inspect_log;
 pub use log::{Log, LogEntry, LogRecord, Recovered, Write};
+pub(crate) use reader::LogOffsets;
 pub use reader::LogReader;
 pub use snapshot::{
     GenerationWriter, SnapshotPointer, SnapshotReader, SnapshotStore, StoredSnapshot,

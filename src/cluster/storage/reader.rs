@@ -2,7 +2,7 @@
 
 use std::io;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -29,6 +29,18 @@ impl LogState {
         for write in writes {
             entries.submit(write);
         }
+    }
+}
+
+/// Measures parts of a log. Unlike a reader, it does not keep the log's files open.
+#[derive(Clone)]
+pub(crate) struct LogOffsets(Weak<LogState>);
+
+impl LogOffsets {
+    /// Returns the total size of the entries up to and including `index`, counted from an arbitrary
+    /// origin. An index outside the log counts as its nearest end. Never reads from disk.
+    pub(crate) fn after(&self, index: u64) -> u64 {
+        self.0.upgrade().map_or(0, |log| log.entries.lock().offset_after(index))
     }
 }
 
@@ -145,6 +157,10 @@ impl LogReader {
                 return Ok(Some(entry));
             }
         }
+    }
+
+    pub(crate) fn offsets(&self) -> LogOffsets {
+        LogOffsets(Arc::downgrade(&self.shared))
     }
 
     /// Returns the latest durable vote.

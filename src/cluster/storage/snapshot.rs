@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::iter;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{Buf, BufMut, Bytes};
 use parking_lot::Mutex;
@@ -208,6 +208,7 @@ impl SnapshotStore {
             generation,
             values: Some(self.values(generation)?),
             chunks: 0,
+            bytes: 0,
             crc: crc32fast::Hasher::new(),
         })
     }
@@ -220,7 +221,12 @@ impl SnapshotStore {
         if !self.disk.generations()?.contains(&generation) {
             return Err(error::damaged(store, format!("snapshot {generation}"), "missing"));
         }
-        Ok(StoredSnapshot { pointer, store, values: self.values(generation)? })
+        Ok(StoredSnapshot {
+            pointer,
+            store,
+            values: self.values(generation)?,
+            bytes: Arc::default(),
+        })
     }
 
     /// Removes every generation that is not being written, read or [held](StoredSnapshot). Only
@@ -284,9 +290,17 @@ pub struct StoredSnapshot {
     pub pointer: SnapshotPointer,
     store: String,
     values: Arc<dyn Values>,
+    /// The size of all chunks. It is not stored, so writing or reading the snapshot sets it.
+    bytes: Arc<OnceLock<u64>>,
 }
 
 impl StoredSnapshot {
+    /// Returns the size of all chunks before compression, or 0 if this process has neither written
+    /// nor read them yet. A node reads its snapshot when it starts.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes.get().copied().unwrap_or(0)
+    }
+
     /// Returns the path of a file that has disappeared, if any.
     pub fn missing(&self) -> Option<String> {
         self.values.missing()
@@ -296,7 +310,7 @@ impl StoredSnapshot {
     pub fn read(&self) -> io::Result<SnapshotReader> {
         let values = self.values.read()?;
         let crc = crc32fast::Hasher::new();
-        Ok(SnapshotReader { values, snapshot: self.clone(), next: 0, crc })
+        Ok(SnapshotReader { values, snapshot: self.clone(), next: 0, bytes: 0, crc })
     }
 }
 
@@ -310,6 +324,7 @@ pub struct GenerationWriter {
     /// `None` once finished.
     values: Option<Arc<dyn Values>>,
     chunks: u64,
+    bytes: u64,
     crc: crc32fast::Hasher,
 }
 
@@ -321,6 +336,7 @@ impl GenerationWriter {
     pub fn push(&mut self, chunk: &[u8]) -> io::Result<()> {
         self.store.check_free_space(chunk.len() as u64 + self.log_room_bytes)?;
 
+        self.bytes += chunk.len() as u64;
         let compressed = lz4_flex::block::compress_prepend_size(chunk);
         let mut rest = compressed.as_slice();
         while !rest.is_empty() {
@@ -340,7 +356,8 @@ impl GenerationWriter {
         let chunks = self.chunks;
         let crc = self.crc.clone().finalize();
         let pointer = SnapshotPointer { generation, chunks, crc, meta };
-        Ok(StoredSnapshot { pointer, store: self.store.disk.name(), values })
+        let bytes = Arc::new(OnceLock::from(self.bytes));
+        Ok(StoredSnapshot { pointer, store: self.store.disk.name(), values, bytes })
     }
 
     fn values(&self) -> &dyn Values {
@@ -384,6 +401,8 @@ pub struct SnapshotReader {
     values: ValueIter,
     snapshot: StoredSnapshot,
     next: u64,
+    /// The size of the chunks that have been returned.
+    bytes: u64,
     crc: crc32fast::Hasher,
 }
 
@@ -400,6 +419,7 @@ impl SnapshotReader {
             if self.crc.clone().finalize() != crc {
                 return Err(self.damaged("the checksum of the whole snapshot is wrong"));
             }
+            self.snapshot.bytes.get_or_init(|| self.bytes);
             return Ok(None);
         }
 
@@ -423,6 +443,7 @@ impl SnapshotReader {
                 let chunk = lz4_flex::block::decompress_size_prepended(&compressed);
                 let chunk = chunk.map_err(|err| self.damaged(&err.to_string()))?;
                 self.next += 1;
+                self.bytes += chunk.len() as u64;
                 return Ok(Some(chunk));
             }
             self.next += 1;

@@ -442,8 +442,8 @@ pub const LIFTED_POLICIES_MAX: usize = 1_024;
 /// How long a watch stream may go without a change before it sends its current zxid, in ms.
 pub const STREAM_SILENCE_MS_MAX: u64 = STREAM_SIGN_MS_MAX - 1_000;
 
-/// Maximum total size of the log entries that are sent to a follower, or read for applying, in one
-/// batch, in bytes. The rest go into later batches. A larger entry is handled on its own.
+/// Maximum total size of the log entries that are read for applying in one batch, in bytes. The
+/// rest go into later batches. A larger entry is handled on its own.
 pub const APPEND_BYTES_MAX: usize = 4 << 20;
 /// Maximum total size of the log entries that a follower has been sent but has not synced yet, in
 /// bytes. The next message waits for a response.

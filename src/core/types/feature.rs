@@ -258,6 +258,16 @@ table! {
         ApplicationRoots = 12,
         /// A node asks the members about all of its waiting drains in one call.
         SharedDrainQueries = 12,
+        /// A browser gets event IDs that name their cluster after a decimal point. Earlier versions
+        /// reject them, and the browser would stop reconnecting.
+        DecimalBookmarks = 13,
+        /// A drain continues if its ZooKeeper session registers a Curator instance with the same
+        /// start time again, even without a reconnect.
+        RepeatedRegistrations = 13,
+        /// The record of an overdue drain says whether its Nacos provider starts as unhealthy.
+        WarmUpsInDrains = 13,
+        /// The leader announces the size of a snapshot that it sends.
+        SnapshotSizes = 13,
     }
 
     /// Returns the feature level that activates the feature.

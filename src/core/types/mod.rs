@@ -3,6 +3,7 @@
 
 mod acl;
 mod address;
+mod catch_up;
 mod code;
 mod consul;
 mod data;
@@ -24,6 +25,7 @@ mod table;
 
 pub use acl::{Acl, AclError, AclId, AclList, Perms, parse_acl};
 pub use address::{bare_host, is_ip_address, normalize_host, parse_address};
+pub use catch_up::CatchUp;
 pub use code::Code;
 pub use consul::{
     CONSUL_KEYS, CONSUL_SESSIONS, ConsulConflict, ConsulEntry, ConsulFailure, ConsulOperation,

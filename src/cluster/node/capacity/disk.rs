@@ -127,9 +127,10 @@ impl DiskMonitor {
         });
     }
 
-    /// Returns whether the log should be compacted as far as possible.
-    pub(crate) fn needs_compaction(&self) -> bool {
-        self.condition().is_some_and(|condition| condition.needs_compaction())
+    /// Returns how much the log can still grow, if that is so little that it should be compacted as
+    /// far as possible.
+    pub(crate) fn shortage(&self) -> Option<u64> {
+        Some(self.condition().filter(DiskCondition::needs_compaction)?.room_bytes())
     }
 
     /// Returns whether the histories can be stored without taking space from the log or the next

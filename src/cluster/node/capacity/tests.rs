@@ -103,7 +103,7 @@ fn the_log_is_compacted_early_and_then_waits_for_space() {
         let condition = DiskCondition { usage, snapshot_bytes: 40 * MIB, has_snapshot_failed };
         monitor.record(Some(condition), now_ms);
         let appended_mib = (0..100).take_while(|_| monitor.try_append(1 << 20)).count();
-        (monitor.needs_compaction(), appended_mib, condition.is_full())
+        (monitor.shortage().is_some(), appended_mib, condition.is_full())
     };
 
     assert_eq!(record(174, false, 0), (false, 50, false));

@@ -26,6 +26,8 @@
 //!   paused responds on no route, so its connections are left alone.
 //! - Slow is not broken. Each limit allows for the measured round trip of its link, and a change of
 //!   the route does not interrupt a large transfer that is moving.
+//! - Busy is not broken either. A node that is receiving a long transfer says so in the table. Its
+//!   links are then probed less often, and a probe only counts against them once it has failed.
 //! - Routes only affect availability. A wrong table can delay a connection, but the handshake still
 //!   decides who is at its other end.
 //! - Versions before 0.8.0 neither relay nor accept tunnels. They are nobody's neighbors, so no
@@ -141,6 +143,15 @@ impl Router {
         self.update(|state| state.request_probes(Instant::now()));
     }
 
+    /// Sets whether a long transfer to this node may be filling its link.
+    pub(crate) fn set_busy(&self, is_busy: bool) {
+        self.update(|state| {
+            if state.table.set_busy(is_busy) {
+                state.probe_round += 1;
+            }
+        });
+    }
+
     /// Returns the members that this node cannot reach directly, including those that are down.
     pub(crate) fn broken_links(&self) -> Vec<BrokenLink> {
         self.state.borrow().broken_links(Instant::now())
@@ -224,6 +235,15 @@ impl Router {
             }
             state.changed().await.expect("`self` holds the sender");
         }
+    }
+
+    fn is_link_busy(&self, to: NodeId) -> bool {
+        self.state.borrow().table.is_link_busy(to)
+    }
+
+    /// Waits until neither end of the link to `to` is busy.
+    async fn wait_until_idle(&self, to: NodeId) {
+        self.wait_for(|state| (!state.table.is_link_busy(to)).then_some(())).await;
     }
 
     /// Waits until the link to `to` satisfies `predicate`.

@@ -17,6 +17,8 @@ use crate::peer::{CallKind, Hello, Peer, PeerError};
 
 /// The interval between probes while all links work. A late heartbeat starts one sooner.
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The interval between probes on a busy link, where they would take bandwidth from the transfer.
+const BUSY_INTERVAL: Duration = Duration::from_secs(3);
 /// The shortest pause between two probes, so that several changes share one.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 /// A probe fails when its connection would, if that were silent.
@@ -81,10 +83,13 @@ impl Router {
     pub(super) async fn run_probes(&self, to: NodeId, addr: &str) {
         let peer = self.direct_peer(to, addr);
         let mut next_jumbo = Instant::now();
+        let mut has_succeeded = false;
         loop {
             let round = self.state.borrow().probe_round;
             let started = Instant::now();
-            let is_jumbo = started >= next_jumbo;
+            let was_busy = self.is_link_busy(to);
+            // Once a jumbo probe has failed, a smaller one must not make the link look repaired.
+            let is_jumbo = started >= next_jumbo && !(was_busy && has_succeeded);
             let round_trips = if peer.has_connection() { 1 } else { 1 + CONNECT_ROUND_TRIPS };
             let bytes = if is_jumbo { JUMBO_PROBE_BYTES } else { PROBE_BYTES };
             let probing = self.send_probe(to, &peer, bytes, PROBE_TIMEOUT);
@@ -97,18 +102,24 @@ impl Router {
             let supports_tunnels = result.is_ok();
             let fault = result.err().filter(|err| !err.is_unknown_kind());
 
-            // Once a jumbo probe has failed, a smaller one must not make the link look repaired.
-            if is_jumbo && fault.is_none() {
+            has_succeeded = fault.is_none();
+            if is_jumbo && has_succeeded {
                 next_jumbo = Instant::now() + JUMBO_INTERVAL;
             }
 
             self.update_link(to, |link| {
-                if fault.is_none() {
+                if has_succeeded && !was_busy {
                     link.record_round_trip(started.elapsed());
                 }
                 link.supports_tunnels = supports_tunnels;
                 link.probe_fault = fault;
             });
+
+            // This probe has told the member if this node is busy.
+            if has_succeeded && was_busy {
+                let _ = timeout(BUSY_INTERVAL, self.wait_until_idle(to)).await;
+                continue;
+            }
 
             let mut interval = self.timing.link_probe;
             if !self.state.borrow().table.has_broken_link() {
@@ -204,13 +215,17 @@ impl Router {
 
         // Any other error comes from a process that was reached.
         let fault = result.as_ref().err().filter(|err| matches!(err, PeerError::Unreachable(_)));
-        self.update_link(to, |link| link.connect_fault = fault.cloned());
+
+        // The queue of a busy link can be longer than the timeout for connecting.
+        if fault.is_none() || !self.is_link_busy(to) {
+            self.update_link(to, |link| link.connect_fault = fault.cloned());
+        }
         result
     }
 
-    /// Waits for `work`, which takes `round_trips` over `hops`. If that takes too long, applies
-    /// `on_overdue` to the link to the last of the hops. It keeps waiting, because a late response
-    /// shows that the member was merely slow.
+    /// Waits for `work`, which takes `round_trips` over `hops`. If that takes too long although
+    /// neither end is busy, applies `on_overdue` to the link to the last of the hops. It keeps
+    /// waiting, because a late response shows that the member was merely slow.
     pub(super) async fn report_if_overdue<T>(
         &self,
         hops: &[NodeId],
@@ -220,11 +235,18 @@ impl Router {
     ) -> T {
         let mut work = pin!(work);
         let patience = self.state.borrow().patience(hops, round_trips);
-        if let Ok(output) = timeout(patience, &mut work).await {
-            return output;
+        let to = *hops.last().expect("a path has a destination");
+        let overdue = async {
+            sleep(patience).await;
+            self.wait_until_idle(to).await;
+        };
+        tokio::select! {
+            biased;
+            output = &mut work => return output,
+            () = overdue => {}
         }
 
-        self.update_link(*hops.last().expect("a path has a destination"), on_overdue);
+        self.update_link(to, on_overdue);
         work.await
     }
 }

@@ -20,6 +20,8 @@ pub(super) struct Neighborhood {
     /// The members to which the node can open a tunnel without a relay.
     neighbors: BTreeSet<NodeId>,
     has_broken_link: bool,
+    /// Whether a long transfer to the node may be filling its link.
+    is_busy: bool,
 }
 
 /// The entries of all members, by node id.
@@ -38,7 +40,21 @@ impl LinkTable {
 
     /// Sets this node's entry. Returns whether it has changed.
     pub(super) fn set_own(&mut self, neighbors: BTreeSet<NodeId>, has_broken_link: bool) -> bool {
-        let entry = Neighborhood { version: self.own.version, neighbors, has_broken_link };
+        let Neighborhood { version, is_busy, .. } = self.own;
+        self.replace_own(Neighborhood { version, neighbors, has_broken_link, is_busy })
+    }
+
+    /// Sets whether this node is busy. Returns whether that has changed.
+    pub(super) fn set_busy(&mut self, is_busy: bool) -> bool {
+        self.replace_own(Neighborhood { is_busy, ..self.own.clone() })
+    }
+
+    /// Returns whether either end of the link to `to` is busy.
+    pub(super) fn is_link_busy(&self, to: NodeId) -> bool {
+        self.own.is_busy || self.others.get(&to).is_some_and(|entry| entry.is_busy)
+    }
+
+    fn replace_own(&mut self, entry: Neighborhood) -> bool {
         if entry == self.own {
             return false;
         }

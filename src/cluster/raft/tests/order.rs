@@ -11,6 +11,7 @@ use proptest::prelude::*;
 use roost_core::limits::{APPEND_BYTES_MAX, WAL_COMMIT_BYTES_MAX};
 
 use super::{Store, append, entry, log_id, vote};
+use crate::raft::log_store::MESSAGE_BYTES_MAX;
 use crate::storage::{Log, MemoryDisk, MemoryDisks, SnapshotStore, WalWriter, wal};
 
 /// Returns a store whose writer only runs when the test steps it.
@@ -175,8 +176,8 @@ proptest! {
 async fn a_replication_read_is_bounded_in_bytes_but_returns_at_least_one_entry() {
     let mut store = Store::in_memory(&MemoryDisk::new(), &MemoryDisks::new());
     let mut entries: Vec<_> =
-        (0..5).map(|index| entry(1, index, APPEND_BYTES_MAX / 2 - 100)).collect();
-    entries.push(entry(1, 5, APPEND_BYTES_MAX + 1));
+        (0..5).map(|index| entry(1, index, MESSAGE_BYTES_MAX / 2 - 100)).collect();
+    entries.push(entry(1, 5, MESSAGE_BYTES_MAX + 1));
     append(&mut store.log, entries.clone()).await.await.unwrap().unwrap();
 
     assert_eq!(store.log.limited_get_log_entries(0, 6).await.unwrap(), entries[..2]);

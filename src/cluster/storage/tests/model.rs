@@ -111,6 +111,13 @@ impl Model {
     }
 
     fn check(&self, log: &Log) {
+        let offsets = log.reader().offsets();
+        let mut later_bytes = 0;
+        for entry in self.entries.iter().rev() {
+            assert_eq!(offsets.after(u64::MAX) - offsets.after(entry.index), later_bytes);
+            later_bytes += entry.bytes.len() as u64;
+        }
+
         let reader = log.reader();
         assert_eq!(reader.read(0..u64::MAX, usize::MAX).unwrap(), self.entries);
         let bounds = self.entries.first().zip(self.entries.last());
