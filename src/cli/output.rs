@@ -456,7 +456,10 @@ pub(super) fn status_table(
     let links = between_running_nodes(&links)
         .map(|(from, link)| format!("{}\n", escape_controls(&describe_link(from, link))));
 
-    let more: String = serves.chain(unwell).chain(links).collect();
+    let catching_up = digests.iter().flatten().flat_map(|status| &status.catching_up);
+    let catching_up = catching_up.map(|member| format!("{member}\n"));
+
+    let more: String = serves.chain(unwell).chain(catching_up).chain(links).collect();
     out + &table_with_heading(heading, rows) + &more + &status_warnings(cluster)
 }
 

@@ -16,7 +16,7 @@ use super::Node;
 use super::capacity::voters;
 use super::health::reports;
 use super::journal::sharing;
-use super::membership::{automatic, claim, level, members, newer_members};
+use super::membership::{automatic, catch_up, claim, level, members, newer_members};
 use super::monitoring::{checkup, heaviest};
 use super::sessions::{expiry, liveness, overdue, protection, rounds, stalls};
 use super::writing::forward;
@@ -223,6 +223,9 @@ impl Handler for PeerDispatcher {
             }
             CallKind::MemberList => respond_now(member, &payload, newer_members::serve),
             CallKind::Status => async move { members::serve(&member?, &payload).await }.boxed(),
+            CallKind::Replication => {
+                std::future::ready(member.and_then(|node| catch_up::serve(&node))).boxed()
+            }
             CallKind::About => std::future::ready(level::serve_about(&self.node)).boxed(),
             CallKind::Facts if payload == heaviest::CLIENTS_QUERY => {
                 std::future::ready(member.and_then(|node| heaviest::serve(&node))).boxed()

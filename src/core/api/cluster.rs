@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 pub use crate::types::Member;
-use crate::types::{BrokenLink, ClusterMode};
+use crate::types::{BrokenLink, CatchUp, ClusterMode};
 
 /// A request to change a member's addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -147,6 +147,9 @@ pub struct NodeStatus {
     /// there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub broken_links: Vec<BrokenLink>,
+    /// The members that are catching up. Only the leader reports them. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub catching_up: Vec<CatchUp>,
     /// Whether the cluster is out of space, so that the node rejects new data. Omitted if it is
     /// not.
     #[serde(default, skip_serializing_if = "core::ops::Not::not")]
@@ -168,6 +171,7 @@ impl NodeStatus {
             not_ready: None,
             stuck: None,
             broken_links: Vec::new(),
+            catching_up: Vec::new(),
             is_full: false,
             blocks: 0,
         }

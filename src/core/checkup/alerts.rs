@@ -5,6 +5,7 @@
 /// which has an alert.
 pub const COUNTED: &[&str] = &[
     "address_conflict",
+    "catching_up",
     "certificate_authorities",
     "certificate_names",
     "clients_ahead",

@@ -2,6 +2,7 @@
 //! chart's values instead of a shell on each machine.
 
 use super::Finding;
+use crate::types::CatchUp;
 
 /// Replaces the remedies that do not apply to pods in `namespace`.
 pub fn adapt_to_kubernetes(findings: &mut [Finding], namespace: &str) {
@@ -15,6 +16,7 @@ pub fn adapt_to_kubernetes(findings: &mut [Finding], namespace: &str) {
 fn remedy_for(finding: &Finding) -> Option<&'static str> {
     Some(match finding.code.as_str() {
         // A slow network has the same remedy everywhere.
+        "no_writes" if finding.message.contains(CatchUp::WRITES_WAIT) => return None,
         "no_writes" if !finding.remedy.contains("raft.election_ms") => {
             "look for pods that are not running, and read the logs of the chart's Jobs: `kubectl \
              -n NAMESPACE get pods`. If a majority of the volumes is permanently lost, see \

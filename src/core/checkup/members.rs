@@ -8,22 +8,35 @@ use super::{
     CheckedMember, Cluster, FactsResponse, Finding, RejectedClient, Urgency, about_nodes,
     describe_mismatch, format_nodes, format_time_ago,
 };
-use crate::types::NodeId;
+use crate::types::{CatchUp, NodeId};
 
 /// The offset at which a wall clock is reported as wrong, in ms.
 const CLOCK_DIFFERENCE_MS: u64 = 1_000;
 /// The number of missing log entries at which a member is reported as lagging. A healthy member
 /// under load lags by a few hundred.
 const LAG_ENTRIES: u64 = 10_000;
+/// How long a member may be catching up before it is reported, in ms. It usually takes less.
+const CATCH_UP_MS: u64 = 5_000;
 /// How long a member may be unready before it is reported, in ms. A restart takes less.
 const UNREADY_MS: u64 = 10_000;
 
 const STUCK_REMEDY: &str = "restart no other node until this one works again. What to do depends on \
     the stage: docs/TROUBLESHOOTING.md#a-node-is-stuck";
 
+const TRANSFER_REMEDY: &str = "wait: writes resume when the data has arrived. Start any node that is \
+    down, but restart no node and keep the leader, because that would start the transfer over. If a \
+    node is not gaining, check its network and its disk: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+const GAINING_REMEDY: &str = "wait until it has caught up. Meanwhile, restart no node and keep the \
+    leader, because that would start the transfer over: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+const LOSING_REMEDY: &str = "the node receives less than clients write, so it cannot catch up: check \
+    its network and its disk, or reduce the writes: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
+
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let slow_network = check_round_trips(cluster);
+
+    // A transfer fills its link, so the round trips say nothing about the network meanwhile.
+    let is_transferring = cluster.waits_for_transfer() || cluster.catching_up().next().is_some();
+    let slow_network = check_round_trips(cluster).filter(|_| !is_transferring);
     if let Some(obstacle) = &cluster.obstacle {
         // A learner's problem cannot be the reason that there is no quorum.
         let voters = || cluster.members.iter().filter(|member| member.is_voter);
@@ -33,6 +46,8 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
             "follow the steps in the message"
         } else if voters().any(is_stuck) {
             STUCK_REMEDY
+        } else if cluster.waits_for_transfer() {
+            TRANSFER_REMEDY
         } else if let Some(remedy) = voters().find_map(connection_remedy) {
             remedy
         } else if slow_network.is_some() && is_majority_running(&cluster.members) {
@@ -48,8 +63,9 @@ pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {
     }
 
     findings.extend(slow_network);
-    findings.extend(check_leader_position(cluster));
+    findings.extend(check_leader_position(cluster).filter(|_| !is_transferring));
     findings.extend(check_availability(cluster));
+    findings.extend(check_catch_up(cluster));
     findings.extend(check_readiness(cluster));
     findings.extend(check_copies(cluster));
     findings.extend(check_voter_count(cluster));
@@ -112,12 +128,34 @@ fn is_majority_running(members: &[CheckedMember]) -> bool {
     voters().filter(|member| unavailability(member).is_none()).count() > voters().count() / 2
 }
 
+/// Returns the progress of `node` if it has been catching up for long enough to be reported.
+fn lasting_catch_up<'a>(cluster: &'a Cluster<'_>, node: NodeId) -> Option<&'a CatchUp> {
+    cluster.catching_up().find(|member| member.node == node && member.duration_ms >= CATCH_UP_MS)
+}
+
+/// Returns the progress of `member` if that explains all that is wrong with it.
+fn explaining_catch_up<'a>(
+    cluster: &'a Cluster<'_>,
+    member: &CheckedMember,
+) -> Option<&'a CatchUp> {
+    let progress = lasting_catch_up(cluster, member.node)?;
+
+    // A full link can delay the request for a member's facts until it times out. And a member that
+    // has to wait for its next snapshot receives nothing, so it considers itself stuck.
+    let is_waiting = progress.snapshot_bytes.is_some() && progress.snapshot_sent_bytes == 0;
+    let has_other_cause = matches!(&member.answer, FactsResponse::Facts(facts, _)
+        if facts.failure.is_some() || facts.stuck.is_some() && !is_waiting);
+    (!has_other_cause).then_some(progress)
+}
+
 /// Reports each member that is unreachable, has failed or is stuck.
 fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
     let members = &cluster.members;
     let voters = members.iter().filter(|member| member.is_voter).count();
-    let lost =
-        members.iter().filter(|member| member.is_voter && unavailability(member).is_some()).count();
+    let is_catching_up = |member: &CheckedMember| lasting_catch_up(cluster, member.node).is_some();
+    let is_lost =
+        |member: &&CheckedMember| unavailability(member).is_some() || is_catching_up(member);
+    let lost = members.iter().filter(|member| member.is_voter).filter(is_lost).count();
     // True if the quorum is already lost, or if one more failure would lose it.
     let is_quorum_at_risk = voters - lost <= voters / 2 + 1;
 
@@ -126,6 +164,10 @@ fn check_availability(cluster: &Cluster<'_>) -> Vec<Finding> {
         let Some(Unavailability { code, description, remedy }) = unavailability(member) else {
             continue;
         };
+
+        if explaining_catch_up(cluster, member).is_some() {
+            continue;
+        }
 
         // If writes already fail, there is no point in warning about the next failure.
         let (urgency, risk) = if !member.is_voter || !is_quorum_at_risk {
@@ -228,6 +270,19 @@ fn check_voter_count(cluster: &Cluster<'_>) -> Option<Finding> {
 
     let remedy = "run three or five voters: docs/OPERATIONS.md#add-remove-and-move-nodes";
     Some(Finding::new(Urgency::Notice, "voters", message, remedy))
+}
+
+/// Reports each member that is catching up.
+fn check_catch_up(cluster: &Cluster<'_>) -> Vec<Finding> {
+    let to_finding = |progress: &CatchUp| {
+        let remedy =
+            if progress.is_gaining == Some(false) { LOSING_REMEDY } else { GAINING_REMEDY };
+        Finding::new(Urgency::Warning, "catching_up", progress.to_string(), remedy)
+            .of_nodes(vec![progress.node])
+    };
+
+    let members = cluster.members.iter();
+    members.filter_map(|member| explaining_catch_up(cluster, member)).map(to_finding).collect()
 }
 
 /// Reports reachable members whose log is far behind the leader's.

@@ -28,7 +28,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::NodeStatus;
 use crate::tree::Tree;
-use crate::types::{AclId, BrokenLink, NodeId, ZnodePath};
+use crate::types::{AclId, BrokenLink, CatchUp, NodeId, ZnodePath};
 
 pub use crate::api::{Checkup, Finding, Urgency};
 pub use alerts::COUNTED;
@@ -209,6 +209,17 @@ impl Cluster<'_> {
     /// Returns whether `path` may be revealed to the client.
     fn is_visible(&self, path: &ZnodePath) -> bool {
         self.tree.is_discoverable(path, self.authority)
+    }
+
+    /// Iterates over the members that the leader reports as catching up.
+    fn catching_up(&self) -> impl Iterator<Item = &CatchUp> {
+        let statuses = self.reported_facts().filter_map(|(_, facts)| facts.status.as_ref());
+        statuses.flat_map(|status| &status.catching_up)
+    }
+
+    /// Returns whether writes fail because the quorum needs a member that is still receiving data.
+    fn waits_for_transfer(&self) -> bool {
+        self.obstacle.as_ref().is_some_and(|obstacle| obstacle.starts_with(CatchUp::WRITES_WAIT))
     }
 
     /// Iterates over the members that reported their facts.

@@ -265,6 +265,31 @@ fn a_learner_is_not_blamed_for_the_loss_of_the_quorum() {
 }
 
 #[test]
+fn a_member_that_is_catching_up_is_named_as_the_cause() {
+    let mut progress = CatchUp::new(3, Some(5 << 20));
+    (progress.duration_ms, progress.is_gaining) = (9_000, Some(true));
+
+    // The transfer delays the leader's request for the member's facts until it times out.
+    let state = crate::api::DigestAnswer { zxid: 1, digest: String::new(), applied: None, node: 1 };
+    let status = NodeStatus { catching_up: vec![progress.clone()], ..NodeStatus::new(state, 0) };
+    let mut members = three_members();
+    members[0] = member(1, Facts { status: Some(status), ..facts(&[]) });
+    members[1].answer = FactsResponse::Nothing("connection refused".to_owned());
+    members[2].answer = FactsResponse::Nothing("the request timed out".to_owned());
+
+    let obstacle = Some(CatchUp::describe_wait(&[&progress]));
+    let tree = &Tree::new();
+    let mut findings =
+        examine(&Cluster { tree, authority: &[], now_ms: NOW_MS, obstacle, members });
+    adapt_to_kubernetes(&mut findings, "default");
+
+    let lag = single_finding(&findings, "catching_up");
+    assert_eq!(lag.message, "node 3 is catching up, with 5.0 MiB to go, and is gaining");
+    assert!(single_finding(&findings, "no_writes").remedy.starts_with("wait: writes resume"));
+    assert_eq!(single_finding(&findings, "node_down").nodes, [2]);
+}
+
+#[test]
 fn members_are_compared_with_each_other() {
     let mut members = three_members();
     let set = |value: &str| [("sessions.tick_ms".to_owned(), value.to_owned())].into();

@@ -14,7 +14,7 @@ use roost_cluster::fair_limit::FairLimit;
 use roost_cluster::node::{Gauge, ServiceLoss, Stage};
 use roost_core::api::{LinkState, Sites};
 use roost_core::limits::HTTP_REQUESTS_MAX;
-use roost_core::types::{BrokenLink, NodeId};
+use roost_core::types::{BrokenLink, CatchUp, NodeId};
 
 use crate::metrics::description;
 use crate::services::incidents::Outages;
@@ -31,6 +31,7 @@ const CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 pub(crate) struct NodeVitals<'a> {
     pub(crate) id: NodeId,
     pub(crate) broken_links: &'a [BrokenLink],
+    pub(crate) catching_up: &'a [CatchUp],
     pub(crate) stage_waits_ms: &'a [(Stage, u64)],
 }
 
@@ -124,6 +125,7 @@ impl Meters {
         }
 
         page.write_broken_links(vitals.id, vitals.broken_links);
+        page.write_catching_up(vitals.catching_up);
         page.write_stage_waits(vitals.stage_waits_ms);
         page.write_sites(sites);
         self.write_requests(&mut page);
@@ -199,6 +201,15 @@ impl Page {
             let to = link.to.to_string();
             let labels = [("from", from.as_str()), ("to", &to), ("detour", &detour)];
             self.write_sample("roost_broken_link", &labels, 1.0);
+        }
+    }
+
+    fn write_catching_up(&mut self, members: &[CatchUp]) {
+        self.write_header("roost_catch_up_bytes", "gauge");
+        for member in members {
+            let node = member.node.to_string();
+            let bytes = member.remaining_bytes.map_or(f64::NAN, |bytes| bytes as f64);
+            self.write_sample("roost_catch_up_bytes", &[("member", node.as_str())], bytes);
         }
     }
 
@@ -323,6 +334,7 @@ mod tests {
                 NodeVitals {
                     id: 1,
                     broken_links: &[BrokenLink::new(3, String::new(), Some(vec![2, 4]))],
+                    catching_up: &[CatchUp::new(2, Some(4_096))],
                     stage_waits_ms: &[(Stage::Syncing, 3_500)],
                 },
                 &Sites::default(),
@@ -341,6 +353,7 @@ mod tests {
             r#"roost_cluster_info{cluster_id="c0ffee",role="voter"} 1.0"#.to_owned(),
             r#"roost_problems{problem="clocks"} 1.0"#.to_owned(),
             r#"roost_broken_link{from="1",to="3",detour="2,4"} 1.0"#.to_owned(),
+            r#"roost_catch_up_bytes{member="2"} 4096.0"#.to_owned(),
             r#"roost_service_providers_lost{service="a\"b\\\n"} 3.0"#.to_owned(),
             r#"roost_service_providers_left{service="a\"b\\\n"} 1.0"#.to_owned(),
             "roost_http_requests_under_way 0".to_owned(),

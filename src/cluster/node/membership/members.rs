@@ -14,19 +14,19 @@ use roost_core::codec;
 use roost_core::limits::PEER_PAYLOAD_BYTES_MAX;
 use roost_core::tree::Tree;
 use roost_core::types::{
-    ClusterId, ClusterMode, ClusterStatus, Error, FEATURE_LEVEL_MAX, Feature, Member, MemberStatus,
-    NodeId, Op, Origin, SessionId, Txn, Zxid,
+    CatchUp, ClusterId, ClusterMode, ClusterStatus, Error, FEATURE_LEVEL_MAX, Feature, Member,
+    MemberStatus, NodeId, Op, Origin, SessionId, Txn, Zxid,
 };
 
 use super::addresses::{self, Addresses};
 use super::own::invite;
-use super::{level, mode};
+use super::{catch_up, level, mode};
 use crate::blocking;
 use crate::node::health::links;
 use crate::node::journal::sharing;
 use crate::node::{Node, NodeCluster};
 use crate::peer::CallKind;
-use crate::raft::MembershipChange;
+use crate::raft::{MembershipChange, ReplicationReport};
 
 /// The timeout for an invitation, or for a request that the leader can serve immediately.
 pub(crate) const PEER_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -300,9 +300,13 @@ impl NodeCluster<'_> {
         let mut status = self.node.inner.consensus.status();
         let members_request =
             self.request_from_leader(&LeaderRequest::Members, PEER_REQUEST_TIMEOUT);
-        let (members, programs) = futures::join!(members_request, self.member_versions());
+        let (members, programs, replication) = futures::join!(
+            members_request,
+            self.member_versions(),
+            self.fetch_replication_report()
+        );
 
-        status.obstacle = self.write_obstacle(members.as_deref()).await;
+        status.obstacle = self.write_obstacle(members.as_deref(), &replication).await;
         if let Ok(members) = members {
             status.members = members;
         }
@@ -332,8 +336,13 @@ impl NodeCluster<'_> {
     }
 
     /// Returns why writes through this node would fail, if they would: no quorum confirms the
-    /// leader, or this node is missing entries of the leader's log.
-    async fn write_obstacle(self, members: Result<&[MemberStatus], &Error>) -> Option<String> {
+    /// leader, the quorum needs a member that is catching up, or this node is missing entries of
+    /// the leader's log.
+    async fn write_obstacle(
+        self,
+        members: Result<&[MemberStatus], &Error>,
+        replication: &ReplicationReport,
+    ) -> Option<String> {
         if self.node.cluster_id().is_none() {
             let warning = || self.node.inner.cluster.membership.survivors_warning();
             return Some(self.join_obstacle().or_else(warning).unwrap_or(UNINITIALIZED.into()));
@@ -347,11 +356,19 @@ impl NodeCluster<'_> {
             return Some("there is no leader".to_owned() + &self.empty_members_advice().await);
         };
 
+        let voters = self.node.consensus().voters();
         if let Ok(members) = members
             && self.node.check_ready().is_ok()
             && self.confirm_commits(members).await.is_some()
         {
-            return None;
+            return catch_up::describe_wait(replication, &voters, false);
+        }
+
+        if let Some(wait) = catch_up::describe_wait(replication, &voters, true) {
+            return Some(wait);
+        }
+        if let Some(own) = replication.catching_up.iter().find(|it| it.node == self.node.id()) {
+            return Some(CatchUp::describe_wait(&[own]));
         }
 
         if self.only_hears_leader() {

@@ -5,6 +5,7 @@
 //! | `members` | creates a cluster (optionally from a backup), adds and removes members, and describes them to clients |
 //! | `own` | this node's stored membership, the known starts of the other members, and the time of the last leader change |
 //! | `change` | has the leader carry out a membership change that any node accepted |
+//! | `catch_up` | tells operators which members are catching up, and whether writes wait for them |
 //! | `audited` | records in the audit log which client requested a change |
 //! | `automatic` | lets nodes join, and replaces lost voters, if the operator has turned that on |
 //! | `addresses` | verifies the addresses of members |
@@ -18,6 +19,7 @@
 pub(crate) mod addresses;
 pub(crate) mod audited;
 pub(crate) mod automatic;
+pub(crate) mod catch_up;
 pub(crate) mod change;
 pub(crate) mod claim;
 pub(crate) mod identity;

@@ -221,6 +221,7 @@ impl<'a> NodeMonitoring<'a> {
         status.not_ready = node.check_ready().err().map(|err| node.describe_unready(err));
         status.stuck = node.stuck().map(|stuck| stuck.to_string());
         status.broken_links = node.cluster().broken_links();
+        status.catching_up = node.cluster().catching_up();
         status.is_full = node.is_full();
         status.blocks = tree.access().blocks().iter().count() as u64;
         status

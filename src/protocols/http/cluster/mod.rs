@@ -313,6 +313,8 @@ pub(crate) struct NodeMetrics {
     problem: Option<String>,
     /// Where the node has stopped making progress, or null if it has not.
     stuck: Option<String>,
+    /// A sentence that says how far the node is, if the leader reports it as catching up.
+    catching_up: Option<String>,
     /// The roost version that the node runs.
     version: Option<String>,
     /// How far the node's wall clock is ahead of the clock of the node serving this request, in ms.
@@ -408,12 +410,32 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
         let (_, answer) = facts.iter().find(|(id, _)| *id == node)?;
         answer.as_ref().ok().map(|(facts, _)| facts)
     };
+    let status_of = |node| facts_of(node)?.status.as_ref();
+    let leader_status = status.leader.and_then(status_of);
+    let catching_up = |node| leader_status?.catching_up.iter().find(|member| member.node == node);
+
+    // Without writes, or for a voter that is down or stuck, the verdict is clear without waiting.
     let voters = status.members.iter().filter(|member| member.voter);
+    let is_working = |node: &NodeId| {
+        status.obstacle.is_none() && facts_of(*node).is_some_and(|facts| facts.stuck.is_none())
+    };
+    let working = voters.clone().map(|member| member.member.node).filter(is_working).collect();
+    let lagging = server.node().cluster().find_lagging(&status.members, working).await;
+
+    let delay_of = |node: NodeId| {
+        if lagging.contains(&node) {
+            let unexplained = || format!("node {node} does not have the latest writes");
+            return Some(catching_up(node).map_or_else(unexplained, ToString::to_string));
+        }
+        let reason = status_of(node)?.not_ready.as_ref()?;
+        Some(format!("node {node} is not ready ({reason})"))
+    };
     let voters: Vec<Voter> = voters
         .map(|member| {
             let node = member.member.node;
             let stuck = facts_of(node).and_then(|facts| facts.stuck.clone());
-            Voter { node, lag: member.lag, is_reachable: facts_of(node).is_some(), stuck }
+            let is_reachable = facts_of(node).is_some();
+            Voter { node, lag: member.lag, is_reachable, stuck, delay: delay_of(node) }
         })
         .collect();
 
@@ -422,13 +444,14 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
         responses.map(|(node, (facts, _))| (node, facts.broken_links.clone())).collect();
 
     // If this node has withdrawn, its obstacle does not apply to the rest of the cluster.
-    let obstacle = status.obstacle.filter(|_| server.node().withdrawn_stage().is_none());
+    let obstacle = status.obstacle.as_deref().filter(|_| server.node().withdrawn_stage().is_none());
     let check = |node| {
-        let why = check_restart(node, &voters, obstacle.as_deref())?;
+        let why = check_restart(node, &voters, obstacle)?;
         check_relaying(node, &links)?;
         check_connected(node, &voters, &links).map(|()| why)
     };
 
+    let progress = leader_status.map(|status| status.catching_up.clone()).unwrap_or_default();
     let zxid = server.node().local().zxid();
     let nodes = facts.into_iter().map(|(node, answer)| {
         let restart = match check(node) {
@@ -439,7 +462,9 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
         let own_links = between_running_nodes(&links).filter(|(from, _)| *from == node);
         let broken_links = own_links.map(|(from, link)| describe_link(from, link)).collect();
 
-        let mut body = NodeMetrics { node, broken_links, restart, ..NodeMetrics::default() };
+        let catching_up = progress.iter().find(|it| it.node == node).map(ToString::to_string);
+        let mut body =
+            NodeMetrics { node, broken_links, catching_up, restart, ..NodeMetrics::default() };
         match answer {
             Err(reason) => body.problem = Some(reason),
             Ok((facts, ahead_ms)) => {

@@ -97,6 +97,7 @@ pub(crate) async fn metrics(server: HttpServer, caller: Caller) -> HttpResult {
     let vitals = NodeVitals {
         id: node.id(),
         broken_links: &node.cluster().broken_links(),
+        catching_up: &node.cluster().catching_up(),
         stage_waits_ms: &node.stage_waits_ms(),
     };
     let page = server.0.meters.render(gauges, services, &problems, cluster, vitals, &sites);

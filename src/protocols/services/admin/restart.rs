@@ -17,6 +17,8 @@ pub(crate) struct Voter {
     pub(crate) is_reachable: bool,
     /// The stage at which the voter has stopped making progress, if it has.
     pub(crate) stuck: Option<String>,
+    /// Why the voter could not acknowledge a write now although it works, if it could not.
+    pub(crate) delay: Option<String>,
 }
 
 impl Voter {
@@ -31,11 +33,11 @@ impl Voter {
 
     /// Describes why the voter's log cannot be counted on, if it cannot.
     fn lag_problem(&self) -> Option<String> {
-        let Voter { node, lag, .. } = self;
+        let Voter { node, lag, delay, .. } = self;
         match lag {
             None => Some(format!("the replication lag of node {node} is unknown")),
             Some(lag) if *lag > LAG_MAX => Some(format!("node {node} is {lag} log entries behind")),
-            Some(_) => None,
+            Some(_) => delay.clone(),
         }
     }
 }
@@ -151,7 +153,7 @@ mod tests {
     }
 
     fn voter(node: NodeId, lag: u64) -> Voter {
-        Voter { node, lag: Some(lag), is_reachable: true, stuck: None }
+        Voter { node, lag: Some(lag), is_reachable: true, stuck: None, delay: None }
     }
 
     #[test]
@@ -174,6 +176,15 @@ mod tests {
         for obstacle in [None, Some("node 2 is stuck")] {
             assert_eq!(check_restart(2, &all, obstacle).unwrap(), "2 of 3 voters remain");
         }
+    }
+
+    #[test]
+    fn a_voter_that_lacks_a_few_large_entries_does_not_count() {
+        let slow = Voter { delay: Some("node 3 is catching up".to_owned()), ..voter(3, 80) };
+        let all = [voter(1, 0), voter(2, 0), slow];
+
+        assert!(check_restart(2, &all, None).unwrap_err().starts_with("node 3 is catching up, "));
+        assert_eq!(check_restart(3, &all, None).unwrap(), "2 of 3 voters remain");
     }
 
     #[test]

@@ -40,7 +40,7 @@ export function headline({ cluster, incidents, nodes, checkup }, me) {
   if (contact.isStale || contact.ageMs > OLD_MS) return { mark: 'warn', what: words.alone, known: services };
   const stuck = (nodes?.value?.nodes ?? []).filter(({ stuck }) => stuck).map(({ node }) => node);
   if (stuck.length && !['bad', 'warn'].includes(services.mark)) return { mark: 'warn', what: words.stuck(stuck) };
-  const silent = (nodes?.value?.nodes ?? []).filter(({ problem }) => problem).map(({ node }) => node);
+  const silent = (nodes?.value?.nodes ?? []).filter(({ problem, catching_up }) => problem && !catching_up).map(({ node }) => node);
   if (!silent.length) return services;
   const isTrouble = ['bad', 'warn'].includes(services.mark);
   return isTrouble ? { ...services, what: `${services.what}; ${words.silent(silent)}` } : { mark: 'warn', what: words.silent(silent, true) };

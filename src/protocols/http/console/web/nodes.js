@@ -34,6 +34,7 @@ export function nodesTable(cluster, nodes, { isBrief = false } = {}) {
     return metrics?.[name] === undefined ? html`<span class="quiet">${words.unknown}</span>` : view(metrics[name], metrics);
   };
   const state = (row) => {
+    if (row.facts?.catching_up && !row.facts.stuck) return html`<span title=${row.facts.catching_up}>${badge('warn', words.catchingUp)}</span>`;
     if (row.facts?.problem) return html`<span title=${row.facts.problem}>${badge('bad', words.silent)}</span>`;
     if (row.facts?.stuck) return html`<span title=${row.facts.stuck}>${badge('bad', words.stuck)}</span>`;
     const role = row.node === cluster.leader ? words.leads : words[row.role];
@@ -87,7 +88,7 @@ function charts({ node, at_ms, metrics }) {
 /** Says why nodes do not answer, and where to read on. */
 const problems = ({ nodes }) =>
   nodes
-    .filter(({ problem }) => problem)
+    .filter(({ problem, catching_up }) => problem && !catching_up)
     .map(({ node, problem }) => html`<p><b>${words.node} ${node}:</b> ${linked(sentence(problem))} ${manualLink('OPERATIONS.md#replace-a-dead-machine')}</p>`);
 
 /** Says where nodes have stopped making progress. */
@@ -95,6 +96,12 @@ const stuckNodes = ({ nodes }) =>
   nodes
     .filter(({ stuck }) => stuck)
     .map(({ node, stuck }) => html`<p><b>${words.node} ${node}:</b> ${sentence(stuck)} ${manualLink('TROUBLESHOOTING.md#a-node-is-stuck')}</p>`);
+
+/** Says how far the nodes are that are catching up. */
+const laggingNodes = ({ nodes }) =>
+  nodes
+    .filter(({ catching_up }) => catching_up)
+    .map(({ catching_up }) => html`<p>${sentence(catching_up)} ${manualLink('TROUBLESHOOTING.md#a-node-is-catching-up')}</p>`);
 
 /** Says which nodes cannot reach each other, and which nodes relay their connections. */
 const brokenLinks = ({ nodes }) =>
@@ -126,7 +133,7 @@ export const nodes = {
   view: ({ known, cluster = known, nodes, samples, clients }) => html`
     <h1>${words.title}</h1>
     ${modeNote(cluster)}
-    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), stuckNodes(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
+    <section class="panel">${show(cluster, (cluster) => nodesTable(cluster, nodes))} ${nodes?.error ? instead(nodes) : ''} ${nodes?.value ? [problems(nodes.value), stuckNodes(nodes.value), laggingNodes(nodes.value), brokenLinks(nodes.value)] : ''} ${steps()}</section>
     ${clients?.value ? html`<section class="panel"><h2>${text.heaviestClients.title}</h2>${clientsTable(clients.value)}</section>` : ''}
     <section class="panel">${show(samples, charts)}</section>`,
 };

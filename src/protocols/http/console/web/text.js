@@ -623,6 +623,7 @@ export const text = {
     files: 'Open files',
     silent: 'unreachable',
     stuck: 'stuck',
+    catchingUp: 'catching up',
     brokenLink: 'broken link',
     unknown: 'unknown',
     restart: 'Safe to restart?',
