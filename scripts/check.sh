@@ -370,12 +370,12 @@ clients() {
     # ROOST_OPS is the number of requests that are compared with a real etcd. A debug build is too slow for those of a long run.
     ROOST_OPS=${ROOST_OPS:-${long:+5000}} beside scripts/clients.sh ${long:+--binary "$target/release/roost"} consul etcd go
     beside scripts/clients.sh guarantees sites wrappers mirror ${long:+applications:kafka}
-    beside scripts/clients.sh consul:kv ${long:+consul:applications}
+    beside scripts/clients.sh traffic consul:kv ${long:+consul:applications}
     beside scripts/clients.sh etcd:watches ${long:+etcd:watches-long}
 
     # The browser runs alone. It needs most of a core, and it sets the priorities of its own threads, so other suites can starve it.
     await_all
-    step scripts/clients.sh browser console:configuration console ${long:+balancers}
+    step scripts/clients.sh browser streams caching-proxy console:configuration console ${long:+balancers}
 
     # Real applications through deployments and faults. This runs alone, because it allows no call to fail.
     step scripts/clients.sh "applications${long:+:long}" ${long:+applications:crossed applications:migration applications:quorum eureka:compared}
@@ -432,7 +432,9 @@ if [ -e "$out/report.html" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
 fi
 # Measures whether an overloaded cluster still does most of its work. It runs alone, and only in a long run, because the result
 # depends on the machine. It needs an optimized build: on its share of a core, a debug build is overloaded by the smallest storm.
+# The same holds for the trials with a slow member, whose clients have to keep up their rate.
 if [ "$long" ] && [[ " ${parts[*]} " == *" chaos "* ]]; then
     build_optimized && step scripts/bench/storm.py --binary "$target/release/roost" --ratio --share 0.3
+    step scripts/bench/slow_member.py "$target/release/roost" --only long-snapshot never-keeps-up
 fi
 report

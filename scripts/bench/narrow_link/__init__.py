@@ -1,0 +1,1 @@
+"""The trials of slow_member.py."""
