@@ -7,7 +7,9 @@ use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use serde::Serialize;
 
 use roost_client::client::model::{ChangeKind, Payload, Snapshot, WatchEvent};
-use roost_client::client::{Client, Error, StreamUpdate, Watch, WatchFilter, WatchKind};
+use roost_client::client::{
+    Client, Error, StreamUpdate, Watch, WatchFilter, WatchKind, is_slow_snapshot,
+};
 
 use super::Context;
 use super::output::{CliError, change_line, escape_controls};
@@ -255,7 +257,7 @@ pub(super) async fn execute(context: &Context, args: &WatchArgs) -> Result<(), C
             // Only retry once the watch has worked. If the first connection fails, so does the
             // command.
             Err(error) if has_connected && is_outage(&error) => {
-                if !is_disconnected {
+                if !is_disconnected || is_slow_snapshot(&error) {
                     is_disconnected = true;
                     eprintln!("roost: {error}; retrying");
                 }

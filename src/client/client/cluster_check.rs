@@ -6,6 +6,8 @@ use hyper::Uri;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::Instant;
 
+use super::resolver::LookupShare;
+
 /// The header in which a node names its cluster. Before version 0.12.0, only subscriptions had it.
 pub(super) const CLUSTER_HEADER: &str = "roost-cluster";
 /// The most bytes that are read from an unknown server.
@@ -19,6 +21,7 @@ pub(super) struct ClusterCheck {
     pub(super) cluster_id: Arc<str>,
     /// When the caller gives up, which limits the wait for the name server.
     pub(super) deadline: Instant,
+    pub(super) lookup_share: LookupShare,
 }
 
 impl ClusterCheck {

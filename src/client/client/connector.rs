@@ -112,7 +112,9 @@ impl ConnectionOpener {
     async fn open(self, check: Option<ClusterCheck>) -> Result<ClientStream, BoxError> {
         let mut lookup = pin!(self.look_up(Instant::now() + self.resolver.patience));
         let refreshed = match (&check, self.uri.host()) {
-            (Some(check), Some(name)) => self.resolver.refresh(name, check.deadline).await,
+            (Some(check), Some(name)) => {
+                self.resolver.refresh(name, check.deadline, check.lookup_share).await
+            }
             _ => None,
         };
 

@@ -93,7 +93,7 @@ pub use servers::{ConsulClient, EurekaClient, RegistryResponse, Servers};
 pub(crate) use sessions::Renewal;
 pub use sse::{SseMessage, SseOverflow, SseParser};
 pub(crate) use stream::stale_node_error;
-pub use stream::{Stream, StreamUpdate};
+pub use stream::{Stream, StreamUpdate, is_slow_snapshot};
 pub(crate) use watch::FollowedEvent;
 pub use watch::{ServiceWatch, Watch, WatchFilter};
 pub use webhook::Webhook;

@@ -17,12 +17,13 @@ use url::Url;
 use roost_net::probe::{authorization_from_url, strip_credentials};
 use roost_net::tls::TlsFiles;
 
-use super::call::{Call, encode_element};
+use super::call::{Call, RetryPolicy, encode_element};
 use super::cluster_check::{CLUSTER_HEADER, ClusterCheck};
 use super::credentials::{CredentialSource, Credentials};
 use super::error::Error;
 use super::fence::{LockStatus, WriteFence};
 use super::members::LearnedMembers;
+use super::resolver::LookupShare;
 use super::retry::Patience;
 use super::transport::{MayArriveLate, SessionUpkeep, Transport, read};
 use super::znodes::ReadOptions;
@@ -424,9 +425,22 @@ impl Client {
         }
         if let Some(cluster_id) = self.endpoints.seen_cluster.lock().clone() {
             let endpoint = endpoint.to_owned();
-            request = request.extension(ClusterCheck { endpoint, cluster_id, deadline });
+            let lookup_share = self.lookup_share(call);
+            request =
+                request.extension(ClusterCheck { endpoint, cluster_id, deadline, lookup_share });
         }
         headers.fold(request, |request, (name, value)| request.header(name, value))
+    }
+
+    /// Returns how long `call` waits for the name server. A session or a lock of this process
+    /// already ties a write to its cluster.
+    fn lookup_share(&self, call: &Call) -> LookupShare {
+        let is_tied = self.token.is_some() || self.lock_status.is_some();
+        if is_tied || call.retry_policy == RetryPolicy::Read {
+            LookupShare::SHORT
+        } else {
+            LookupShare::LONG
+        }
     }
 
     /// Sends a GET request for `path` with the query `parameters`, and parses the JSON response.

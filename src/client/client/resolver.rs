@@ -23,10 +23,33 @@ use roost_net::name_cache::{LookupResult, NameCache, ResolvedName};
 pub(super) const LOOKUP_PATIENCE: Duration = Duration::from_secs(1);
 /// How long the result of a lookup that took longer than that is used.
 const LATE_RESULT_TTL: Duration = Duration::from_secs(30);
-/// A lookup gets a third of the call's remaining time before the name's old addresses are tried,
-/// within these bounds. Only the name server can tell that the cluster there has been replaced.
-const FALLBACK_DELAY_MIN: Duration = Duration::from_millis(500);
-const FALLBACK_DELAY_MAX: Duration = Duration::from_secs(3);
+
+/// The share of a call's remaining time that a lookup gets before the name's old addresses are
+/// tried, and its bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LookupShare {
+    divisor: u32,
+    min: Duration,
+    max: Duration,
+}
+
+impl LookupShare {
+    /// For a call that opens a session or writes without one. Only the name server can tell that
+    /// the cluster at the old addresses has been replaced.
+    pub(super) const LONG: LookupShare =
+        LookupShare { divisor: 3, min: Duration::from_millis(500), max: Duration::from_secs(3) };
+    /// For all other calls, which only allow for a healthy name server. A heartbeat may have to try
+    /// several endpoints within a short TTL.
+    pub(super) const SHORT: LookupShare = LookupShare {
+        divisor: 10,
+        min: Duration::from_millis(100),
+        max: Duration::from_millis(300),
+    };
+
+    fn of(self, left: Duration) -> Duration {
+        (left / self.divisor).clamp(self.min, self.max)
+    }
+}
 
 /// The system's resolver, with the addresses rotated. Clones share their position and lookups.
 #[derive(Clone, Debug)]
@@ -81,16 +104,21 @@ impl RotatingResolver {
 
     /// Gives the name server its time to respond before a call that ends at `deadline` falls back
     /// to earlier results. Returns `None` if that time is over, or if there are no such results.
-    pub(super) async fn refresh(&self, name: &str, deadline: Instant) -> Option<LookupResult> {
+    pub(super) async fn refresh(
+        &self,
+        name: &str,
+        deadline: Instant,
+        share: LookupShare,
+    ) -> Option<LookupResult> {
         self.names.last_success(name)?;
-        if self.late_result(name, FALLBACK_DELAY_MAX).is_some() {
+        if self.late_result(name, share.max).is_some() {
             return None;
         }
 
         let rotation = self.generation();
         let lookup = self.names.look_up(name);
-        let share = deadline.saturating_duration_since(lookup.started_at) / 3;
-        let fall_back_at = lookup.started_at + share.clamp(FALLBACK_DELAY_MIN, FALLBACK_DELAY_MAX);
+        let left = deadline.saturating_duration_since(lookup.started_at);
+        let fall_back_at = lookup.started_at + share.of(left);
 
         let result = timeout_at(fall_back_at, lookup.wait()).await.ok()?;
         Some(result.map(|addresses| alternate_families(&addresses, rotation)))
@@ -146,12 +174,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_name_server_gets_a_share_of_the_call_before_earlier_results_are_used() {
-        for (delay_ms, timeout_ms, is_refreshed) in [
-            (150, 200, true),
-            (2_900, 10_000, true),
-            (900, 3_000, true),
-            (1_100, 3_000, false),
-            (5_000, 60_000, false),
+        for (share, delay_ms, timeout_ms, is_refreshed) in [
+            (LookupShare::LONG, 150, 200, true),
+            (LookupShare::LONG, 2_900, 10_000, true),
+            (LookupShare::LONG, 900, 3_000, true),
+            (LookupShare::LONG, 1_100, 3_000, false),
+            (LookupShare::LONG, 5_000, 60_000, false),
+            (LookupShare::SHORT, 250, 5_000, true),
+            (LookupShare::SHORT, 150, 1_000, false),
+            (LookupShare::SHORT, 350, 60_000, false),
         ] {
             let resolver = RotatingResolver::with_look_up(move |_| {
                 Box::pin(async move {
@@ -162,7 +193,7 @@ mod tests {
             resolver.resolve("roost").await.unwrap();
 
             let deadline = Instant::now() + Duration::from_millis(timeout_ms);
-            let refreshed = resolver.refresh("roost", deadline).await;
+            let refreshed = resolver.refresh("roost", deadline, share).await;
             assert_eq!(refreshed.is_some(), is_refreshed, "{delay_ms} of {timeout_ms} ms");
         }
     }

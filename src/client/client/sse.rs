@@ -60,6 +60,11 @@ impl SseParser {
         Ok(messages)
     }
 
+    /// Returns whether a line or a message has begun, but has not ended yet.
+    pub(super) fn is_within_message(&self) -> bool {
+        !self.line.is_empty() || self.has_data || !self.event.is_empty()
+    }
+
     fn check_size(&self) -> Result<(), SseOverflow> {
         if self.line.len() + self.data.len() > SSE_MESSAGE_BYTES_MAX {
             Err(SseOverflow)

@@ -11,6 +11,8 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use roost_core::limits::SNAPSHOT_SENT_MS_MAX;
+
 use super::call::Call;
 use super::cluster_check::CLUSTER_HEADER;
 use super::error::Error;
@@ -33,6 +35,11 @@ const KEEP_ALIVE_MS: u64 = 1_500;
 /// How long a node that has agreed to that interval may be silent before it counts as hung. This
 /// tolerates a keep-alive that is 2.5 s late, and leaves a second to reach another node within 5 s.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
+/// A connection that ends after a snapshot has been arriving for this long has run into
+/// [`SNAPSHOT_SENT_MS_MAX`]. The first bytes reach the client some time into that period.
+const SLOW_SNAPSHOT: Duration = Duration::from_secs(100);
+/// How the message of the error for such a connection begins.
+const SLOW_SNAPSHOT_PREFIX: &str = "the snapshot was still incomplete";
 
 /// An event of a [`Stream`], or a change in how current the stream is.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +134,11 @@ struct Connection {
     /// When to give up on the node unless more data arrives. Set while it has been stale since the
     /// connection was opened.
     leave_at: Option<Instant>,
+    /// When the unfinished message, or group of snapshots, began to arrive.
+    unfinished_since: Option<Instant>,
+    /// Whether the last message was a snapshot that others have to follow. Those of several
+    /// services form a group, of which only the last one has an ID.
+    is_within_group: bool,
 }
 
 impl<E> Stream<E> {
@@ -198,6 +210,9 @@ impl<E> Stream<E> {
     /// could be made within the client's timeout, or after one try at each endpoint if the client
     /// is [impatient](Client::impatient). After `unreachable`, the next call retries and no event
     /// is lost. The same holds after a 503, which means that no node could serve the stream.
+    ///
+    /// Also fails with `unreachable` if a snapshot [arrives so slowly](is_slow_snapshot) that its
+    /// node gives up.
     pub async fn next(&mut self) -> Result<E, Error> {
         loop {
             if let StreamUpdate::Event(event) = self.next_update().await? {
@@ -386,6 +401,12 @@ impl<E> Stream<E> {
             self.not_before = Instant::now() + Duration::from_millis(pause_ms);
         }
 
+        // The next connection would probably end in the same way, so the caller has to know.
+        let unfinished_for = connection.unfinished_since.map(|since| now - since);
+        if let Some(duration) = unfinished_for.filter(|duration| *duration >= SLOW_SNAPSHOT) {
+            return Err(slow_snapshot_error(duration));
+        }
+
         // An impatient client does not back off, so it would spin on an endpoint that closes every
         // connection immediately. Return the error instead.
         let would_spin = is_impatient && !connection.has_received_data;
@@ -405,6 +426,8 @@ impl Connection {
             has_received_data: false,
             last_received: now,
             leave_at: is_stale.then(|| now + STALE_NODE_LINGER),
+            unfinished_since: None,
+            is_within_group: false,
         }
     }
 
@@ -437,10 +460,40 @@ impl Connection {
             *leave_at = Instant::now() + STALE_NODE_LINGER;
         }
 
-        let messages = self.parser.push(&chunk);
-        messages
-            .map_err(|_| Error::BadAnswer("a message in the watch stream is too large".to_owned()))
+        let too_large =
+            |_| Error::BadAnswer("a message in the watch stream is too large".to_owned());
+        let messages = self.parser.push(&chunk).map_err(too_large)?;
+        self.track_unfinished(&messages);
+        Ok(messages)
     }
+
+    /// Updates `unfinished_since` after a chunk that has completed `messages`.
+    fn track_unfinished(&mut self, messages: &[SseMessage]) {
+        for message in messages {
+            self.is_within_group = message.event == "snapshot" && message.id.is_none();
+            if !self.is_within_group {
+                self.unfinished_since = None;
+            }
+        }
+
+        let is_unfinished = self.is_within_group || self.parser.is_within_message();
+        self.unfinished_since =
+            is_unfinished.then(|| self.unfinished_since.unwrap_or(self.last_received));
+    }
+}
+
+fn slow_snapshot_error(duration: Duration) -> Error {
+    Error::Unreachable(format!(
+        "{SLOW_SNAPSHOT_PREFIX} after {} s, and a node allows {} s for it: watch less data, or use \
+         a faster link",
+        duration.as_secs(),
+        SNAPSHOT_SENT_MS_MAX / 1_000
+    ))
+}
+
+/// Returns whether a stream has failed with `error` because its snapshot arrived too slowly.
+pub fn is_slow_snapshot(error: &Error) -> bool {
+    matches!(error, Error::Unreachable(reason) if reason.starts_with(SLOW_SNAPSHOT_PREFIX))
 }
 
 /// Returns the error that describes a stale stream.
@@ -536,6 +589,35 @@ mod tests {
             tokio::time::resume();
             assert_eq!(matches!(update, Ok(Ok(StreamUpdate::Stale { .. }))), is_left, "{update:?}");
             assert_eq!(stream.connection.is_none(), is_left);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_snapshot_that_ends_unfinished_is_an_error_only_if_it_was_slow() {
+        for (sent, duration_s, is_error) in [
+            ("id: 1\nevent: snapshot\ndata: {", 120, true),
+            ("event: snapshot\ndata: {}\n\n", 120, true),
+            ("id: 1\nevent: snapshot\ndata: {", 10, false),
+            ("id: 1\nevent: snapshot\ndata: {}\n\n", 120, false),
+        ] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let mut stream = stream(listener.local_addr().unwrap().to_string());
+            let respond = async {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                let _ = socket.read(&mut [0; 1_024]).await;
+                let response = format!("HTTP/1.1 200 OK\r\n\r\n{sent}");
+                socket.write_all(response.as_bytes()).await.unwrap();
+                socket
+            };
+            let (_socket, connected) = tokio::join!(respond, stream.connect());
+            connected.unwrap();
+            stream.connection.as_mut().unwrap().receive().await.unwrap();
+
+            tokio::time::pause();
+            tokio::time::advance(Duration::from_secs(duration_s)).await;
+            let outcome = stream.handle_disconnect(Error::Unreachable("it has ended".to_owned()));
+            tokio::time::resume();
+            assert_eq!(outcome.is_err_and(|error| is_slow_snapshot(&error)), is_error, "{sent:?}");
         }
     }
 

@@ -8,7 +8,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::client::model::WatchEvent;
-use crate::client::{Error, StreamUpdate, Watch, stale_node_error};
+use crate::client::{Error, StreamUpdate, Watch, is_slow_snapshot, stale_node_error};
 
 /// How long a subscription may be stale without a warning. This is the default TTL of a provider.
 const STALE_TIME_MAX: Duration = Duration::from_secs(15);
@@ -40,11 +40,17 @@ pub(super) struct StaleWarning {
     subject: String,
     /// While the subscription is stale, this holds a task that ends with the warning.
     countdown: JoinSet<()>,
+    has_warned_of_snapshot: bool,
 }
 
 impl StaleWarning {
     pub(super) fn new(handler: &WarningHandler) -> StaleWarning {
-        StaleWarning { handler: handler.clone(), subject: String::new(), countdown: JoinSet::new() }
+        StaleWarning {
+            handler: handler.clone(),
+            subject: String::new(),
+            countdown: JoinSet::new(),
+            has_warned_of_snapshot: false,
+        }
     }
 
     /// Sets the services or paths that the warnings name.
@@ -53,6 +59,13 @@ impl StaleWarning {
     }
 
     pub(super) fn record_failure(&mut self, error: &Error) {
+        // The warning below only names the first failure, and this one does not end by itself.
+        if is_slow_snapshot(error) && !std::mem::replace(&mut self.has_warned_of_snapshot, true) {
+            let subject = &self.subject;
+            self.handler
+                .warn(&format!("the subscription to {subject} cannot get its state: {error}"));
+        }
+
         if !self.countdown.is_empty() || self.subject.is_empty() {
             return;
         }
@@ -68,6 +81,7 @@ impl StaleWarning {
     }
 
     pub(super) fn record_success(&mut self) {
+        self.has_warned_of_snapshot = false;
         if self.countdown.is_empty() {
             return;
         }
