@@ -10,7 +10,7 @@ import unittest
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, ConnectionClosedError, ConnectionLoss, NoAuthError, SessionExpiredError
 from kazoo.protocol.states import EventType, KazooState
-from kazoo.security import make_acl, make_digest_acl
+from kazoo.security import CREATOR_ALL_ACL, make_acl, make_digest_acl
 
 from suite import main
 
@@ -95,7 +95,7 @@ class Secure(unittest.TestCase):
         sasl = {"mechanism": "DIGEST-MD5", "username": "ann", "password": "correct horse"}
         active, standby = self.connect(sasl_options=sasl), self.connect(sasl_options=sasl)
         active.add_auth("digest", "manager-1:4711")
-        standby.add_auth("digest", "manager-2:1234")
+        standby.add_auth("digest", "manager-2:8032:-4618276509121834517")
 
         active.create("/ann/state", acl=[make_digest_acl("manager-1", "4711", all=True)], makepath=True)
         active.create("/ann/state/a")
@@ -113,6 +113,30 @@ class Secure(unittest.TestCase):
         client = self.connect(auth_data=[("digest", "ann:correct horse")])
         with self.assertRaises(AuthFailedError):
             client.add_auth("digest", "bob:wrong")
+
+    def test_the_password_of_a_removed_user_gives_nobody_else_its_znodes(self) -> None:
+        for name, password in ("kim", "battery staple"), ("lee", "12345678"):
+            self.roost("access", "user", name, "--password-file", "-", stdin=f"{password}\n")
+            self.roost("access", "grant", "write", "/ann/**", "--to", f"user:{name}", "--name", name)
+            owner = self.connect(auth_data=[("digest", f"{name}:{password}")])
+            owner.ensure_path("/ann")
+            owner.create(f"/ann/{name}", b"private", acl=CREATOR_ALL_ACL)
+            self.roost("access", "remove-user", name, "--force")
+
+            with self.assertRaises(AuthFailedError):
+                self.connect(auth_data=[("digest", "ann:correct horse")]).add_auth("digest", f"{name}:{password}")
+            self.connect(auth_data=[("digest", "ann:correct horse")]).delete(f"/ann/{name}")
+
+    def test_only_an_administrator_can_tell_which_users_exist(self) -> None:
+        self.roost("access", "user", "max")
+        for name in "max", "nobody":
+            client = self.connect(auth_data=[("digest", "ann:correct horse")])
+            client.add_auth("digest", f"{name}:8032:4711")
+            with self.assertRaises(AuthFailedError):
+                client.add_auth("digest", f"{name}:some password")
+
+        # A migration may need the identities of several owners.
+        self.connect(auth_data=[("digest", self.env["ROOST_AUTH"])]).add_auth("digest", "nobody:some password")
 
     def test_permissions_and_users_end_at_once_also_for_open_connections(self):
         self.roost("access", "user", "eve", "--password-file", "-", stdin="battery staple\n")

@@ -6,7 +6,7 @@ use roost_cluster::node::Channel;
 use roost_core::access::{Right, USER_SCHEME};
 use roost_core::identity::{auth_packet_identities, decode_credentials, is_super};
 use roost_core::jute::{Auth, Ops, ReadOp, Request, Response, SetWatches2, WriteOp, errors};
-use roost_core::limits::DATA_BYTES_MAX;
+use roost_core::limits::{DATA_BYTES_MAX, PASSWORD_CHARS_MIN};
 use roost_core::types::{AclId, Code, Failure, Feature, Op};
 
 use super::ZkServer;
@@ -159,10 +159,9 @@ fn authenticate(server: &ZkServer, channel: &mut Channel, auth: &Auth) -> Pendin
     };
 
     // Grant nothing until the request has passed the throttle on password guesses.
-    let is_authenticated = server.node.local().access().is_authenticated(channel.authority());
     let claimed = if is_super(&identities) {
         ClaimedIdentity::Checked { name, proved: Some((identities, Response::Empty)) }
-    } else if is_authenticated && !is_login_name(server, &name) {
+    } else if is_acl_only(server, channel, &name, &password) {
         ClaimedIdentity::AclOnly { name, password, identities }
     } else {
         ClaimedIdentity::Password { name, password, identities }
@@ -179,6 +178,33 @@ fn password_to_verify(server: &ZkServer, auth: &Auth) -> Option<(String, String)
     let may_be_user =
         server.node.local().access().are_logins_required() || is_login_name(server, name);
     may_be_user.then(|| (name.to_owned(), password.to_owned()))
+}
+
+/// Returns whether a client may add these credentials as an identity for ACLs, although they are
+/// not a login.
+///
+/// The password of a removed user still matches the ACLs that it created, so credentials that could
+/// be a login must be valid. The outcome must not reveal which users exist either. Administrators
+/// are exempt, because they can list the users, and create any of them again.
+fn is_acl_only(server: &ZkServer, channel: &Channel, name: &str, password: &str) -> bool {
+    let root = server.node.local();
+    let authority = channel.authority();
+    if !root.access().is_authenticated(authority) {
+        return false;
+    }
+
+    let is_administrator = root.may(authority, "/", Right::Administer);
+    if is_administrator { !is_login_name(server, name) } else { is_fencing_secret(password) }
+}
+
+/// Returns whether `password` is the random number of a fencing identity. YARN's has the form
+/// `HOST:PORT:NUMBER`. Without a port, the number must be too short for a user's password.
+fn is_fencing_secret(password: &str) -> bool {
+    let is_number = |text: &str| text.parse::<i64>().is_ok();
+    match password.split_once(':') {
+        Some((port, number)) => port.parse::<u16>().is_ok() && is_number(number),
+        None => password.len() < PASSWORD_CHARS_MIN && is_number(password),
+    }
 }
 
 /// Returns whether `name` is that of a user or of the superuser.

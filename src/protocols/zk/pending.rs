@@ -53,7 +53,7 @@ pub(super) fn estimate_memory(request: &Request, frame_bytes: usize) -> usize {
 pub(super) enum ClaimedIdentity {
     /// A user name and password that have yet to be verified, with their `digest` identity.
     Password { name: String, password: String, identities: Vec<AclId> },
-    /// A `digest` identity that belongs to no user, and that an authenticated client adds for use
+    /// A `digest` identity that is not a login, and that an authenticated client adds for use
     /// in ACLs. YARN fences its state with a random one.
     AclOnly { name: String, password: String, identities: Vec<AclId> },
     /// A name whose credentials have already been checked. Only the reply may have to be delayed,
