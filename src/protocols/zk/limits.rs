@@ -31,7 +31,7 @@ roost_core::limits! { LIMITS
     /// rest follow immediately.
     pub const ZK_READS_AT_ONCE: usize = 512;
     /// Maximum size of the data and names that one `multiRead` can return, in bytes. A larger
-    /// result is rejected with error -8.
+    /// result is rejected with error -4.
     pub const ZK_MULTI_READ_BYTES_MAX: usize = 16 << 20;
 }
 

@@ -24,6 +24,9 @@ const QUICK_READ_NAMES_MAX: usize = 10_000;
 /// Copying this many bytes of data takes about as long as visiting one name.
 const COPIED_BYTES_PER_NAME: usize = 1 << 10;
 
+/// The error that a client reports when its connection has ended. It also accepts it in a reply.
+const CONNECTION_LOSS: i32 = -4;
+
 /// The session and identities on whose behalf a read runs.
 #[derive(Clone, Copy)]
 pub(super) struct Requester<'a> {
@@ -221,12 +224,15 @@ pub(super) fn get_data_request(path: &str) -> Request {
 
 /// Executes the reads of a `multiRead`. Fails if the results are too large: a 1 MiB request could
 /// otherwise read a large znode ten thousand times.
+///
+/// ZooKeeper would send such a reply, and its client would close the connection because of the
+/// size. Applications such as Pulsar only split their batch after that error.
 fn multi_read(tree: &Tree, requester: Requester<'_>, ops: &[ReadOp]) -> Result<Vec<OpResult>, i32> {
     let mut results = Vec::with_capacity(ops.len());
     let mut bytes = 0;
     for op in ops {
         if bytes > ZK_MULTI_READ_BYTES_MAX {
-            return Err(Code::BadArguments.number());
+            return Err(CONNECTION_LOSS);
         }
 
         let result = read_op(tree, requester, op);
