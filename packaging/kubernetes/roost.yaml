@@ -114,9 +114,11 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 6
           # Without a majority the nodes stay ready, because they still answer stale reads.
+          # A starved node takes a probe that times out for a lost heartbeat, and delays the expiry of sessions.
           readinessProbe:
             httpGet: {path: "/readyz?stale=true", port: http, scheme: HTTPS}
             periodSeconds: 2
+            timeoutSeconds: 5
           resources:
             requests: {cpu: 500m, memory: 512Mi}
           volumeMounts:

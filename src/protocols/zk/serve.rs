@@ -20,7 +20,7 @@ use roost_net::tls::{Listener, Port};
 
 use super::ZkServer;
 use super::connection::serve_connection;
-use super::hangup::{has_disconnected, has_sent_request};
+use super::hangup::{has_disconnected, may_have_resumed};
 
 /// The maximum interval between two reports of the accept backlog.
 const BACKLOG_INTERVAL: Duration = Duration::from_millis(500);
@@ -53,7 +53,7 @@ pub async fn serve(
         let peer = SocketAddr::new(peer.ip().to_canonical(), peer.port());
         if has_disconnected(&stream) {
             server.metrics.sessionless.fetch_add(1, Relaxed);
-            if has_sent_request(&stream) {
+            if may_have_resumed(&stream, port.gate().is_some()) {
                 server.node.sessions().record_abandoned_heartbeat();
             }
             continue;

@@ -100,6 +100,7 @@ spec:
             # A node that hangs must not get the pod's long grace period.
             terminationGracePeriodSeconds: 60
           # A node that is cut off from the leader leaves the Service. An election is too short for that.
+          # A starved node takes a probe that times out for a lost heartbeat, and delays the expiry of sessions.
           readinessProbe:
             httpGet: {path: /readyz, port: http, scheme: HTTPS}
             periodSeconds: 2
