@@ -48,9 +48,11 @@ class Health(http.server.BaseHTTPRequestHandler):
 
     status = 200
     headers_seen = None
+    delay_s = 0.0
 
     def do_GET(self):
         type(self).headers_seen = self.headers
+        time.sleep(self.delay_s)
         self.send_response(type(self).status)
         self.send_header("Content-Length", "0")
         self.end_headers()
@@ -290,6 +292,25 @@ class Replayed(ConsulTest):
         checks = f"/v1/health/checks/{self.service}"
         wait_for(lambda: json.loads(ask(2, "GET", checks)[2])[0]["Status"] == "warning", "the program is busy")
         self.assertEqual(ask(2, "GET", f"/v1/agent/health/service/id/{service_id}")[0], 429)
+
+    def register_with_check(self, port: int, check: dict[str, str]) -> str:
+        """Registers an instance without an address through py-consul, and returns its ID."""
+        service_id = f"{self.service}-{port}"
+        self.ids.append(service_id)
+        self.assertTrue(client(1).agent.service.register(self.service, service_id, port=port, check=check))
+        return service_id
+
+    def test_a_health_page_may_take_longer_than_the_interval(self) -> None:
+        port, page = self.serve_health()
+        page.delay_s = 1.5
+        service_id = self.register_with_check(port, consul.Check.http(f"http://localhost:{port}/", "1s", "5s"))
+        wait_for(lambda: self.passing(2) == [service_id], "the health page answers")
+
+    def test_spring_with_prefer_agent_address_is_checked_at_the_registering_host(self) -> None:
+        port, page = self.serve_health()
+        service_id = self.register_with_check(port, consul.Check.http(f"http://laptop.invalid:{port}/health", "1s"))
+        wait_for(lambda: self.passing(2) == [service_id], "the health page answers")
+        self.assertEqual(page.headers_seen["Host"], f"laptop.invalid:{port}")
 
     def test_proxies_find_instances_of_all_interfaces(self):
         service_id = self.register(1, "a", port=9001, check=None, tags=["urlprefix-/a"])

@@ -384,7 +384,7 @@ fn parse_check_settings(
         tls_accepts_any: skip_verify && tls_server.is_some(),
         tls_server,
         interval_ms,
-        timeout_ms: timeout_ms.clamp(1, interval_ms),
+        timeout_ms: timeout_ms.min(PROBE_INTERVAL_MS_MAX),
         more: thresholds,
         request: if is_http { request } else { CheckRequest::default() },
         url: is_http.then_some(target),
@@ -468,17 +468,23 @@ fn resolve_probe(
 
     // A colon inside the brackets of an IPv6 address does not start a port. Only HTTP has a default
     // port.
-    let (target_host, port) = match authority.rsplit_once(':') {
-        Some((target_host, port)) if !port.ends_with(']') => {
-            (target_host, port.parse::<u16>().ok())
-        }
-        _ => (authority, is_http.then_some(if is_secure { 443 } else { 80 })),
+    let host_and_port = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+    let (target_host, port) = match host_and_port {
+        Some((target_host, port)) => (target_host, port.parse::<u16>().ok()),
+        None => (authority, is_http.then_some(if is_secure { 443 } else { 80 })),
     };
     let port = port.filter(|port| *port != 0);
     let port = port.ok_or_else(|| format!("{kind} is {target:?}: the port is missing"))?;
 
     let target_host = bare_host(target_host).to_ascii_lowercase();
-    let probe_addr = addr(&probed_host(kind, target, &target_host, host, context)?, port);
+
+    // With `prefer-agent-address`, Spring sends no address, and builds the URL of its check from its
+    // host name and port. Only its own machine may know that name, so it is never resolved.
+    let is_name = target_host.parse::<IpAddr>().is_err();
+    let is_own_name = is_http && is_name && host_and_port.is_some() && host == context.node;
+    let checked_host = if is_own_name { "localhost" } else { &target_host };
+
+    let probe_addr = addr(&probed_host(kind, target, checked_host, host, context)?, port);
     let probe = match kind {
         "HTTP" => {
             format!("http://{probe_addr}{}{path}", if path.starts_with('/') { "" } else { "/" })
@@ -617,6 +623,24 @@ mod tests {
         let check = parse(body).unwrap().service.checks.remove(0);
         assert_eq!(check.probe.as_deref(), Some("http://h1.example:8080/actuator/health"));
         assert_eq!((check.interval_ms, check.timeout_ms), (10_000, 10_000));
+    }
+
+    #[test]
+    fn a_timeout_may_be_longer_than_the_interval() {
+        for (timeout, expected_ms) in [(json!("5s"), 5_000), (Value::Null, DEFAULT_TIMEOUT_MS)] {
+            let parsed = checks(json!([{"TCP": ":80", "Interval": "1s", "Timeout": timeout}]));
+            assert_eq!((parsed[0].interval_ms, parsed[0].timeout_ms), (1_000, expected_ms));
+        }
+    }
+
+    #[test]
+    fn a_host_name_in_a_url_means_the_registering_host_unless_the_instance_is_elsewhere() {
+        let check = json!({"HTTP": "http://laptop:8081/health", "Interval": "1s"});
+        let parsed = checks(json!([check]));
+        assert_eq!(parsed[0].probe.as_deref(), Some("http://10.0.0.7:8081/health"));
+
+        let elsewhere = json!({"Name": "web", "Port": 80, "Address": "10.0.0.8", "Check": check});
+        assert!(parse(elsewhere).unwrap_err().contains("may only target"));
     }
 
     #[test]

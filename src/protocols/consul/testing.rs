@@ -76,7 +76,7 @@ fn assert_safe_check(check: &HealthCheck, host: &str) {
     assert!(addr.ip() == CLIENT || host.contains(&addr.ip().to_string()), "{probe:?} of {host:?}");
     assert!(addr.ip().to_string().starts_with("10.") && addr.port() != 0, "{probe:?}");
     assert!((PROBE_INTERVAL_MS_MIN..=PROBE_INTERVAL_MS_MAX).contains(&check.interval_ms));
-    assert!((1..=check.interval_ms).contains(&check.timeout_ms), "{check:?}");
+    assert!((1..=PROBE_INTERVAL_MS_MAX).contains(&check.timeout_ms), "{check:?}");
 }
 
 fn check_filter(filter: Filter) {
