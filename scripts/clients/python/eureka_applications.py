@@ -57,13 +57,14 @@ class ApplicationsTest(unittest.TestCase):
         self.zookeeper.create(path, json.dumps(entry).encode(), ephemeral=True, makepath=True)
 
     def start_client(self, app: str, **settings: object) -> Script:
-        """Starts py-eureka-client with the instance `web`, and waits until it has registered."""
+        """Starts py-eureka-client, by default with the instance `web`, and waits until it has registered."""
         url = f"http://127.0.0.1:{self.ports['eureka']}/eureka/"
-        environment = {"EUREKA_SETTINGS": json.dumps({"instance_id": "web"} | settings)}
+        settings = {"instance_id": "web"} | settings
+        environment = {"EUREKA_SETTINGS": json.dumps(settings)}
         client = Script(sys.executable, str(HERE / "eureka_program.py"), app, "8080", app, url, env=environment)
         self.addCleanup(client.end)
 
-        wait_for(lambda: "listed web" in client.lines, "the client lists itself")
+        wait_for(lambda: f"listed {settings['instance_id']}" in client.lines, "the client lists itself")
         return client
 
     def instance(self, app):
@@ -168,6 +169,21 @@ class ApplicationsTest(unittest.TestCase):
 
         time.sleep(16)
         self.assertEqual([each["incarnation"] for each in self.providers("short")], [before["incarnation"]])
+
+    def test_a_client_whose_id_is_a_url_stays_drained_and_can_deregister(self) -> None:
+        def heartbeats() -> float:
+            return float(self.send("http", "GET", "/metrics").split("\nroost_eureka_heartbeats ")[1].split()[0])
+
+        client = self.start_client("slashes", instance_id="http://127.0.0.1:8080/")
+        [provider] = self.providers("slashes")
+        self.send("http", "POST", "/v1/drain", {"instance": provider["path"], "deadline_ms": 600_000, "wait": "none"})
+
+        before = heartbeats()
+        wait_for(lambda: heartbeats() >= before + 3, "further heartbeats")
+        self.assertEqual([each["status"] for each in self.providers("slashes")], ["draining"])
+
+        client.end()
+        self.assertEqual(self.providers("slashes"), [])
 
     def test_a_client_that_was_set_to_up_can_report_that_it_is_down(self) -> None:
         client = self.start_client("report")

@@ -1,6 +1,7 @@
 //! Maps an HTTP method and path to a Eureka operation.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use percent_encoding::percent_decode_str;
 
@@ -51,6 +52,15 @@ pub(super) fn route_request(method: &str, path: &str) -> Result<EurekaOperation,
         ["eureka", "v2", rest @ ..] | ["eureka", rest @ ..] => rest,
         _ => return Err(RouteError::Path),
     };
+    let id = unescaped_id(segments, path.ends_with('/'));
+    let joined;
+    let segments = match &id {
+        Some((range, id)) => {
+            joined = [&segments[..range.start], &[id.as_str()], &segments[range.end..]].concat();
+            joined.as_slice()
+        }
+        None => segments,
+    };
     if segments.iter().any(|segment| segment.is_empty()) {
         return Err(RouteError::Path);
     }
@@ -90,6 +100,28 @@ pub(super) fn route_request(method: &str, path: &str) -> Result<EurekaOperation,
         ) => return Err(RouteError::Method),
         _ => return Err(RouteError::Path),
     })
+}
+
+/// Returns the position and the text of an instance ID that takes up several `segments`.
+///
+/// Some applications use their URL as the ID, and py_eureka_client does not escape its slashes. If
+/// such an ID ends the path, a final slash belongs to it.
+fn unescaped_id(segments: &[&str], ends_with_slash: bool) -> Option<(Range<usize>, String)> {
+    let range = match segments {
+        ["apps", _, _, .., "status" | "metadata"] => 2..segments.len() - 1,
+        ["apps", _, ..] => 2..segments.len(),
+        ["instances", ..] => 1..segments.len(),
+        _ => return None,
+    };
+    if range.len() < 2 {
+        return None;
+    }
+
+    let mut id = segments[range.clone()].join("/");
+    if ends_with_slash && range.end == segments.len() {
+        id.push('/');
+    }
+    Some((range, id))
 }
 
 #[cfg(test)]
@@ -135,6 +167,21 @@ mod tests {
     }
 
     #[test]
+    fn an_instance_id_may_contain_unescaped_slashes() {
+        for id in ["a/b", "http://h1:8080", "http://h1:8080/", "http://h1:8080/status/x"] {
+            let route =
+                |method, suffix| route_request(method, &format!("/eureka/apps/A/{id}{suffix}"));
+            let (app, id) = (|| "A".to_owned(), || id.to_owned());
+            assert_eq!(route("PUT", ""), Ok(EurekaOperation::Renew(app(), id())));
+            assert_eq!(route("DELETE", ""), Ok(EurekaOperation::Cancel(app(), id())));
+            assert_eq!(route("PUT", "/status"), Ok(EurekaOperation::SetStatus(app(), id())));
+
+            let read = route_request("GET", &format!("/eureka/instances/{}", id()));
+            assert_eq!(read, Ok(EurekaOperation::Read(Query::Instance(None, id()))));
+        }
+    }
+
+    #[test]
     fn other_urls_are_unknown() {
         for path in [
             "/",
@@ -145,7 +192,7 @@ mod tests {
             "/eureka/apps/%ff",
             "/eureka/asg/a/status",
             "/eureka/peerreplication/batch",
-            "/eureka/apps/a/b/c",
+            "/eureka/vips/a/b",
         ] {
             assert_eq!(route_request("GET", path), Err(RouteError::Path), "{path}");
         }

@@ -127,9 +127,8 @@ async fn an_instance_id_can_be_a_url() {
     assert_eq!(fixture.register(&instance).await, 204);
     assert_eq!(fixture.list("/eureka/apps").await.1, ["http://h1:8080 ADDED UP"]);
 
-    // A client that does not escape the ID registers again after each heartbeat, as on Eureka.
-    assert_eq!(fixture.status("PUT /eureka/apps/SHOP/http://h1:8080").await, 404);
-    assert_eq!(fixture.register(&instance).await, 204);
+    // Not every client escapes the ID.
+    assert_eq!(fixture.status("PUT /eureka/apps/SHOP/http://h1:8080").await, 200);
 
     for method in ["GET", "PUT", "DELETE"] {
         let request_line = format!("{method} /eureka/apps/SHOP/http:%2F%2Fh1:8080");
