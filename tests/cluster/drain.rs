@@ -145,6 +145,26 @@ async fn consumers_of_a_removed_node_get_time_to_reconnect() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_drain_waits_for_the_consumers_of_a_removed_node_only_if_it_has_just_died() {
+    for (dead_s, is_awaited) in [(3, true), (20, false)] {
+        let cluster = Cluster::start(4, Setup { seed: 95, ..Setup::default() }).await;
+        register_provider(&cluster).await;
+        let others = cluster.others(cluster.leader().await);
+        let (node, dead) = (cluster.node(others[0]), others[1]);
+        until("the node is current", || (!node.watching().is_stale()).then_some(())).await;
+
+        // This sleeps in simulated time.
+        cluster.crash(dead, 0).await;
+        tokio::time::sleep(Duration::from_secs(dead_s)).await;
+        node.cluster().remove(dead).await.unwrap();
+
+        let draining = node.instances().drain(&leaving(600_000)).await.unwrap().unwrap();
+        let (_, unconnected) = node.instances().drain_consumers(&draining).await;
+        assert_eq!(unconnected.reconnecting.contains_key(&dead), is_awaited, "after {dead_s} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn drains_that_ask_together_each_get_their_own_progress() {
     let cluster = Cluster::start(3, Setup { seed: 93, ..Setup::default() }).await;
     register_provider(&cluster).await;

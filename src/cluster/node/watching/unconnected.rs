@@ -2,8 +2,8 @@
 //!
 //! After a restart or an outage, a node does not know which of its subscribers will come back, so a
 //! drain gives them time to do so. The subscribers of a node that has been removed get the same
-//! time to move to a member. Other consumers only poll. A drain cannot wait for those, but it can
-//! tell the operator that they exist.
+//! time to move to a member, counted from when that node last responded. Other consumers only poll.
+//! A drain cannot wait for those, but it can tell the operator that they exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -74,19 +74,33 @@ impl UnconnectedConsumers {
 /// The nodes that have left the cluster so recently that their subscribers may not have moved yet.
 #[derive(Default)]
 pub(crate) struct RemovedMembers {
-    /// The members at the last update.
-    members: BTreeSet<NodeId>,
+    /// The members at the last update, and when each was last known to be alive. That is the time
+    /// of its first update if it has never responded.
+    members: BTreeMap<NodeId, u64>,
     /// When the subscribers of each removed node have had enough time.
     moved_at_ms: BTreeMap<NodeId, u64>,
 }
 
 impl RemovedMembers {
-    fn update(&mut self, members: BTreeSet<NodeId>, now_ms: u64) {
+    fn update(
+        &mut self,
+        members: &BTreeSet<NodeId>,
+        is_alive: impl Fn(NodeId) -> bool,
+        now_ms: u64,
+    ) {
         self.moved_at_ms.retain(|_, at_ms| now_ms < *at_ms);
 
-        let removed = self.members.difference(&members);
-        self.moved_at_ms.extend(removed.map(|id| (*id, now_ms + RECONNECT_MS)));
-        self.members = members;
+        // The subscribers of a dead node began to move when it died.
+        let removed = self.members.iter().filter(|(id, _)| !members.contains(id));
+        self.moved_at_ms.extend(removed.map(|(id, alive_ms)| (*id, alive_ms + RECONNECT_MS)));
+        self.members.retain(|id, _| members.contains(id));
+
+        for id in members {
+            let alive_ms = self.members.entry(*id).or_insert(now_ms);
+            if is_alive(*id) {
+                *alive_ms = now_ms;
+            }
+        }
     }
 }
 
@@ -162,8 +176,11 @@ impl NodeWatching<'_> {
             return;
         }
 
+        let reached = self.node.inner.peers.router.round_trips_ms();
+        let is_alive = |id| id == self.node.id() || reached.contains_key(&id);
+
         let mut removed = self.node.inner.removed_members.lock();
-        removed.update(self.node.consensus().member_ids(), self.node.now_ms());
+        removed.update(&self.node.consensus().member_ids(), is_alive, self.node.now_ms());
     }
 
     /// Returns the removed nodes whose subscribers may not have reached a member yet. Call this
