@@ -100,12 +100,13 @@ impl Walk<'_> {
     /// Deletes the copies of ephemeral znodes.
     pub(super) async fn delete_ephemeral_copies(&mut self) -> Result<()> {
         let root = vec![String::new()];
-        let SearchResult { found, unreadable } =
+        let SearchResult { found, mut unreadable } =
             self.find_in_target(root, |known, relative| known.get(relative) == Some(true)).await?;
         self.delete(found).await?;
 
-        // The record only has hashes of paths, so the rest could be below any unreadable copy.
+        // The rest have been deleted by someone else, or are where the mirror cannot read.
         if self.record.known.has_ephemerals() {
+            unreadable.retain(|(relative, _)| self.record.known.may_hold_ephemerals(relative));
             self.report_unreadable_leftovers(unreadable);
         }
         Ok(())

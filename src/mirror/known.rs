@@ -3,6 +3,10 @@
 //! A mirror only deletes znodes that it has copied, even if their originals were deleted while it
 //! was not running. It therefore stores a hash of each copied path. The hashes are split into a
 //! fixed number of buckets, and each bucket is stored in one znode in the target.
+//!
+//! A hash does not say where its copy is. The buckets therefore also hold a *mark* for each znode
+//! that has had an ephemeral copy below it. Versions before 0.14.0 take a mark for the hash of a
+//! persistent copy that they never come across.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +21,10 @@ pub(super) const BUCKETS: usize = 256;
 const FORMAT: u8 = 1;
 /// The bit in a stored hash that is set if the original is ephemeral.
 const EPHEMERAL: u64 = 1;
+/// The number of leading zero bits in a mark. Too few hashes have as many to affect a count.
+const MARK_ZEROS: u32 = 24;
+/// The bucket and the value of a mark that says that no other mark is missing.
+const MARKS_COMPLETE: (usize, u64) = (0, 0);
 
 /// The set of copied znodes. It maps the hash of each relative path to whether the original is
 /// ephemeral.
@@ -41,26 +49,56 @@ fn hash(relative: &str) -> (usize, u64) {
     (usize::from(hash[19]), u64::from_be_bytes(*first) & !EPHEMERAL)
 }
 
+/// Returns the bucket index and the mark of a relative path.
+fn mark(relative: &str) -> (usize, u64) {
+    let (bucket, hash) = hash(relative);
+    (bucket, (hash >> MARK_ZEROS) & !EPHEMERAL)
+}
+
 impl Copies {
     /// Returns whether the original of the copy at `relative` is ephemeral, or `None` if there is
     /// no copy.
     pub(super) fn get(&self, relative: &str) -> Option<bool> {
-        let (bucket, hash) = hash(relative);
+        self.entry(hash(relative))
+    }
+
+    fn entry(&self, (bucket, hash): (usize, u64)) -> Option<bool> {
         self.buckets[bucket].get(&hash).copied()
     }
 
     pub(super) fn insert(&mut self, relative: &str, is_ephemeral: bool) {
-        let (bucket, hash) = hash(relative);
+        if is_ephemeral {
+            // An older version may have recorded ephemeral copies without marks.
+            if self.entry(MARKS_COMPLETE).is_none() && !self.has_ephemerals() {
+                self.set_entry(MARKS_COMPLETE, false);
+            }
+            for (end, _) in relative.match_indices('/') {
+                self.set_entry(mark(&relative[..end]), false);
+            }
+        }
+        self.set_entry(hash(relative), is_ephemeral);
+    }
+
+    fn set_entry(&mut self, (bucket, hash): (usize, u64), is_ephemeral: bool) {
         if self.buckets[bucket].insert(hash, is_ephemeral) != Some(is_ephemeral) {
             self.dirty[bucket] = true;
         }
     }
 
     pub(super) fn remove(&mut self, relative: &str) {
-        let (bucket, hash) = hash(relative);
-        if self.buckets[bucket].remove(&hash).is_some() {
-            self.dirty[bucket] = true;
+        for (bucket, hash) in [hash(relative), mark(relative)] {
+            if self.buckets[bucket].remove(&hash).is_some() {
+                self.dirty[bucket] = true;
+            }
         }
+    }
+
+    /// Returns whether there may be a copy of an ephemeral znode at or below `relative`, provided
+    /// that there is any.
+    pub(super) fn may_hold_ephemerals(&self, relative: &str) -> bool {
+        self.get(relative) == Some(true)
+            || self.entry(mark(relative)).is_some()
+            || self.entry(MARKS_COMPLETE).is_none()
     }
 
     /// Returns whether any copy has an ephemeral original.
@@ -68,8 +106,10 @@ impl Copies {
         self.buckets.iter().flat_map(BTreeMap::values).any(|is_ephemeral| *is_ephemeral)
     }
 
+    /// Returns the number of copies.
     pub(super) fn len(&self) -> usize {
-        self.buckets.iter().map(BTreeMap::len).sum()
+        let marks = ..=u64::MAX >> MARK_ZEROS;
+        self.buckets.iter().map(|bucket| bucket.len() - bucket.range(marks).count()).sum()
     }
 
     /// Returns the index and encoding of every bucket that has changed since the last call.
@@ -137,5 +177,22 @@ mod tests {
         assert_eq!(known.take_dirty().len(), 1);
 
         assert!(loaded.load(0, &[2]).is_err() && loaded.load(0, &[1, 2]).is_err());
+    }
+
+    #[test]
+    fn an_ephemeral_copy_may_be_anywhere_only_in_the_record_of_an_older_version() {
+        for is_older in [false, true] {
+            let mut known = Copies::default();
+            if is_older {
+                known.set_entry(hash("/settings/lock"), true);
+            }
+            known.insert("/settings", false);
+            known.insert("/locks/a/1", true);
+
+            for relative in ["", "/locks", "/locks/a", "/locks/a/1"] {
+                assert!(known.may_hold_ephemerals(relative), "{relative}");
+            }
+            assert_eq!(known.may_hold_ephemerals("/settings"), is_older);
+        }
     }
 }

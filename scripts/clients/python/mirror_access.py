@@ -49,6 +49,17 @@ class OpenServers(MirrorTest):
         self.mirror(f"--path /settings --from-auth {OWNER}")
         self.assertIn("deleted 0 copies", self.finish("--path /settings"))
 
+    def test_a_private_copy_does_not_prevent_finishing_if_a_lock_elsewhere_has_been_deleted(self) -> None:
+        lock = self.take_private_lock("/mixed/lock")
+        self.connect(self.source).create("/mixed/settings/color", makepath=True)
+        with self.following(f"--path /mixed --from-auth {OWNER}"):
+            pass
+
+        owner = self.connect(self.target, OWNER)
+        owner.set_acls("/mixed/settings", CREATOR_ALL_ACL)
+        owner.delete(f"/mixed/lock/{lock.node}")
+        self.assertIn("deleted 0 copies", self.finish("--path /mixed"))
+
     def test_a_merge_ignores_the_private_znodes_of_other_teams(self):
         other_team = self.connect(self.target, OTHER_TEAM)
         other_team.create("/shared")

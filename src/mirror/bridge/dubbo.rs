@@ -12,12 +12,14 @@ use crate::mirror::registry::{InstanceKey, Plan, RegistryContents};
 pub(super) struct DubboPorts(BTreeSet<InstanceKey>);
 
 impl DubboPorts {
-    /// Adjusts the `plan` for copying from `roost` to the `external` registry.
+    /// Adjusts the `plan` for copying from `roost` to the `external` registry. `is_kept_out` returns
+    /// whether roost has been sent one of that registry's instances, and still does not list it.
     pub(super) fn adjust(
         &mut self,
         plan: &mut Plan,
         roost: &RegistryContents,
         external: &RegistryContents,
+        is_kept_out: impl Fn(&InstanceKey) -> bool,
     ) {
         // A new copy waits until roost has one of the other instances, and still lists the port.
         let originals = external.instances.iter().filter(|(name, instance)| {
@@ -25,7 +27,8 @@ impl DubboPorts {
         });
         let (arrived, missing): (Vec<_>, Vec<_>) =
             originals.map(|(name, _)| name).partition(|name| roost.instances.contains_key(*name));
-        let awaited = &services_of(missing) - &services_of(arrived);
+        let coming = missing.into_iter().filter(|name| !is_kept_out(name));
+        let awaited = &services_of(coming) - &services_of(arrived);
         plan.register.retain(|(name, _)| {
             let is_new = roost.dubbo_ports.contains(name) && !external.instances.contains_key(name);
             !is_new || !awaited.contains(name.0.as_str())

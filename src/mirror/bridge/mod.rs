@@ -82,6 +82,9 @@ struct BridgeSideState {
     kept: BTreeSet<InstanceKey>,
     /// The kept copies that the registry does not list, and since when.
     unlisted: BTreeMap<InstanceKey, u64>,
+    /// The missing copies whose registration the registry has accepted or rejected, and when it
+    /// first did so. A copy that a later read does not show is being kept out.
+    answered_at_ms: BTreeMap<InstanceKey, u64>,
     guard: RemovalGuard,
     /// `None` on roost's side, which gets all instances.
     dubbo_ports: Option<DubboPorts>,
@@ -243,6 +246,9 @@ impl BridgeSide {
         let unlisted = state.kept.iter().filter(|name| !listed.contains_key(*name));
         let since_ms = |name: &InstanceKey| state.unlisted.get(name).copied().unwrap_or(now_ms);
         state.unlisted = unlisted.map(|name| (name.clone(), since_ms(name))).collect();
+        state
+            .answered_at_ms
+            .retain(|name, _| originals.contains_key(name) && !listed.contains_key(name));
         let mut current: Instances = listed.clone();
         let assumed = state.unlisted.keys().cloned();
         current.extend(assumed.map(|name| (name, MirroredInstance::outdated_copy())));
@@ -260,10 +266,15 @@ impl BridgeSide {
 
         let mut plan = Plan::new(originals, &current, &mut state.guard, now_ms);
         if let Some(dubbo_ports) = &mut state.dubbo_ports {
+            let is_kept_out = |name: &InstanceKey| {
+                let answered_at_ms = source_state.answered_at_ms.get(name);
+                answered_at_ms.is_some_and(|at_ms| *at_ms < source_state.read_at_ms)
+            };
             dubbo_ports.adjust(
                 &mut plan,
                 source_state.contents.as_ref()?,
                 state.contents.as_ref()?,
+                is_kept_out,
             );
         }
 
@@ -302,6 +313,11 @@ impl BridgeSide {
         let mut last_error = None;
         while let Some((name, is_registration, response)) = responses.next().await {
             result.postponed -= 1;
+            if is_registration && response.as_ref().err().is_none_or(is_rejection) {
+                let answered_at_ms = &mut self.state.borrow_mut().answered_at_ms;
+                answered_at_ms.entry(name.clone()).or_insert(clock.now_ms());
+            }
+
             match response {
                 Ok(()) if is_registration => {
                     result.copies += 1;
@@ -335,6 +351,11 @@ impl BridgeSide {
         };
         (name, is_registration, response)
     }
+}
+
+/// Returns whether `error` is a definite response, rather than a sign of an outage or of overload.
+fn is_rejection(error: &Error) -> bool {
+    error.status().is_some_and(|status| status < 500 && status != 429)
 }
 
 /// Returns whether a registration was rejected as invalid, conflicting or too large.

@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use roost_client::client::Refusal;
+
 use super::*;
 use crate::mirror::registry::{LEASE_S, RegistryFuture, renew_each};
 
@@ -22,6 +24,8 @@ struct Simulated {
 
     drops_reads: Cell<bool>,
     drops_writes: Cell<bool>,
+    /// Whether registrations are rejected, as by a block.
+    is_blocking: Cell<bool>,
     /// Whether reads return nothing, for lack of a permission.
     hides_all: Cell<bool>,
     /// `None` for a registry that has no revision, or cannot raise it.
@@ -39,6 +43,7 @@ impl Simulated {
             has_lost_a_copy: Cell::default(),
             drops_reads: Cell::default(),
             drops_writes: Cell::default(),
+            is_blocking: Cell::default(),
             hides_all: Cell::default(),
             revision: Cell::default(),
         })
@@ -103,6 +108,9 @@ impl Registry for Rc<Simulated> {
     fn register<'a>(&'a self, name: &'a InstanceKey, _: Value) -> RegistryFuture<'a> {
         Box::pin(async move {
             self.receive(&self.drops_writes).await?;
+            if self.is_blocking.get() {
+                return Err(Error::Refused(Refusal { status: 403, ..Refusal::default() }));
+            }
             self.copies.borrow_mut().insert(name.clone(), self.expiry_ms());
             Ok(())
         })
@@ -311,4 +319,21 @@ async fn a_dubbo_port_is_copied_only_while_roost_lists_it_beside_the_other_insta
         assert_eq!(old.live_copies(), 0);
     })
     .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dubbo_port_waits_for_an_instance_that_is_late_but_not_for_one_that_is_kept_out() {
+    for is_blocked in [true, false] {
+        let old = Simulated::new("shop", 1);
+        let roost = Simulated::new("shop", 0);
+        roost.originals.borrow_mut().insert(("shop".to_owned(), DUBBO_ID.to_owned()));
+        roost.is_blocking.set(is_blocked);
+        roost.drops_writes.set(!is_blocked);
+
+        with_bridge(&old, &roost, async |_| {
+            wait(60).await;
+            assert_eq!((roost.live_copies(), old.live_copies()), (0, usize::from(is_blocked)));
+        })
+        .await;
+    }
 }
