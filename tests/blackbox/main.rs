@@ -63,6 +63,7 @@ mod mirror_kubernetes;
 mod mistakes;
 mod mixed_versions;
 mod monitoring;
+mod monitors;
 mod operator;
 mod panics;
 mod pause;

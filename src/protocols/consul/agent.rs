@@ -25,6 +25,10 @@ const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash")
 const CONSUL_VERSION: &str = "1.20.0";
 const REVISION: &str = concat!("roost-", env!("CARGO_PKG_VERSION"));
 
+/// The statuses of a member in Consul's gossip protocol.
+const MEMBER_ALIVE: u8 = 1;
+const MEMBER_FAILED: u8 = 4;
+
 /// Handles `GET /v1/agent/self`: the agent's version and datacenter, the client's node name, and
 /// the cluster state.
 pub(super) async fn agent_self(request: ConsulRequest) -> Response {
@@ -34,8 +38,15 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
     let status = request.server.node.cluster().local_status();
     let index = |index: Option<u64>| index.unwrap_or_default().to_string();
 
+    // Without a quorum, a node keeps its role in Raft, but a Consul server becomes a candidate.
+    let leader = request.server.node.cluster().reachable_leader();
+    let state = match status.state {
+        "leader" | "follower" if leader.is_none() => "candidate",
+        state => state,
+    };
+
     // Consul capitalizes the Raft state.
-    let (first, rest) = status.state.split_at(1);
+    let (first, rest) = state.split_at(1);
 
     response::json(&json!({
         "Config": {
@@ -44,7 +55,7 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
         },
         "DebugConfig": { "ConnectEnabled": false, "GRPCPort": -1, "GRPCTLSPort": -1 },
         "Member": {
-            "Name": node, "Addr": node, "Status": 1,
+            "Name": node, "Addr": node, "Status": MEMBER_ALIVE,
             "Tags": { "build": format!("{CONSUL_VERSION}:{REVISION}"), "dc": datacenter, "id": id, "segment": "" },
         },
         "Meta": {},
@@ -53,7 +64,7 @@ pub(super) async fn agent_self(request: ConsulRequest) -> Response {
             "build": { "version": CONSUL_VERSION, "revision": REVISION },
             "consul": {
                 "server": "true", "known_datacenters": "1",
-                "leader": (status.leader == Some(status.node)).to_string(),
+                "leader": (leader == Some(status.node)).to_string(),
             },
             "raft": {
                 "state": first.to_uppercase() + rest, "term": status.term.to_string(),
@@ -83,19 +94,22 @@ pub(super) async fn host(request: ConsulRequest) -> Response {
 
 /// Handles `GET /v1/agent/members`, which lists the roost nodes as Consul servers.
 pub(super) async fn members(request: ConsulRequest) -> Response {
+    let unreachable = request.server.node.cluster().unreachable_members();
     let members = request.server.node.cluster().local_status().members.into_iter();
     let entries = members.map(|status| {
         let (address, port) =
             status.member.peer_addr.rsplit_once(':').unwrap_or((&status.member.peer_addr, "0"));
         let port = port.parse::<u16>().unwrap_or(0);
         let name = format!("roost-{}", status.member.node);
+        let has_failed = unreachable.contains(&status.member.node);
+        let state = if has_failed { MEMBER_FAILED } else { MEMBER_ALIVE };
 
         // The `consul` CLI recognizes servers by the `role` tag.
         let tags = json!({
             "role": "consul", "dc": request.datacenter, "id": node_id(&name), "build": CONSUL_VERSION, "vsn": "2",
             "segment": "",
         });
-        json!({ "Name": name, "Addr": address, "Port": port, "Tags": tags, "Status": 1 })
+        json!({ "Name": name, "Addr": address, "Port": port, "Tags": tags, "Status": state })
     });
 
     response::json(&entries.collect())

@@ -238,8 +238,11 @@ async fn serve_request(
     let fields = &read_parameters(server, &parts, body, &budget).await?;
 
     match (parts.method.as_str(), path) {
-        ("GET", "console/health/liveness" | "console/health/readiness")
-        | ("GET", "admin/core/state/liveness" | "admin/core/state/readiness") => {
+        // A node that waits for its cluster is alive, and restarting it would not help.
+        ("GET", "console/health/liveness" | "admin/core/state/liveness") => {
+            return Ok(ok_response(version));
+        }
+        ("GET", "console/health/readiness" | "admin/core/state/readiness") => {
             server.check_readiness()?;
             return Ok(ok_response(version));
         }

@@ -13,7 +13,7 @@ use roost_core::types::{AclId, MemberStatus, SessionId, map_of};
 
 use super::measures;
 use super::meters::{ConnectionStats, LatencySummary, MessageSizes, PacketCounts};
-use super::report::{self, DirSizes};
+use super::report::{self, DirSizes, NOT_SERVING};
 use super::{ConnectionsByOrigin, ZkServer};
 
 /// Produces a command's output for a client with the given identities.
@@ -90,20 +90,31 @@ pub(super) static COMMANDS: [Command; 23] = [
 pub(super) const MUTATING_COMMANDS: [&str; 4] =
     ["connection_stat_reset", "crst", "stat_reset", "srst"];
 
+/// The commands from which monitors conclude that a node is serving. They fail while it is not
+/// ready. The others keep working, because they help to diagnose an outage.
+const HEALTH_COMMANDS: [&str; 7] =
+    ["is_read_only", "leader", "monitor", "observers", "ruok", "server_stats", "stats"];
+
 /// Runs the command called `name`, which may be an alias, for a client with `authority`. An empty
-/// `name` lists all names. As in ZooKeeper, an unknown command gets a normal response with an
-/// `error` field.
+/// `name` lists all names. As in ZooKeeper, a command that fails gets a normal response with an
+/// `error` field, so a liveness probe that only checks the HTTP status still passes.
 pub(super) fn run_command(server: &ZkServer, name: &str, authority: &[AclId]) -> Value {
     if name.is_empty() {
         let names = COMMANDS.iter().flat_map(|(names, ..)| names.iter());
         return json!({ "commands": names.collect::<Vec<_>>() });
     }
 
-    let command = COMMANDS.iter().find(|(names, ..)| names.contains(&name));
-    let mut response =
-        command.map_or_else(|| json!({}), |(.., handler)| handler(server, authority));
-    response["command"] = json!(command.map_or(name, |(names, ..)| names[0]));
-    response["error"] = json!(command.is_none().then(|| format!("Unknown command: {name}")));
+    let Some((names, _, handler)) = COMMANDS.iter().find(|(names, ..)| names.contains(&name))
+    else {
+        return json!({ "command": name, "error": format!("Unknown command: {name}") });
+    };
+    if HEALTH_COMMANDS.contains(&names[0]) && server.node.check_ready().is_err() {
+        return json!({ "command": names[0], "error": NOT_SERVING });
+    }
+
+    let mut response = handler(server, authority);
+    response["command"] = json!(names[0]);
+    response["error"] = Value::Null;
     response
 }
 
@@ -259,14 +270,14 @@ fn monitor(server: &ZkServer, _: &[AclId]) -> Value {
     fields
 }
 
-/// Lists the non-voting members. As in ZooKeeper, only the leader reports them.
+/// Lists the non-voting members that are in sync. As in ZooKeeper, only the leader reports them.
 fn observers(server: &ZkServer, _: &[AclId]) -> Value {
     let status = server.node.cluster().local_status();
-    let is_leader = status.leader == Some(status.node);
+    let synced = server.node.synced_members().unwrap_or_default();
     let learners: Vec<Value> = status
         .members
         .iter()
-        .filter(|entry| is_leader && !entry.voter)
+        .filter(|entry| !entry.voter && synced.contains(&entry.member.node))
         .map(|entry| json!({ "sid": entry.member.node, "remote_socket_address": entry.member.peer_addr }))
         .collect();
     json!({ "synced_observers": learners.len(), "observers": learners })
@@ -302,7 +313,7 @@ fn zabstate(server: &ZkServer, _: &[AclId]) -> Value {
 
     json!({
         "myid": status.node,
-        "is_leader": status.leader == Some(status.node),
+        "is_leader": server.node.cluster().reachable_leader() == Some(status.node),
         "quorum_address": this_node.map(|entry| addresses(&entry.member.peer_addr)),
         "election_address": this_node.map(|entry| addresses(&entry.member.http_addr)),
         "client_address": this_node.and_then(|entry| entry.member.zk_addr.clone()).unwrap_or_default(),

@@ -178,24 +178,24 @@ fn cluster_gauges(server: &ZkServer) -> Vec<Gauge> {
         ("proposal_count", measures.proposals.count as f64),
     ];
 
-    // The remaining metrics exist only on the leader.
+    // The remaining metrics exist only on the leader, and only while it has a quorum.
     let Some((last, min, max)) = measures.leading_proposal_bytes() else { return gauges };
+    if server.node.cluster().is_isolated() {
+        return gauges;
+    }
 
-    // Counts the other voters, or the other non-voters, that are fewer than 1,000 log entries
-    // behind.
-    let caught_up = |voter| {
-        let members = status.members.iter();
-        let others = members.filter(|member| member.member.node != status.node);
-        others
-            .filter(|member| member.voter == voter && member.lag.is_some_and(|lag| lag < 1_000))
-            .count()
+    let synced = server.node.synced_members().unwrap_or_default();
+    let unreachable = server.node.cluster().unreachable_members();
+    let others = || status.members.iter().filter(|entry| entry.member.node != status.node);
+    let connected = others().filter(|entry| !unreachable.contains(&entry.member.node)).count();
+    let count_synced = |voter| {
+        others().filter(|entry| entry.voter == voter && synced.contains(&entry.member.node)).count()
     };
 
-    let others = status.members.len().saturating_sub(1);
     gauges.extend([
-        ("learners", others as f64),
-        ("synced_followers", caught_up(true) as f64),
-        ("synced_observers", caught_up(false) as f64),
+        ("learners", connected as f64),
+        ("synced_followers", count_synced(true) as f64),
+        ("synced_observers", count_synced(false) as f64),
         ("synced_non_voting_followers", 0.0),
         ("pending_syncs", measures.reads_waiting as f64),
         ("leader_uptime", measures.leading_ms.unwrap_or(0) as f64),

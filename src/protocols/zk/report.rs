@@ -22,6 +22,9 @@ use super::reconfig::CONFIG_PATH;
 pub(super) const VERSION: &str =
     concat!("3.9.3-roost-", env!("CARGO_PKG_VERSION"), ", built on 1970-01-01 00:00 UTC");
 
+/// What ZooKeeper reports in place of its state while it has no quorum, or is catching up.
+pub(super) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
+
 /// Formats a session ID as ZooKeeper does, without leading zeros.
 pub(super) fn format_session_id(session: SessionId) -> String {
     format!("0x{:x}", session.0)

@@ -5,6 +5,7 @@ use roost_core::types::AclId;
 
 use super::ZkServer;
 use super::admin::COMMANDS;
+use super::report::NOT_SERVING;
 
 /// A four-letter word that roost supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +72,7 @@ pub(super) fn run_word(server: &ZkServer, word: FourLetterWord, authority: &[Acl
     if !WORK_WITHOUT_LEADER.contains(&name) && server.node.check_ready().is_err() {
         return match name {
             "isro" => "null".to_owned(),
-            _ => "This ZooKeeper instance is not currently serving requests\n".to_owned(),
+            _ => format!("{NOT_SERVING}\n"),
         };
     }
 

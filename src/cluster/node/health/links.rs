@@ -3,6 +3,7 @@
 //! Heartbeats only show that the leader can reach this node. Writes, linearizable reads and session
 //! heartbeats travel on connections that this node opens, so it checks those itself.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 
 use bytes::Bytes;
@@ -50,6 +51,15 @@ impl NodeCluster<'_> {
     /// members that are down.
     pub fn broken_links(self) -> Vec<BrokenLink> {
         self.node.inner.peers.router.broken_links()
+    }
+
+    /// Returns the members that this node can reach neither directly nor over a detour. Unlike
+    /// [`unresponsive_members`](NodeCluster::unresponsive_members), this needs no leader.
+    pub fn unreachable_members(self) -> BTreeSet<NodeId> {
+        // A single late probe does not yet make a link broken.
+        let reached = self.node.inner.peers.router.round_trips_ms();
+        let broken = self.broken_links().into_iter().map(|link| link.to);
+        broken.filter(|member| !reached.contains_key(member)).collect()
     }
 }
 

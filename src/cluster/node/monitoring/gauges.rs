@@ -87,6 +87,7 @@ impl NodeMonitoring<'_> {
         let Inner { access, cluster, sessions, monitoring, .. } = &*self.node.inner;
         let tree = applier.root();
         let status = consensus.status();
+        let leader = self.node.cluster().reachable_leader();
         let now_ms = applier.clock.now_ms();
 
         let (watches, (channels, notices, delayed_channels), window_ms, events_per_s) = {
@@ -124,8 +125,8 @@ impl NodeMonitoring<'_> {
             ("roost_voters", status.members.iter().filter(|member| member.voter).count() as f64),
             ("roost_copies_refused", copies_refused as f64),
             ("roost_raft_term", status.term as f64),
-            ("roost_raft_is_leader", flag(status.leader == Some(self.node.id()))),
-            ("roost_raft_has_leader", flag(status.leader.is_some())),
+            ("roost_raft_is_leader", flag(leader == Some(self.node.id()))),
+            ("roost_raft_has_leader", flag(leader.is_some())),
             ("roost_state_age_seconds", age_s),
             ("roost_raft_last_log_index", status.last_log.unwrap_or(0) as f64),
             ("roost_raft_committed_index", status.committed.unwrap_or(0) as f64),
