@@ -232,7 +232,12 @@ final class Discovery {
 
         http("POST", "/v1/drain", null, drain);
         consumer.await("two");
+        owner.registerService(one);
+        String repeated = http("GET", "/v1/services/web?consistency=linearizable&namespace=" + suite.root, null, null);
+        Suite.that(repeated.contains("\"out_of_service\""), repeated);
+
         owner.unregisterService(one);
+        one = instance("one", 8001);
         owner.registerService(one);
         consumer.await("one", "two");
 

@@ -49,6 +49,10 @@ class Worker:
         self.client.delete(self.path)
         self.register()
 
+    def restart(self) -> None:
+        """Only the layouts with a start time register other data for a new process."""
+        self.data = self.data.replace(b'"registrationTimeUTC": 1', b'"registrationTimeUTC": 2')
+
     def drain(self, deadline_ms: int) -> None:
         request("/v1/drain", {"instance": self.path, "deadline_ms": deadline_ms, "wait": "none"})
 
@@ -86,6 +90,7 @@ class Drains(EnsembleTest):
         is_up = {}
         for layout, worker in self.drained_workers():
             self.assertFalse(worker.is_up(), layout)
+            worker.restart()
             worker.register_again()
             is_up[layout] = worker.is_up()
 
@@ -95,6 +100,7 @@ class Drains(EnsembleTest):
         for layout, worker in self.drained_workers():
             worker.client.delete(worker.path)
             reconnect(worker.client)
+            worker.restart()
             worker.register()
             self.assertTrue(worker.is_up(), layout)
 

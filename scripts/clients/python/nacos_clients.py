@@ -102,15 +102,37 @@ class Nacos(unittest.TestCase):
 
 
 class PersistentInstances(unittest.IsolatedAsyncioTestCase):
-    async def test_a_persistent_instance_in_a_namespace_is_unhealthy_once_its_port_is_closed(self) -> None:
+    async def connect(self, namespace: str) -> NacosNamingService:
         directory = self.enterContext(tempfile.TemporaryDirectory())
         builder = ClientConfigBuilder().server_address(",".join(ADDRESSES)).cache_dir(directory).log_dir(directory)
-        naming = await NacosNamingService.create_naming_service(builder.namespace_id("dev").build())
+        naming = await NacosNamingService.create_naming_service(builder.namespace_id(namespace).build())
         self.addAsyncCleanup(naming.shutdown)
+        return naming
+
+    async def test_a_persistent_instance_that_uses_udp_stays_healthy(self) -> None:
+        naming = await self.connect("public")
+
+        # Without `listen`, the TCP port of the same number stays reserved, and refuses connections.
+        reserved = self.enterContext(socket.socket())
+        reserved.bind(("127.0.0.1", 0))
+        instance = {"service_name": "syslog", "ip": "127.0.0.1", "port": reserved.getsockname()[1], "ephemeral": False}
+        await naming.register_instance(RegisterInstanceParam(**instance))
+        self.addAsyncCleanup(naming.deregister_instance, DeregisterInstanceParam(**instance))
+
+        def is_protected() -> bool:
+            listed = json.loads(ask(ADDRESSES[0], "/nacos/v1/ns/instance/list?serviceName=syslog")[1])
+            return listed["reachProtectionThreshold"] and listed["hosts"][0]["healthy"]
+
+        await asyncio.to_thread(wait_for, is_protected, "the instance is healthy although its probe has failed")
+
+    async def test_a_persistent_instance_in_a_namespace_is_unhealthy_once_its_port_is_closed(self) -> None:
+        naming = await self.connect("dev")
 
         server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
         instance = {"service_name": "db", "ip": "127.0.0.1", "port": server.getsockname()[1], "ephemeral": False}
-        await naming.register_instance(RegisterInstanceParam(**instance))
+
+        # A closed port counts only once a probe has found it open, which is when this instance becomes healthy.
+        await naming.register_instance(RegisterInstanceParam(**instance, healthy=False))
         self.addAsyncCleanup(naming.deregister_instance, DeregisterInstanceParam(**instance))
 
         health: list[bool] = []

@@ -20,6 +20,10 @@ pub(super) const CONSUL: &str = "consul.service";
 /// The znode name suffix of an instance that a Nacos client registered as persistent.
 pub const PERSISTENT: &str = "@persistent";
 
+/// How the output of such an instance's check ends if its port has accepted a connection, and now
+/// refuses them. A port that has always refused may use UDP, or be behind a firewall.
+pub const PORT_HAS_CLOSED: &str = ", although the port was open before";
+
 /// The session timeout of an instance without TTL checks, in ms.
 const NO_TTL_SESSION_TIMEOUT_MS: u32 = 30_000;
 

@@ -40,7 +40,7 @@ pub(crate) use described::describes_instance;
 pub use catalog_node::{CONSUL_NODE_KEY, CONSUL_NODES, CatalogNode};
 pub use checks::{
     CheckRequest, CheckResult, CheckStatus, CheckedService, HealthCheck, OUT_OF_SERVICE,
-    PERSISTENT, STARTING,
+    PERSISTENT, PORT_HAS_CLOSED, STARTING,
 };
 pub use claim::Claim;
 pub use curator::{NativePath, curator_data, native_list_path, payload_class, to_native_path};

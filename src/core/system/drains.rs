@@ -42,6 +42,11 @@ pub const RUN_ID_FIELD: &str = "roost_run_id";
 /// look like just another heartbeat, so its drain ends at the deadline.
 pub const BY_HEARTBEAT_FIELD: &str = "roost_by_heartbeat";
 
+/// The field that marks a Nacos provider that has registered as unhealthy, and has become healthy
+/// through a heartbeat. Only such a provider can mean a restart by registering as unhealthy. The
+/// record of its overdue drain has the field too.
+pub const WARMED_UP_FIELD: &str = "roost_warmed_up";
+
 /// Returns the run ID in the `data` of a registration.
 pub fn read_run_id(data: &[u8]) -> Option<String> {
     let json: serde_json::Value = serde_json::from_slice(data).ok()?;
@@ -82,7 +87,7 @@ const CLIENT_FIELD: &str = "client";
 pub struct DrainedClient {
     /// The session's connection when the drain started, or when its deadline passed.
     pub connection: Owner,
-    /// The fingerprint of a deleted registration that the client may restore after a reconnect.
+    /// The fingerprint of a deleted registration that the client may restore without a restart.
     pub removed: Option<u64>,
     /// Whether the client itself has deleted its registration during the drain.
     #[serde(default)]

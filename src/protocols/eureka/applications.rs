@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use roost_core::registry::{EUREKA, Health, Instance, LayoutKind, StatusSource};
+use roost_core::registry::{EUREKA, Health, Instance, LayoutKind, Protocol, StatusSource};
 use roost_core::types::{ZnodePath, Zxid, map_of, normalize_host};
 
 use super::instance::{EurekaMetadata, InstanceFacts, app_name, znode_name};
@@ -21,7 +21,7 @@ use super::members::{Key, Members};
 use super::page::{Action, EurekaInstance, ListedApplications};
 use super::recent_changes::{DeltaChange, DeltaChanges, DeltaKey};
 use super::request::Query;
-use crate::services::discovery::{DubboFilter, DubboPort};
+use crate::services::discovery::{DubboFilter, DubboPort, Standing};
 use crate::services::{Projection, Registered};
 
 /// The memory for one entry in an index of registrations, in bytes.
@@ -35,6 +35,7 @@ pub(super) struct EurekaRegistration {
     /// The host name that clients call, if the instance was registered through Eureka.
     host_name: Option<String>,
     dubbo_port: Option<DubboPort>,
+    standing: Standing,
     created: Zxid,
     id: String,
     instance: Arc<EurekaInstance>,
@@ -135,7 +136,7 @@ impl App {
         let hidden_before = self.dubbo_filter.hidden_ports();
         for address in &addresses {
             let members = self.by_address[address].values();
-            let ports = members.map(|member| (member.dubbo_port, member.host_name.is_some()));
+            let ports = members.map(|member| (member.dubbo_port, member.standing));
             self.dubbo_filter.set(address, ports);
         }
         addresses.extend(self.dubbo_filter.affected_since(hidden_before).cloned());
@@ -295,6 +296,7 @@ impl Projection for Applications {
             addresses,
             host_name: name,
             dubbo_port: registered.dubbo_port,
+            standing: Standing::of(registered, Protocol::Eureka),
             created: registered.stat.czxid,
             id,
             instance: shown,

@@ -3,6 +3,7 @@
 use axum::extract::Request;
 
 use roost_cluster::node::{Consistency, Node};
+use roost_core::policy::Kind;
 use roost_core::registry::{STATUS_DEFAULT, to_native_path};
 use roost_core::tree::Tree;
 use roost_core::types::{Code, Op, SessionId, ZnodePath, Zxid};
@@ -16,7 +17,7 @@ use super::limits::EUREKA_BODY_BYTES_MAX;
 use super::request::EurekaOperation;
 use super::{EurekaServer, increment};
 use crate::http_server::{BodyBudget, read_body};
-use crate::services::admin::instance_overrides;
+use crate::services::admin::{StatusChange, instance_overrides};
 use crate::services::registration::{provider_path, register_in_order, renew_drained, set_run_id};
 use crate::services::{self, Caller, ServiceError, write};
 
@@ -124,34 +125,46 @@ pub(super) async fn register(
         drop(server.catalogue.all(&caller.authority, "").await);
     }
 
+    let change = match registration.status.as_deref() {
+        _ if reports_unavailable(&fields) => StatusChange::Pause,
+        Some(STATUS_DEFAULT) => StatusChange::End,
+        _ => StatusChange::Resume,
+    };
     let path = register_in_order(&server.node, caller, registration, timeout_ms, is_newer).await?;
-    if reports_unavailable(&fields) {
-        end_up_override(&server.node, caller, &path, parse_last_dirty(&fields)).await?;
-    }
+    update_up_override(&server.node, caller, &path, change, parse_last_dirty(&fields)).await?;
 
     increment(&server.registrations);
     Ok(())
 }
 
-/// Ends the `UP` override that a Eureka client has set for an instance, because its registration
-/// with the timestamp `dirty` says that it cannot serve requests.
-async fn end_up_override(
+/// Applies `change` to the `UP` override that a Eureka client has set for an instance, after its
+/// registration with the timestamp `dirty`.
+///
+/// As in Eureka, the override gives way while the instance says that it cannot serve requests, and
+/// applies again if it returns to `OUT_OF_SERVICE`. An instance that recovers as `UP` no longer
+/// needs it.
+async fn update_up_override(
     node: &Node,
     caller: &Caller,
     path: &ZnodePath,
+    change: StatusChange,
     dirty: Option<u64>,
 ) -> Result<(), ServiceError> {
     // The override may have been set through another node.
-    let tree = node.read(Consistency::Linearizable, Zxid(0)).await?.tree;
-    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+    if change == StatusChange::Pause {
+        node.read(Consistency::Linearizable, Zxid(0)).await?;
+    }
 
-    // A registration that a newer one has overtaken changes nothing.
-    if data.and_then(stored_last_dirty) != Some(dirty) {
+    let tree = node.local();
+    if tree.policies().has_none(Kind::Overrides) {
         return Ok(());
     }
 
+    // A registration that a newer one has overtaken changes nothing.
+    let is_current = |data: &[u8]| stored_last_dirty(data) == Some(dirty);
+    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
     let overrides = instance_overrides(&tree, path, data);
-    overrides.end_status(node, caller, path, (STATUS_DEFAULT, OVERRIDE_REASON)).await
+    overrides.change_up_override(node, caller, path, (change, OVERRIDE_REASON), is_current).await
 }
 
 /// Returns the instance's session if the caller may renew it. This is the fast path that nearly all

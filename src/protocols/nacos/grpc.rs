@@ -339,7 +339,8 @@ impl NacosServer {
             registered = client.registered_in(&name).difference(&to_remove).cloned().collect();
         } else if action.ends_with("egisterInstance") {
             // The suffix matches both `registerInstance` and `batchRegisterInstance`.
-            let life = Liveness::Connection(client.timeout_ms);
+            let is_first = client.registered_in(&name).is_empty();
+            let life = Liveness::Connection { timeout_ms: client.timeout_ms, is_first };
             let instances = InstanceParams::number_batch(instances);
             let writes =
                 instances.into_iter().map(|instance| register(self, caller, &name, instance, life));

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use roost_core::api::Registration;
 use roost_core::registry::{
     CheckStatus, CheckedService, Health, HealthCheck, Instance, NACOS_CLUSTER, PERSISTENT,
-    WEIGHT_DEFAULT, addr, is_protocol_specific_key,
+    PORT_HAS_CLOSED, WEIGHT_DEFAULT, addr, is_protocol_specific_key,
 };
 use roost_core::types::{PathError, ZnodePath, bare_host, map_of};
 
@@ -30,8 +30,6 @@ const WEIGHT_MAX: f64 = 10_000.0;
 const CHECK_INTERVAL_MS: u64 = 5_000;
 /// The timeout of that check.
 const CHECK_TIMEOUT_MS: u64 = 3_000;
-/// How the ID of that check starts.
-const CHECK_ID_PREFIX: &str = "nacos:";
 /// The default time without a heartbeat after which an instance is unhealthy.
 const DEFAULT_BEAT_TIMEOUT_MS: u64 = 15_000;
 /// The default time without a heartbeat after which an instance is removed.
@@ -218,7 +216,7 @@ pub(super) struct BeatTimeouts {
 /// Builds the TCP check for a persistent instance.
 fn port_check(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
     let check = HealthCheck {
-        id: format!("{CHECK_ID_PREFIX}{ip}:{port}"),
+        id: format!("nacos:{ip}:{port}"),
         name: "Port of the instance".to_owned(),
         probe: Some(format!("tcp://{}", addr(ip, port))),
         interval_ms: CHECK_INTERVAL_MS,
@@ -233,12 +231,10 @@ fn port_check(ip: &str, port: u16, is_healthy: bool) -> CheckedService {
     CheckedService { id, node, checks: vec![check], ..CheckedService::default() }
 }
 
-/// Returns whether the [`port_check`] of a persistent instance has found its port closed. Only the
-/// check's output records why it has failed.
+/// Returns whether the [`port_check`] of a persistent instance has found that its port has closed.
+/// Only the check's output records why it has failed.
 fn is_port_closed(checked: &CheckedService) -> bool {
-    checked.checks.iter().any(|check| {
-        check.id.starts_with(CHECK_ID_PREFIX) && check.output.contains("Connection refused")
-    })
+    checked.checks.iter().any(|check| check.output.ends_with(PORT_HAS_CLOSED))
 }
 
 /// Reads a positive duration from the metadata key `preserved.<name>`, which is how Nacos lets an
@@ -305,7 +301,7 @@ impl NacosInstance {
             "metadata": Value::Object(map_of(metadata)),
         });
 
-        // A refusal shows that the host is reachable, so the list must not protect this instance.
+        // The registry can reach a port that has closed, so the list must not protect its instance.
         let is_ready = instance.status == "up";
         let is_dead =
             is_ready && health == Health::Unhealthy && checked.is_some_and(is_port_closed);

@@ -3,6 +3,7 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE, STARTING, STATUS_DEFAULT};
+use roost_core::system::{Drain, WARMED_UP_FIELD};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, Op, ZnodePath, Zxid};
 
@@ -10,15 +11,24 @@ use super::instance::{BeatTimeouts, InstanceParams, strip_ordinal};
 use super::name::ServiceName;
 use super::{NacosServer, increment};
 use crate::services::registration::{
-    drained_paths, mark_by_heartbeat, register_connected, renew_drained,
+    drained_paths, is_drained, mark_by_heartbeat, register_connected, renew_drained,
 };
 use crate::services::{self, Caller, ServiceError, write};
+
+/// The field that marks an instance that has registered as disabled, and that an update has
+/// enabled since.
+const ENABLED_FIELD: &str = "roost_enabled_by_update";
 
 /// How a client keeps its instance alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Liveness {
-    /// By staying connected. The instance outlives the connection by this many milliseconds.
-    Connection(u32),
+    /// By staying connected.
+    Connection {
+        /// How long the instance outlives the connection.
+        timeout_ms: u32,
+        /// Whether the connection has no instance in the service yet, as after a reconnect.
+        is_first: bool,
+    },
     /// By sending heartbeats.
     Heartbeats,
     /// By sending heartbeats, one of which has also registered the instance.
@@ -102,7 +112,13 @@ fn startup_op(tree: &Tree, path: &ZnodePath) -> Option<Op> {
     }
 
     registered["status"] = STATUS_DEFAULT.into();
+    registered[WARMED_UP_FIELD] = true.into();
     tree.update_registered_op(path, &registered)
+}
+
+/// Returns whether the registration or record at `path` is marked with `field`.
+fn has_mark(tree: &Tree, path: &ZnodePath, field: &str) -> bool {
+    tree.registered(path).is_some_and(|json| json[field] == true)
 }
 
 /// Records a heartbeat for an instance that a drain has removed, and returns whether there is one.
@@ -142,6 +158,31 @@ pub(super) async fn register(
         mark_by_heartbeat(&mut registration);
     }
 
+    let mut keeps_drain = is_ephemeral && matches!(liveness, Liveness::Connection { .. });
+    match (registration.status.as_deref(), liveness) {
+        // A client repeats its original registration when it reconnects, which must not undo an
+        // update.
+        (Some(OUT_OF_SERVICE), Liveness::Connection { is_first: true, .. })
+            if is_ephemeral && has_mark(&tree, &path, ENABLED_FIELD) =>
+        {
+            registration.status = Some(STATUS_DEFAULT.to_owned());
+            registration.more.insert(ENABLED_FIELD.to_owned(), true.into());
+        }
+
+        // A drained provider that registers as unhealthy is leaving, and stays drained. If it has
+        // also started that way, it may have restarted instead, so its drain ends at the deadline.
+        (Some(STARTING), Liveness::Heartbeats) if is_drained(&tree, &path) => {
+            if has_mark(&tree, &path, WARMED_UP_FIELD) {
+                registration.more.insert(WARMED_UP_FIELD.to_owned(), true.into());
+            }
+
+            // After the deadline, only the drain's record knows how the provider has started.
+            keeps_drain = tree.has(Feature::WarmUpsInDrains)
+                && !has_mark(&tree, &Drain::record_path(&path)?, WARMED_UP_FIELD);
+        }
+        _ => {}
+    }
+
     let timeout_ms = match liveness {
         // A persistent instance depends on its health check instead of its client. Registering it
         // again keeps the check's latest result.
@@ -154,7 +195,7 @@ pub(super) async fn register(
             checked.store(&mut registration.metadata);
             checked.timeout_ms()
         }
-        Liveness::Connection(timeout_ms) => timeout_ms,
+        Liveness::Connection { timeout_ms, .. } => timeout_ms,
         Liveness::Heartbeats | Liveness::OnlyHeartbeats
             if node.cluster().wait_for_feature(Feature::InstancesOutlivePrograms).await =>
         {
@@ -167,7 +208,7 @@ pub(super) async fn register(
         }
     };
 
-    let path = if is_ephemeral && matches!(liveness, Liveness::Connection(_)) {
+    let path = if keeps_drain {
         register_connected(node, caller, registration, timeout_ms).await?
     } else {
         services::register(node, caller, registration, timeout_ms).await?
@@ -177,8 +218,8 @@ pub(super) async fn register(
 }
 
 /// Applies an operator's update of an instance's weight, metadata or `enabled` flag, as sent by
-/// Spring's `serviceregistry` endpoint. Omitted values stay unchanged. The update is stored as an
-/// override of what the provider registers.
+/// Spring's `serviceregistry` endpoint. Omitted values stay unchanged. Except for `enabled=true`,
+/// the update is stored as an override of what the provider registers.
 pub(super) async fn update(
     node: &Node,
     caller: &Caller,
@@ -198,7 +239,7 @@ pub(super) async fn update(
     Ok(())
 }
 
-/// Enables or disables the instance at `path`, whatever its provider has registered.
+/// Enables or disables the instance at `path`. Only disabling creates an override.
 async fn set_enabled(
     node: &Node,
     caller: &Caller,
@@ -210,18 +251,30 @@ async fn set_enabled(
         return services::set_status(node, caller, path, Some(disabled)).await;
     }
 
-    let tree = node.local();
-    if tree.registered(path).is_none_or(|registered| registered["status"] != OUT_OF_SERVICE) {
-        return services::set_status(node, caller, path, None).await;
-    }
+    services::set_status(node, caller, path, None).await?;
 
-    // The provider has registered as disabled, so it takes an override to enable it. That must not
-    // outrank another one that the caller may not remove.
-    if tree.patched(path).shown.get("/status").is_none_or(|status| *status != STATUS_DEFAULT) {
-        services::set_status(node, caller, path, None).await?;
-    }
-    let enabled = (STATUS_DEFAULT, "enabled by a client of Nacos");
-    services::set_status(node, caller, path, Some(enabled)).await
+    // An instance that has registered as disabled is enabled in its own registration. An override
+    // would outrank both what the provider registers later and the overrides of its service.
+    let tree = node.local();
+    let Some(session) = enabling_op(&tree, path).and(tree.own_session(path.as_str())) else {
+        return Ok(());
+    };
+
+    // Writing in the instance's session keeps the op away from a successor at the same path.
+    let owner = Caller { session, ..caller.on_behalf() };
+    let plan = |tree: &Tree| {
+        let is_same = tree.own_session(path.as_str()) == Some(session);
+        Ok(vec![enabling_op(tree, path).filter(|_| is_same).unwrap_or(Op::NOOP)])
+    };
+    write::change(node, &owner, plan).await.map(drop)
+}
+
+/// Returns the op that marks the instance at `path` as up, if it has registered as disabled.
+fn enabling_op(tree: &Tree, path: &ZnodePath) -> Option<Op> {
+    let mut registered = tree.registered(path).filter(|json| json["status"] == OUT_OF_SERVICE)?;
+    registered["status"] = STATUS_DEFAULT.into();
+    registered[ENABLED_FIELD] = true.into();
+    tree.update_registered_op(path, &registered)
 }
 
 #[cfg(test)]

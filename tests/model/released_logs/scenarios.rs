@@ -964,7 +964,10 @@ fn restarts_in_sessions(log: &mut Generator) {
 
             if deregisters && !is_overdue {
                 let is_drained = log.tree.get(record.as_str()).is_some();
-                assert_eq!(is_drained, reconnects && !restarts, "{}: {case}", first.path);
+                let has_start_time = first.path.as_str().starts_with("/services/app/");
+                let is_recognized =
+                    reconnects || has_start_time && log.tree.has(Feature::RepeatedRegistrations);
+                assert_eq!(is_drained, is_recognized && !restarts, "{}: {case}", first.path);
             }
             log.act_as_leader();
             log.close(session);

@@ -5,6 +5,10 @@
 //! therefore continues only if the session has moved to another connection, and then registers the
 //! same instance that it has deleted. Any other registration ends it.
 //!
+//! Curator's service discovery also sends those requests for each call of `registerService`, which
+//! some providers repeat on a timer. Its instances have a start time, so they need no reconnect to
+//! show that they are the same.
+//!
 //! If somebody else has deleted the znode, such as an operator, the drain always continues. Recipes
 //! such as `PersistentNode` restore their znode, and nothing has restarted.
 
@@ -26,7 +30,8 @@ pub fn drained_client(tree: &Tree, path: &ZnodePath) -> Option<DrainedClient> {
 
     let restored = tree.registered_for_editing(path).filter(|_| !tree.keeps_own_data(path));
     let own_data = restored.map(|json| json.to_data());
-    let removed = fingerprint(own_data.as_deref().or(znode.bytes()));
+    let data = own_data.as_deref().or(znode.bytes());
+    let removed = tree.run_fingerprint(data).unwrap_or_else(|| fingerprint(data));
     Some(DrainedClient { connection, removed: Some(removed), has_deregistered: false })
 }
 
@@ -39,6 +44,18 @@ fn fingerprint(data: Option<&[u8]>) -> u64 {
 }
 
 impl Tree {
+    /// Like [`fingerprint`], but only for `data` that differs after a restart, because it has a
+    /// start time. Clients in other languages often write 0 there.
+    fn run_fingerprint(&self, data: Option<&[u8]>) -> Option<u64> {
+        let data = data.filter(|_| self.has(Feature::RepeatedRegistrations))?;
+        let json = serde_json::from_slice::<Value>(data).ok()?;
+        let started_ms = json[CURATOR_START_FIELD].as_u64().filter(|ms| *ms > 0)?;
+
+        let address = json["address"].as_str().unwrap_or_default();
+        let port = json["port"].as_u64().unwrap_or_default();
+        Some(xxh3_64(format!("{started_ms} {address} {port}").as_bytes()))
+    }
+
     /// Remembers the registration at `path`, which the session `by` is about to delete, if it is
     /// drained and its client may be registering again.
     pub(in crate::tree) fn record_drained_deletion(&mut self, path: &ZnodePath, by: SessionId) {
@@ -50,7 +67,10 @@ impl Tree {
         let Some((record, _, drained)) = self.drain_of_client(path, owner) else { return };
         let Some(current) = drained_client(self, path) else { return };
 
-        let removed = current.removed.filter(|_| current.connection != drained.connection);
+        let own_data = self.get(path.as_str()).and_then(|znode| znode.bytes());
+        let may_restore =
+            current.connection != drained.connection || self.run_fingerprint(own_data).is_some();
+        let removed = current.removed.filter(|_| may_restore);
         let has_deregistered = drained.has_deregistered || owner == Some(by);
         let updated = DrainedClient { removed, has_deregistered, ..drained };
         if updated == drained {
@@ -84,6 +104,10 @@ impl Tree {
         // Right after the deadline, recipes such as `PersistentNode` restore the removed znode.
         let record_data = self.get(record.as_str()).and_then(|znode| znode.bytes());
         if drain.is_overdue && !record_data.is_some_and(Drain::is_lasting) {
+            return;
+        }
+
+        if drained.removed.is_some() && drained.removed == self.run_fingerprint(data) {
             return;
         }
 

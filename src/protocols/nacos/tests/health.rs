@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,8 +12,12 @@ use roost_net::probe::{ProbeOutcome, ProbeTarget, Probed, Prober};
 
 use super::*;
 
-/// A prober that may connect only to 10.0.0.7, where port 80 is closed and all others time out.
-struct FailingProber;
+/// A prober that may connect only to 10.0.0.7. There, port 80 is open until the server is killed,
+/// port 53 is always closed, and all others time out.
+#[derive(Default)]
+struct FailingProber {
+    is_killed: AtomicBool,
+}
 
 impl Prober for FailingProber {
     fn allows(&self, ip: IpAddr) -> bool {
@@ -21,7 +26,8 @@ impl Prober for FailingProber {
 
     fn probe(&self, target: ProbeTarget) -> BoxFuture<'static, Probed> {
         let probed = match target.at.port() {
-            80 => (ProbeOutcome::Refuses, io::Error::from(Errno::ECONNREFUSED).to_string()),
+            80 if !self.is_killed.load(Ordering::Relaxed) => (ProbeOutcome::Answers, String::new()),
+            53 | 80 => (ProbeOutcome::Refuses, io::Error::from(Errno::ECONNREFUSED).to_string()),
             _ => (ProbeOutcome::Silent, "no answer".to_owned()),
         };
         std::future::ready(probed).boxed()
@@ -49,11 +55,13 @@ const BEAT: &str = "PUT /nacos/v1/ns/instance/beat";
 
 #[tokio::test]
 async fn persistent_instances_are_checked_in_every_namespace() {
-    let node = Node::with_prober(Tree::new(), Some(Arc::new(FailingProber))).await;
+    let prober = Arc::new(FailingProber::default());
+    let node = Node::with_prober(Tree::new(), Some(prober.clone())).await;
     let fixture = NacosFixture::from_node(node);
     let cases = [
         ("public", "10.0.0.7", "80", false),
         ("closed", "10.0.0.7", "80", false),
+        ("udp", "10.0.0.7", "53", true),
         ("unreachable", "10.0.0.7", "81", true),
         ("forbidden", "10.0.0.8", "80", true),
     ];
@@ -64,8 +72,10 @@ async fn persistent_instances_are_checked_in_every_namespace() {
         fixture.send_for_shop(REGISTER, &fields).await;
     }
     fixture.node.advance_time(20_000).await;
+    prober.is_killed.store(true, Ordering::Relaxed);
+    fixture.node.advance_time(20_000).await;
 
-    assert_eq!(fixture.node.local().unhealthy().count(), 3);
+    assert_eq!(fixture.node.local().unhealthy().count(), 4);
     for (namespace, _, _, is_healthy) in cases {
         let listed = fixture.listed_health(&[("namespaceId", namespace)]).await;
         assert_eq!(listed, [is_healthy], "{namespace}");
@@ -102,10 +112,10 @@ async fn instance_that_registers_as_disabled_is_enabled_only_by_an_update() {
     {
         fixture.send_for_shop(UPDATE, &[("enabled", enabled)]).await;
         assert_eq!(fixture.listed_health(&[]).await, expected);
-
-        // A client repeats its registration when it reconnects.
-        fixture.send_for_shop(REGISTER, &[("enabled", "false")]).await;
-        assert_eq!(fixture.listed_health(&[]).await, expected);
     }
+
+    // The update has left no override, so the provider can disable itself again.
+    fixture.send_for_shop(REGISTER, &[("enabled", "false")]).await;
+    assert!(fixture.listed_health(&[]).await.is_empty());
     fixture.node.stop().await;
 }

@@ -273,6 +273,13 @@ async fn client_authenticates_once_or_sends_its_password_each_time() {
     let listing = [&SHOP[..1], &login].concat();
     let listed = fixture.request("GET /nacos/v1/ns/instance/list", &listing).await.json();
     assert_eq!(listed["hosts"][0]["weight"], 1.0, "{listed}");
+
+    // A provider may enable its own registration, as it could by registering again.
+    let enabling = [&SHOP[..], &login, &[("enabled", "true"), ("weight", "5")]].concat();
+    assert_eq!(fixture.request("POST /nacos/v1/ns/instance", &disabling).await.status, 200);
+    assert_eq!(fixture.request("PUT /nacos/v1/ns/instance", &enabling).await.status, 200);
+    let listed = fixture.request("GET /nacos/v1/ns/instance/list", &listing).await.json();
+    assert_eq!(listed["hosts"][0]["weight"], 5.0, "{listed}");
     fixture.node.stop().await;
 }
 

@@ -43,7 +43,9 @@ pub(crate) use frameworks::is_dubbo_provider;
 pub(crate) use harm::{Impact, may_know_all_services, registrations_via_node, visible_impact};
 pub(crate) use hidden::{is_hidden, is_placeholder, placeholder};
 pub(crate) use listed::{find_instance, list_patterns};
-pub(crate) use overrides::{has_override_reason, instance_overrides, set_status, set_values};
+pub(crate) use overrides::{
+    StatusChange, has_override_reason, instance_overrides, set_status, set_values,
+};
 pub(crate) use simulation::{Simulation, deletion_impact};
 pub(crate) use undo::{
     Overwrites, RestoreRequest, count_restorable, deleted_znode_role, item_path, may_read_edit,

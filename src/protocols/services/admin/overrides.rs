@@ -23,8 +23,8 @@ use roost_core::checkup::{format_command, shell_word};
 use roost_core::identity::client_display_name;
 use roost_core::policy::{self, Kind, Mode, Overrides, Policy, PolicySpec, Target, VALUES_SUFFIX};
 use roost_core::registry::{
-    CheckedService, Instance, LayoutKind, Protocol, WEIGHT_DEFAULT, is_protocol_specific_key,
-    native_list_path, parse_instance,
+    CheckedService, Instance, LayoutKind, Protocol, STATUS_DEFAULT, WEIGHT_DEFAULT,
+    is_protocol_specific_key, native_list_path, parse_instance,
 };
 use roost_core::system::{Patched, pointer_to};
 use roost_core::tree::{Lifetime, Tree, permits};
@@ -42,6 +42,8 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a weight and metadata override outlives a deregistered instance, in ms, in case it
 /// comes back. Nacos does the same.
 const VALUES_RETENTION_MS: u64 = 60_000;
+/// What is appended to the reason of a [paused](StatusChange::Pause) override.
+const PAUSED_SUFFIX: &str = ", and paused while the instance is down";
 
 /// The name and target of an override for a single instance.
 struct Scope {
@@ -183,8 +185,15 @@ pub(crate) fn has_override_reason(tree: &Tree, name: &str, reason: &str) -> bool
 
 async fn clear_status(node: &Node, caller: &Caller, path: &ZnodePath) -> Result<(), ServiceError> {
     let tree = node.local();
-    let names = status_overrides(&tree, path)?;
+    let mut names = status_overrides(&tree, path)?;
     let own_name = Scope::for_instance(node, &tree, path).name;
+
+    // A paused override has no effect now, but would come back.
+    let own = tree.policies().get(Kind::Overrides, &own_name);
+    if own.is_some_and(|policy| policy.mode == Mode::Off && policy.reason.ends_with(PAUSED_SUFFIX))
+    {
+        names.push(own_name.clone());
+    }
 
     // The registry deletes the override that this module created. Deleting any other requires the
     // caller's own permissions.
@@ -278,34 +287,82 @@ pub(crate) fn instance_overrides(
     InstanceOverrides(scopes.flatten().filter(|scope| scope.is_used(tree)).collect())
 }
 
+/// What an instance's own report does to the override that has set its status to `up`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StatusChange {
+    /// Turns the override off.
+    Pause,
+    /// Turns a paused override on again.
+    Resume,
+    /// Deletes a paused override.
+    End,
+}
+
+impl StatusChange {
+    /// Returns the op that makes this change to the override `name`, if that sets the status to
+    /// `up` for `reason`.
+    fn op(self, tree: &Tree, name: &str, reason: &str) -> Option<Op> {
+        let policy = tree.policies().get(Kind::Overrides, name)?;
+        let PolicySpec::Overrides(terms) = &policy.terms else { return None };
+        let paused_reason = format!("{reason}{PAUSED_SUFFIX}");
+        let expected = if self == StatusChange::Pause { reason } else { &paused_reason };
+        if policy.reason != expected || terms.status.as_deref() != Some(STATUS_DEFAULT) {
+            return None;
+        }
+
+        // The version protects another status that is set in the meantime.
+        let path = override_path(name).ok()?;
+        let znode = tree.get(path.as_str())?;
+        let version = Some(znode.stat().version);
+        let (mode, reason) = match self {
+            StatusChange::Pause => (Mode::Off, &*paused_reason),
+            StatusChange::Resume => (Mode::Enforce, reason),
+            StatusChange::End => return Some(Op::Delete { path, version }),
+        };
+
+        let mut fields: Map<String, Value> = serde_json::from_slice(znode.bytes()?).ok()?;
+        fields.insert("mode".to_owned(), mode.name().into());
+        fields.insert("reason".to_owned(), reason.into());
+        let data = Some(Data::new(Value::Object(fields).to_string().as_bytes()));
+        Some(Op::SetData { path, data, version })
+    }
+}
+
 impl InstanceOverrides {
-    /// Deletes the status override of the instance at `path`, but only if it has this status and
-    /// reason. The caller needs no permission on overrides. Returns once the change is visible.
-    pub(crate) async fn end_status(
+    /// Applies `change` to the override that has set the instance at `path` to `up` for `reason`,
+    /// provided that the instance's data `is_current`. The caller needs no permission on overrides.
+    /// Returns once the change is visible.
+    pub(crate) async fn change_up_override(
         self,
         node: &Node,
         caller: &Caller,
         path: &ZnodePath,
-        (status, reason): (&str, &str),
+        (change, reason): (StatusChange, &str),
+        is_current: impl Fn(&[u8]) -> bool,
     ) -> Result<(), ServiceError> {
         for Scope { name, .. } in self.0 {
-            let target = override_path(&name)?;
-            let delete_op = |tree: &Tree| {
-                let policy = tree.policies().get(Kind::Overrides, &name)?;
-                let PolicySpec::Overrides(terms) = &policy.terms else { return None };
-                let is_match = policy.reason == reason && terms.status.as_deref() == Some(status);
+            let ops = |tree: &Tree| {
+                let op = change.op(tree, &name, reason)?;
+                let znode = tree.get(path.as_str())?;
 
-                // The version protects another status that is set in the meantime.
-                let version = Some(tree.get(target.as_str())?.stat().version);
-                is_match.then(|| Op::Delete { path: target.clone(), version })
+                // A resumed override would outrank one that has taken the instance out since.
+                let is_blocked = change == StatusChange::Resume
+                    && !status_overrides(tree, path).is_ok_and(|others| others.is_empty());
+                let check = Op::Check { path: path.clone(), version: Some(znode.stat().version) };
+                (!is_blocked && is_current(znode.bytes()?)).then(|| vec![check, op])
             };
-            if delete_op(&node.local()).is_none() {
+            if ops(&node.local()).is_none() {
                 continue;
             }
 
-            let plan = |tree: &Tree| Ok(vec![delete_op(tree).unwrap_or(Op::NOOP)]);
+            let plan = |tree: &Tree| Ok(ops(tree).unwrap_or_else(|| vec![Op::NOOP]));
             write::change(node, &caller.on_behalf(), plan).await?;
-            wait_for_patch(node, path, |patched| patched.by.get("/status") != Some(&name)).await;
+
+            let is_done = |patched: &Patched| match change {
+                StatusChange::Resume => patched.by.contains_key("/status"),
+                StatusChange::Pause | StatusChange::End => patched.by.get("/status") != Some(&name),
+            };
+            wait_for_patch(node, path, is_done).await;
         }
         Ok(())
     }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roost_core::registry::Protocol;
 use roost_core::types::ZnodePath;
 
-use super::dubbo_filter::DubboFilter;
+use super::dubbo_filter::{DubboFilter, Standing};
 use super::instances::{Address, Registered};
 use super::labels::LabelBudget;
 use super::view::ServiceView;
@@ -77,7 +77,7 @@ impl RegisteredAddresses {
                 }
 
                 let entries = group.iter().filter_map(|path| loaded.get(path));
-                let ports = entries.map(|entry| (entry.dubbo_port, entry.protocol() == protocol));
+                let ports = entries.map(|entry| (entry.dubbo_port, Standing::of(entry, protocol)));
                 self.dubbo_filter.set(address, ports);
             }
             changed.extend(self.dubbo_filter.affected_since(hidden_before).cloned());

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use roost_core::registry::Instance;
+use roost_core::registry::{Health, Instance, Protocol};
 
-use super::instances::Address;
+use super::instances::{Address, Registered};
 use super::selection::is_dubbo_application;
 use crate::services::admin::is_dubbo_provider;
 
@@ -47,16 +47,47 @@ impl DubboPort {
     }
 }
 
+/// What a registration is to the clients of one registry. If several apply to an address, the
+/// greatest one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Standing {
+    /// It was made through another registry.
+    Foreign,
+    /// It was made through the clients' registry, but they would not call it.
+    Idle,
+    /// It was made through the clients' registry, and gets their traffic.
+    Serving,
+}
+
+impl Standing {
+    /// Returns what `entry` is to the clients of `protocol`.
+    pub(crate) fn of(entry: &Registered<'_>, protocol: Protocol) -> Standing {
+        if entry.protocol() != protocol {
+            return Standing::Foreign;
+        }
+
+        // Nacos clients find the providers of other registries in the default group.
+        let is_in_same_list = protocol != Protocol::Nacos || entry.instance.group.is_none();
+        let is_serving = is_in_same_list
+            && entry.instance.wants_traffic()
+            && entry.reported_health() < Health::Unhealthy;
+        if is_serving { Standing::Serving } else { Standing::Idle }
+    }
+}
+
 /// Decides which addresses of one service are hidden from the clients of one registry.
 ///
-/// An address that was registered through the clients' own registry is never hidden. Statuses do
-/// not matter, because a Dubbo port is no substitute for an instance that is out of service.
+/// An address that was registered through the clients' own registry is never hidden. A binary port
+/// is no substitute for an instance that is out of service, so any instance hides it. Clients may
+/// be calling an interoperable port, so only an instance that can take their calls hides that.
 #[derive(Default)]
 pub(crate) struct DubboFilter {
     binary: BTreeSet<Address>,
     interoperable: BTreeSet<Address>,
     /// The addresses that are not Dubbo's, and were registered through the clients' registry.
     own: BTreeSet<Address>,
+    /// The addresses in `own` that get traffic.
+    serving: BTreeSet<Address>,
     /// The remaining addresses that are not Dubbo's, by port.
     foreign: BTreeSet<(u16, String)>,
     /// The addresses in `binary`, by port.
@@ -65,7 +96,7 @@ pub(crate) struct DubboFilter {
     /// Dubbo providers is probably one more of them, which `roost run` or a mirror has listed
     /// before Dubbo has registered it.
     foreign_ports: BTreeSet<u16>,
-    /// The hosts that are in both `interoperable` and `own`. One such host shows that the
+    /// The hosts that are in both `interoperable` and `serving`. One such host shows that the
     /// application has separate ports, even while another host has only registered one of them.
     shared_hosts: BTreeSet<String>,
 }
@@ -78,32 +109,36 @@ pub(crate) struct HiddenPorts {
 }
 
 impl DubboFilter {
-    /// Replaces the registrations at `address`. Each is given as what it declares, and whether it
-    /// was made through the clients' registry.
+    /// Replaces the registrations at `address`. Each is given as what it declares, and what it is
+    /// to the clients.
     pub(crate) fn set(
         &mut self,
         address: &Address,
-        registrations: impl Iterator<Item = (Option<DubboPort>, bool)>,
+        registrations: impl Iterator<Item = (Option<DubboPort>, Standing)>,
     ) {
         let (host, port) = address;
         let by_port = (*port, host.clone());
-        for set in [&mut self.binary, &mut self.interoperable, &mut self.own] {
+        for set in [&mut self.binary, &mut self.interoperable, &mut self.own, &mut self.serving] {
             set.remove(address);
         }
         self.foreign.remove(&by_port);
         self.binary_by_port.remove(&by_port);
 
-        let combined = registrations.reduce(|(declared, is_own), (other, is_other_own)| {
-            (declared.max(other), is_own || is_other_own)
+        let combined = registrations.reduce(|(declared, standing), (other, other_standing)| {
+            (declared.max(other), standing.max(other_standing))
         });
         match combined.filter(|_| *port != 0) {
-            Some((None, true)) => self.own.insert(address.clone()),
-            Some((None, false)) => self.foreign.insert(by_port),
-            Some((Some(DubboPort::Binary), false)) => {
+            Some((None, Standing::Serving)) => {
+                self.serving.insert(address.clone());
+                self.own.insert(address.clone())
+            }
+            Some((None, Standing::Idle)) => self.own.insert(address.clone()),
+            Some((None, Standing::Foreign)) => self.foreign.insert(by_port),
+            Some((Some(DubboPort::Binary), Standing::Foreign)) => {
                 self.binary_by_port.insert(by_port);
                 self.binary.insert(address.clone())
             }
-            Some((Some(DubboPort::Interoperable), false)) => {
+            Some((Some(DubboPort::Interoperable), Standing::Foreign)) => {
                 self.interoperable.insert(address.clone())
             }
             _ => false,
@@ -115,7 +150,7 @@ impl DubboFilter {
             self.foreign_ports.remove(port);
         }
 
-        if has_host(&self.interoperable, host) && has_host(&self.own, host) {
+        if has_host(&self.interoperable, host) && has_host(&self.serving, host) {
             self.shared_hosts.insert(host.clone());
         } else {
             self.shared_hosts.remove(host);

@@ -38,7 +38,7 @@ pub(crate) mod view;
 
 pub(crate) use addresses::RegisteredAddresses;
 pub(crate) use catalogue::{Catalogue, retain_index};
-pub(crate) use dubbo_filter::{DubboFilter, DubboPort};
+pub(crate) use dubbo_filter::{DubboFilter, DubboPort, Standing};
 pub(crate) use index::{IndexedService, ServiceIndex};
 pub(crate) use instances::Registered;
 pub(crate) use labels::{LabelBudget, PackedLabels};

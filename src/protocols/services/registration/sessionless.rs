@@ -12,7 +12,7 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::registry::{
-    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, PERSISTENT, Protocol, STARTING,
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, PERSISTENT, Protocol,
     STATUS_DEFAULT,
 };
 use roost_core::tree::Tree;
@@ -185,13 +185,11 @@ async fn validate(
     let protocol = Protocol::detect(id, &registration.metadata);
 
     // Consul clients repeat their registrations routinely, and a Eureka client that is shutting
-    // down registers once more to report that. A Nacos client can be starting until its first
-    // heartbeat.
-    let status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
+    // down registers once more to report that. So can a Nacos client.
     let may_be_restart = !is_connected
         && matches!(protocol, Protocol::Eureka | Protocol::Nacos)
         && !id.ends_with(PERSISTENT)
-        && (status == STATUS_DEFAULT || protocol == Protocol::Nacos && status == STARTING);
+        && registration.status.as_deref().is_none_or(|status| status == STATUS_DEFAULT);
 
     let checked = CheckedService::from_metadata(&registration.metadata);
     if let Some(checked) = &checked {

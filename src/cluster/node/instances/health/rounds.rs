@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use roost_core::limits::{INSTANCES_PROBED_AT_ONCE_MAX, is_within_share};
 use roost_core::policy::ContinuousProbe;
-use roost_core::registry::CheckResult;
+use roost_core::registry::{CheckResult, PERSISTENT, PORT_HAS_CLOSED};
 use roost_core::types::{ZnodePath, Zxid, hash};
 use roost_net::probe::ProbeTarget;
 
@@ -67,6 +67,16 @@ struct ProbeState {
     streak_is_success: bool,
     /// When a result was last returned for recording.
     reported_at: MonotonicTime,
+
+    /// The time between the first two probes, if it is not the interval.
+    first_pause_ms: Option<u64>,
+    /// Whether the subject is known to have passed a probe.
+    has_passed: bool,
+}
+
+/// Returns whether `subject` is the check of a persistent Nacos instance's port.
+fn is_port_check((path, check): &Subject) -> bool {
+    check.is_some() && path.name().ends_with(PERSISTENT)
 }
 
 impl ProbeSchedule {
@@ -89,7 +99,12 @@ impl ProbeSchedule {
 
         for (subject, config) in wanted {
             if !self.subjects.contains_key(&subject) {
-                let due = now + hash(&subject) % config.rounds.interval_ms;
+                // A closed port only counts once it has been seen open, so look at it right away,
+                // and offset the second probe instead.
+                let offset_ms = hash(&subject) % config.rounds.interval_ms;
+                let first_pause_ms = is_port_check(&subject).then_some(offset_ms);
+                let due = if first_pause_ms.is_some() { now } else { now + offset_ms };
+
                 self.queue.insert((due, subject.clone()));
                 let state = ProbeState {
                     config,
@@ -98,6 +113,8 @@ impl ProbeSchedule {
                     streak: 0,
                     streak_is_success: false,
                     reported_at: MonotonicTime::ZERO,
+                    first_pause_ms,
+                    has_passed: false,
                 };
                 self.subjects.insert(subject, state);
             }
@@ -156,15 +173,28 @@ impl ProbeSchedule {
             self.subjects.get_mut(&subject).filter(|state| state.in_flight == Some(number))?;
         let ContinuousProbe { interval_ms, rise, fall } = state.config.rounds;
         state.in_flight = None;
-        state.due = (state.due + interval_ms).max(now);
+        state.due = (state.due + state.first_pause_ms.take().unwrap_or(interval_ms)).max(now);
         self.queue.insert((state.due, subject.clone()));
 
         // An inconclusive probe neither extends nor ends the streak.
-        let outcome = outcome?;
+        let mut outcome = outcome?;
+        let previous = recorded(&subject, state.config.czxid);
+
+        // As with liveness probes, a refusal shows a death only to a node that has connected
+        // before. A new leader keeps the finding of its predecessor.
+        state.has_passed |= outcome.is_ok()
+            || matches!(&previous, Some(Err(message)) if message.ends_with(PORT_HAS_CLOSED));
+        if let Err(message) = &mut outcome
+            && state.has_passed
+            && is_port_check(&subject)
+            && message.contains("Connection refused")
+        {
+            message.push_str(PORT_HAS_CLOSED);
+        }
 
         // An outcome that differs only in its message counts as recorded until `MESSAGE_UPDATE_MS`
         // after the last report.
-        let is_recorded = match (recorded(&subject, state.config.czxid), &outcome) {
+        let is_recorded = match (previous, &outcome) {
             (Some(Err(previous)), Err(message)) | (Some(Ok(Some(previous))), Ok(Some(message))) => {
                 previous == *message || now < state.reported_at + MESSAGE_UPDATE_MS
             }

@@ -23,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use roost_core::access::Right;
 use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
-use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol};
+use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol, STARTING};
 use roost_core::system::{
-    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, read_run_id,
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, WARMED_UP_FIELD, read_run_id,
 };
 use roost_core::tree::{Guard, Tree, Znode, drained_client};
 use roost_core::types::{
@@ -404,6 +404,9 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
                 }
                 OverdueLifetime::Registration => (overdue.to_data(), CreateMode::Persistent),
                 OverdueLifetime::Session => (overdue.to_lasting_data(), CreateMode::Persistent),
+                OverdueLifetime::WarmedUpSession => {
+                    (warmed_up_data(&overdue), CreateMode::Persistent)
+                }
                 OverdueLifetime::Run(run) => (run.to_data(&overdue), CreateMode::Persistent),
             };
             ops.extend(tree.replace_ops(record, Data::new(&data), mode));
@@ -411,6 +414,14 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
         None => ops.push(Op::Delete { path: record.clone(), version: None }),
     }
     Op::Multi(ops)
+}
+
+/// Encodes the record of an `overdue` drain for [`OverdueLifetime::WarmedUpSession`].
+fn warmed_up_data(overdue: &Drain) -> Vec<u8> {
+    let mut fields: serde_json::Map<_, _> =
+        serde_json::from_slice(&overdue.to_lasting_data()).unwrap_or_default();
+    fields.insert(WARMED_UP_FIELD.to_owned(), true.into());
+    serde_json::Value::Object(fields).to_string().into_bytes()
 }
 
 /// How long the record of a drain outlives its deadline.
@@ -425,6 +436,8 @@ enum OverdueLifetime {
     Registration,
     /// For as long as the session, which belongs to a single run of the process.
     Session,
+    /// The same, for a Nacos provider with [`WARMED_UP_FIELD`].
+    WarmedUpSession,
     /// Until another run registers, or this one has been without a session for a long time.
     Run(DrainedRun),
 }
@@ -477,7 +490,15 @@ fn overdue_lifetime(
     let instance = instance?;
     let is_lasting = match Protocol::detect(path.name(), &instance.metadata) {
         Protocol::Nacos if path.name().ends_with(PERSISTENT) => false,
-        Protocol::Nacos => tree.registered(path)?.get(BY_HEARTBEAT_FIELD).is_none(),
+        Protocol::Nacos => {
+            let registered = tree.registered(path)?;
+            if registered.get(WARMED_UP_FIELD).is_some() {
+                // A provider that is warming up again has probably restarted during the drain.
+                let is_same_run = registered["status"] != STARTING;
+                return is_same_run.then_some(OverdueLifetime::WarmedUpSession);
+            }
+            registered.get(BY_HEARTBEAT_FIELD).is_none()
+        }
         Protocol::Eureka => true,
         // A new registration is an explicit request, and it ends the drain.
         Protocol::Roost | Protocol::Consul => false,

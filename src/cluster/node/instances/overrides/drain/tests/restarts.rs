@@ -82,19 +82,56 @@ fn is_drained_after(level: FeatureLevel, (at, template): (&str, &str), steps: &s
 fn a_restart_in_the_same_session_ends_the_drain() {
     for layout in LAYOUTS {
         for steps in [
-            "delete create",
-            "delete create deadline hour",
-            "delete create reconnect deadline",
-            "delete reconnect create deadline",
+            "delete create-other",
+            "delete create-other deadline hour",
             "reconnect delete create-other deadline",
             "reconnect delete create delete create-other deadline",
             "reconnect delete create-elsewhere deadline",
-            "deadline hour create",
+            "deadline hour create-other",
             "deadline hour reconnect create-other",
         ] {
             assert!(!is_drained_after(FEATURE_LEVEL_MAX, layout, steps), "{layout:?}: {steps}");
         }
     }
+}
+
+#[test]
+fn the_same_data_is_a_restart_unless_it_has_a_start_time() {
+    let earlier_level = Feature::RepeatedRegistrations.level() - 1;
+    let without_time = CURATOR.1.replace('#', "0");
+
+    for steps in [
+        "delete create",
+        "delete create delete create",
+        "delete create reconnect deadline create",
+        "delete reconnect create",
+        "deadline hour create",
+    ] {
+        assert!(is_drained_after(FEATURE_LEVEL_MAX, CURATOR, steps), "{steps}");
+    }
+
+    for steps in [
+        "delete create",
+        "delete create deadline hour",
+        "delete create reconnect deadline",
+        "delete reconnect create deadline",
+        "deadline hour create",
+    ] {
+        assert!(!is_drained_after(earlier_level, CURATOR, steps), "{steps}");
+        for &layout in LAYOUTS[1..].iter().chain(&[(CURATOR.0, &*without_time)]) {
+            assert!(!is_drained_after(FEATURE_LEVEL_MAX, layout, steps), "{layout:?}: {steps}");
+        }
+    }
+}
+
+#[test]
+fn the_payload_of_a_curator_instance_can_change_without_a_restart() {
+    let is_drained = |fields: &str| {
+        let data = format!(r#"{{"name":"web","address":"h","registrationTimeUTC":1,{fields}}}"#);
+        is_drained_after(FEATURE_LEVEL_MAX, (CURATOR.0, &data), "delete create-other")
+    };
+    assert!(is_drained(r#""id":"a","port":80,"payload":{"load":#}"#));
+    assert!(!is_drained(r#""id":"a","port":8#"#));
 }
 
 #[test]
