@@ -31,7 +31,7 @@ done
 # zkCli is first: ZooKeeper 3.8.0 forgets recursive watches once persistent ones have been removed.
 if [ ${#suites[@]} = 0 ]; then
     suites=(zkcli four-letter-words kazoo-basics kazoo-recipes dubbo node c rust curator kazoo-tls kazoo-failures)
-    [ "$against" = zookeeper ] || suites+=(manual guarantees kazoo-drains kazoo-chroot kazoo-login java-login mirror roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:applications eureka:compared nacos nacos:fleet nacos:config dns browser console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments names diagnostics released-tests applications chaos)
+    [ "$against" = zookeeper ] || suites+=(manual guarantees traffic kazoo-drains kazoo-chroot kazoo-login java-login mirror roles roost-python roost-javascript locks wrappers frameworks rolling balancers eureka eureka:applications eureka:compared nacos nacos:fleet nacos:config dns browser streams caching-proxy console console:configuration consul consul:kv etcd etcd:programs etcd:watches go xds xds:other openapi sites tree calls behaviours environments names diagnostics released-tests applications chaos)
 fi
 
 work=$target/clients
@@ -171,6 +171,8 @@ suite() {
     applications:quorum) PYTHONPATH=$here/python:$here "$python" -m applications.spring_quorum ;;
     # Applications that also use Dubbo, short leases, and the override UP.
     eureka:applications) "$python" "$here/python/eureka_applications.py" ;;
+    # Who gets traffic after each short sequence of steps, compared with a recorded table.
+    traffic) PYTHONPATH=$here/python "$python" -m traffic ;;
     # Random requests, compared with a real Eureka server.
     eureka:compared) PYTHONPATH=$here "$python" "$here/python/eureka_compared.py" ;;
     nacos) "$python" "$here/python/nacos_clients.py" ;;
@@ -193,6 +195,9 @@ suite() {
     consul:applications) "$here/install-applications.sh" "$work" && "$python" "$here/python/consul_applications.py" ;;
     # A page that uses the HTTP API with plain `fetch` and `EventSource`.
     browser) cp "$here"/node/{browser,page}.mjs "$work/node/" && "$python" "$here/python/browser_api.py" ;;
+    # The consumers in examples/streams. The suite ends by rebuilding the cluster.
+    streams) "$python" "$here/python/stream_libraries.py" ;;
+    caching-proxy) "$python" "$here/python/caching_proxy.py" ;;
     console)
         # Modules are found beside the script.
         cp "$here"/node/{browser,console,shop}.mjs "$here/../../tests/manual-questions.txt" "$work/node/" &&
