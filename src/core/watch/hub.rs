@@ -481,17 +481,18 @@ impl Hub {
     }
 
     /// Appends `change` to the logs of its services, and wakes their readers now or after a delay.
-    /// Returns the number of those readers.
+    /// Returns the number of those readers. Each counts once, because it gets one delivery for all
+    /// of its services.
     fn append_to_logs(&mut self, change: &Change, timing: &Timing<'_>) -> usize {
         let (zxid, event_count) = (change.zxid(), change.events().len());
         // A delta must not grow without bound either.
         let limit = self.bounds.mailbox_messages_max;
-        let mut audience = 0;
+        let by_service = self.table.logged_events(change);
+        let audience = self.table.count_log_readers(by_service.keys().copied());
 
-        for (service, events) in self.table.logged_events(change) {
+        for (service, events) in by_service {
             let Some(log) = self.table.logs.get_mut(service) else { continue };
             let selection = Selection::new(events, event_count);
-            audience += log.readers.len();
 
             for id in log.append(zxid, timing, limit) {
                 let reader = self.subscribers.get_mut(&id).filter(|reader| reader.upto < zxid);

@@ -103,6 +103,24 @@ impl Table {
         by_service
     }
 
+    /// Counts the subscribers that read the log of at least one of `services`. Takes O(1) for a
+    /// single service.
+    pub(super) fn count_log_readers<'a>(
+        &self,
+        services: impl Iterator<Item = &'a ServiceName>,
+    ) -> usize {
+        let logs = Vec::from_iter(services.filter_map(|service| self.logs.get(service)));
+        if let [log] = logs[..] {
+            return log.readers.len();
+        }
+
+        // The stable sort only has to merge the lists, which are sorted already.
+        let mut readers = Vec::from_iter(logs.iter().flat_map(|log| &log.readers));
+        readers.sort();
+        readers.dedup();
+        readers.len()
+    }
+
     /// Unregisters subscriber `id` from everything in `watched`. Each entry takes O(audience).
     pub(super) fn remove(&mut self, id: SubscriberId, watched: &[Watched]) {
         for target in watched {

@@ -168,6 +168,19 @@ fn routine_changes_take_no_place_in_any_mailbox() {
 }
 
 #[test]
+fn the_pacer_counts_a_reader_of_several_changed_services_once() {
+    let mut hub = Hub::new(Zxid(0), Bounds::default());
+    for services in [&SERVICES[..], &SERVICES, &["pay"], &["other"]] {
+        Consumer::reading_logs(&mut hub, services, 0);
+    }
+
+    let events = SERVICES.map(|service| event(EventKind::Deleted, &format!("/{service}")));
+    let affected = |service| Some(AffectedService { service: name(service), is_list: false });
+    let change = Change::new(Zxid(1), events.into()).with_services(SERVICES.map(affected).into());
+    assert_eq!(hub.publish(change.routine(), &Timing::default()), 3);
+}
+
+#[test]
 fn a_reader_is_lost_if_the_ring_has_dropped_a_change_that_it_lacks() {
     let mut hub = Hub::new(Zxid(0), Bounds { ring_txns_max: 2, ..Bounds::default() });
     let [web, pay] = SERVICES.map(|service| Consumer::reading_logs(&mut hub, &[service], 0));
