@@ -9,6 +9,8 @@ use super::changes::{audit, deletions, edits, preview, undo};
 use super::cluster::{access, access_trial, backup, operation};
 use super::incidents::{history, overview};
 use super::policies::{blocks, mode, overrides, policy_trial, protection};
+use super::request::caching::Storable;
+use super::request::create_only;
 use super::request::front::fallback;
 use super::request::route::{Gate, RouteState};
 use super::services::prune;
@@ -257,6 +259,7 @@ impl Routes<'_> {
         let mut items = methods.1.paths.values();
         let has_writes =
             items.any(|item| item.post.is_some() || item.put.is_some() || item.delete.is_some());
+        let without_namespace = template(&methods).replace("/ns/{namespace}", "");
         let state = RouteState {
             server: server.clone(),
             meter,
@@ -265,6 +268,8 @@ impl Routes<'_> {
             gate,
             without_query,
             stores_responses: has_writes && retries::stores_responses(&template(&methods)),
+            create_only_methods: create_only::accepting_methods(&without_namespace),
+            storable: Storable::for_route(&without_namespace),
         };
 
         let (schemas, paths, methods) = methods;

@@ -11,8 +11,8 @@ use std::net::IpAddr;
 
 use axum::body::Body;
 use axum::http::header::{
-    ACCEPT_ENCODING, ACCEPT_LANGUAGE, CACHE_CONTROL, CONTENT_TYPE, HOST, HeaderName, HeaderValue,
-    ORIGIN, X_CONTENT_TYPE_OPTIONS,
+    ACCEPT_ENCODING, ACCEPT_LANGUAGE, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN,
+    X_CONTENT_TYPE_OPTIONS,
 };
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
@@ -86,19 +86,11 @@ pub(super) fn reject_rebinding(
     Some(response)
 }
 
-/// Adds the headers that stop other sites from embedding the response as a script or an image, and
-/// caches from storing it.
+/// Adds the headers that stop other sites from embedding the response as a script or an image.
 pub(super) fn add_security_headers(response: &mut Response) {
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("same-origin"));
-    forbid_caching(headers);
-}
-
-/// Stops browsers and proxies from storing a response, unless it has a `Cache-Control` of its own.
-/// Revalidation would not be enough: a znode's ETag covers its data, but not its other fields.
-pub(crate) fn forbid_caching(headers: &mut HeaderMap) {
-    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
 }
 
 #[cfg(test)]

@@ -74,7 +74,6 @@ pub(crate) use blocked::check_unblocked;
 pub(crate) use body::{
     BODY_TIMED_OUT, BodyBudget, BodyError, read_body, reserve_json_memory, try_read_body,
 };
-pub(crate) use browser::forbid_caching;
 pub(crate) use compression::{EncodedBody, accepts_gzip};
 pub(crate) use handler::{ErasedHandler, erased};
 pub(crate) use http2::{Connection, Http2};

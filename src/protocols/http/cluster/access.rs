@@ -27,8 +27,8 @@ use super::old_passwords::{self, OldPassword};
 use crate::http::policies::unmatched::grant_warnings;
 use crate::http::request::read;
 use crate::http::{
-    BodyRequest, Caller, HttpResult, HttpServer, PathParam, QueryRequest, ReadParams, ReadRequest,
-    RemoveParams, ServiceError, answer, in_range,
+    BodyRequest, Caller, HttpResult, HttpServer, IfNoneMatch, PathParam, QueryRequest, ReadParams,
+    ReadRequest, RemoveParams, ServiceError, answer, in_range,
 };
 use crate::services::write;
 
@@ -239,6 +239,15 @@ async fn put_record(
     write::change(server.node(), &caller, plan).await
 }
 
+/// Fails if the write is `create_only`, and the record at `path` exists.
+fn check_create_only(tree: &Tree, path: &str, create_only: bool) -> Result<(), ServiceError> {
+    if create_only && tree.get(path).is_some() {
+        let exists = ServiceError::from_code(Code::NodeExists).with_zxid(tree.zxid());
+        return Err(exists.for_create_only(&ZnodePath::parse(path)?));
+    }
+    Ok(())
+}
+
 /// Deletes the record `name` from `folder` on behalf of the caller. `kind` names the type of record
 /// in error messages.
 async fn remove_record(
@@ -281,11 +290,14 @@ fn validate_name(name: &str, kind: &str) -> Result<(), ServiceError> {
 
 /// Creates or updates a user.
 #[utoipa::path(put, path = "/v1/access/users/{name}", tag = "access", request_body = SetUser,
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the user does not exist")),
     responses((status = 200, description = "The user was created or updated", body = UserSet)))]
 pub(crate) async fn set_user(
     PathParam(name): PathParam<String>,
+    if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<SetUser>,
 ) -> HttpResult {
+    let create_only = if_none_match.is_create_only()?;
     validate_name(&name, "user")?;
     let caller = caller.with_reason(body.reason.as_deref())?;
 
@@ -337,6 +349,8 @@ pub(crate) async fn set_user(
     let path = format!("{}/{name}", access::USERS);
     let caller = caller.with_response(&UserSet { password: None, zxid: 0 });
     let zxid = put_record(&server, caller, &path, CreateMode::Persistent, |tree| {
+        check_create_only(tree, &path, create_only)?;
+
         // Fields that the request omits keep their current values.
         let before = tree.access().user(&name);
         let groups = body.groups.clone();
@@ -472,11 +486,14 @@ pub(crate) struct GrantSet {
 
 /// Creates or updates a grant.
 #[utoipa::path(put, path = "/v1/access/grants/{name}", tag = "access", request_body = SetGrant,
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the grant does not exist")),
     responses((status = 200, description = "The permission was granted", body = GrantSet)))]
 pub(crate) async fn set_grant(
     PathParam(name): PathParam<String>,
+    if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<SetGrant>,
 ) -> HttpResult {
+    let create_only = if_none_match.is_create_only()?;
     validate_name(&name, "grant")?;
     let caller = caller.with_reason(body.reason.as_deref())?;
 
@@ -512,8 +529,11 @@ pub(crate) async fn set_grant(
 
     let path = format!("{}/{name}", access::GRANTS);
     let caller = caller.with_response(&response);
-    let zxid =
-        put_record(&server, caller, &path, CreateMode::Persistent, |_| Ok(fields.clone())).await?;
+    let zxid = put_record(&server, caller, &path, CreateMode::Persistent, |tree| {
+        check_create_only(tree, &path, create_only)?;
+        Ok(fields.clone())
+    })
+    .await?;
     answer::ok(zxid, &GrantSet { zxid: zxid.0, ..response })
 }
 

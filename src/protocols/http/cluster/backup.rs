@@ -20,6 +20,7 @@ use roost_core::types::{Acl, Code, Data, Error, Member, Op, Perms, ZnodePath, Zx
 use super::{ClusterInitialized, initialized_response, validate_founders};
 use crate::http::request::read::Freshness;
 use crate::http::request::{fields, read};
+use crate::http::watch::position::Position;
 use crate::http::{
     BodyRequest, Caller, HttpResult, HttpServer, QueryRequest, ReadParams, ServiceError, answer,
 };
@@ -41,7 +42,8 @@ pub(crate) struct BackupParams {
     #[param(inline)]
     consistency: Option<Freshness>,
     /// With `sequential` consistency: the state must include this zxid.
-    min_zxid: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    min_zxid: Option<Position>,
     /// Omit secrets: session passwords, users, and the hashes in ACLs. Default: false.
     #[serde(default)]
     #[param(required = false)]

@@ -32,6 +32,8 @@ pub(crate) struct RequestContext<'a> {
     pub(super) accepts_stale: bool,
     /// Whether it comes from a browser's `EventSource`.
     pub(super) is_event_source: bool,
+    /// Whether a proxy may [store](super::caching) its response.
+    pub(super) is_storable: bool,
 }
 
 impl<'a> RequestContext<'a> {
@@ -52,6 +54,7 @@ impl<'a> RequestContext<'a> {
             has_idempotency_key: headers.contains_key(IDEMPOTENCY_KEY),
             accepts_stale: request.uri().query().is_some() && asks_for_stale(request.uri()),
             is_event_source: events::is_event_source(method, headers),
+            is_storable: route.storable.includes(request),
         }
     }
 

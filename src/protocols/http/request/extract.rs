@@ -24,7 +24,7 @@ use super::fields::FieldError;
 use super::{fields, guards, syntax};
 use crate::http::HttpServer;
 use crate::http::error::ServiceError;
-use crate::http::watch::bookmarks;
+use crate::http::watch::position::Position;
 use crate::http_server::{BodyBudget, Presence, parameters, read_body};
 use crate::services::auth::blocked_error;
 use crate::services::auth::{Identified, authenticate_session, validate_idempotency_key};
@@ -317,10 +317,10 @@ impl FromRequestParts<HttpServer> for LastEventId {
             return Ok(LastEventId(None));
         };
 
-        let id = text.parse().map_err(|_| {
+        let position = Position::parse(text).ok_or_else(|| {
             ServiceError::bad_arguments(format!("Last-Event-ID is {text:?}: expected a zxid"))
         })?;
-        Ok(LastEventId(bookmarks::position(server.node(), id)))
+        Ok(LastEventId(position.resume_zxid(server.node())))
     }
 }
 

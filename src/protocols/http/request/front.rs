@@ -10,19 +10,21 @@ use tokio::time::Instant;
 use roost_cluster::fair_limit::Permit;
 
 use super::authenticate::authenticate;
+use super::caching::forbid_caching;
 use super::context::RequestContext;
 use super::extract::{move_last_event_id, parse_query, with_fingerprint};
 use super::fields::from_query;
 use super::layer::Next;
 use super::read::NoParams;
 use super::route::RouteState;
-use super::{guards, login_expiry, origin};
+use super::{create_only, guards, login_expiry, origin};
 use crate::http::answer::{CLUSTER, NODE, ZXID, zxid_value};
 use crate::http::cluster::format_cluster_id;
 use crate::http::error::{self, PermissionDenied};
+use crate::http::watch::bookmarks::BookmarkWriter;
 use crate::http::watch::events;
 use crate::http::{HttpResult, HttpServer, ServiceError, console};
-use crate::http_server::{BodyBudget, forbid_caching};
+use crate::http_server::BodyBudget;
 use crate::services::auth::{Identified, authentication_required_error};
 
 /// The retry delay in ms for a request that exceeds
@@ -35,6 +37,7 @@ pub(crate) async fn front(route: &RouteState, request: Request, next: &Next) -> 
     let started = Instant::now();
     let context = RequestContext::new(route, &request);
     let challenge = error::bearer_only_challenge(request.headers());
+    let bookmarks = BookmarkWriter::for_request(&request);
 
     let (page_origin, early_response) = check_origin(&route.server, &request);
     let mut response = match early_response {
@@ -55,7 +58,13 @@ pub(crate) async fn front(route: &RouteState, request: Request, next: &Next) -> 
         // Box the future, because every request would have to carry it.
         response = Box::pin(events::retry_as_event(response)).await;
     }
+    if let Some(bookmarks) = bookmarks {
+        response = bookmarks.insert(response);
+    }
 
+    if !context.is_storable {
+        forbid_caching(response.headers_mut());
+    }
     add_node_headers(&route.server, &mut response);
     if let Some(page_origin) = page_origin {
         origin::add_cors_headers(&mut response, page_origin);
@@ -76,8 +85,12 @@ pub(crate) fn adapt_rejection(
     }
 
     let (page_origin, _) = check_origin(server, request);
+    let bookmarks = BookmarkWriter::for_request(request);
     Box::pin(async move {
         let mut response = events::retry_as_event(rejection).await;
+        if let Some(bookmarks) = bookmarks {
+            response = bookmarks.insert(response);
+        }
         if let Some(page_origin) = page_origin {
             origin::add_cors_headers(&mut response, page_origin);
         }
@@ -98,6 +111,7 @@ async fn serve(context: &RequestContext<'_>, request: Request, next: &Next) -> H
 
     let mut request = Request::from_parts(parts, body);
     check_query(context, &mut request)?;
+    create_only::check(context.route, &request)?;
 
     // No fingerprint for streams: the idempotency key of a live registration covers whatever the
     // client registers.
@@ -193,6 +207,7 @@ pub(crate) async fn fallback(server: HttpServer, request: Request) -> Response {
     let path = request.uri().path();
     let page = console::serve(request.method(), path, request.headers());
     let mut response = page.unwrap_or_else(|| error::not_found(path));
+    forbid_caching(response.headers_mut());
     add_node_headers(&server, &mut response);
     response
 }
@@ -200,8 +215,6 @@ pub(crate) async fn fallback(server: HttpServer, request: Request) -> Response {
 /// Adds `Roost-Node` and `Roost-Cluster`, and `Roost-Zxid` unless the handler has set it.
 fn add_node_headers(server: &HttpServer, response: &mut Response) {
     let headers = response.headers_mut();
-    // `http_server` does this too, but an application can run the router without it.
-    forbid_caching(headers);
     headers.insert(NODE, server.0.node_header.clone());
     if let Some(cluster) = cluster_header(server) {
         headers.insert(CLUSTER, cluster.clone());

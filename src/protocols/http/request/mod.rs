@@ -2,7 +2,9 @@
 //! its origin, and the parsing of its parameters and body. Start with `front`.
 
 mod authenticate;
+pub(crate) mod caching;
 pub(crate) mod context;
+pub(crate) mod create_only;
 pub(crate) mod extract;
 pub(crate) mod fields;
 pub(crate) mod front;

@@ -20,6 +20,7 @@ use super::extract::{Caller, parse_query};
 use super::fields;
 use crate::http::answer::{AGE_MS, json_at};
 use crate::http::error::ServiceError;
+use crate::http::watch::position::Position;
 use crate::http::{HttpResult, HttpServer};
 
 /// The consistency level of a read.
@@ -42,7 +43,8 @@ pub(crate) struct ReadParams {
     #[param(inline)]
     pub(crate) consistency: Option<Freshness>,
     /// Read a state that is at least as new as this zxid.
-    pub(crate) min_zxid: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    pub(crate) min_zxid: Option<Position>,
 }
 
 /// Pagination parameters.
@@ -65,7 +67,8 @@ impl ReadParams {
             Freshness::Stale => Consistency::Stale,
         };
 
-        let read = server.node().read(consistency, Zxid(self.min_zxid.unwrap_or(0))).await;
+        let min_zxid = self.min_zxid.and_then(|position| position.min_zxid(server.node()));
+        let read = server.node().read(consistency, Zxid(min_zxid.unwrap_or(0))).await;
         read.map_err(read_error)
     }
 }

@@ -7,6 +7,7 @@ use axum::http::Method;
 use roost_core::access::{Access, Right};
 use roost_core::types::AclId;
 
+use super::caching::Storable;
 use crate::http::HttpServer;
 use crate::http::metrics::RouteMeter;
 
@@ -28,6 +29,9 @@ pub(crate) struct RouteState {
     pub(crate) without_query: Arc<[Method]>,
     /// Whether its writes [store their responses](crate::http::retries).
     pub(crate) stores_responses: bool,
+    /// Its writes that [accept](super::create_only) `If-None-Match: *`.
+    pub(crate) create_only_methods: &'static [Method],
+    pub(crate) storable: Storable,
 }
 
 /// The clients that may use a route when authentication is required.

@@ -20,6 +20,7 @@ use super::list_stream;
 use super::{ServiceUrl, resolve_namespace};
 use crate::http::request::read;
 use crate::http::sites::site_scope;
+use crate::http::watch::position::Position;
 use crate::http::watch::staleness::Staleness;
 use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
@@ -192,7 +193,8 @@ pub(crate) struct ServiceParams {
     watch: bool,
     /// Return only the changes after this zxid. With `If-None-Match`, the response is 304 if
     /// nothing has changed, however old the zxid is.
-    since: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    since: Option<Position>,
 }
 
 /// A service or, with `since`, the changes to it.
@@ -253,7 +255,9 @@ pub(crate) async fn get_service(
         );
     }
 
-    server.node().watching().wait_for_changes_after(params.since.map(Zxid)).await;
+    // A client without a position still expects a delta.
+    let since = params.since.map(|since| Zxid(since.resume_zxid(server.node()).unwrap_or(0)));
+    server.node().watching().wait_for_changes_after(since).await;
     let view = fresh.view(&server).await?;
     selection.check_layout(&view.tree)?;
     view::authorize(server.node(), &caller, &view.tree, &selection, Right::Read)?;
@@ -267,7 +271,6 @@ pub(crate) async fn get_service(
     // longer reaches back to it, the delta holds the full list instead. This node cannot tell
     // whether anything has changed since a zxid that it has not reached, and the history does not
     // show what new permissions have changed.
-    let since = params.since.map(Zxid);
     let is_comparable = since.is_none_or(|since| {
         since <= view.tree.zxid()
             && !headers.is_from_other_cluster(&server)
@@ -284,7 +287,7 @@ pub(crate) async fn get_service(
 
     let past = since.filter(|_| is_comparable && !is_current).and_then(|since| {
         let resolved = selection.clone().resolve(&view.tree);
-        RecentChanges::of_service(server.node(), &view.tree, &resolved, since)
+        RecentChanges::of_service(server.node(), &view.tree, &caller.authority, &resolved, since)
     });
 
     let bytes = match &past {

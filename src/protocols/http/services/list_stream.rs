@@ -15,8 +15,9 @@ use roost_core::tree::Tree;
 use roost_core::types::{Zxid, hash};
 
 use super::json::{ServiceBody, service_body};
+use crate::http::watch::event_ids::IdStyle;
 use crate::http::watch::events::{
-    EventSource, append_fmt, append_json, retry_field, write_event, write_progress,
+    EventSource, append_json, retry_field, write_event, write_progress,
 };
 use crate::http::watch::staleness::Staleness;
 use crate::http::{Accept, Caller, HttpResult, HttpServer, ServiceError};
@@ -81,13 +82,13 @@ impl ListEvent {
         healthy_only: bool,
     ) -> ListEvent {
         let zxid = tree.zxid();
-        let mut text = Vec::new();
-        append_fmt(&mut text, format_args!("id: {zxid}\ndata: "));
+        let mut text = b"data: ".to_vec();
         match service {
             Some(service) => append_json(&mut text, &service_body(service, healthy_only, zxid.0)),
             None => append_json(&mut text, &ServiceBody::empty(selection, zxid.0)),
         }
         text.extend_from_slice(b"\n\n");
+        IdStyle::Zxid.end_event(&mut text, zxid);
         ListEvent { zxid, text: text.into() }
     }
 }
@@ -107,7 +108,7 @@ impl EventSource for ListStream {
         let idle_timeout = Duration::from_millis(STREAM_SILENCE_MS_MAX);
         let result = match self.subscriber.next(idle_timeout).await {
             Some(Ok(update)) if update.topics.is_empty() => {
-                write_progress(out, update.upto);
+                write_progress(out, update.upto, IdStyle::Zxid);
                 Ok(())
             }
             Some(Ok(update)) => self.write_list(update.tree, out).await,

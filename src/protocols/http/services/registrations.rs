@@ -10,7 +10,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use roost_core::api::{Deregistered, Deregistration, Done, Registered, Registration};
 use roost_core::registry::Consumer;
-use roost_core::types::{ZnodePath, Zxid};
+use roost_core::types::{Code, ZnodePath, Zxid};
 
 use super::run_id::RunId;
 use super::{ServiceUrl, check_fields, split_namespace};
@@ -135,14 +135,18 @@ pub(crate) async fn register_consumer(
 
 /// Registers several instances atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/register", tag = "services",
-    params(("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if none of the instances exists"),
+        ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
         ("Roost-Session" = String, Header, description = "The session that owns the registrations")),
     request_body = Register,
     responses((status = 200, description = "All instances were registered", body = AllRegisteredBody)))]
 pub(crate) async fn register(
+    if_none_match: IfNoneMatch,
     run_id: RunId,
     BodyRequest { server, caller, body }: BodyRequest<Register>,
 ) -> HttpResult {
+    let create_only = if_none_match.is_create_only()?;
+
     let mut entries = Vec::with_capacity(body.providers.len());
     let mut paths = BTreeSet::new();
     for (index, registration) in body.providers.into_iter().enumerate() {
@@ -153,14 +157,23 @@ pub(crate) async fn register(
             let message = format!("{} appears twice in this request", entry.path);
             return Err(ServiceError::bad_arguments(message).with_index(index));
         }
-        entries.push(entry);
+        entries.push(entry.require_new(create_only));
     }
     if entries.is_empty() {
         return Err(ServiceError::bad_arguments("providers must not be empty"));
     }
 
-    let RegistrationResult { entries: outcomes, zxid, .. } =
-        register_all(server.node(), &caller, &entries, None).await?;
+    let registered = register_all(server.node(), &caller, &entries, None).await;
+    let RegistrationResult { entries: outcomes, zxid, .. } = registered.map_err(|err| {
+        let index = err.details().multi_index.unwrap_or(0) as usize;
+        match entries.get(index) {
+            Some(entry) if create_only && err.has_code(Code::NodeExists) => {
+                err.for_create_only(&entry.path).with_index(index)
+            }
+            _ => err,
+        }
+    })?;
+
     let providers = entries.iter().zip(outcomes).map(|(entry, outcome)| OneRegistered {
         service: &entry.service,
         id: &entry.id,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 use roost_cluster::node::{Delivery, ResetReason, Subscription};
 use roost_core::access::Right;
@@ -20,18 +20,31 @@ use super::receipts::ReceiptId;
 use super::stream_events::{EncodedEvent, ServiceEvent};
 use super::visibility_cache::VisibilityCache;
 use crate::http::long_reads::PendingResponse;
+use crate::http::watch::event_ids::IdStyle;
 use crate::http::watch::events::{EventSource, append_fmt, write_progress, write_reset};
+use crate::http::watch::position::Position;
 use crate::http::watch::staleness::Staleness;
 use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
     HttpResult, HttpServer, Json, LastEventId, ReadParams, ReadRequest, ServiceError, in_range,
 };
 use crate::services::discovery::access::{ServiceAccess, has_readability_changed, needs_full_list};
-use crate::services::discovery::delta::{RecentChanges, affects_membership, is_layout_policy};
+use crate::services::discovery::delta::{
+    RecentChanges, affects_membership, is_hidden_change, is_layout_policy,
+};
 use crate::services::discovery::{Selection, ServiceView, layout_watch, view};
 
-/// The length of the `id` line with the largest zxid.
-const ID_BYTES_MAX: usize = 25;
+/// The length of the `id` line with the longest bookmark.
+const ID_BYTES_MAX: usize = 62;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct WatchServicesParams {
+    /// Use bookmarks as event IDs. They also name the cluster, so a client that resumes with one
+    /// gets a `reset` from any other cluster.
+    #[serde(default)]
+    bookmarks: bool,
+}
 
 #[derive(Debug, Deserialize, ToSchema)]
 pub(crate) struct WatchServices {
@@ -47,7 +60,8 @@ pub(crate) struct WatchedService {
     #[serde(default)]
     namespace: String,
     /// Start with the changes after this zxid, instead of with the complete list.
-    since: Option<u64>,
+    #[schema(value_type = Option<u64>)]
+    since: Option<Position>,
 }
 
 /// Watches the instances of several services on a single event stream.
@@ -63,12 +77,12 @@ pub(crate) struct WatchedService {
 /// - Only the last event of a batch has an `id`. To resume, repeat the request with that `id` in
 ///   `Last-Event-ID`, and with the response's `Roost-Cluster` header.
 #[utoipa::path(post, path = "/v1/watch", tag = "services", request_body = WatchServices,
-    params(ReadParams, StreamHeaders,
+    params(WatchServicesParams, ReadParams, StreamHeaders,
         ("Last-Event-ID" = Option<u64>, Header, description = "The last zxid received. It takes precedence over `since` for all services")),
     responses((status = 200, description = "Events `snapshot`, `delta`, `reset`, `error`, `progress`, `stale` and `current`",
         body = String, content_type = "text/event-stream")))]
 pub(crate) async fn watch_services(
-    ReadRequest { server, caller, consistency, .. }: ReadRequest,
+    ReadRequest { server, caller, params, consistency }: ReadRequest<WatchServicesParams>,
     LastEventId(last_event_id): LastEventId,
     ReceiptId(receipt_id): ReceiptId,
     headers: StreamHeaders,
@@ -76,11 +90,16 @@ pub(crate) async fn watch_services(
 ) -> HttpResult {
     in_range("the number of services", body.services.len(), 1..=STREAM_SERVICES_MAX)?;
 
-    let newest = body.services.iter().filter_map(|service| last_event_id.or(service.since)).max();
+    let headers = headers.with_bookmarks(params.bookmarks);
+    let ids = headers.id_style(&server);
+    let to_zxid = |since: Option<Position>| since?.resume_zxid(server.node());
+    let position = |service: &WatchedService| last_event_id.or(to_zxid(service.since));
+
+    let newest = body.services.iter().filter_map(position).max();
     let is_from_other_cluster = newest.is_some() && headers.is_from_other_cluster(&server);
     let staleness = Staleness::admit(&server, consistency, headers, newest).await?;
 
-    let oldest = body.services.iter().filter_map(|service| last_event_id.or(service.since)).min();
+    let oldest = body.services.iter().filter_map(position).min();
     server.node().watching().wait_for_changes_after(oldest.map(Zxid)).await;
 
     let tree = server.node().local();
@@ -90,6 +109,7 @@ pub(crate) async fn watch_services(
     let mut native_lists = Vec::new();
     let mut indexes = BTreeMap::<_, Vec<usize>>::new();
     for WatchedService { name, namespace, since } in body.services {
+        let since = to_zxid(since);
         let selection = Selection::new(&namespace, &name).resolve(&tree);
         view::authorize_subscriber(server.node(), &caller, &tree, &selection, Right::Follow)?;
         // Reject a name that is invalid in every layout, because it could never have instances.
@@ -128,6 +148,7 @@ pub(crate) async fn watch_services(
     let stream = ServicesStream {
         server: server.clone(),
         subscription,
+        ids,
         authority: Arc::from(caller.authority),
         services,
         indexes,
@@ -148,6 +169,7 @@ pub(crate) async fn watch_services(
 struct ServicesStream {
     server: HttpServer,
     subscription: Subscription,
+    ids: IdStyle,
     authority: Arc<[AclId]>,
     /// The watched services, each with the zxid up to which the client has its changes.
     services: Vec<(Arc<Selection>, Option<Zxid>)>,
@@ -236,7 +258,9 @@ impl EventSource for ServicesStream {
                     return Box::pin(self.write_changes(tree, upto, out)).await.is_ok();
                 }
             }
-            Delivery::Idle { upto } if self.permissions.is_some() => write_progress(out, upto),
+            Delivery::Idle { upto } if self.permissions.is_some() => {
+                write_progress(out, upto, self.ids)
+            }
             // Progress cannot be reported yet, so keep the connection alive with a comment.
             Delivery::Idle { .. } => append_fmt(out, format_args!(":\n\n")),
         }
@@ -269,6 +293,12 @@ impl ServicesStream {
     /// Returns whether the client needs complete lists instead of `delivery`, because of a change
     /// that no delta can express.
     fn are_lists_outdated(&mut self, delivery: &Delivery) -> bool {
+        if let Delivery::Messages { messages, .. } = delivery
+            && self.has_hidden_change(messages)
+        {
+            return true;
+        }
+
         let Some(permissions) = &mut self.permissions else { return false };
         let tree = self.server.node().local();
 
@@ -303,6 +333,16 @@ impl ServicesStream {
                     || (since.is_none() && access != ServiceAccess::Denied)
                     || has_readability_changed(&tree, &self.authority, selection, checked)
             })
+    }
+
+    /// Returns whether `messages` have a [hidden change](is_hidden_change) to a service whose list
+    /// the client has. Such a change is never routine, so it always comes with a message.
+    fn has_hidden_change(&self, messages: &[Message]) -> bool {
+        messages.iter().flat_map(Message::events).any(|(_, event)| {
+            let served = self.services.iter().filter(|(_, since)| since.is_some());
+            let selections = served.map(|(selection, _)| &**selection);
+            is_hidden_change(event, &self.layouts, &self.authority, selections)
+        })
     }
 
     /// Queues an event for every service in `tree`, at the start of the stream and after a reset.
@@ -344,7 +384,8 @@ impl ServicesStream {
         let oldest = self.services.iter().filter_map(|(_, since)| *since).min();
         let past = oldest.filter(|since| *since <= zxid).and_then(|since| {
             let services = Vec::from_iter(self.services.iter().map(|(selection, _)| &**selection));
-            RecentChanges::since(self.server.node(), &tree, since, &services).map(Arc::new)
+            let node = self.server.node();
+            RecentChanges::since(node, &tree, &self.authority, since, &services).map(Arc::new)
         });
         let gap = match oldest {
             Some(since) if since > zxid => Some(ResetReason::NotReached),
@@ -399,7 +440,7 @@ impl ServicesStream {
         if is_last {
             // Only the last event has an ID. A client that disconnects earlier must not resume past
             // services that it has not received.
-            append_fmt(out, format_args!("id: {zxid}\n"));
+            self.ids.begin_event(out, zxid);
         }
 
         let after_id = out.len();
@@ -409,10 +450,12 @@ impl ServicesStream {
         // Without an event, drop the ID line. The batch must still end with an ID.
         if out.len() == after_id {
             out.truncate(start);
+        } else if is_last {
+            self.ids.end_event(out, zxid);
         }
         self.services[index].1 = position.ok()?;
         if is_last && out.len() == start {
-            write_progress(out, zxid);
+            write_progress(out, zxid, self.ids);
         }
         Some(!is_last)
     }
@@ -506,7 +549,7 @@ impl ServicesStream {
         events.retain(|event| !event.is_empty());
         let Some(last) = events.pop() else {
             // None of the changes was visible, so just tell the client how far it has got.
-            write_progress(out, upto);
+            write_progress(out, upto, self.ids);
             return Ok(());
         };
 
@@ -517,8 +560,9 @@ impl ServicesStream {
         for event in &events {
             out.extend_from_slice(event);
         }
-        append_fmt(out, format_args!("id: {upto}\n"));
+        self.ids.begin_event(out, upto);
         out.extend_from_slice(&last);
+        self.ids.end_event(out, upto);
         Ok(())
     }
 }

@@ -13,8 +13,8 @@ use roost_cluster::blocking::SMALL_MAX;
 use roost_cluster::node::RecentChange;
 use roost_core::identity::{ClientNetwork, client_address};
 use roost_core::registry::health_record_target;
-use roost_core::tree::{Tree, permits};
-use roost_core::types::{AclId, Code, Event, EventKind, Perms, Zxid, hash};
+use roost_core::tree::Tree;
+use roost_core::types::{AclId, Code, Event, EventKind, Zxid, hash};
 use roost_core::watch::{Change, ServiceName, UnreadChanges};
 
 use super::change_log::ChangeLog;
@@ -180,6 +180,9 @@ impl ServiceEvent {
     }
 
     /// Returns the registrations of the service that have changed since the end of its log.
+    ///
+    /// The result must not depend on this client, because others read the same log. A stream whose
+    /// own changes were in a list that it could not read is reset before it gets here.
     fn changed_registrations(&self, update: &LogUpdate) -> Vec<RecentChange> {
         let layouts = self.tree.layouts();
         let registration = |(zxid, event): (Zxid, &Event)| {
@@ -191,9 +194,8 @@ impl ServiceEvent {
             };
 
             let (list, _) = layouts.entry_at(&path)?;
-            let is_visible = self.selection.includes_list(&list)
-                && permits(&event.parent_acl, &self.authority, Perms::READ);
-            is_visible.then_some(RecentChange { zxid, path, is_silent: event.is_silent })
+            let is_wanted = self.selection.includes_list(&list);
+            is_wanted.then_some(RecentChange { zxid, path, is_silent: event.is_silent })
         };
 
         update.events().filter_map(registration).collect()

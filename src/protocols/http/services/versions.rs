@@ -19,7 +19,8 @@ use roost_core::types::{Code, Zxid};
 use super::json::format_checksum;
 use crate::http::request::extract::{LastEventId, parse_query};
 use crate::http::request::{fields, read};
-use crate::http::watch::events::{EventSource, append_fmt, write_event};
+use crate::http::watch::event_ids::IdStyle;
+use crate::http::watch::events::{EventSource, write_event};
 use crate::http::watch::staleness::Staleness;
 use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
@@ -78,8 +79,8 @@ impl EventSource for VersionEvents {
             let Some(zxid) = next else { return false };
             self.last = zxid;
         }
-        append_fmt(out, format_args!("id: {}\n", self.last));
         write_event(out, "version", &Version { zxid: self.last.0 });
+        IdStyle::Zxid.end_event(out, self.last);
         true
     }
 }

@@ -1,9 +1,8 @@
-//! What browsers need from the API. `scripts/clients.sh browser` tests the same in Chromium.
-
-use axum::body::BodyDataStream;
-use futures::StreamExt;
+//! What a browser's `EventSource` needs from the API. `scripts/clients.sh browser` tests the same
+//! in Chromium and Firefox.
 
 use super::TestApi;
+use super::event_ids::RawEvents;
 
 const WATCH: &str = "GET /v1/children/?watch=true";
 const EVENT_SOURCE: [(&str, &str); 4] = [
@@ -13,86 +12,50 @@ const EVENT_SOURCE: [(&str, &str); 4] = [
     ("user-agent", "Mozilla/5.0"),
 ];
 
-async fn open(api: &TestApi, request: &str, headers: &[(&str, &str)]) -> BodyDataStream {
-    api.send_streaming(request, headers, "").await.into_body().into_data_stream()
-}
-
-/// Checks the names of the first events of `stream`, and returns the ID of the last of them.
-/// An ID without an event goes by the name `bookmark`.
-async fn expect_events(stream: &mut BodyDataStream, names: &[&str]) -> Option<u64> {
-    let mut buffer = String::new();
-    let mut last_id = None;
-    let mut names = names.iter();
-
-    while names.len() > 0 {
-        let Some((text, rest)) = buffer.split_once("\n\n") else {
-            let chunk = stream.next().await.expect("the stream continues").unwrap();
-            buffer.push_str(std::str::from_utf8(&chunk).unwrap());
-            continue;
-        };
-
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-        if field("event: ").or(field("id: ")).is_some() {
-            assert_eq!(field("event: ").unwrap_or("bookmark"), *names.next().unwrap());
-            assert_eq!(field("event: ").is_some(), field("data: ").is_some(), "{text}");
-            last_id = field("id: ").map(|id| id.parse().unwrap());
-        }
-        buffer = rest.to_owned();
-    }
-
-    assert_eq!(buffer, "");
-    last_id
+/// Creates a znode, and returns its zxid as an event ID.
+async fn create(api: &TestApi, name: &str) -> String {
+    api.post(&format!("/v1/znodes/{name}"), "").await.json()["zxid"].to_string()
 }
 
 #[tokio::test]
-async fn no_response_of_the_api_may_be_stored() {
+async fn a_browser_resumes_with_a_bookmark_while_its_page_sees_zxids() {
     let api = TestApi::new().await;
-    let document = api.get("/openapi.json").await.json();
+    let before = create(&api, "a").await;
+    let mut first = RawEvents::open(&api, WATCH, &EVENT_SOURCE, "").await;
+    assert_eq!(first.expect("snapshot").await, before);
+    let bookmark = first.expect("bookmark").await;
+    assert!(bookmark.starts_with(&format!("{before}.")), "{bookmark}");
 
-    let templates = document["paths"].as_object().unwrap().keys().map(String::as_str);
-    for template in templates.chain(["/v1/znodes/", "/v1/unknown"]) {
-        let request = format!("GET {}", template.replace(['{', '}'], ""));
-        let response = api.send_streaming(&request, &[], "").await;
-        assert_eq!(response.headers()["cache-control"], "no-store", "{request}");
-    }
-}
-
-#[tokio::test]
-async fn a_bookmark_resumes_a_stream_like_its_zxid() {
-    let api = TestApi::new().await;
-    let mut first = open(&api, WATCH, &EVENT_SOURCE).await;
-    let bookmark = expect_events(&mut first, &["snapshot", "bookmark"]).await.unwrap().to_string();
-    let zxid = api.post("/v1/znodes/a", "").await.json()["zxid"].as_u64();
-
+    let after = create(&api, "b").await;
     let headers = [&EVENT_SOURCE[..], &[("last-event-id", bookmark.as_str())]].concat();
-    let mut resumed = open(&api, WATCH, &headers).await;
-    expect_events(&mut resumed, &["current", "change", "bookmark"]).await;
-
-    for parameter in ["since", "lastEventId"] {
-        let request = format!("GET /v1/watch?watch=children:/&{parameter}={bookmark}");
-        assert_eq!(expect_events(&mut open(&api, &request, &[]).await, &["change"]).await, zxid);
-    }
+    let mut resumed = RawEvents::open(&api, WATCH, &headers, "").await;
+    assert_eq!(resumed.expect("current").await, before);
+    assert_eq!(resumed.expect("bookmark").await, bookmark);
+    assert_eq!(resumed.expect("change").await, after);
 }
 
 #[tokio::test]
-async fn a_bookmark_that_was_rounded_to_a_javascript_number_is_not_decoded() {
+async fn a_stream_of_whole_states_has_no_bookmarks() {
     let api = TestApi::new().await;
-    let mut first = open(&api, WATCH, &EVENT_SOURCE).await;
-    let bookmark = expect_events(&mut first, &["snapshot", "bookmark"]).await.unwrap();
+    let mut events = RawEvents::open(&api, "GET /v1/version/watch", &EVENT_SOURCE, "").await;
+    events.expect("version").await;
 
-    let rounded = bookmark / 1_000 * 1_000;
-    assert_eq!(crate::http::watch::bookmarks::position(&api.node, rounded), Some(rounded));
+    let zxid = create(&api, "a").await;
+    while events.expect("version").await != zxid {}
 }
 
 #[tokio::test]
 async fn a_client_that_lacks_any_header_of_a_browser_gets_no_additional_events() {
     let api = TestApi::new().await;
     let before = api.node.local().zxid().to_string();
-    api.post("/v1/znodes/a", "").await;
+    create(&api, "a").await;
+    create(&api, "b").await;
 
     for index in 0..EVENT_SOURCE.len() {
         let mut headers = EVENT_SOURCE.to_vec();
         headers[index] = ("last-event-id", &before);
-        expect_events(&mut open(&api, WATCH, &headers).await, &["change"]).await;
+        let mut events = RawEvents::open(&api, WATCH, &headers, "").await;
+        events.expect("change").await;
+        events.expect("change").await;
     }
 }

@@ -46,7 +46,7 @@ impl ListReader {
 
     async fn list(&mut self) -> Value {
         let event = self.next().await;
-        let (id, data) = event.split_once('\n').unwrap();
+        let (data, id) = event.split_once('\n').unwrap();
         let list: Value = serde_json::from_str(data.strip_prefix("data: ").unwrap()).unwrap();
         assert_eq!(id, format!("id: {}", list["zxid"]));
         list

@@ -1,63 +1,67 @@
-//! Keeps a browser's `EventSource` from resuming at a zxid of another cluster.
+//! Keeps a browser's `EventSource` from resuming at a zxid of another cluster, even if its page has
+//! not asked for [bookmarks](super::position).
 //!
-//! `EventSource` cannot send `Roost-Cluster`. All it sends back is the last event ID, and the IDs
-//! of ordinary events have to stay zxids. After each of them, a browser therefore gets a
-//! *bookmark*: another ID without an event, which no page or library has to handle.
-//!
-//! A bookmark is the zxid, XORed with 62 random bits of the cluster's ID, between two set bits.
-//! Another cluster decodes it to a zxid that it knows nothing about, and an older node takes it for
-//! one that it has not reached. Both respond with a reset.
+//! The events that such a page knows have to keep zxids as their IDs. Each of them is therefore
+//! followed by a `bookmark` event, which the page does not listen for. That event needs data,
+//! because Firefox ignores the ID of an empty one.
 
 use axum::body::Body;
+use axum::extract::Request;
+use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use futures::TryStreamExt;
 
-use roost_cluster::node::Node;
+use super::event_ids::append_id;
+use super::events::{EVENT_STREAM, append_fmt, is_standard_event_source};
+use super::position::{Bookmark, ClusterTag, NO_POSITION, Position};
+use crate::http::request::extract::LAST_EVENT_ID;
 
-use super::events::append_fmt;
-
-/// The bits that mark a bookmark. No zxid has the highest one. The lowest one is lost if a page
-/// rounds the bookmark to a JavaScript number, which must then not decode to a nearby zxid.
-const BOOKMARK_BITS: u64 = (1 << 63) | 1;
-/// Stands in for the zxid of a client that has none yet.
-const NO_POSITION: u64 = !BOOKMARK_BITS >> 1;
-
-/// Returns the bits that turn a zxid into a bookmark, and back.
-fn mask(node: &Node) -> u64 {
-    let random = node.cluster_id().unwrap_or_default() >> u64::BITS;
-    random as u64 | BOOKMARK_BITS
-}
-
-/// Returns the zxid after which a client resumes with the event ID `id`, or `None` if it has to
-/// start from the beginning.
-pub(crate) fn position(node: &Node, id: u64) -> Option<u64> {
-    if id & BOOKMARK_BITS != BOOKMARK_BITS {
-        return Some(id);
-    }
-    Some((id ^ mask(node)) >> 1).filter(|zxid| *zxid != NO_POSITION)
-}
-
-/// Adds bookmarks to the event stream in `response`. `has_id` says whether the client already has
-/// an event ID.
-pub(super) fn insert(node: &Node, has_id: bool, response: Response) -> Response {
-    let mut writer = BookmarkWriter::new(mask(node), has_id);
-    response.map(|body| {
-        Body::from_stream(body.into_data_stream().map_ok(move |chunk| writer.rewrite(&chunk)))
-    })
-}
+/// Marks a response whose stream resumes with changes instead of a whole state. No other stream
+/// needs bookmarks.
+#[derive(Clone, Copy)]
+pub(super) struct NeedsBookmarks(pub(super) ClusterTag);
 
 /// Follows the lines of an event stream. Only `data` lines can span several chunks.
-struct BookmarkWriter {
-    mask: u64,
-    has_id: bool,
-    is_at_line_start: bool,
-    /// The position to bookmark at the end of the current event.
-    pending: Option<u64>,
+#[derive(Default)]
+pub(crate) struct BookmarkWriter {
+    /// The cluster that new bookmarks name, if the stream gets any.
+    cluster: Option<ClusterTag>,
+    /// The ID with which the browser would reconnect.
+    position: Option<Position>,
+    is_within_line: bool,
+    event: EventFields,
+}
+
+/// What the lines of the current event have contained so far.
+#[derive(Default)]
+struct EventFields {
+    id: Option<Position>,
+    has_data: bool,
+    is_stale_notice: bool,
 }
 
 impl BookmarkWriter {
-    fn new(mask: u64, has_id: bool) -> BookmarkWriter {
-        BookmarkWriter { mask, has_id, is_at_line_start: true, pending: None }
+    /// Returns a writer if `request` comes from a browser's `EventSource`.
+    pub(crate) fn for_request(request: &Request) -> Option<Box<BookmarkWriter>> {
+        if !is_standard_event_source(request.method(), request.headers()) {
+            return None;
+        }
+
+        let id = request.headers().get(LAST_EVENT_ID).and_then(|id| id.to_str().ok());
+        let position = id.and_then(Position::parse);
+        Some(Box::new(BookmarkWriter { position, ..BookmarkWriter::default() }))
+    }
+
+    /// Adds bookmarks to `response`, if it is an event stream.
+    pub(crate) fn insert(mut self: Box<Self>, response: Response) -> Response {
+        if response.headers().get(CONTENT_TYPE) != Some(&EVENT_STREAM) {
+            return response;
+        }
+
+        self.cluster = response.extensions().get().map(|NeedsBookmarks(cluster)| *cluster);
+        response.map(|body| {
+            Body::from_stream(body.into_data_stream().map_ok(move |chunk| self.rewrite(&chunk)))
+        })
     }
 
     /// Returns `chunk` with its bookmarks.
@@ -65,27 +69,57 @@ impl BookmarkWriter {
         let mut out = Vec::with_capacity(chunk.len());
         for line in chunk.split_inclusive(|byte| *byte == b'\n') {
             out.extend_from_slice(line);
-            if self.is_at_line_start {
+            if !self.is_within_line {
                 self.handle_line(line, &mut out);
             }
-            self.is_at_line_start = line.ends_with(b"\n");
+            self.is_within_line = !line.ends_with(b"\n");
         }
         out
     }
 
     fn handle_line(&mut self, line: &[u8], out: &mut Vec<u8>) {
         if let Some(id) = line.strip_prefix(b"id: ") {
-            self.pending = String::from_utf8_lossy(id).trim_end().parse().ok();
-        } else if line == b"event: stale\n" && !self.has_id {
-            // Only an ID shows the next node that the client is reconnecting, and needs `current`.
-            self.pending = Some(NO_POSITION);
-        } else if line == b"\n"
-            && let Some(zxid) = self.pending.take()
-        {
-            let id = (zxid << 1) ^ self.mask;
-            append_fmt(out, format_args!("id: {id}\n\n"));
-            self.has_id = true;
+            self.event.id = Position::parse(String::from_utf8_lossy(id).trim_end());
+        } else if line.starts_with(b"data: ") {
+            self.event.has_data = true;
+        } else if line == b"event: stale\n" {
+            self.event.is_stale_notice = true;
+        } else if line == b"\n" {
+            self.end_event(out);
         }
+    }
+
+    /// Completes the event that `out` ends with.
+    fn end_event(&mut self, out: &mut Vec<u8>) {
+        let EventFields { id, has_data, is_stale_notice } = std::mem::take(&mut self.event);
+
+        match (id, self.position) {
+            (Some(id), _) => {
+                self.position = Some(id);
+                if let (Position::Number(zxid), Some(cluster)) = (id, self.cluster) {
+                    self.write_bookmark(Bookmark { zxid, cluster }, out);
+                }
+            }
+            // The event would inherit the bookmark as its ID. After a `reset`, that bookmark may
+            // belong to another cluster, and has to stay until the snapshot has arrived.
+            (None, Some(Position::Bookmark(bookmark))) if has_data => {
+                append_id(out, &bookmark.zxid);
+                self.write_bookmark(bookmark, out);
+            }
+            // Only an ID shows the next node that the client is reconnecting, and needs `current`.
+            (None, None) if is_stale_notice => {
+                append_id(out, &NO_POSITION);
+                self.position = Some(Position::Start);
+            }
+            (None, _) => {}
+        }
+    }
+
+    fn write_bookmark(&mut self, bookmark: Bookmark, out: &mut Vec<u8>) {
+        let zxid = bookmark.zxid;
+        append_fmt(out, format_args!("event: bookmark\ndata: {{\"zxid\":{zxid}}}\n\n"));
+        append_id(out, &bookmark);
+        self.position = Some(Position::Bookmark(bookmark));
     }
 }
 
@@ -93,32 +127,45 @@ impl BookmarkWriter {
 mod tests {
     use super::*;
 
-    fn rewrite(has_id: bool, chunks: &[&str]) -> String {
-        let mut writer = BookmarkWriter::new(BOOKMARK_BITS, has_id);
+    const CLUSTER: ClusterTag = ClusterTag(7);
+
+    fn rewrite(position: Option<Position>, chunks: &[&str]) -> String {
+        let mut writer =
+            BookmarkWriter { cluster: Some(CLUSTER), position, ..BookmarkWriter::default() };
         let text = chunks.iter().flat_map(|chunk| writer.rewrite(chunk.as_bytes())).collect();
         String::from_utf8(text).unwrap()
     }
 
-    fn bookmark(zxid: u64) -> String {
-        format!("id: {}\n\n", (zxid << 1) | BOOKMARK_BITS)
+    fn bookmark_event(zxid: u64, cluster: ClusterTag) -> String {
+        let id = Bookmark { zxid, cluster };
+        format!("event: bookmark\ndata: {{\"zxid\":{zxid}}}\nid: {id}\n\n")
     }
 
     #[test]
     fn a_bookmark_follows_the_end_of_each_event_with_an_id() {
-        let chunks = [":\n\nid: 1\ndata: ", "id: 7", "\n\nid: 2\ndata: x\n\ndata: y\n\n"];
+        let chunks = [":\n\ndata: ", "id: 7", "\nid: 1\n\ndata: x\nid: 2\n\n:\n\n"];
         let expected = format!(
-            ":\n\nid: 1\ndata: id: 7\n\n{}id: 2\ndata: x\n\n{}data: y\n\n",
-            bookmark(1),
-            bookmark(2)
+            ":\n\ndata: id: 7\nid: 1\n\n{}data: x\nid: 2\n\n{}:\n\n",
+            bookmark_event(1, CLUSTER),
+            bookmark_event(2, CLUSTER)
         );
-        assert_eq!(rewrite(false, &chunks), expected);
+        assert_eq!(rewrite(None, &chunks), expected);
     }
 
     #[test]
-    fn a_stale_event_gets_a_bookmark_only_if_the_client_has_no_position_to_lose() {
+    fn an_event_without_an_id_gets_a_zxid_and_leaves_the_bookmark_as_it_was() {
+        let former = ClusterTag(8);
+        let position = Position::Bookmark(Bookmark { zxid: 41, cluster: former });
+        assert_eq!(
+            rewrite(Some(position), &["event: reset\ndata: {}\n\n"]),
+            format!("event: reset\ndata: {{}}\nid: 41\n\n{}", bookmark_event(41, former))
+        );
+    }
+
+    #[test]
+    fn a_stale_event_marks_a_reconnect_only_if_the_client_has_no_position_to_lose() {
         let stale = "event: stale\ndata: {}\n\n";
-        assert_eq!(rewrite(false, &[stale]), format!("{stale}{}", bookmark(NO_POSITION)));
-        assert_eq!(rewrite(true, &[stale]), stale);
-        assert!(rewrite(false, &["id: 1\ndata: x\n\n", stale]).ends_with(stale));
+        assert_eq!(rewrite(None, &[stale]), "event: stale\ndata: {}\nid: 00\n\n");
+        assert_eq!(rewrite(Some(Position::Number(1)), &[stale]), stale);
     }
 }

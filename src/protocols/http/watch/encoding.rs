@@ -16,6 +16,7 @@ use roost_core::tree::{Tree, permits};
 use roost_core::types::{AclId, Code, Event, EventKind, Perms, SessionId, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind};
 
+use super::event_ids::IdStyle;
 use super::events::{EventSource, append_fmt, append_json, write_progress, write_reset};
 use crate::http::dto::EncodedData;
 use crate::http::long_reads::{PendingResponse, TooSlow};
@@ -279,8 +280,9 @@ pub(crate) struct WatchEvents {
     pending: VecDeque<Message>,
     /// The zxid up to which the client will be complete once `pending` has been written.
     upto: Zxid,
-    /// The snapshot being written, if any. It takes priority over everything else.
-    snapshot: Option<PendingResponse<SnapshotEncoder>>,
+    /// The snapshot being written, if any, and its zxid. It takes priority over everything else.
+    snapshot: Option<(Zxid, PendingResponse<SnapshotEncoder>)>,
+    ids: IdStyle,
     /// How long to wait for the next delivery before reporting progress.
     progress_after: Duration,
 }
@@ -295,6 +297,7 @@ impl WatchEvents {
         viewer: Viewer,
         node: Node,
         keep_alive: Duration,
+        ids: IdStyle,
     ) -> WatchEvents {
         WatchEvents {
             subscription,
@@ -303,6 +306,7 @@ impl WatchEvents {
             pending: VecDeque::new(),
             upto: Zxid(0),
             snapshot: None,
+            ids,
             progress_after: keep_alive.min(PROGRESS_INTERVAL),
         }
     }
@@ -310,11 +314,12 @@ impl WatchEvents {
 
 impl EventSource for WatchEvents {
     async fn write(&mut self, out: &mut Vec<u8>) -> bool {
-        if let Some(snapshot) = &mut self.snapshot {
+        if let Some((zxid, snapshot)) = &mut self.snapshot {
             match snapshot.write(|text| text.write(out)) {
                 Ok(true) => {}
                 Ok(false) => {
                     out.extend_from_slice(b"\n\n");
+                    self.ids.end_event(out, *zxid);
                     self.snapshot = None;
                 }
                 // The client discards the incomplete event, reconnects, and receives a new
@@ -349,19 +354,20 @@ impl WatchEvents {
                 if let Some(reason) = reset {
                     write_reset(out, zxid, reason);
                 }
-                append_fmt(out, format_args!("id: {zxid}\nevent: snapshot\ndata: "));
+                self.ids.begin_event(out, zxid);
+                out.extend_from_slice(b"event: snapshot\ndata: ");
 
                 let encoder = SnapshotEncoder::begin(tree, self.viewer.clone(), out);
-                self.snapshot = Some(PendingResponse::new(encoder));
+                self.snapshot = Some((zxid, PendingResponse::new(encoder)));
             }
             Delivery::Messages { messages, upto, .. } => {
                 self.pending = messages.into();
                 self.upto = upto;
                 if self.pending.is_empty() {
-                    write_progress(out, upto);
+                    write_progress(out, upto, self.ids);
                 }
             }
-            Delivery::Idle { upto } => write_progress(out, upto),
+            Delivery::Idle { upto } => write_progress(out, upto, self.ids),
         }
     }
 
@@ -371,9 +377,13 @@ impl WatchEvents {
         while out.len() < CHUNK_BYTES {
             let Some(message) = self.pending.pop_front() else { break };
             let start = out.len();
-            append_fmt(out, format_args!("id: {}\nevent: change\ndata: ", message.change.zxid()));
+            let zxid = message.change.zxid();
+
+            self.ids.begin_event(out, zxid);
+            out.extend_from_slice(b"event: change\ndata: ");
             if self.viewer.write_change(&message, &tree, out) {
                 out.extend_from_slice(b"\n\n");
+                self.ids.end_event(out, zxid);
             } else {
                 out.truncate(start);
             }
@@ -381,7 +391,7 @@ impl WatchEvents {
 
         if out.is_empty() {
             // None of the changes was visible, so just tell the client how far it has got.
-            write_progress(out, self.upto);
+            write_progress(out, self.upto, self.ids);
         }
     }
 }

@@ -18,7 +18,9 @@ use roost_cluster::node::ResetReason;
 use roost_core::limits::{BODY_BYTES_MAX, STREAM_SIGN_MS_MAX};
 use roost_core::types::Zxid;
 
+use super::event_ids::IdStyle;
 use crate::http::answer;
+use crate::http::request::caching::is_browser;
 
 /// Events are always UTF-8, but general HTTP clients decode text without a charset as ISO 8859-1.
 pub(crate) const EVENT_STREAM: HeaderValue =
@@ -51,8 +53,10 @@ pub(crate) fn retry_field() -> Vec<u8> {
 }
 
 /// Writes a `progress` event, whose ID lets the client resume after `upto`.
-pub(crate) fn write_progress(out: &mut Vec<u8>, upto: Zxid) {
-    append_fmt(out, format_args!("id: {upto}\nevent: progress\ndata: {{\"zxid\":{upto}}}\n\n"));
+pub(crate) fn write_progress(out: &mut Vec<u8>, upto: Zxid, ids: IdStyle) {
+    ids.begin_event(out, upto);
+    append_fmt(out, format_args!("event: progress\ndata: {{\"zxid\":{upto}}}\n\n"));
+    ids.end_event(out, upto);
 }
 
 /// Writes a `reset` event: changes were skipped, and a snapshot follows. The event has no ID,
@@ -162,8 +166,11 @@ fn event_stream(
     });
 
     let mut response = answer::with_content_type(EVENT_STREAM, Body::from_stream(chunks));
-    // Stop proxies such as nginx from buffering the events.
-    response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+
+    // Stop proxies from holding events back, either in a buffer or in order to compress them.
+    let headers = response.headers_mut();
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+    headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store, no-transform"));
     response
 }
 
@@ -184,9 +191,7 @@ pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
 /// cache mode also adds the obsolete `Pragma` header (Fetch, 4.5). So does `fetch` in Node.js, but
 /// only browsers call themselves Mozilla.
 pub(super) fn is_standard_event_source(method: &Method, headers: &HeaderMap) -> bool {
-    let agent = headers.get(header::USER_AGENT);
-    let is_browser = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"));
-    is_browser && headers.contains_key(header::PRAGMA) && is_event_source(method, headers)
+    is_browser(headers) && headers.contains_key(header::PRAGMA) && is_event_source(method, headers)
 }
 
 /// Turns a transient error response into an event stream that ends immediately. An `EventSource`

@@ -3,7 +3,9 @@
 
 pub(crate) mod bookmarks;
 pub(crate) mod encoding;
+pub(crate) mod event_ids;
 pub(crate) mod events;
+pub(crate) mod position;
 pub(crate) mod staleness;
 pub(crate) mod states;
 pub(crate) mod stream_headers;
@@ -24,7 +26,7 @@ use roost_core::limits::{
     PAGE_BYTES_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, WATCHED_PATHS_MAX,
 };
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Error, ZnodePath, Zxid};
+use roost_core::types::{Code, Error, Feature, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind, Watched};
 
 use super::long_reads::{PendingResponse, TooSlow};
@@ -35,8 +37,10 @@ use super::{
     answer, in_range,
 };
 use crate::services::discovery::{OtherLayouts, Selection};
+use bookmarks::NeedsBookmarks;
 use encoding::{Review, SnapshotEncoder, Viewer, WatchEvents};
 use events::{append_fmt, append_json, retry_field};
+use position::{ClusterTag, Position};
 use staleness::Staleness;
 use stream_headers::StreamHeaders;
 
@@ -54,7 +58,12 @@ pub(crate) struct WatchParams {
     #[serde(default)]
     watch: Vec<String>,
     /// Start with the changes after this zxid, instead of with a snapshot.
-    since: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    since: Option<Position>,
+    /// Use bookmarks as event IDs. They also name the cluster, so a client that resumes with one
+    /// gets a `reset` from any other cluster.
+    #[serde(default)]
+    bookmarks: bool,
 }
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -66,7 +75,8 @@ pub(crate) struct PollParams {
     #[serde(default)]
     watch: Vec<String>,
     /// Start with the changes after this zxid, instead of with a snapshot.
-    since: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    since: Option<Position>,
     /// How long to wait for a change, in ms, up to 60000. Default: 0.
     wait_ms: Option<u64>,
 }
@@ -75,7 +85,12 @@ pub(crate) struct PollParams {
 #[into_params(parameter_in = Query)]
 pub(crate) struct SinceParams {
     /// Start with the changes after this zxid, instead of with a snapshot.
-    since: Option<u64>,
+    #[param(value_type = Option<u64>)]
+    since: Option<Position>,
+    /// Use bookmarks as event IDs. They also name the cluster, so a client that resumes with one
+    /// gets a `reset` from any other cluster.
+    #[serde(default)]
+    bookmarks: bool,
 }
 
 /// What a client subscribes to.
@@ -173,13 +188,14 @@ async fn open_stream(
     consistency: ReadParams,
     headers: StreamHeaders,
     scope: WatchScope,
-    since: Option<u64>,
+    since: Option<Position>,
     last_event_id: Option<u64>,
 ) -> HttpResult {
     // A reconnecting client repeats its original URL, so `Last-Event-ID` is newer than `since`.
-    let since = last_event_id.or_else(|| bookmarks::position(server.node(), since?));
+    let since = last_event_id.or_else(|| since?.resume_zxid(server.node()));
     let is_from_other_cluster = headers.is_from_other_cluster(server);
     let keep_alive = headers.keep_alive();
+    let ids = headers.id_style(server);
     let staleness = match Staleness::admit(server, consistency, headers, since).await {
         Err(err) if last_event_id.is_some() && err.details().name == Error::NoLeader.name() => {
             return Staleness::redirect(server, consistency).ok_or(err);
@@ -189,8 +205,13 @@ async fn open_stream(
 
     server.node().watching().wait_for_changes_after(since.map(Zxid)).await;
     let (subscription, viewer) = subscribe(server, &caller, scope, since, is_from_other_cluster)?;
-    let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive);
-    Ok(staleness.stream(retry_field(), events))
+    let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive, ids);
+
+    let mut response = staleness.stream(retry_field(), events);
+    if server.node().local().has(Feature::DecimalBookmarks) {
+        response.extensions_mut().insert(NeedsBookmarks(ClusterTag::from_node(server.node())));
+    }
+    Ok(response)
 }
 
 /// The headers of a read that `watch=true` can turn into a stream. An ordinary read ignores them,
@@ -205,12 +226,14 @@ pub(crate) async fn watch_path(
     consistency: ReadParams,
     (headers, last_event_id): WatchHeaders,
     filter: Filter,
+    wants_bookmarks: bool,
 ) -> HttpResult {
     let LastEventId(last_event_id) = last_event_id?;
+    let headers = headers?.with_bookmarks(wants_bookmarks);
     let scope = WatchScope { filters: vec![filter], service: None };
 
     // Box the future, so that ordinary reads do not pay for its size.
-    Box::pin(open_stream(server, caller, consistency, headers?, scope, None, last_event_id)).await
+    Box::pin(open_stream(server, caller, consistency, headers, scope, None, last_event_id)).await
 }
 
 /// Watches znodes, and streams their changes as server-sent events.
@@ -225,6 +248,7 @@ pub(crate) async fn watch(
     LastEventId(last_event_id): LastEventId,
 ) -> HttpResult {
     let scope = WatchScope { filters: parse_filters(&params.watch)?, service: None };
+    let headers = headers.with_bookmarks(params.bookmarks);
     open_stream(&server, caller, consistency, headers, scope, params.since, last_event_id).await
 }
 
@@ -247,6 +271,7 @@ pub(crate) async fn subscribe_service(
 ) -> HttpResult {
     let filter = Filter { path: url.providers_path()?, kind: WatchKind::ChildrenData };
     let scope = WatchScope { filters: vec![filter], service: Some(url.selection()) };
+    let headers = headers.with_bookmarks(params.bookmarks);
     open_stream(&server, caller, consistency, headers, scope, params.since, last_event_id).await
 }
 
@@ -277,6 +302,7 @@ pub(crate) async fn poll(
     headers: StreamHeaders,
 ) -> HttpResult {
     let PollParams { watch, since, wait_ms } = params;
+    let since = since.and_then(|since| since.resume_zxid(server.node()));
     let wait_ms = in_range("wait_ms", wait_ms.unwrap_or(0), 0..=POLL_WAIT_MS_MAX)?;
     let scope = WatchScope { filters: parse_filters(&watch)?, service: None };
 

@@ -13,7 +13,6 @@ use serde_json::json;
 use roost_cluster::node::{Consistency, Node};
 use roost_core::types::{Error, Zxid};
 
-use super::bookmarks;
 use super::events::{
     EventSource, retry_field, stream_events, stream_events_with_notices, write_event,
 };
@@ -50,7 +49,8 @@ impl Staleness {
             Staleness { server: server.clone(), requested: consistency, headers, is_stale: false };
 
         // Like a stale read, a stale subscription ignores `min_zxid`.
-        let min_zxid = min_zxid.filter(|_| consistency != Some(Freshness::Stale)).map(Zxid);
+        let min_zxid = min_zxid.filter(|_| consistency != Some(Freshness::Stale));
+        let min_zxid = min_zxid.and_then(|position| position.min_zxid(node)).map(Zxid);
         let position = position.map(Zxid);
         let has_reached = |zxid: Option<Zxid>| zxid <= Some(node.local().zxid());
 
@@ -164,11 +164,9 @@ impl Staleness {
         let headers = self.response_headers();
         let keep_alive = self.headers.keep_alive();
         let stop = self.server.stop().clone();
-        let node = self.server.node().clone();
-        let StreamHeaders { is_event_source, is_reconnecting, .. } = self.headers;
 
         // A page's previous stream may have ended as stale, and it cannot see `Roost-Stale`.
-        if self.is_stale || is_reconnecting {
+        if self.is_stale || self.headers.is_reconnecting {
             self.write_notice(&mut preamble);
         }
 
@@ -182,7 +180,7 @@ impl Staleness {
         let mut response =
             stream_events_with_notices(preamble, source, notices.boxed(), keep_alive, stop);
         response.headers_mut().extend(headers);
-        if is_event_source { bookmarks::insert(&node, is_reconnecting, response) } else { response }
+        response
     }
 
     /// Writes a `stale` or `current` event. Neither has an ID, because the position does not move.

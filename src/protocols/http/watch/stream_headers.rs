@@ -12,13 +12,15 @@ use utoipa::IntoParams;
 
 use roost_core::limits::{STREAM_KEEP_ALIVE_MS_MIN, STREAM_SIGN_MS_MAX};
 
+use super::event_ids::{IdStyle, needs_id_first};
 use super::events::is_standard_event_source;
+use super::position::ClusterTag;
 use crate::http::answer::CLUSTER;
 use crate::http::cluster::format_cluster_id;
 use crate::http::request::extract::{LAST_EVENT_ID, header};
 use crate::http::{HttpServer, ServiceError};
 
-const KEEP_ALIVE_MS: HeaderName = HeaderName::from_static("roost-keep-alive-ms");
+pub(super) const KEEP_ALIVE_MS: HeaderName = HeaderName::from_static("roost-keep-alive-ms");
 
 /// The optional headers of a request for a subscription.
 #[derive(Debug, Default, IntoParams)]
@@ -31,13 +33,15 @@ pub(crate) struct StreamHeaders {
     /// cluster, the subscription starts from the current state.
     #[param(rename = "Roost-Cluster")]
     cluster: Option<String>,
-    /// Whether the client is a browser's `EventSource`, which can neither send these headers nor
-    /// read those of the response.
-    #[param(ignore)]
-    pub(super) is_event_source: bool,
-    /// Whether that `EventSource` continues an earlier stream.
+    /// Whether the client is a browser's `EventSource` that continues an earlier stream. It can
+    /// neither send these headers nor read those of the response.
     #[param(ignore)]
     pub(super) is_reconnecting: bool,
+    #[param(ignore)]
+    needs_id_first: bool,
+    /// Whether the query has `bookmarks=true`.
+    #[param(ignore)]
+    wants_bookmarks: bool,
 }
 
 impl<S: Sync> FromRequestParts<S> for StreamHeaders {
@@ -53,14 +57,35 @@ impl<S: Sync> FromRequestParts<S> for StreamHeaders {
 
         let cluster = header(&parts.headers, &CLUSTER)?.map(str::to_owned);
 
-        let is_event_source = is_standard_event_source(&parts.method, &parts.headers);
-        let is_reconnecting =
-            is_event_source && parts.headers.get(LAST_EVENT_ID).is_some_and(|id| !id.is_empty());
-        Ok(StreamHeaders { keep_alive_ms, cluster, is_event_source, is_reconnecting })
+        let is_reconnecting = is_standard_event_source(&parts.method, &parts.headers)
+            && parts.headers.get(LAST_EVENT_ID).is_some_and(|id| !id.is_empty());
+        Ok(StreamHeaders {
+            keep_alive_ms,
+            cluster,
+            is_reconnecting,
+            needs_id_first: needs_id_first(parts),
+            wants_bookmarks: false,
+        })
     }
 }
 
 impl StreamHeaders {
+    /// Applies the query parameter `bookmarks`.
+    pub(crate) fn with_bookmarks(self, wants_bookmarks: bool) -> StreamHeaders {
+        StreamHeaders { wants_bookmarks, ..self }
+    }
+
+    /// Returns how the stream's events carry their IDs.
+    pub(crate) fn id_style(&self, server: &HttpServer) -> IdStyle {
+        if self.wants_bookmarks {
+            IdStyle::Bookmark(ClusterTag::from_node(server.node()))
+        } else if self.needs_id_first {
+            IdStyle::ZxidFirst
+        } else {
+            IdStyle::Zxid
+        }
+    }
+
     /// Returns how long the stream may be idle before it sends a keep-alive.
     pub(crate) fn keep_alive(&self) -> Duration {
         Duration::from_millis(self.keep_alive_ms.unwrap_or(STREAM_SIGN_MS_MAX))

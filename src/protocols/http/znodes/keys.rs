@@ -21,8 +21,8 @@ use crate::http::request::read;
 use crate::http::watch::states::{StateWriter, stream_states, write_state};
 use crate::http::watch::stream_headers::StreamHeaders;
 use crate::http::{
-    HttpResult, IfMatch, QueryRequest, RawData, ReadParams, ReadRequest, ServiceError, answer,
-    long_read,
+    HttpResult, IfMatch, IfNoneMatch, QueryRequest, RawData, ReadParams, ReadRequest, ServiceError,
+    answer, long_read,
 };
 use crate::services::keys::{self, NewValue, StoredKey};
 
@@ -446,12 +446,14 @@ pub(crate) struct PutKeyParams {
 /// Creates or updates a key.
 ///
 /// An existing key stays attached to its etcd lease or Consul session.
-#[utoipa::path(put, path = "/v1/key", tag = "keys", params(PutKeyParams),
+#[utoipa::path(put, path = "/v1/key", tag = "keys", params(PutKeyParams,
+        ("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the key does not exist, like `revision=0`")),
     request_body(content = Vec<u8>, content_type = "application/octet-stream",
         description = "The value, which is stored byte for byte"),
     responses((status = 200, description = "The key was written", body = KeySaved)))]
 pub(crate) async fn put_key(
     if_match: IfMatch,
+    if_none_match: IfNoneMatch,
     QueryRequest { server, caller, params }: QueryRequest<PutKeyParams>,
     RawData(value): RawData,
 ) -> HttpResult {
@@ -460,6 +462,14 @@ pub(crate) async fn put_key(
         params;
     let name = key_name(store, namespace.as_deref(), &key, key_encoding)?;
     let caller = caller.with_reason(reason.as_deref())?;
+
+    let create_only = if_none_match.is_create_only()?;
+    if create_only && revision.is_some_and(|revision| revision != 0) {
+        let message = "revision cannot be combined with If-None-Match: *, because one requires \
+                       the key to exist and the other requires it not to";
+        return Err(ServiceError::bad_arguments(message));
+    }
+    let revision = if create_only { Some(0) } else { revision };
 
     let new = NewValue { value, revision: revision.map(Zxid), flags, format };
     let saved = keys::put_key(server.node(), &caller, &name, &new).await?;

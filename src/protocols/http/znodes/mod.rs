@@ -46,6 +46,10 @@ pub(crate) struct GetParams {
     /// `data`. The znode need not exist.
     #[serde(default)]
     watch: bool,
+    /// With `watch`: use bookmarks as event IDs. They also name the cluster, so a client that
+    /// resumes with one gets a `reset` from any other cluster.
+    #[serde(default)]
+    bookmarks: bool,
 }
 
 /// A [`Znode`] that borrows its data instead of copying it.
@@ -101,7 +105,7 @@ pub(crate) async fn get_znode(
             return Err(ServiceError::bad_arguments(message));
         }
         let filter = Filter { kind: WatchKind::Data, path };
-        return watch_path(&server, caller, fresh, watch_headers, filter).await;
+        return watch_path(&server, caller, fresh, watch_headers, filter, params.bookmarks).await;
     }
 
     let view = fresh.view(&server).await?;
@@ -337,6 +341,10 @@ pub(crate) struct ChildrenParams {
     /// always include metadata, so `stats` has no effect.
     #[serde(default)]
     watch: bool,
+    /// With `watch`: use bookmarks as event IDs. They also name the cluster, so a client that
+    /// resumes with one gets a `reset` from any other cluster.
+    #[serde(default)]
+    bookmarks: bool,
 }
 
 #[derive(Debug, Serialize, ToSchema)]
@@ -388,7 +396,8 @@ pub(crate) async fn get_children(
             return Err(ServiceError::bad_arguments(message));
         }
         let kind = if params.values { WatchKind::ChildrenData } else { WatchKind::Children };
-        return watch_path(&server, caller, fresh, watch_headers, Filter { kind, path }).await;
+        let filter = Filter { kind, path };
+        return watch_path(&server, caller, fresh, watch_headers, filter, params.bookmarks).await;
     }
 
     let limit = read::page_limit(params.limit)?;

@@ -3,10 +3,10 @@ use utoipa::ToSchema;
 
 use roost_core::api::{AclRule, Encoding, Mode, MultiDone, MultiResult};
 use roost_core::limits::MULTI_OPS_MAX;
-use roost_core::types::{Op, Reply, ZnodePath};
+use roost_core::types::{Code, Op, Reply, ZnodePath};
 
 use crate::http::dto::{CreateOptions, acl_from_rules, decode_data};
-use crate::http::{BodyRequest, HttpResult, ServiceError, answer};
+use crate::http::{BodyRequest, HttpResult, IfNoneMatch, ServiceError, answer};
 use crate::http_server::hold_unread;
 use crate::services::write;
 
@@ -183,10 +183,20 @@ fn to_multi_result(reply: &Reply) -> MultiResult {
 
 /// Applies several ops atomically: either all succeed, or none does.
 #[utoipa::path(post, path = "/v1/multi", tag = "znodes", request_body = MultiBody,
+    params(("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if no op changes or deletes a znode")),
     responses((status = 200, description = "All ops succeeded", body = MultiDone)))]
 pub(crate) async fn multi(
+    if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<MultiBody>,
 ) -> HttpResult {
+    let changes_znode = |op: &OpBody| matches!(op, OpBody::Set { .. } | OpBody::Delete { .. });
+    if if_none_match.is_create_only()?
+        && let Some(index) = body.ops.iter().position(changes_znode)
+    {
+        let message = "If-None-Match: * only allows the ops create and check";
+        return Err(ServiceError::with_message(Code::BadVersion, message).with_index(index));
+    }
+
     if !server.node().local().allows_multi_of(body.ops.len()) {
         return Err(ServiceError::bad_arguments(format!(
             "a multi with more than {MULTI_OPS_MAX} ops requires roost 0.10.0 on every member"

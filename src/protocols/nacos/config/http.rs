@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use axum::body::{Body, Bytes};
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::stream;
@@ -38,7 +38,11 @@ impl NacosRequest<'_> {
             ("GET", "cs/configs") if !string_param(fields, "search").is_empty() => {
                 self.search_configs().await
             }
-            ("GET", "cs/configs" | "cs/config") => self.get_config().await,
+            ("GET", "cs/configs" | "cs/config") => {
+                // As in Nacos, no cache may keep an entry, which can contain secrets.
+                let no_store = [(CACHE_CONTROL, "no-cache,no-store")];
+                Ok((no_store, self.get_config().await?).into_response())
+            }
             ("POST", "cs/configs/listener") => self.listen().await,
             ("POST", _) => {
                 if !self.header("betaIps").is_empty() {

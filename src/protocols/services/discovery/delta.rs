@@ -1,13 +1,14 @@
 //! Computes the changes to a service since a given zxid. Unlike in the full view, registrations are
 //! not merged by address.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use roost_cluster::node::{Node, RecentChange};
 use roost_core::policy::{self, Kind};
 use roost_core::registry::{Category, Layouts, List, health_record_target, is_etcd_path};
-use roost_core::tree::Tree;
-use roost_core::types::{Event, EventKind, ZnodePath, Zxid, map_of};
+use roost_core::tree::{Tree, permits};
+use roost_core::types::{AclId, Event, EventKind, Perms, ZnodePath, Zxid, map_of};
 
 use super::selection::Selection;
 use super::view::{ListEntry, ServiceView};
@@ -43,29 +44,30 @@ pub(crate) struct RecentChanges {
 
 impl RecentChanges {
     /// Collects the changes after `zxid` to `services`, which must be resolved. Returns `None` if
-    /// the node no longer retains them.
+    /// the node no longer retains them, or if one is [hidden](is_hidden_change) from `authority`.
     pub(crate) fn since(
         node: &Node,
         tree: &Tree,
+        authority: &[AclId],
         zxid: Zxid,
         services: &[&Selection],
     ) -> Option<RecentChanges> {
         let is_wanted = |list: &List<'_>| services.iter().any(|it| it.includes_list(list));
         let is_relevant = |event: &Event| is_needed_for_delta(event, tree.layouts(), is_wanted);
 
-        let names = Vec::from_iter(services.iter().flat_map(|it| it.watched_names()));
-        let changes = node.watching().service_events_since(&names, zxid, is_relevant)?;
+        let changes = readable_changes(node, tree, authority, services, zxid, is_relevant)?;
         Some(RecentChanges { changes, is_complete: false })
     }
 
     /// Collects every change after `zxid` to the registrations of one service, so that only those
     /// have to be read. `selection` must be resolved.
     ///
-    /// Returns `None` if the node no longer retains the changes, or if the rules for which
-    /// instances belong to the service may have changed.
+    /// Returns `None` if the node no longer retains the changes, if one is hidden from `authority`,
+    /// or if the rules for which instances belong to the service may have changed.
     pub(crate) fn of_service(
         node: &Node,
         tree: &Tree,
+        authority: &[AclId],
         selection: &Selection,
         zxid: Zxid,
     ) -> Option<RecentChanges> {
@@ -85,8 +87,7 @@ impl RecentChanges {
             }
         };
 
-        let names = Vec::from_iter(selection.watched_names());
-        let mut changes = node.watching().service_events_since(&names, zxid, is_relevant)?;
+        let mut changes = readable_changes(node, tree, authority, &[selection], zxid, is_relevant)?;
         for change in &mut changes {
             if changes_membership(&change.path) {
                 return None;
@@ -102,6 +103,55 @@ impl RecentChanges {
     pub(crate) fn paths(&self) -> BTreeSet<&ZnodePath> {
         self.changes.iter().map(|change| &change.path).collect()
     }
+}
+
+/// Returns the changes after `zxid` to `services` that satisfy `is_relevant`. Returns `None` if the
+/// node no longer retains them, or if one of them is hidden from `authority`.
+fn readable_changes(
+    node: &Node,
+    tree: &Tree,
+    authority: &[AclId],
+    services: &[&Selection],
+    zxid: Zxid,
+    is_relevant: impl Fn(&Event) -> bool,
+) -> Option<Vec<RecentChange>> {
+    let has_hidden = Cell::new(false);
+    let select = |event: &Event| {
+        let is_selected = is_relevant(event);
+        let selections = services.iter().copied();
+        if is_selected && is_hidden_change(event, tree.layouts(), authority, selections) {
+            has_hidden.set(true);
+        }
+        is_selected
+    };
+
+    let names = Vec::from_iter(services.iter().flat_map(|it| it.watched_names()));
+    let changes = node.watching().service_events_since(&names, zxid, select)?;
+    (!has_hidden.get()).then_some(changes)
+}
+
+/// Returns whether `event` is about a registration of one of `services`, in a list that a client
+/// could not read at the time.
+///
+/// Such a client needs the complete list. A delta must not name that registration, but cannot leave
+/// it out either, because the client may know it from before the list was hidden.
+pub(crate) fn is_hidden_change<'a>(
+    event: &Event,
+    layouts: &Layouts,
+    authority: &[AclId],
+    mut services: impl Iterator<Item = &'a Selection>,
+) -> bool {
+    if permits(&event.parent_acl, authority, Perms::READ) {
+        return false;
+    }
+
+    // A health record counts as its instance, and is only deleted together with it.
+    let path = match health_record_target(event.path.as_str()) {
+        Some(_) if event.kind == EventKind::Deleted => return false,
+        Some(instance) => instance,
+        None => event.path.clone(),
+    };
+    layouts.entry_at(&path).is_some_and(|(list, _)| services.any(|it| it.includes_list(&list)))
 }
 
 /// Returns whether a delta needs `event`, because it cannot be derived from the current lists. That

@@ -72,7 +72,7 @@ impl<'a> ListEntry<'a> {
 /// A service at one zxid, as visible to a client with the given authority.
 pub(crate) struct ServiceView<'a> {
     pub(super) tree: &'a Tree,
-    authority: &'a [AclId],
+    pub(crate) authority: &'a [AclId],
     /// What the client requested, with its Dubbo applications resolved.
     pub(crate) selection: Selection,
     lists: Vec<(&'a ZnodePath, List<'a>)>,

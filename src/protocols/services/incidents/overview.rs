@@ -247,7 +247,8 @@ impl<'a> OverviewReader<'a> {
         // A concurrent reader may have moved the tally past this reader's state. Reading the same
         // registrations again then moves it back.
         let since = cached.zxid.min(self.tree.zxid());
-        let past = RecentChanges::of_service(&self.node, self.tree, &service.selection, since)?;
+        let ServiceView { authority, selection, .. } = service;
+        let past = RecentChanges::of_service(&self.node, self.tree, authority, selection, since)?;
         cached.tally.update(service, past.paths().into_iter().cloned().collect());
         cached.zxid = self.tree.zxid();
         Some(cached)

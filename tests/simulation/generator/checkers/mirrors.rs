@@ -123,6 +123,21 @@ impl Checkers {
         }
     }
 
+    /// Checks that a delta up to `zxid` names a removed instance only if its user could have found
+    /// that path in a list.
+    pub(crate) fn check_removal(&mut self, index: usize, path: &str, zxid: u64) {
+        let mirror = &self.mirrors[index];
+        let (list, _) = path.rsplit_once('/').expect("an instance is in a list");
+        let was_listed =
+            |tree: &Tree| tree.get(path).is_some() && !mirror.reader(tree).is_hidden(list);
+
+        let states = self.states.all();
+        if !states.range(..=zxid).rev().any(|(_, state)| was_listed(&state.tree)) {
+            let problem = format!("learns of {path} at zxid {zxid}, but could never read its list");
+            self.history.violation(mirror.describe(&problem));
+        }
+    }
+
     /// Records that a node, whose state was at least at `zxid`, has refused to serve `indexes`.
     pub(crate) fn refuse_mirrors(&mut self, indexes: &[usize], zxid: u64) {
         self.record(Moment::Refusal);

@@ -47,6 +47,13 @@ async fn publish(client: &mut Client, session: &mut Session, instances: &[Instan
             }
         }
 
+        if let Some(instance) = client.plan.private_instance
+            && client.chance(50)
+        {
+            let request = toggle_private_list(client, &instance);
+            session.request(client, request).await;
+        }
+
         let port = client.one_of(instances).address;
         let outcome = if client.chance(30) { ProbeOutcome::Silent } else { ProbeOutcome::Answers };
         client.ports.set(port, outcome);
@@ -79,6 +86,28 @@ fn choose_change(client: &mut Client, instances: &[Instance]) -> Request {
             Request::new("POST /v1/multi", json!({ "ops": ops }))
         }
     }
+}
+
+/// Creates the list of `instance` with an access control list, or deletes it. No znode then shows
+/// any longer that the users who could read it differ from the others.
+fn toggle_private_list(client: &mut Client, instance: &Instance) -> Request {
+    let (list, path) = (instance.list(), instance.path());
+    let exists = |client: &Client, path: &str| client.states.latest().get(path).is_some();
+
+    let (folder, _) = list.rsplit_once('/').expect("a list has a parent");
+    if !exists(client, folder) {
+        return Request::new(format!("POST /v1/znodes{folder}?parents=true"), "");
+    }
+
+    let ops = if exists(client, &list) {
+        json!([{ "op": "delete", "path": path }, { "op": "delete", "path": list }])
+    } else {
+        json!([
+            { "op": "create", "path": list, "acl": client.choose_acl() },
+            { "op": "create", "path": path, "data": instance.data(100, "a", "blue") },
+        ])
+    };
+    Request::new("POST /v1/multi", json!({ "ops": ops }))
 }
 
 /// Returns the ops that create, update, replace or delete `instance`.

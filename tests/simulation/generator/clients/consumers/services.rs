@@ -209,6 +209,10 @@ fn to_query(filter: Filter) -> String {
 }
 
 fn apply_delta(consumer: &Consumer, index: usize, delta: &Value) {
+    for path in elements(&delta["remove"]) {
+        let mirror = consumer.mirrors[index];
+        consumer.client.checkers().check_removal(mirror, string(path), number(&delta["to"]));
+    }
     update_view(consumer, index, delta, delta["full"] == true);
     consumer.advance(index, number(&delta["to"]));
 

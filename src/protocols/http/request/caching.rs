@@ -1,0 +1,53 @@
+//! Decides which responses a cache may store.
+//!
+//! A proxy may keep lists of instances, so that it can serve them during an outage. Any other
+//! response can contain a secret. A browser may keep nothing: it reuses responses unasked when the
+//! user navigates back, and an ETag does not cover all fields of its response.
+
+use axum::extract::Request;
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT};
+use axum::http::{HeaderMap, HeaderValue};
+
+/// The requests to a route whose responses a proxy may store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Storable {
+    None,
+    /// Reads without credentials. A list of children can include their data.
+    AnonymousReads,
+    Reads,
+}
+
+impl Storable {
+    /// Classifies a route by its template, without a namespace.
+    pub(crate) fn for_route(template: &str) -> Storable {
+        match template {
+            "/v1/services"
+            | "/v1/services/{name}"
+            | "/v1/services/{name}/metadata/{revision}"
+            | "/v1/sd/nginx"
+            | "/v1/sd/prometheus" => Storable::Reads,
+            "/v1/children/{*path}" => Storable::AnonymousReads,
+            _ => Storable::None,
+        }
+    }
+
+    pub(super) fn includes(self, request: &Request) -> bool {
+        let headers = request.headers();
+        let is_allowed = match self {
+            Storable::None => false,
+            Storable::AnonymousReads => !headers.contains_key(AUTHORIZATION),
+            Storable::Reads => true,
+        };
+        is_allowed && request.method().is_safe() && !is_browser(headers)
+    }
+}
+
+/// Returns whether the client calls itself Mozilla, as all browsers do.
+pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
+    headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"Mozilla/"))
+}
+
+/// Stops browsers and proxies from storing a response, unless it has a `Cache-Control` of its own.
+pub(super) fn forbid_caching(headers: &mut HeaderMap) {
+    headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+}

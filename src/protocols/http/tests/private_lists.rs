@@ -1,0 +1,112 @@
+//! What the consumers of a service learn of a private list that has been deleted since.
+
+use serde_json::{Value, json};
+
+use super::TestApi;
+use super::event_ids::RawEvents;
+
+const LIST: &str = "/service/web/provider";
+const INSTANCE: &str = r#"{"host":"192.0.2.1","port":80}"#;
+/// The credentials `ann:secret`.
+const ANN: [(&str, &str); 1] = [("authorization", "Basic YW5uOnNlY3JldA==")];
+const SERVICES: &str = r#"{"services":[{"name":"web"}]}"#;
+
+fn only_ann() -> Value {
+    json!([{ "scheme": "auth", "id": "", "perms": "cdrwa" }])
+}
+
+/// Starts a node whose service has a public instance in another list.
+async fn start() -> TestApi {
+    let api = TestApi::new().await;
+    api.post("/v1/znodes/services/web/providers/public?parents=true", INSTANCE).await;
+    api.post("/v1/znodes/service/web?parents=true", "").await;
+    api
+}
+
+async fn write_as_ann(api: &TestApi, request: &str, body: Value) {
+    let response = api.send(request, &ANN, body.to_string()).await;
+    assert_eq!(response.status, 200, "{}", response.json());
+}
+
+async fn create_list(api: &TestApi, acl: Value) {
+    let ops = json!([
+        { "op": "create", "path": LIST, "acl": acl },
+        { "op": "create", "path": format!("{LIST}/private"), "data": INSTANCE },
+    ]);
+    write_as_ann(api, "POST /v1/multi", json!({ "ops": ops })).await;
+}
+
+async fn delete_list(api: &TestApi) {
+    let ops = [format!("{LIST}/private"), LIST.to_owned()];
+    let ops = ops.map(|path| json!({ "op": "delete", "path": path }));
+    write_as_ann(api, "POST /v1/multi", json!({ "ops": ops })).await;
+}
+
+/// Returns the data of the next `snapshot` or `delta` event.
+async fn next_update(events: &mut RawEvents) -> Value {
+    loop {
+        let event = events.next().await;
+        if matches!(event.field("event"), "snapshot" | "delta") {
+            return serde_json::from_str(event.field("data")).unwrap();
+        }
+    }
+}
+
+/// Opens a stream, and reads its first list.
+async fn subscribe(api: &TestApi, headers: &[(&str, &str)]) -> RawEvents {
+    let mut events = RawEvents::open(api, "POST /v1/watch", headers, SERVICES).await;
+    next_update(&mut events).await;
+    events
+}
+
+fn assert_is_the_public_list(update: &Value) {
+    assert_eq!(update["full"], true, "{update}");
+    assert!(!update.to_string().contains("private"), "{update}");
+}
+
+#[tokio::test]
+async fn only_its_readers_learn_of_the_removal_whichever_stream_reads_first() {
+    for is_reader_first in [true, false] {
+        let api = start().await;
+        let mut reader = subscribe(&api, &ANN).await;
+        let mut stranger = subscribe(&api, &[]).await;
+
+        create_list(&api, only_ann()).await;
+        next_update(&mut reader).await;
+        delete_list(&api).await;
+
+        if !is_reader_first {
+            assert_is_the_public_list(&next_update(&mut stranger).await);
+        }
+        assert_eq!(next_update(&mut reader).await["remove"], json!([format!("{LIST}/private")]));
+        if is_reader_first {
+            assert_is_the_public_list(&next_update(&mut stranger).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_resumes_does_not_learn_of_it() {
+    let api = start().await;
+    let since = api.node.local().zxid();
+    create_list(&api, only_ann()).await;
+    delete_list(&api).await;
+
+    assert_is_the_public_list(&api.get(&format!("/v1/services/web?since={since}")).await.json());
+
+    let since = since.to_string();
+    let headers = [("last-event-id", since.as_str())];
+    let mut events = RawEvents::open(&api, "POST /v1/watch", &headers, SERVICES).await;
+    assert_is_the_public_list(&next_update(&mut events).await);
+}
+
+#[tokio::test]
+async fn a_stream_drops_an_instance_whose_list_was_hidden_and_then_deleted() {
+    let api = start().await;
+    create_list(&api, Value::Null).await;
+    let mut stranger = subscribe(&api, &[]).await;
+
+    write_as_ann(&api, &format!("PUT /v1/acl{LIST}"), json!({ "acl": only_ann() })).await;
+    delete_list(&api).await;
+    assert_is_the_public_list(&next_update(&mut stranger).await);
+}
