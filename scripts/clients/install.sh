@@ -14,7 +14,7 @@ packages=(
     zookeeper libzookeeper-java libzookeeper-mt-dev libcurator-client-java libcurator-framework-java
     libcurator-recipes-java libcurator-discovery-java libguava-java libslf4j-java libjackson2-databind-java
     python3-venv gcc libc6-dev libssl-dev pkg-config curl bind9-dnsutils dnsmasq-base python3-grpcio etcd-client jq shellcheck
-    iproute2 procps libhttpclient5-java libjsr305-java libgeronimo-annotation-1.3-spec-java
+    iproute2 procps libhttpclient5-java libjsr305-java libgeronimo-annotation-1.3-spec-java firefox-esr
 )
 have() {
     command -v "$1" >/dev/null
@@ -92,3 +92,5 @@ if ! cmp -s node/package-lock.json "$work/node/node_modules/package-lock.json"; 
     (cd "$work/node" && npm ci --no-audit --no-fund --loglevel=error)
     cp node/package-lock.json "$work/node/node_modules/"
 fi
+
+./install-streams.sh "$work" || echo "clients: the examples of streams are not built: the suite streams will fail" >&2

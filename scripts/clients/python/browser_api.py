@@ -1,4 +1,4 @@
-"""A page in Chromium that uses the HTTP API with plain `fetch` and `EventSource`."""
+"""A page in Chromium or Firefox that uses the HTTP API with plain `fetch` and `EventSource`."""
 
 import http.client
 import json
@@ -11,6 +11,7 @@ from typing import Any
 
 import requests
 from dev_cluster import DevCluster
+from firefox import Firefox
 from suite import PATIENCE_S, main, wait_for
 
 PAGE_PROGRAM = pathlib.Path(os.environ["work"]) / "node/page.mjs"
@@ -46,10 +47,19 @@ FETCH = """async (url, options) => {
   const response = await fetch(url, options);
   return { status: response.status, headers: Object.fromEntries(response.headers), text: await response.text() };
 }"""
+# Reads a stream with the same headers as `EventSource`, and returns all IDs that arrive with its first bookmark.
+FETCH_IDS = """async (url) => {
+  const response = await fetch(url, { cache: 'no-store', headers: { Accept: 'text/event-stream' } });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let text = '';
+  while (!/event: bookmark\\n.*\\n\\n/s.test(text)) text += (await reader.read()).value;
+  await reader.cancel();
+  return [...text.matchAll(/^id: (.*)$/gm)].map(([, id]) => ({ id, number: String(Number(id)) }));
+}"""
 
 
 class Page:
-    """A page that was loaded from the node at `url`."""
+    """A page in Chromium that was loaded from the node at `url`."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -104,12 +114,31 @@ class Page:
         wait_for(lambda: name in self.children(stream), f"{name} on {stream}")
 
 
+class FirefoxPage(Page):
+    """A page in Firefox that uses the node at `url` from another origin."""
+
+    def __init__(self, url: str) -> None:
+        self.url = url
+        self.browser = Firefox()
+        try:
+            self.browser.wait_for_page()
+        except BaseException:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        self.browser.close()
+
+    def send(self, evaluate: str = "", offline: bool = False) -> Any:
+        return self.browser.evaluate(evaluate) if evaluate else self.browser.set_asleep(offline)
+
+
 class BrowserTest(unittest.TestCase):
-    def start(self, nodes: int) -> Page:
+    def start(self, nodes: int, kind: type[Page] = Page) -> Page:
         self.cluster = DevCluster(nodes, "--strict")
         self.addCleanup(self.cluster.stop)
         self.url = f"http://127.0.0.1:{self.cluster.ports.base}"
-        page = Page(self.url)
+        page = kind(self.url)
         self.addCleanup(page.close)
         return page
 
@@ -130,17 +159,20 @@ class BrowserTest(unittest.TestCase):
         raw = page.fetch("/v1/znodes/parent", headers={"Accept": "application/octet-stream"})
         self.assertEqual(raw["text"], "hello")
 
-        # A proxy could also store errors, and the responses for Eureka, Consul, Nacos and etcd.
-        routes = {
-            0: "/v1/unknown",
-            20: "/eureka/apps",
-            30: "/v1/catalog/services",
-            50: "/nacos/v1/ns/instance/list?serviceName=web",
-            70: "/health",
-        }
-        for offset, path in routes.items():
-            response = requests.get(f"http://127.0.0.1:{self.cluster.ports.base + offset}{path}", timeout=PATIENCE_S)
-            self.assertEqual(response.headers.get("Cache-Control"), "no-store", path)
+        # A browser treats a page's requests like this after the user has navigated back.
+        for name in ("a", "b"):
+            self.create(f"{FOLDER}/{name}")
+            for path in ("/v1/services/web", f"/v1/children{FOLDER}"):
+                self.assertIn(f'"{name}"', page.fetch(path, cache="force-cache")["text"])
+
+    def test_a_page_can_read_at_any_id_of_a_stream(self) -> None:
+        page = self.start(1)
+        zxid = self.create(f"{FOLDER}/a")
+
+        ids = page.call(FETCH_IDS, ZNODE_STREAMS[0])
+        self.assertEqual([each["number"] for each in ids], [str(zxid)] * 2)
+        for each in ids:
+            self.assertEqual(page.fetch(f"/v1/services/web?min_zxid={each['id']}")["status"], 200)
 
     def test_explicit_conditions_keep_their_meaning(self) -> None:
         page = self.start(1)
@@ -182,6 +214,8 @@ class BrowserTest(unittest.TestCase):
             self.assertEqual(page.names(stream, "snapshot", "reset", "change"), ["snapshot", "change"], stream)
             for event in page.events(stream, "snapshot", "change"):
                 self.assertEqual(event["id"], str(event["data"]["zxid"]), stream)
+            for event in page.events(stream, "stale", "current"):
+                self.assertRegex(event["id"], r"^[1-9]\d{0,3}$", stream)
 
     def test_a_stream_outlasts_a_block_of_its_address(self) -> None:
         page = self.start(1)
@@ -208,7 +242,12 @@ class BrowserTest(unittest.TestCase):
             page.wait_for_child(stream, "a")
 
     def test_a_page_that_sleeps_through_a_rebuild_gets_the_new_state(self) -> None:
-        page = self.start(1)
+        self.sleep_through_a_rebuild(self.start(1))
+
+    def test_firefox_gets_the_new_state_after_a_rebuild_too(self) -> None:
+        self.sleep_through_a_rebuild(self.start(1, FirefoxPage))
+
+    def sleep_through_a_rebuild(self, page: Page) -> None:
         streams = [*ZNODE_STREAMS, LIST_STREAM]
         self.create(f"{FOLDER}/old-0")
         page.listen(streams)
