@@ -188,13 +188,14 @@ pub(super) async fn status(context: &Context) -> Result<(), CliError> {
             .collect();
         let mut text = status_table(&cluster, no_writes_reason.as_deref(), &digests);
 
-        // Append the remarks to the first line. The mode comes last, so that scripts which match
+        // Append the remarks to the first line. Newer ones come last, so that scripts which match
         // the rest of the line keep working.
         if cluster.cluster_id.is_some() && cluster.logins_required == Some(false) {
             text = text.replacen('\n', ", no authentication required\n", 1);
         }
         if let Some(mode) = cluster.mode {
-            text = text.replacen('\n', &format!(", {mode} mode\n"), 1);
+            let setting = if cluster.serve_stale == Some(true) { " with serve_stale" } else { "" };
+            text = text.replacen('\n', &format!(", {mode} mode{setting}\n"), 1);
         }
         if is_relayed {
             text += "not every HTTP address responds from here, so the cluster relayed the nodes' reports\n";

@@ -21,6 +21,9 @@ const FIRST_PORT_INDEX: u16 = 10;
 /// An A query for `web.service.consul`.
 const DNS_QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x06consul\0\0\x01\0\x01";
 const DNS_SERVFAIL: u8 = 2;
+/// The record that announces EDNS, and the option with the extended error "Stale Answer".
+const DNS_OPT_RECORD: &[u8] = b"\0\0\x29\x04\xd0\0\0\0\0\0\0";
+const DNS_STALE_ANSWER: &[u8] = b"\0\x0f\0\x02\0\x03";
 
 /// A client's first request. Except for those of ZooKeeper and the agent, it reads the service
 /// `web`.
@@ -189,14 +192,38 @@ impl Fixture {
         true
     }
 
-    /// Returns whether DNS has the instance's address. The only other valid response is SERVFAIL.
-    async fn resolves(&self) -> bool {
+    /// Returns whether the lists of Eureka, Nacos, xDS and DNS are marked as stale.
+    async fn stale_marks(&self) -> Vec<bool> {
+        let body = json!({ "resource_names": ["web"] }).to_string();
+        let mut marks = Vec::new();
+        for request in [
+            self.request("eureka", "/eureka/apps", None),
+            self.request("nacos", "/nacos/v1/ns/instance/list?serviceName=web", None),
+            self.request("xds", "/v3/discovery:endpoints", Some(body)),
+        ] {
+            let response = send(request).await.expect("the node serves this list");
+            let headers = response.headers();
+            marks.push(headers.contains_key("roost-stale") && headers.contains_key("roost-age-ms"));
+        }
+
+        let mut query = [DNS_QUERY, DNS_OPT_RECORD].concat();
+        // The last byte of the header counts the additional records.
+        query[11] = 1;
+        marks.push(self.query_dns(&query).await.ends_with(DNS_STALE_ANSWER));
+        marks
+    }
+
+    async fn query_dns(&self, query: &[u8]) -> Vec<u8> {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        socket.send_to(DNS_QUERY, ("127.0.0.1", self.port("dns"))).await.unwrap();
+        socket.send_to(query, ("127.0.0.1", self.port("dns"))).await.unwrap();
         let mut buffer = [0; 512];
         let length = timeout(WAIT_TIMEOUT, socket.recv(&mut buffer)).await.unwrap().unwrap();
+        buffer[..length].to_vec()
+    }
 
-        let response = &buffer[..length];
+    /// Returns whether DNS has the instance's address. The only other valid response is SERVFAIL.
+    async fn resolves(&self) -> bool {
+        let response = self.query_dns(DNS_QUERY).await;
         let has_failed = response[3] & 0x0f == DNS_SERVFAIL;
         assert!(has_failed || response.ends_with(&[127, 0, 0, 1]), "{response:?}");
         !has_failed
@@ -278,11 +305,15 @@ async fn a_cut_off_node_in_protective_mode_also_keeps_serving_dns() {
 #[ignore = "slow: waits for each protocol to give up on a quorum"]
 async fn serve_stale_keeps_discovery_working_on_a_cut_off_node_until_it_restarts() {
     let mut fixture = Fixture::with_config("strict", "[discovery]\nserve_stale = true\n").await;
+    let status = Shell { endpoints: fixture.cluster.endpoints() }.ok("status").await;
+    assert!(status.contains(", strict mode with serve_stale\n"), "{status}");
+    assert_eq!(fixture.stale_marks().await, [false; 4]);
     fixture.kill_the_others();
 
     // Clients that can safely try another node are sent there first.
     assert_eq!(fixture.served(&[Eureka, EurekaDelta, Nacos, Xds, Dns]).await, [Eureka, Dns]);
     fixture.wait_until_only(&[&STALE_ON_REQUEST[..], &[Eureka, Nacos, Dns, Xds]].concat()).await;
+    assert_eq!(fixture.stale_marks().await, [true; 4]);
 
     let config = fixture.request("nacos", "/nacos/v1/cs/configs?dataId=a&group=G", None);
     assert!(send(config).await.is_none(), "configuration still needs a quorum");

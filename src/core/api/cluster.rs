@@ -96,6 +96,10 @@ pub struct Cluster {
     /// initialised, and not reported by versions before 0.7.0.
     #[serde(default)]
     pub mode: Option<ClusterMode>,
+    /// The responding node's value of `discovery.serve_stale`. Not reported by versions before
+    /// 0.14.0.
+    #[serde(default)]
+    pub serve_stale: Option<bool>,
     /// Whether writes through this node succeed. Not reported by version 0.1.
     pub accepts_writes: Option<bool>,
     /// The reason that writes fail. Null if they succeed.

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::rdata::opt::EdnsOption;
 use hickory_proto::rr::rdata::{A, AAAA, CNAME, SOA, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
@@ -19,6 +20,11 @@ use super::name::{DnsQuestion, ServiceQuery, encode_address, split_datacenter};
 const PLAIN_UDP_BYTES_MAX: u16 = 512;
 /// The TC (truncation) bit in the third byte of the header (RFC 1035, section 4.1.1).
 const TRUNCATED: u8 = 2;
+/// The EDNS option for an extended DNS error, and the codes of "Stale Answer" and "Stale NXDOMAIN
+/// Answer" (RFC 8914).
+const EXTENDED_ERROR: u16 = 15;
+const STALE_ANSWER: u16 = 3;
+const STALE_NXDOMAIN_ANSWER: u16 = 19;
 /// The SRV priority of every instance. Resolvers therefore choose by weight alone.
 const PRIORITY: u16 = 1;
 /// The SOA timers for secondary servers, in seconds. There are no secondaries, but the record
@@ -340,6 +346,19 @@ pub(super) fn empty_response(request: &Message, code: ResponseCode) -> Message {
         response.set_edns(edns);
     }
     response
+}
+
+/// Marks `response` as coming from a stale state. Only a response with EDNS has room for that.
+pub(super) fn mark_as_stale(response: &mut Message) {
+    let code = match response.metadata.response_code {
+        ResponseCode::NoError => STALE_ANSWER,
+        ResponseCode::NXDomain => STALE_NXDOMAIN_ANSWER,
+        _ => return,
+    };
+
+    if let Some(edns) = &mut response.edns {
+        edns.options_mut().insert(EdnsOption::Unknown(EXTENDED_ERROR, code.to_be_bytes().to_vec()));
+    }
 }
 
 /// Builds a FORMERR response that echoes the ID of an unparsable query. Returns `None` if the

@@ -28,7 +28,7 @@ use roost_net::process::ConnectionClass;
 
 use super::DnsServer;
 use super::answer::{
-    Lookup, Transport, Zone, empty_response, encode, format_error_response, is_query,
+    Lookup, Transport, Zone, empty_response, encode, format_error_response, is_query, mark_as_stale,
 };
 use super::datagram::DnsSocket;
 use super::directory;
@@ -183,13 +183,16 @@ impl DnsServer {
             empty_response(&request, ResponseCode::Refused)
         } else if self.node.access().is_address_blocked(client) {
             empty_response(&request, ResponseCode::Refused)
-        } else if let Some(tree) = self.servable_state() {
+        } else if let Some((tree, is_stale)) = self.servable_state() {
             // The client may look up any service that the subscription rules allow for its address.
             let authority = [address_identity(client), guest()];
 
             match self.resolve(&tree, &authority, &request).await {
                 Ok(mut response) => {
                     self.follow_names(&tree, &authority, &mut response).await;
+                    if is_stale {
+                        mark_as_stale(&mut response);
+                    }
                     response
                 }
                 Err(_) => self.server_failure(&request),
@@ -282,19 +285,21 @@ impl DnsServer {
         empty_response(request, ResponseCode::ServFail)
     }
 
-    /// Returns the local state, or `None` if the client should ask another server.
+    /// Returns the local state and whether it is stale, or `None` if the client should ask another
+    /// server.
     ///
     /// One task serves all UDP queries, so it cannot confirm each of them with the leader.
-    fn servable_state(&self) -> Option<Arc<Tree>> {
-        let tree = self.node.read_stale().ok()?.tree;
+    fn servable_state(&self) -> Option<(Arc<Tree>, bool)> {
         let watching = self.node.watching();
-        if !tree.mode().is_strict() || !watching.is_stale() {
-            return Some(tree);
+        let is_stale = watching.is_stale();
+        let tree = self.node.read_stale().ok()?.tree;
+        if !tree.mode().is_strict() || !is_stale {
+            return Some((tree, is_stale));
         }
 
         // Many resolvers give up after one SERVFAIL, so this cannot refuse first as other protocols
         // do. A node that has not caught up since it started may have been down for days.
-        (self.serves_stale && watching.state_age_ms().is_some()).then_some(tree)
+        (self.serves_stale && watching.state_age_ms().is_some()).then_some((tree, true))
     }
 
     /// Counts a query from outside the allowed networks, and logs it at a limited rate.

@@ -16,7 +16,7 @@ use super::page::{self, ListedApplications};
 use super::request::Query;
 use super::{EurekaServer, accepted_format, increment, past_deletions};
 use crate::http_server::{
-    BuildCost, CachedResponse, EncodedBody, accepts_gzip, admit, check_readiness,
+    BuildCost, CachedResponse, EncodedBody, StaleMark, accepts_gzip, admit, check_readiness,
 };
 use crate::services::discovery::freshness::confirm_if_strict;
 use crate::services::discovery::retain_index;
@@ -71,8 +71,17 @@ pub(super) async fn read(
     record_poll(server, query);
 
     increment(&server.reads);
-    check_freshness(server, query).await?;
+    let mark = check_freshness(server, query).await?;
+    Ok(mark.add_to(respond(server, caller, query, headers).await?))
+}
 
+/// Builds the response to `query` from this node's state.
+async fn respond(
+    server: &EurekaServer,
+    caller: &Caller,
+    query: &Query,
+    headers: &HeaderMap,
+) -> Result<Response, ServiceError> {
     let format = accepted_format(headers);
     let takes_gzip = accepts_gzip(headers);
 
@@ -131,7 +140,7 @@ pub(super) async fn read(
 }
 
 /// Fails if the client should use another node.
-async fn check_freshness(server: &EurekaServer, query: &Query) -> Result<(), ServiceError> {
+async fn check_freshness(server: &EurekaServer, query: &Query) -> Result<StaleMark, ServiceError> {
     // py-eureka-client deadlocks if its first fetch fails on every node, and the Java client stays
     // without a list for 30 seconds.
     if !matches!(query, Query::Delta) {
@@ -141,7 +150,8 @@ async fn check_freshness(server: &EurekaServer, query: &Query) -> Result<(), Ser
     // A client that asks for a delta has a list, which may be newer than this node's.
     check_readiness(&server.node)?;
     server.node.monitoring().wait_for_histories().await;
-    Ok(confirm_if_strict(&server.node).await?)
+    confirm_if_strict(&server.node).await?;
+    Ok(StaleMark::for_local_state(&server.node))
 }
 
 /// Records the poll, so that a drain can warn about this consumer.

@@ -12,9 +12,6 @@ use super::HttpResult;
 pub(crate) const ZXID: HeaderName = HeaderName::from_static("roost-zxid");
 pub(crate) const NODE: HeaderName = HeaderName::from_static("roost-node");
 pub(crate) const CLUSTER: HeaderName = HeaderName::from_static("roost-cluster");
-pub(crate) const AGE_MS: HeaderName = HeaderName::from_static("roost-age-ms");
-/// The response header that marks a subscription as stale.
-pub(crate) const STALE: HeaderName = HeaderName::from_static("roost-stale");
 const EXACT_ETAG: HeaderName = HeaderName::from_static("roost-etag");
 
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");

@@ -13,6 +13,7 @@ use roost_cluster::fair_limit::ClientNetwork;
 use roost_cluster::node::Node;
 use roost_core::types::Error;
 
+use super::StaleMark;
 use super::node::check_readiness;
 use crate::services::ServiceError;
 use crate::services::discovery::freshness::{confirm_if_strict, is_isolated_in_strict_mode};
@@ -74,16 +75,20 @@ impl ListGate {
 
     /// In strict mode, waits until this node has applied every acknowledged write. Without a
     /// quorum, fails unless `client` may have stale lists.
-    pub(crate) async fn confirm(&self, client: ClientNetwork) -> Result<(), ServiceError> {
+    pub(crate) async fn confirm(&self, client: ClientNetwork) -> Result<StaleMark, ServiceError> {
         match confirm_if_strict(&self.node).await {
-            Err(Error::NoLeader) => self.admit_to_stale_state(client).await,
-            result => Ok(result?),
+            Ok(()) => Ok(StaleMark::for_local_state(&self.node)),
+            Err(Error::NoLeader) => {
+                self.admit_to_stale_state(client).await?;
+                Ok(StaleMark::unconfirmed(&self.node))
+            }
+            Err(err) => Err(err.into()),
         }
     }
 
     /// Like [`admit`](ListGate::admit) followed by [`confirm`](ListGate::confirm), for a client
     /// that may not survive being refused first.
-    pub(crate) async fn admit_without_refusal(&self) -> Result<(), ServiceError> {
+    pub(crate) async fn admit_without_refusal(&self) -> Result<StaleMark, ServiceError> {
         if !self.serves_stale {
             check_readiness(&self.node)?;
         } else if self.node.watching().is_stale() {
@@ -92,8 +97,9 @@ impl ListGate {
         }
 
         match confirm_if_strict(&self.node).await {
-            Err(Error::NoLeader) => Ok(self.servable_age_ms().map(drop)?),
-            result => Ok(result?),
+            Ok(()) => Ok(StaleMark::for_local_state(&self.node)),
+            Err(Error::NoLeader) => Ok(StaleMark::Stale { age_ms: Some(self.servable_age_ms()?) }),
+            Err(err) => Err(err.into()),
         }
     }
 

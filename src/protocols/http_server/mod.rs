@@ -60,6 +60,7 @@ mod request;
 mod response_cache;
 mod serve;
 mod socket;
+mod stale_mark;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
@@ -88,6 +89,7 @@ pub(crate) use request::BusyStatus;
 pub(crate) use response_cache::{BuildCost, CachedResponse, ResponseCache};
 pub(crate) use serve::{PortState, ServerSpec, connection_limit, plain_text_error, serve};
 pub(crate) use socket::{OwnTimeLimit, SocketHandle};
+pub(crate) use stale_mark::{AGE_MS, STALE, StaleMark};
 pub(crate) use turns::{
     BUILD_MEMORY_FACTOR, admit, admit_read, build_response, hold_unread, reserve_read_memory,
     reserve_response_memory, work_for,

@@ -367,7 +367,7 @@ impl NacosRequest<'_> {
     /// count.
     async fn list_services(&self) -> Result<Response, ServiceError> {
         increment(&self.server.0.counters.reads);
-        self.server.prepare_list_read(&self.caller).await?;
+        let mark = self.server.prepare_list_read(&self.caller).await?;
 
         let is_catalog = self.path == "ns/catalog/services";
         let group = (!is_catalog).then_some(DEFAULT_GROUP);
@@ -387,7 +387,8 @@ impl NacosRequest<'_> {
             _ => "services",
         };
         let services: Value = services.iter().map(render).collect();
-        Ok(json_response(self.version, &json!({ "count": count, key: services }).to_string()))
+        let body = json!({ "count": count, key: services }).to_string();
+        Ok(mark.add_to(json_response(self.version, &body)))
     }
 
     /// Lists the instances of a service, or returns a single one for `ns/instance`.
@@ -395,7 +396,7 @@ impl NacosRequest<'_> {
         let fields = self.fields;
         let name = ServiceName::parse(self.fields)?;
         increment(&self.server.0.counters.reads);
-        self.server.prepare_list_read(&self.caller).await?;
+        let mark = self.server.prepare_list_read(&self.caller).await?;
 
         let filter = ListFilter {
             clusters: string_param_or(fields, "clusters", "clusterName").into_owned(),
@@ -408,10 +409,11 @@ impl NacosRequest<'_> {
             let port = string_param(fields, "port");
             let is_match = |host: &Value| host["ip"] == *ip && host["port"].to_string() == port;
             let Some(mut instance) = list.list.find(&filter.clusters, is_match) else {
-                return Ok((StatusCode::NOT_FOUND, "no matched ip found!").into_response());
+                let response = (StatusCode::NOT_FOUND, "no matched ip found!").into_response();
+                return Ok(mark.add_to(response));
             };
             instance["service"] = instance["serviceName"].clone();
-            return Ok(json_response(self.version, &instance.to_string()));
+            return Ok(mark.add_to(json_response(self.version, &instance.to_string())));
         }
 
         let service = (name.namespace.as_str(), name.service.as_str());
@@ -428,7 +430,7 @@ impl NacosRequest<'_> {
         let site = Peer::client_network(self.parts.extensions.get());
         let bytes = list.list.unfiltered.len();
         admit(self.server.node(), site, work_for(0, bytes)).await;
-        build_response(self.server.node(), site, bytes, build).await
+        Ok(mark.add_to(build_response(self.server.node(), site, bytes, build).await?))
     }
 }
 

@@ -64,7 +64,7 @@ use roost_core::types::AclId;
 use roost_net::process::memory_budget;
 use roost_net::tls::Listener;
 
-use crate::http_server::{self, Http2, ListGate, ResponseCache, ServerSpec};
+use crate::http_server::{self, Http2, ListGate, ResponseCache, ServerSpec, StaleMark};
 use crate::services::discovery::freshness::confirm_if_strict;
 use crate::services::registration::drained_session;
 use crate::services::{Caller, Catalogue, ServiceError};
@@ -191,7 +191,7 @@ impl NacosServer {
     }
 
     /// Does the same for services and their instances, which the node may serve without a quorum.
-    async fn prepare_list_read(&self, caller: &Caller) -> Result<(), ServiceError> {
+    async fn prepare_list_read(&self, caller: &Caller) -> Result<StaleMark, ServiceError> {
         self.0.gate.admit(caller.client_network()).await?;
         self.0.gate.confirm(caller.client_network()).await
     }

@@ -17,7 +17,7 @@ use super::limits::{XDS_BODY_BYTES_MAX, XDS_SERVICES_MAX};
 use super::messages::{Any, ClusterLoadAssignment};
 use super::resources::ResourceKind;
 use crate::http_server::{
-    admit, build_response, check_client, plain_text_error, read_body, work_for,
+    StaleMark, admit, build_response, check_client, plain_text_error, read_body, work_for,
 };
 use crate::services::ServiceError;
 
@@ -46,18 +46,11 @@ struct PollRequest {
 
 /// Handles `POST /v3/discovery:endpoints`.
 pub(super) async fn handle_poll(State(server): State<XdsServer>, request: Request) -> Response {
-    match fetch_endpoints(&server, request).await {
-        Ok(Some(body)) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
-        Ok(None) => StatusCode::NOT_MODIFIED.into_response(),
-        Err(err) => plain_text_error(err),
-    }
+    fetch_endpoints(&server, request).await.unwrap_or_else(plain_text_error)
 }
 
-/// Returns the requested assignments as JSON, or `None` if the client already has this version.
-async fn fetch_endpoints(
-    server: &XdsServer,
-    request: Request,
-) -> Result<Option<Vec<u8>>, ServiceError> {
+/// Responds with the requested assignments as JSON, unless the client already has this version.
+async fn fetch_endpoints(server: &XdsServer, request: Request) -> Result<Response, ServiceError> {
     let (parts, body) = request.into_parts();
     let site = Peer::client_network(parts.extensions.get());
     check_client(&parts)?;
@@ -83,13 +76,15 @@ async fn fetch_endpoints(
         return Err(ServiceError::bad_arguments(message));
     }
 
-    match server.catch_up().await {
+    let mark = match server.catch_up().await {
+        Ok(()) => StaleMark::None,
         // A client that has a version may have it from a newer state.
         Err(_) if poll.version_info.is_empty() && server.offers_stale_state() => {
-            server.0.gate.admit(site).await?
+            server.0.gate.admit(site).await?;
+            StaleMark::unconfirmed(server.node())
         }
-        result => result?,
-    }
+        Err(err) => return Err(err),
+    };
 
     // The version is a hash of the assignments, so it changes only when they do.
     let mut version = Xxh3::new();
@@ -104,12 +99,13 @@ async fn fetch_endpoints(
 
     let version_info = format!("{:016x}", version.digest());
     if version_info == poll.version_info {
-        return Ok(None);
+        return Ok(StatusCode::NOT_MODIFIED.into_response());
     }
 
     admit(server.node(), site, work_for(0, bytes)).await;
-    build_response(server.node(), site, bytes, || Some(render_response(&version_info, assignments)))
-        .await
+    let render = || render_response(&version_info, assignments);
+    let body = build_response(server.node(), site, bytes, render).await?;
+    Ok(mark.add_to(([(header::CONTENT_TYPE, "application/json")], body).into_response()))
 }
 
 /// Renders a `DiscoveryResponse` with `assignments` as JSON.

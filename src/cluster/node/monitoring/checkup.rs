@@ -50,7 +50,7 @@ pub struct ProcessInfo {
 
 impl<'a> NodeMonitoring<'a> {
     /// Returns this node's value of one of the [shared settings](ProcessInfo::settings).
-    pub(in crate::node) fn setting(self, key: &str) -> Option<&'a str> {
+    pub fn setting(self, key: &str) -> Option<&'a str> {
         self.node.inner.monitoring.surroundings.settings.get(key).map(String::as_str)
     }
 

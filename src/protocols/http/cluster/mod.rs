@@ -74,6 +74,7 @@ pub(crate) async fn get_cluster(
         }
     });
 
+    let serve_stale = server.node().monitoring().setting("discovery.serve_stale");
     let body = Cluster {
         cluster_id: status.cluster_id.map(format_cluster_id),
         node: status.node,
@@ -86,6 +87,7 @@ pub(crate) async fn get_cluster(
         members: members.collect(),
         feature_level: status.feature_level,
         mode: cluster.known_mode(),
+        serve_stale: serve_stale.and_then(|value| value.parse().ok()),
         change: status.change,
         last_log: status.last_log,
         committed: status.committed,

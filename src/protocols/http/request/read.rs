@@ -18,10 +18,11 @@ use roost_core::types::{Error, Zxid};
 
 use super::extract::{Caller, parse_query};
 use super::fields;
-use crate::http::answer::{AGE_MS, json_at};
+use crate::http::answer::json_at;
 use crate::http::error::ServiceError;
 use crate::http::watch::position::Position;
 use crate::http::{HttpResult, HttpServer};
+use crate::http_server::AGE_MS;
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, ToSchema)]

@@ -17,10 +17,10 @@ use super::events::{
     EventSource, retry_field, stream_events, stream_events_with_notices, write_event,
 };
 use super::stream_headers::StreamHeaders;
-use crate::http::answer::{AGE_MS, STALE};
 use crate::http::request::read::{Freshness, read_error};
 use crate::http::{HttpServer, ReadParams, ServiceError};
 use crate::http_server::parameters;
+use crate::http_server::{AGE_MS, STALE};
 
 /// Tracks whether one subscriber's state is stale.
 pub(crate) struct Staleness {
