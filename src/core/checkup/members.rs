@@ -28,7 +28,7 @@ const TRANSFER_REMEDY: &str = "wait: writes resume when the data has arrived. St
     node is not gaining, check its network and its disk: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
 const GAINING_REMEDY: &str = "wait until it has caught up. Meanwhile, restart no node and keep the \
     leader, because that would start the transfer over: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
-const LOSING_REMEDY: &str = "the node receives less than clients write, so it cannot catch up: check \
+const LOSING_REMEDY: &str = "the node receives less than clients write, or cannot store it: check \
     its network and its disk, or reduce the writes: docs/TROUBLESHOOTING.md#a-node-is-catching-up";
 
 pub(super) fn examine(cluster: &Cluster<'_>) -> Vec<Finding> {

@@ -20,8 +20,8 @@ pub struct CatchUp {
     pub snapshot_bytes: Option<u64>,
     /// How many bytes of that snapshot have been sent.
     pub snapshot_sent_bytes: u64,
-    /// Whether the member has recently received more than clients have written. Null during the
-    /// first seconds.
+    /// Whether the member has recently received more than clients have written, and its snapshots
+    /// do not keep failing. Null during the first seconds.
     pub is_gaining: Option<bool>,
 }
 

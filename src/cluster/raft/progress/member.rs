@@ -23,6 +23,8 @@ const RECOVERED_MS: u64 = 30_000;
 /// How long a member that responds waits after each of several failed transfers in a row, in
 /// milliseconds. Its disk may be full, for example.
 const FAILURE_PAUSES_MS: [u64; 5] = [0, 0, 1_000, 2_000, 4_000];
+/// After this many of them, a member is not gaining, however much it receives.
+const FAILED_TRANSFERS_MAX: usize = 2;
 
 /// A snapshot that is on its way to a member, or that the member is installing.
 #[derive(Clone, Copy, Debug)]
@@ -346,7 +348,9 @@ impl MemberProgress {
     pub(super) fn describe(&self, node: NodeId, log: &LogView<'_>, now_ms: u64) -> CatchUp {
         let mut catch_up = CatchUp::new(node, None);
         catch_up.duration_ms = self.lag.as_ref().map_or(0, |lag| now_ms - lag.since_ms);
-        catch_up.is_gaining = self.rates().map(|(delivered, written)| delivered > written);
+        catch_up.is_gaining = self.rates().map(|(delivered, written)| {
+            delivered > written && self.failed_transfers < FAILED_TRANSFERS_MAX
+        });
 
         let needs_snapshot =
             self.is_abandoned || self.acknowledged.is_some_and(|index| Some(index) < log.purged);

@@ -134,6 +134,22 @@ async fn a_member_that_cannot_keep_up_waits_longer_for_each_snapshot() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_member_whose_transfers_keep_failing_is_not_gaining() {
+    let mut leader = Leader::new(5);
+    let mut verdicts = Vec::new();
+    for _ in 0..3 {
+        let transfer = leader.tracker.begin_transfer(3, 1_000, SNAPSHOT_BYTES);
+        for _ in 0..50 {
+            transfer.record_sent(100_000);
+            leader.tick(0).await;
+        }
+        verdicts.push(leader.report().catching_up[0].is_gaining);
+    }
+
+    assert_eq!(verdicts, [Some(true), Some(true), Some(false)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_wait_for_a_snapshot_ends_with_the_writes() {
     let mut leader = Leader::new(5);
     for _ in 0..4 {
