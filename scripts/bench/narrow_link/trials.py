@@ -109,7 +109,8 @@ def restart_check(trial: Trial) -> None:
 
     trial.expect_in_time("doctor sees progress", lambda: "is gaining" in cluster.run(1, "doctor").stdout, 15)
     for node in (1, 2):
-        trial.expect_output(cluster, node, "restart-check --node 2", "node 3 is catching up")
+        # This is the timeout that the Helm chart uses.
+        trial.expect_output(cluster, node, "restart-check --node 2 --timeout 4s", "node 3 is catching up")
     trial.expect_output(cluster, 2, "status", "node 3 is catching up")
 
     def approves() -> bool:

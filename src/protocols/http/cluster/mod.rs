@@ -416,21 +416,30 @@ async fn collect_nodes(server: &HttpServer) -> Result<NodesMetrics, ServiceError
     let leader_status = status.leader.and_then(status_of);
     let catching_up = |node| leader_status?.catching_up.iter().find(|member| member.node == node);
 
-    // Without writes, or for a voter that is down or stuck, the verdict is clear without waiting.
+    let known_delay = |node: NodeId| {
+        if let Some(progress) = catching_up(node) {
+            return Some(progress.to_string());
+        }
+        let reason = status_of(node)?.not_ready.as_ref()?;
+        Some(format!("node {node} is not ready ({reason})"))
+    };
+
+    // Without writes, or for a voter that is down, stuck or known to be behind, the verdict is
+    // clear. Waiting anyway could outlast the timeout of a pod's `preStop` hook.
     let voters = status.members.iter().filter(|member| member.voter);
     let is_working = |node: &NodeId| {
-        status.obstacle.is_none() && facts_of(*node).is_some_and(|facts| facts.stuck.is_none())
+        status.obstacle.is_none()
+            && facts_of(*node).is_some_and(|facts| facts.stuck.is_none())
+            && known_delay(*node).is_none()
     };
     let working = voters.clone().map(|member| member.member.node).filter(is_working).collect();
     let lagging = server.node().cluster().find_lagging(&status.members, working).await;
 
     let delay_of = |node: NodeId| {
         if lagging.contains(&node) {
-            let unexplained = || format!("node {node} does not have the latest writes");
-            return Some(catching_up(node).map_or_else(unexplained, ToString::to_string));
+            return Some(format!("node {node} does not have the latest writes"));
         }
-        let reason = status_of(node)?.not_ready.as_ref()?;
-        Some(format!("node {node} is not ready ({reason})"))
+        known_delay(node)
     };
     let voters: Vec<Voter> = voters
         .map(|member| {
