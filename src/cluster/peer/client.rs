@@ -118,8 +118,16 @@ impl Peer {
         timeout: Duration,
     ) -> Result<impl Future<Output = Result<Bytes, PeerError>> + use<>, PeerError> {
         let progress = self.shared.progress.clone();
+        let (bytes, queued_at) = (payload.len(), Instant::now());
         let pending = progress.unless_stalled(timeout, self.shared.send(kind, payload)).await?;
-        Ok(async move { progress.unless_stalled(timeout, pending.wait_for_response()).await })
+
+        Ok(async move {
+            let response = progress.unless_stalled(timeout, pending.wait_for_response()).await;
+            if response.is_ok() {
+                progress.record_completion(bytes, queued_at);
+            }
+            response
+        })
     }
 
     /// Like [`Peer::begin`], but asks for no response, which saves a packet and a wakeup. The

@@ -24,6 +24,8 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const REPORT_TIMEOUT: Duration = REPORT_INTERVAL.saturating_mul(3);
 /// The call that a report responds to.
 const REPORT_ID: u64 = 0;
+/// A request of this many bytes can be part of a backlog that fills its link.
+const BACKLOG_CALL_BYTES_MIN: usize = 64 << 10;
 
 /// Reads the next frame. While it keeps arriving, reports that through `outbox` and `on_progress`.
 pub(super) async fn read_with_reports<R: AsyncRead + Unpin>(
@@ -78,6 +80,16 @@ impl TransferProgress {
         }
     }
 
+    /// Records the response to a request of `bytes`, which was queued at `queued_at`.
+    ///
+    /// The receiver sends no reports for a backlog whose requests each arrive in less than their
+    /// interval. The late response to such a request therefore counts as one.
+    pub(super) fn record_completion(&self, bytes: usize, queued_at: Instant) {
+        if bytes >= BACKLOG_CALL_BYTES_MIN && queued_at.elapsed() >= REPORT_INTERVAL {
+            self.record(REPORT_ID);
+        }
+    }
+
     /// Waits for as long as the receiver keeps reporting that a large request is arriving.
     pub(super) async fn wait_for_large_calls(&self) {
         loop {
@@ -105,6 +117,29 @@ impl TransferProgress {
                 return Err(PeerError::Timeout);
             }
             since = latest;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_backlog_of_large_requests_delays_a_change_of_the_route() {
+        for (bytes, took, expected) in [
+            (256 << 10, REPORT_INTERVAL, REPORT_TIMEOUT),
+            (256 << 10, REPORT_INTERVAL / 2, Duration::ZERO),
+            (1 << 10, REPORT_INTERVAL, Duration::ZERO),
+        ] {
+            let progress = TransferProgress::default();
+            let queued_at = Instant::now();
+            tokio::time::advance(took).await;
+            progress.record_completion(bytes, queued_at);
+
+            let started = Instant::now();
+            progress.wait_for_large_calls().await;
+            assert_eq!(started.elapsed().as_secs(), expected.as_secs(), "{bytes}, {took:?}");
         }
     }
 }
