@@ -133,7 +133,7 @@ class Call {
     this.#deadlineTimer = this.#timer(left, () => this.#expire());
 
     const { firstRoute } = this.#options;
-    const idle = this.#registry.takeIdle();
+    const idle = this.#registry.takeIdle(this.#request.choosesCluster);
     this.#unused = idle && firstRoute;
     this.#start(idle ?? firstRoute);
   }

@@ -102,6 +102,8 @@ export class Connection {
   /** @type {string | undefined} */
   localAddress;
   isEstablished = false;
+  /** Whether it leads to an old address of its name, and was opened without a long wait for the name server. */
+  isProvisional = false;
   /** @type {(() => void) | undefined} Is called whenever the node says that it is busy with a request. */
   onBusy;
   #isClosed = false;
@@ -250,6 +252,7 @@ export class Connection {
     const dialer = new Dialer(registry, this.#route, this.#avoided, this.#purpose);
     this.#dialers.add(dialer);
     const socket = await dialer.connect(options, address => (this.node = { endpoint: this.node.endpoint, address }));
+    this.isProvisional = dialer.isOld(this.node.address) && !this.#purpose.choosesCluster;
     return socket.once("close", () => this.#dialers.delete(dialer));
   }
 

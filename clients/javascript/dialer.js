@@ -129,7 +129,7 @@ export class Dialer {
       const socket = this.#url.protocol === "https:" ? tls.connect({ ...options, socket: this.tcp }) : this.tcp;
 
       try {
-        if (!this.#current?.includes(address)) await this.#verifyCluster(socket, address);
+        if (this.isOld(address)) await this.#verifyCluster(socket, address);
         return socket;
       } catch (error) {
         // The lookup may still confirm that address.
@@ -138,6 +138,11 @@ export class Dialer {
         socket.destroy();
       }
     }
+  }
+
+  /** @param {string} address */
+  isOld(address) {
+    return !this.#current?.includes(address);
   }
 
   close() {

@@ -74,8 +74,10 @@ export class Registry {
     return this.#own ?? idleConnections.get(this.key);
   }
 
-  takeIdle() {
+  /** @param {boolean} [choosesCluster] Such a request must not bypass its wait for the name server. */
+  takeIdle(choosesCluster) {
     for (let connection; (connection = this.#idle.pop()); connection.close()) {
+      if (choosesCluster && connection.isProvisional) continue;
       if (connection.isOpen && (this.#own || !isFailing(connection.node))) return connection;
     }
     return undefined;

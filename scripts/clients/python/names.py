@@ -360,6 +360,37 @@ class ReplacedCluster(NamesTest):
         self.move("moving", STRANGER)
         self.check_each(programs, check)
 
+    def test_a_read_that_has_not_waited_for_the_name_server_leads_no_write_to_the_old_cluster(self) -> None:
+        python_source = """
+            with roost.Client() as client:
+                client.get("/")
+            print("ready")
+            input()
+            client = roost.Client(timeout=1)
+            client.get("/")
+            client.create("/written-python", "")
+        """
+        javascript_source = """
+            const first = new roost.Client();
+            await first.get("/");
+            await first.close();
+            console.log("ready");
+            await new Promise(resolve => process.stdin.once("data", resolve));
+            const client = new roost.Client({ timeout: 1000 });
+            await client.get("/");
+            await client.create("/written-js", "")
+        """
+        for kind, command in ("python", python(textwrap.dedent(python_source))), ("js", javascript(javascript_source)):
+            names.records[kind] = ["10.0.0.1"]
+            program = Process(*command, endpoint=f"{kind}.test:{PORT}")
+            self.addCleanup(program.stop)
+            program.expect("ready")
+
+            self.move(kind, STRANGER)
+            program.send("")
+            program.expect("started")
+            self.assertIn("stat", stranger.ask("GET", f"/v1/znodes/written-{kind}"), kind)
+
     def test_clients_that_reconnect_do_not_return_to_the_old_cluster(self):
         clients = []
         for kind in PROGRAMS:

@@ -23,7 +23,7 @@ use roost_net::dial::first_success;
 use roost_net::tls::{TlsError, TlsFiles};
 
 use super::cluster_check::ClusterCheck;
-use super::resolver::RotatingResolver;
+use super::resolver::{LookupShare, RotatingResolver};
 use super::socket::{ResettableSocket, open_socket};
 
 const SESSION_PROTOCOLS: [&str; 2] = ["http/1.1", "roost-session"];
@@ -155,6 +155,9 @@ impl ConnectionOpener {
             if let Ok(mut stream) = self.secure(socket).await
                 && check.passes(TokioIo::new(&mut stream)).await
             {
+                if check.lookup_share == LookupShare::SHORT {
+                    self.resolver.record_early_fallback();
+                }
                 return Some(stream);
             }
             addresses.retain(|other| *other != address);

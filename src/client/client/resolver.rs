@@ -56,13 +56,20 @@ impl LookupShare {
 pub(super) struct RotatingResolver {
     names: NameCache,
     failures: Arc<AtomicUsize>,
+    /// The number of connections to old addresses that were opened after only a short wait.
+    early_fallbacks: Arc<AtomicUsize>,
     /// How long a connection waits for a lookup.
     pub(super) patience: Duration,
 }
 
 impl RotatingResolver {
     pub(super) fn new(patience: Duration) -> RotatingResolver {
-        RotatingResolver { names: NameCache::detached(), failures: Arc::default(), patience }
+        RotatingResolver {
+            names: NameCache::detached(),
+            failures: Arc::default(),
+            early_fallbacks: Arc::default(),
+            patience,
+        }
     }
 
     #[cfg(test)]
@@ -122,6 +129,16 @@ impl RotatingResolver {
 
         let result = timeout_at(fall_back_at, lookup.wait()).await.ok()?;
         Some(result.map(|addresses| alternate_families(&addresses, rotation)))
+    }
+
+    /// Records that a connection has gone to an old address after a [`LookupShare::SHORT`].
+    pub(super) fn record_early_fallback(&self) {
+        self.early_fallbacks.fetch_add(1, Relaxed);
+    }
+
+    /// Returns how many connections have done that.
+    pub(super) fn early_fallbacks(&self) -> usize {
+        self.early_fallbacks.load(Relaxed)
     }
 
     /// Returns the result of a recent lookup that took at least `delay`.

@@ -3,6 +3,8 @@ use std::fs;
 use std::iter::successors;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime};
 
 use http_body_util::BodyExt;
@@ -24,7 +26,7 @@ use roost_net::tls::{TlsError, TlsFiles, why_client_failed};
 use super::busy_notice::BusyNotice;
 use super::connector::{ConnectionPurpose, Connector, PURPOSE};
 use super::error::Error;
-use super::resolver::{LOOKUP_PATIENCE, RotatingResolver};
+use super::resolver::{LOOKUP_PATIENCE, LookupShare, RotatingResolver};
 use super::socket::RetractableWrite;
 
 /// The timeout for the DNS lookup if there is nothing else to try.
@@ -87,6 +89,8 @@ pub(super) struct Transport {
     plain_connector: Arc<Connector>,
     plain: Arc<Mutex<Connections>>,
     secure: Arc<TlsPool>,
+    /// The resolver's number of early fallbacks when their connections were last discarded.
+    discarded_fallbacks: Arc<AtomicUsize>,
 }
 
 /// The TLS connections. The pool is created on first use, and recreated when the TLS files change.
@@ -154,8 +158,9 @@ impl Transport {
 
     fn from_parts(plain_connector: Arc<Connector>, loader: Arc<TlsLoader>) -> Transport {
         let plain = Arc::new(Mutex::new(pool(Connector::clone(&plain_connector))));
+        let discarded_fallbacks = Arc::new(AtomicUsize::new(loader.resolver.early_fallbacks()));
         let secure = Arc::new(TlsPool { loader, current: Mutex::default() });
-        Transport { plain_connector, plain, secure }
+        Transport { plain_connector, plain, secure, discarded_fallbacks }
     }
 
     /// Returns a transport that has no connections yet, and shares only the TLS configuration.
@@ -180,6 +185,15 @@ impl Transport {
     pub(super) fn discard_connections(&self) {
         *self.plain.lock() = pool(Connector::clone(&self.plain_connector));
         *self.secure.current.lock() = None;
+    }
+
+    /// Discards the connections if one may have gone to an old address after only a short wait for
+    /// the name server. A request that has to wait longer would bypass that by reusing it.
+    fn discard_early_fallbacks(&self) {
+        let count = self.resolver().early_fallbacks();
+        if self.discarded_fallbacks.swap(count, Relaxed) != count {
+            self.discard_connections();
+        }
     }
 
     /// Undoes [`discard_connections`](Self::discard_connections) for the pool of `response`.
@@ -236,6 +250,9 @@ impl Transport {
             is_session_upkeep: request.extensions().get::<SessionUpkeep>().is_some(),
             check: request.extensions_mut().remove(),
         };
+        if purpose.check.as_ref().is_some_and(|check| check.lookup_share == LookupShare::LONG) {
+            self.discard_early_fallbacks();
+        }
         if let Some(notice) = request.extensions_mut().remove::<BusyNotice>() {
             notice.ask_for(&mut request);
         }

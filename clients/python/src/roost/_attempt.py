@@ -180,6 +180,7 @@ class Attempt:
             try:
                 yield from self._secure(connection)
                 yield from self._verify_cluster(connection)
+                connection.is_provisional = not self._request.chooses_cluster
                 self.connection = connection
             except (OSError, ValueError) as error:
                 dialer.reject(self.node.address, error)

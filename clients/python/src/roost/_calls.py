@@ -101,7 +101,7 @@ class Call:
         """Returns the first response. Raises the cluster's rejection, or `Unavailable` at the deadline."""
         try:
             self._check()
-            self._start(self._registry.take_idle() or self.first_route)
+            self._start(self._registry.take_idle(self._request.chooses_cluster) or self.first_route)
 
             while self._open or self._retry_at != math.inf:
                 if finished := next(filter(Attempt.advance, self._open), None):
@@ -201,7 +201,7 @@ class Call:
             self._open.remove(attempt)
             self._keep_connection(attempt)
             if write.advance(error, now()):
-                self._start(self._registry.take_idle())
+                self._start(self._registry.take_idle(self._request.chooses_cluster))
             else:
                 # Only an attempt that is still open can tell the outcome.
                 self._problem = error

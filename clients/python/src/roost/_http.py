@@ -35,6 +35,8 @@ class Connection:
         self.socket.setblocking(False)
         # Whether the connection is ready for a request.
         self.is_free = False
+        # Whether it leads to an old address of its name, and was opened without a long wait for the name server.
+        self.is_provisional = False
         # When the node last showed that it is working on the current request, with a handshake or a notice.
         self.busy_at: float | None = None
         self._received = b""

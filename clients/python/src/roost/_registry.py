@@ -110,14 +110,16 @@ class Registry:
         if isinstance(secured, ssl.SSLSocket) and not secured.session_reused and (session := secured.session):
             self._tls_session = secured.context, session
 
-    def take_idle(self) -> Connection | None:
+    def take_idle(self, chooses_cluster: bool) -> Connection | None:
+        """Returns a connection for a request. One that `chooses_cluster` must not bypass its wait for the name server."""
         while True:
             try:
                 connection = self._idle.pop()
             except IndexError:
                 return None
 
-            if connection.is_free and (self.is_sticky or not _failures.is_failing(connection.node)):
+            is_usable = connection.is_free and not (chooses_cluster and connection.is_provisional)
+            if is_usable and (self.is_sticky or not _failures.is_failing(connection.node)):
                 return connection
             connection.close()
 

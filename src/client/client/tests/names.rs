@@ -82,6 +82,18 @@ async fn a_client_reaches_a_node_that_it_has_never_used_without_the_name_server(
 }
 
 #[tokio::test]
+async fn a_write_does_not_reuse_the_connection_of_a_read_that_has_hardly_waited_for_its_lookup() {
+    let (client, world) = start().await;
+    world.lock().name_server = silent;
+    assert_eq!(client.ask::<u8>("/", &[]).await, Ok(7));
+
+    // The node's response does not fit a deletion, and only the requests matter here.
+    let _ = client.delete("/a", None).await;
+    let methods = Vec::from_iter(world.lock().requests.iter().map(|(method, _)| method.clone()));
+    assert_eq!(methods[..3], [Method::HEAD, Method::GET, Method::HEAD]);
+}
+
+#[tokio::test]
 async fn only_the_name_server_can_lead_a_client_to_another_cluster() {
     let (client, world) = start().await;
     world.lock().name_server = failing;
