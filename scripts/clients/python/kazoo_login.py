@@ -95,7 +95,8 @@ class Secure(unittest.TestCase):
         sasl = {"mechanism": "DIGEST-MD5", "username": "ann", "password": "correct horse"}
         active, standby = self.connect(sasl_options=sasl), self.connect(sasl_options=sasl)
         active.add_auth("digest", "manager-1:4711")
-        standby.add_auth("digest", "manager-2:8032:-4618276509121834517")
+        for address in "manager-2:8032", "manager-2", "[2001:db8::2]:8032":
+            standby.add_auth("digest", f"{address}:-4618276509121834517")
 
         active.create("/ann/state", acl=[make_digest_acl("manager-1", "4711", all=True)], makepath=True)
         active.create("/ann/state/a")
@@ -115,7 +116,7 @@ class Secure(unittest.TestCase):
             client.add_auth("digest", "bob:wrong")
 
     def test_the_password_of_a_removed_user_gives_nobody_else_its_znodes(self) -> None:
-        for name, password in ("kim", "battery staple"), ("lee", "12345678"):
+        for name, password in ("kim", "battery staple"), ("lee", "12345678"), ("pat", "2024:987654"):
             self.roost("access", "user", name, "--password-file", "-", stdin=f"{password}\n")
             self.roost("access", "grant", "write", "/ann/**", "--to", f"user:{name}", "--name", name)
             owner = self.connect(auth_data=[("digest", f"{name}:{password}")])
@@ -131,7 +132,7 @@ class Secure(unittest.TestCase):
         self.roost("access", "user", "max")
         for name in "max", "nobody":
             client = self.connect(auth_data=[("digest", "ann:correct horse")])
-            client.add_auth("digest", f"{name}:8032:4711")
+            client.add_auth("digest", f"{name}:8032:4618276509121834517")
             with self.assertRaises(AuthFailedError):
                 client.add_auth("digest", f"{name}:some password")
 

@@ -16,6 +16,10 @@ use super::reads::requested_watch;
 use super::rearm::WatchRestorer;
 use super::writes::{self, ReplyKind};
 
+/// All but six in a million random 64-bit numbers have this many characters, and few passwords are
+/// such long numbers.
+const RANDOM_NUMBER_CHARS_MIN: usize = 15;
+
 /// Converts `request` to the work that is needed before it can be answered.
 pub(super) fn classify(server: &ZkServer, channel: &mut Channel, request: Request) -> PendingWork {
     let write = |parsed: Result<(Op, ReplyKind), Code>| match parsed {
@@ -197,14 +201,13 @@ fn is_acl_only(server: &ZkServer, channel: &Channel, name: &str, password: &str)
     if is_administrator { !is_login_name(server, name) } else { is_fencing_secret(password) }
 }
 
-/// Returns whether `password` is the random number of a fencing identity. YARN's has the form
-/// `HOST:PORT:NUMBER`. Without a port, the number must be too short for a user's password.
+/// Returns whether `password` ends in the random number of a fencing identity. YARN appends one to
+/// its address as configured, which may lack a port or contain further colons. A shorter number
+/// only counts if it cannot be a user's password.
 fn is_fencing_secret(password: &str) -> bool {
-    let is_number = |text: &str| text.parse::<i64>().is_ok();
-    match password.split_once(':') {
-        Some((port, number)) => port.parse::<u16>().is_ok() && is_number(number),
-        None => password.len() < PASSWORD_CHARS_MIN && is_number(password),
-    }
+    let number = password.rsplit_once(':').map_or(password, |(_, number)| number);
+    let is_random = number.len() >= RANDOM_NUMBER_CHARS_MIN;
+    number.parse::<i64>().is_ok() && (is_random || password.len() < PASSWORD_CHARS_MIN)
 }
 
 /// Returns whether `name` is that of a user or of the superuser.
