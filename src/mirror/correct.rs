@@ -105,8 +105,11 @@ impl Walk<'_> {
         self.delete(found).await?;
 
         // The rest have been deleted by someone else, or are where the mirror cannot read.
-        if self.record.known.has_ephemerals() {
-            unreadable.retain(|(relative, _)| self.record.known.may_hold_ephemerals(relative));
+        let known = &self.record.known;
+        if known.has_ephemerals() {
+            if !known.has_unmarked_ephemerals() {
+                unreadable.retain(|(relative, _)| known.may_hold_ephemerals(relative));
+            }
             self.report_unreadable_leftovers(unreadable);
         }
         Ok(())

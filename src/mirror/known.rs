@@ -4,9 +4,9 @@
 //! was not running. It therefore stores a hash of each copied path. The hashes are split into a
 //! fixed number of buckets, and each bucket is stored in one znode in the target.
 //!
-//! A hash does not say where its copy is. The buckets therefore also hold a *mark* for each znode
-//! that has had an ephemeral copy below it. Versions before 0.14.0 take a mark for the hash of a
-//! persistent copy that they never come across.
+//! A hash does not say where its copy is. The buckets therefore also hold a *mark* for each
+//! ephemeral copy, and for each znode that has had one below it. Versions before 0.14.0 add no
+//! marks, and take one for the hash of a persistent copy that they never come across.
 
 use std::collections::BTreeMap;
 
@@ -23,8 +23,6 @@ const FORMAT: u8 = 1;
 const EPHEMERAL: u64 = 1;
 /// The number of leading zero bits in a mark. Too few hashes have as many to affect a count.
 const MARK_ZEROS: u32 = 24;
-/// The bucket and the value of a mark that says that no other mark is missing.
-const MARKS_COMPLETE: (usize, u64) = (0, 0);
 
 /// The set of copied znodes. It maps the hash of each relative path to whether the original is
 /// ephemeral.
@@ -52,7 +50,12 @@ fn hash(relative: &str) -> (usize, u64) {
 /// Returns the bucket index and the mark of a relative path.
 fn mark(relative: &str) -> (usize, u64) {
     let (bucket, hash) = hash(relative);
-    (bucket, (hash >> MARK_ZEROS) & !EPHEMERAL)
+    (bucket, mark_of_hash(hash))
+}
+
+/// Returns the mark that belongs to `hash`. Both are in the same bucket.
+fn mark_of_hash(hash: u64) -> u64 {
+    (hash >> MARK_ZEROS) & !EPHEMERAL
 }
 
 impl Copies {
@@ -68,10 +71,7 @@ impl Copies {
 
     pub(super) fn insert(&mut self, relative: &str, is_ephemeral: bool) {
         if is_ephemeral {
-            // An older version may have recorded ephemeral copies without marks.
-            if self.entry(MARKS_COMPLETE).is_none() && !self.has_ephemerals() {
-                self.set_entry(MARKS_COMPLETE, false);
-            }
+            self.set_entry(mark(relative), false);
             for (end, _) in relative.match_indices('/') {
                 self.set_entry(mark(&relative[..end]), false);
             }
@@ -93,12 +93,17 @@ impl Copies {
         }
     }
 
-    /// Returns whether there may be a copy of an ephemeral znode at or below `relative`, provided
-    /// that there is any.
+    /// Returns whether there may be a marked copy of an ephemeral znode at or below `relative`.
     pub(super) fn may_hold_ephemerals(&self, relative: &str) -> bool {
-        self.get(relative) == Some(true)
-            || self.entry(mark(relative)).is_some()
-            || self.entry(MARKS_COMPLETE).is_none()
+        self.entry(mark(relative)).is_some()
+    }
+
+    /// Returns whether an older version has recorded an ephemeral copy, which may then be anywhere.
+    pub(super) fn has_unmarked_ephemerals(&self) -> bool {
+        self.buckets.iter().any(|bucket| {
+            let mut ephemerals = bucket.iter().filter(|(_, is_ephemeral)| **is_ephemeral);
+            ephemerals.any(|(hash, _)| !bucket.contains_key(&mark_of_hash(*hash)))
+        })
     }
 
     /// Returns whether any copy has an ephemeral original.
@@ -180,19 +185,19 @@ mod tests {
     }
 
     #[test]
-    fn an_ephemeral_copy_may_be_anywhere_only_in_the_record_of_an_older_version() {
-        for is_older in [false, true] {
-            let mut known = Copies::default();
-            if is_older {
-                known.set_entry(hash("/settings/lock"), true);
-            }
-            known.insert("/settings", false);
-            known.insert("/locks/a/1", true);
-
-            for relative in ["", "/locks", "/locks/a", "/locks/a/1"] {
-                assert!(known.may_hold_ephemerals(relative), "{relative}");
-            }
-            assert_eq!(known.may_hold_ephemerals("/settings"), is_older);
+    fn an_ephemeral_copy_may_be_anywhere_only_if_an_older_version_has_recorded_it() {
+        let mut known = Copies::default();
+        known.insert("/settings", false);
+        known.insert("/locks/a/1", true);
+        for relative in ["", "/locks", "/locks/a", "/locks/a/1"] {
+            assert!(known.may_hold_ephemerals(relative), "{relative}");
         }
+        assert!(!known.may_hold_ephemerals("/settings") && !known.has_unmarked_ephemerals());
+
+        // An older version continues the record, and then this one does.
+        known.set_entry(hash("/settings/lock"), true);
+        assert!(known.has_unmarked_ephemerals());
+        known.insert("/settings/lock", true);
+        assert!(known.may_hold_ephemerals("/settings") && !known.has_unmarked_ephemerals());
     }
 }
