@@ -1,6 +1,13 @@
 //! What a browser's `EventSource` needs from the API. `scripts/clients.sh browser` tests the same
 //! in Chromium and Firefox.
 
+use std::time::Duration;
+
+use roost_cluster::node::Node;
+use roost_cluster::node::testing::FEATURE_LEVEL_LIMIT;
+use roost_core::types::{Feature, FeatureLevel, Member};
+use roost_net::testing::PollDeadline;
+
 use super::TestApi;
 use super::event_ids::RawEvents;
 
@@ -32,6 +39,39 @@ async fn a_browser_resumes_with_a_bookmark_while_its_page_sees_zxids() {
     assert_eq!(resumed.expect("current").await, before);
     assert_eq!(resumed.expect("bookmark").await, bookmark);
     assert_eq!(resumed.expect("change").await, after);
+}
+
+/// Lets the leader raise the feature level to `level`, and waits until it has done so.
+async fn raise_level(node: &Node, level: FeatureLevel) {
+    FEATURE_LEVEL_LIMIT.set(level);
+
+    let deadline = PollDeadline::start();
+    while node.local().feature_level() < level {
+        deadline.check();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+#[tokio::test]
+async fn an_open_stream_gets_bookmarks_once_an_upgrade_is_complete() {
+    let level = Feature::DecimalBookmarks.level();
+    let api = TestApi::with_node(Node::lone().await);
+    let member =
+        Member { node: 1, peer_addr: "1:1".into(), http_addr: "1:2".into(), zk_addr: None };
+
+    FEATURE_LEVEL_LIMIT.set(level - 1);
+    api.node.cluster().init(vec![member]).await.unwrap();
+    raise_level(&api.node, level - 1).await;
+
+    let mut events = RawEvents::open(&api, WATCH, &EVENT_SOURCE, "").await;
+    events.expect("snapshot").await;
+    create(&api, "a").await;
+    events.expect("change").await;
+
+    raise_level(&api.node, level).await;
+    let zxid = create(&api, "b").await;
+    while events.next().await.field("id") != zxid {}
+    assert!(events.expect("bookmark").await.starts_with(&format!("{zxid}.")));
 }
 
 #[tokio::test]

@@ -11,6 +11,9 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
 use futures::TryStreamExt;
 
+use roost_cluster::node::Node;
+use roost_core::types::Feature;
+
 use super::event_ids::append_id;
 use super::events::{EVENT_STREAM, append_fmt, is_standard_event_source};
 use super::position::{Bookmark, ClusterTag, NO_POSITION, Position};
@@ -18,12 +21,15 @@ use crate::http::request::extract::LAST_EVENT_ID;
 
 /// Marks a response whose stream resumes with changes instead of a whole state. No other stream
 /// needs bookmarks.
-#[derive(Clone, Copy)]
-pub(super) struct NeedsBookmarks(pub(super) ClusterTag);
+#[derive(Clone)]
+pub(super) struct NeedsBookmarks(pub(super) Node);
 
 /// Follows the lines of an event stream. Only `data` lines can span several chunks.
 #[derive(Default)]
 pub(crate) struct BookmarkWriter {
+    /// The stream's node, until its feature level allows bookmarks. During a rolling upgrade, most
+    /// pages reconnect before that, and then keep their streams.
+    waiting_for: Option<Node>,
     /// The cluster that new bookmarks name, if the stream gets any.
     cluster: Option<ClusterTag>,
     /// The ID with which the browser would reconnect.
@@ -58,7 +64,7 @@ impl BookmarkWriter {
             return response;
         }
 
-        self.cluster = response.extensions().get().map(|NeedsBookmarks(cluster)| *cluster);
+        self.waiting_for = response.extensions().get().map(|NeedsBookmarks(node)| node.clone());
         response.map(|body| {
             Body::from_stream(body.into_data_stream().map_ok(move |chunk| self.rewrite(&chunk)))
         })
@@ -66,6 +72,11 @@ impl BookmarkWriter {
 
     /// Returns `chunk` with its bookmarks.
     fn rewrite(&mut self, chunk: &[u8]) -> Vec<u8> {
+        let allows_bookmarks = |node: &mut Node| node.local().has(Feature::DecimalBookmarks);
+        if let Some(node) = self.waiting_for.take_if(allows_bookmarks) {
+            self.cluster = Some(ClusterTag::from_node(&node));
+        }
+
         let mut out = Vec::with_capacity(chunk.len());
         for line in chunk.split_inclusive(|byte| *byte == b'\n') {
             out.extend_from_slice(line);

@@ -26,7 +26,7 @@ use roost_core::limits::{
     PAGE_BYTES_MAX, POLL_ANSWERED_MS_MAX, POLL_WAIT_MS_MAX, WATCHED_PATHS_MAX,
 };
 use roost_core::tree::Tree;
-use roost_core::types::{Code, Error, Feature, ZnodePath, Zxid};
+use roost_core::types::{Code, Error, ZnodePath, Zxid};
 use roost_core::watch::{Filter, Message, WatchKind, Watched};
 
 use super::long_reads::{PendingResponse, TooSlow};
@@ -40,7 +40,7 @@ use crate::services::discovery::{OtherLayouts, Selection};
 use bookmarks::NeedsBookmarks;
 use encoding::{Review, SnapshotEncoder, Viewer, WatchEvents};
 use events::{append_fmt, append_json, retry_field};
-use position::{ClusterTag, Position};
+use position::Position;
 use staleness::Staleness;
 use stream_headers::StreamHeaders;
 
@@ -208,9 +208,7 @@ async fn open_stream(
     let events = WatchEvents::new(subscription, viewer, server.node().clone(), keep_alive, ids);
 
     let mut response = staleness.stream(retry_field(), events);
-    if server.node().local().has(Feature::DecimalBookmarks) {
-        response.extensions_mut().insert(NeedsBookmarks(ClusterTag::from_node(server.node())));
-    }
+    response.extensions_mut().insert(NeedsBookmarks(server.node().clone()));
     Ok(response)
 }
 
