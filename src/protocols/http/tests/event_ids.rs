@@ -95,11 +95,13 @@ async fn every_stream_sends_the_id_after_the_data() {
 #[tokio::test]
 async fn only_the_released_libraries_get_the_id_first() {
     let api = TestApi::new().await;
-    let cases: [(&[(&str, &str)], &str); 6] = [
+    let cases: [(&[(&str, &str)], &str); 7] = [
         // The libraries before version 0.8.0, later ones, and those under Bun.
         (&[ACCEPT], "data"),
         (&[ACCEPT, KEEP_ALIVE], "data"),
         (&[ACCEPT, KEEP_ALIVE, ("user-agent", "Bun/1.3")], "data"),
+        // The same behind Squid.
+        (&[ACCEPT, KEEP_ALIVE, ("cache-control", "max-age=259200")], "data"),
         // Version 2 of `eventsource`, `fetch-event-source`, and any other library.
         (&[ACCEPT, KEEP_ALIVE, ("cache-control", "no-cache")], "id"),
         (&[ACCEPT, KEEP_ALIVE, ("accept-language", "*")], "id"),

@@ -4,12 +4,12 @@
 //! connection broke within the data that follows, they would resume after an event that they have
 //! never received.
 
-use axum::http::header::{ACCEPT, ACCEPT_LANGUAGE, CACHE_CONTROL, USER_AGENT};
+use axum::http::header::{ACCEPT, ACCEPT_LANGUAGE, USER_AGENT};
 use axum::http::request::Parts;
 
 use roost_core::types::Zxid;
 
-use super::events::append_fmt;
+use super::events::{append_fmt, bypasses_caches};
 use super::position::{Bookmark, ClusterTag};
 use super::stream_headers::KEEP_ALIVE_MS;
 
@@ -61,6 +61,6 @@ pub(super) fn needs_id_first(request: &Parts) -> bool {
     request.uri.path() == "/v1/watch"
         && headers.get(ACCEPT).is_some_and(|accept| accept == "text/event-stream")
         && (headers.contains_key(KEEP_ALIVE_MS) || !headers.contains_key(USER_AGENT))
-        && !headers.contains_key(CACHE_CONTROL)
+        && !bypasses_caches(headers)
         && !headers.contains_key(ACCEPT_LANGUAGE)
 }

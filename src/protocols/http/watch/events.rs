@@ -178,12 +178,16 @@ fn event_stream(
 /// `text/event-stream` and also bypasses caches (WHATWG HTML, 9.2; Fetch, 4.5). Other SSE clients
 /// do not do both.
 pub(crate) fn is_event_source(method: &Method, headers: &HeaderMap) -> bool {
-    let is_no_cache = |value: &HeaderValue| {
-        value.to_str().is_ok_and(|text| text.to_ascii_lowercase().contains("no-cache"))
-    };
     *method == Method::GET
         && headers.get(header::ACCEPT).is_some_and(|accept| accept == "text/event-stream")
-        && headers.get(header::CACHE_CONTROL).is_some_and(is_no_cache)
+        && bypasses_caches(headers)
+}
+
+/// Returns whether a request has `Cache-Control: no-cache`. The header's presence alone says
+/// nothing about the client, because Squid adds it with `max-age`.
+pub(super) fn bypasses_caches(headers: &HeaderMap) -> bool {
+    let text = headers.get(header::CACHE_CONTROL).and_then(|value| value.to_str().ok());
+    text.is_some_and(|text| text.to_ascii_lowercase().contains("no-cache"))
 }
 
 /// Like [`is_event_source`], but excludes the libraries that only imitate a browser. Many of them
