@@ -63,6 +63,16 @@ class CachingProxy(unittest.TestCase):
         for request in SECRETS:
             self.assertIn("sesame", read(*request).text, request)
 
+        # A browser does not get the list that another client has left in the cache.
+        def read_as(agent: str) -> str:
+            url = f"http://127.0.0.1:{base + PROXY_OFFSET}/v1/services/web"
+            return requests.get(url, headers={"User-Agent": agent}, timeout=PATIENCE_S).text
+
+        read_as("curl")
+        url = f"http://127.0.0.1:{base}/v1/znodes/services/web/providers/b"
+        requests.post(url, json={"host": "192.0.2.2", "port": 80}, timeout=PATIENCE_S).raise_for_status()
+        self.assertIn("192.0.2.2", read_as("Mozilla/5.0"))
+
         cluster.process.terminate()
         cluster.process.wait(PATIENCE_S)
         self.assertEqual([read(*request).status_code for request in LISTS], [200] * len(LISTS))

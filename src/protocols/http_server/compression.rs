@@ -54,6 +54,10 @@ impl EncodedBody {
         if self.is_compressed {
             let encoding = HeaderValue::from_static("gzip");
             response.headers_mut().insert(header::CONTENT_ENCODING, encoding);
+
+            // A cache must not pass this body to a client that cannot decompress it.
+            let vary = HeaderValue::from_static("accept-encoding");
+            response.headers_mut().insert(header::VARY, vary);
         }
         response
     }

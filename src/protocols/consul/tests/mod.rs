@@ -515,6 +515,7 @@ async fn large_responses_are_compressed_if_the_client_accepts_gzip() {
     let compressed =
         TestResponse::read(send(&bed.router, HOST, request_line, &accepts, "").await).await;
     assert_eq!(compressed.headers["content-encoding"], "gzip");
+    assert_eq!(compressed.headers["vary"], "accept-encoding");
     assert!(compressed.body.len() * 4 < plain.body.len());
 
     let mut text = String::new();

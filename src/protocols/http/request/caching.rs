@@ -5,7 +5,7 @@
 //! user navigates back, and an ETag does not cover all fields of its response.
 
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT};
+use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, VARY};
 use axum::http::{HeaderMap, HeaderValue};
 
 /// The requests to a route whose responses a proxy may store.
@@ -50,4 +50,13 @@ pub(crate) fn is_browser(headers: &HeaderMap) -> bool {
 /// Stops browsers and proxies from storing a response, unless it has a `Cache-Control` of its own.
 pub(super) fn forbid_caching(headers: &mut HeaderMap) {
     headers.entry(CACHE_CONTROL).or_insert(const { HeaderValue::from_static("no-store") });
+}
+
+/// Keeps a proxy from passing a stored response to a browser, or to another user.
+pub(super) fn restrict_reuse(headers: &mut HeaderMap) {
+    // This replaces the header that CORS has added, because nginx 1.22 only reads one of them.
+    headers.insert(
+        VARY,
+        const { HeaderValue::from_static("accept, authorization, origin, user-agent") },
+    );
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use roost_cluster::fair_limit::Permit;
 
 use super::authenticate::authenticate;
-use super::caching::forbid_caching;
+use super::caching::{forbid_caching, restrict_reuse};
 use super::context::RequestContext;
 use super::extract::{move_last_event_id, parse_query, with_fingerprint};
 use super::fields::from_query;
@@ -62,13 +62,16 @@ pub(crate) async fn front(route: &RouteState, request: Request, next: &Next) -> 
         response = bookmarks.insert(response);
     }
 
-    if !context.is_storable {
-        forbid_caching(response.headers_mut());
-    }
     add_node_headers(&route.server, &mut response);
     if let Some(page_origin) = page_origin {
         origin::add_cors_headers(&mut response, page_origin);
     }
+    if context.is_storable {
+        restrict_reuse(response.headers_mut());
+    } else {
+        forbid_caching(response.headers_mut());
+    }
+
     route.meter.method(&context.method).record(status, started.elapsed());
     response
 }

@@ -45,6 +45,12 @@ async fn a_proxy_may_store_only_lists() {
 }
 
 #[tokio::test]
+async fn a_stored_list_is_not_for_browsers_or_other_users() {
+    let response = TestApi::new().await.get("/v1/services").await;
+    assert_eq!(response.header("vary"), Some("accept, authorization, origin, user-agent"));
+}
+
+#[tokio::test]
 async fn a_proxy_may_neither_store_nor_compress_a_stream() {
     let api = TestApi::new().await;
     for request in ["GET /v1/services/web?watch=true", "GET /v1/children/?watch=true"] {

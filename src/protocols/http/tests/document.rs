@@ -157,7 +157,8 @@ async fn responses_match_their_schemas() {
         let declared = described["headers"].as_object().unwrap();
         for name in response.headers.keys().map(|name| name.as_str()) {
             let is_declared = declared.keys().any(|known| known.eq_ignore_ascii_case(name));
-            let is_general = name.starts_with("content-") || name == "cache-control";
+            let is_general =
+                name.starts_with("content-") || ["cache-control", "vary"].contains(&name);
             assert!(is_declared || is_general, "{request_line} does not declare {name}");
         }
 
