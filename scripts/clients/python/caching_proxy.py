@@ -17,7 +17,11 @@ PAGE = pathlib.Path(__file__).parents[3] / "docs/HTTP.md"
 
 # Each request has the offset of its protocol's port.
 LISTS = [(0, "/v1/services/web"), (20, "/eureka/apps"), (30, "/v1/health/service/web")]
-SECRETS = [(0, "/v1/znodes/password"), (50, "/nacos/v1/cs/configs?group=app&dataId=password")]
+SECRETS = [
+    (0, "/v1/znodes/password"),
+    (50, "/nacos/v1/cs/configs?group=app&dataId=password"),
+    (50, "/nacos/v1/cs/configs?group=app&dataId=*&search=blur"),
+]
 # The proxy's port for a protocol is this much higher than the node's.
 PROXY_OFFSET = 9
 

@@ -9,10 +9,9 @@ use super::changes::{audit, deletions, edits, preview, undo};
 use super::cluster::{access, access_trial, backup, operation};
 use super::incidents::{history, overview};
 use super::policies::{blocks, mode, overrides, policy_trial, protection};
-use super::request::caching::Storable;
-use super::request::create_only;
 use super::request::front::fallback;
 use super::request::route::{Gate, RouteState};
+use super::request::{caching, create_only};
 use super::services::prune;
 use super::services::{
     discovery, drain, list, live, metadata, mirrors, receipts, registrations, stream, subscribers,
@@ -269,7 +268,7 @@ impl Routes<'_> {
             without_query,
             stores_responses: has_writes && retries::stores_responses(&template(&methods)),
             create_only_methods: create_only::accepting_methods(&without_namespace),
-            storable: Storable::for_route(&without_namespace),
+            serves_lists: caching::serves_lists(&without_namespace),
         };
 
         let (schemas, paths, methods) = methods;

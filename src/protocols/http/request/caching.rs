@@ -5,41 +5,28 @@
 //! user navigates back, and an ETag does not cover all fields of its response.
 
 use axum::extract::Request;
-use axum::http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT, VARY};
+use axum::http::header::{CACHE_CONTROL, USER_AGENT, VARY};
 use axum::http::{HeaderMap, HeaderValue};
 
-/// The requests to a route whose responses a proxy may store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Storable {
-    None,
-    /// Reads without credentials. A list of children can include their data.
-    AnonymousReads,
-    Reads,
-}
+use super::route::RouteState;
 
-impl Storable {
-    /// Classifies a route by its template, without a namespace.
-    pub(crate) fn for_route(template: &str) -> Storable {
-        match template {
-            "/v1/services"
+/// Returns whether a route serves lists of instances. `template` has no namespace.
+///
+/// The children of a znode do not count: they can be secrets, or the queue of a lock.
+pub(crate) fn serves_lists(template: &str) -> bool {
+    matches!(
+        template,
+        "/v1/services"
             | "/v1/services/{name}"
             | "/v1/services/{name}/metadata/{revision}"
             | "/v1/sd/nginx"
-            | "/v1/sd/prometheus" => Storable::Reads,
-            "/v1/children/{*path}" => Storable::AnonymousReads,
-            _ => Storable::None,
-        }
-    }
+            | "/v1/sd/prometheus"
+    )
+}
 
-    pub(super) fn includes(self, request: &Request) -> bool {
-        let headers = request.headers();
-        let is_allowed = match self {
-            Storable::None => false,
-            Storable::AnonymousReads => !headers.contains_key(AUTHORIZATION),
-            Storable::Reads => true,
-        };
-        is_allowed && request.method().is_safe() && !is_browser(headers)
-    }
+/// Returns whether a proxy may store the response to `request`.
+pub(super) fn is_storable(route: &RouteState, request: &Request) -> bool {
+    route.serves_lists && request.method().is_safe() && !is_browser(request.headers())
 }
 
 /// Returns whether the client calls itself Mozilla, as all browsers do.

@@ -54,7 +54,7 @@ impl<'a> RequestContext<'a> {
             has_idempotency_key: headers.contains_key(IDEMPOTENCY_KEY),
             accepts_stale: request.uri().query().is_some() && asks_for_stale(request.uri()),
             is_event_source: events::is_event_source(method, headers),
-            is_storable: route.storable.includes(request),
+            is_storable: super::caching::is_storable(route, request),
         }
     }
 

@@ -7,7 +7,6 @@ use axum::http::Method;
 use roost_core::access::{Access, Right};
 use roost_core::types::AclId;
 
-use super::caching::Storable;
 use crate::http::HttpServer;
 use crate::http::metrics::RouteMeter;
 
@@ -31,7 +30,8 @@ pub(crate) struct RouteState {
     pub(crate) stores_responses: bool,
     /// Its writes that [accept](super::create_only) `If-None-Match: *`.
     pub(crate) create_only_methods: &'static [Method],
-    pub(crate) storable: Storable,
+    /// Whether a proxy may [store](super::caching) the responses to its reads.
+    pub(crate) serves_lists: bool,
 }
 
 /// The clients that may use a route when authentication is required.

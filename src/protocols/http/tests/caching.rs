@@ -2,8 +2,7 @@
 
 use super::TestApi;
 
-const LISTS: [&str; 8] = [
-    "/v1/children/{path}",
+const LISTS: [&str; 7] = [
     "/v1/ns/{namespace}/services",
     "/v1/ns/{namespace}/services/{name}",
     "/v1/sd/nginx",
@@ -41,7 +40,7 @@ async fn a_browser_may_store_nothing() {
 #[tokio::test]
 async fn a_proxy_may_store_only_lists() {
     assert_eq!(storable_routes(&[]).await, LISTS);
-    assert_eq!(storable_routes(&[("authorization", "Basic YTpi")]).await, LISTS[1..]);
+    assert_eq!(storable_routes(&[("authorization", "Basic YTpi")]).await, LISTS);
 }
 
 #[tokio::test]

@@ -34,13 +34,14 @@ impl NacosRequest<'_> {
     /// Handles a configuration request.
     pub(in crate::nacos) async fn handle_config_request(&self) -> Result<Response, ServiceError> {
         let NacosRequest { server, version, fields, caller, .. } = self;
+        // As in Nacos, no cache may keep an entry, which can contain secrets.
+        let no_store = [(CACHE_CONTROL, "no-cache,no-store")];
+
         match (self.parts.method.as_str(), self.path) {
             ("GET", "cs/configs") if !string_param(fields, "search").is_empty() => {
-                self.search_configs().await
+                Ok((no_store, self.search_configs().await?).into_response())
             }
             ("GET", "cs/configs" | "cs/config") => {
-                // As in Nacos, no cache may keep an entry, which can contain secrets.
-                let no_store = [(CACHE_CONTROL, "no-cache,no-store")];
                 Ok((no_store, self.get_config().await?).into_response())
             }
             ("POST", "cs/configs/listener") => self.listen().await,
