@@ -29,6 +29,9 @@ pub(crate) fn accepting_methods(template: &str) -> &'static [Method] {
         | "/v1/policies/test" | "/v1/preview" | "/v1/sessions" | "/v1/versions" | "/v1/watch" => {
             const { &[Method::POST] }
         }
+
+        // A heartbeat changes no data, and rejecting it would cost the client its session.
+        "/v1/sessions/{session}" => const { &[Method::PUT] },
         _ => &[],
     }
 }

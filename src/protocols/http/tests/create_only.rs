@@ -56,6 +56,15 @@ async fn a_write_that_cannot_only_create_is_rejected() {
     assert_eq!(api.node.local().zxid(), before);
 }
 
+#[tokio::test]
+async fn a_heartbeat_ignores_the_header() {
+    let api = TestApi::new().await;
+    let (session, token) = api.open_long_session().await;
+
+    let headers = [CREATE_ONLY, ("roost-session", token.as_str())];
+    assert_eq!(api.send(&format!("PUT /v1/sessions/{session}"), &headers, "").await.status, 200);
+}
+
 /// Returns the zxid of the last change to the data of any znode.
 fn last_modified(api: &TestApi) -> Option<u64> {
     api.node.local().descendants("/").map(|(_, znode)| znode.stat().mzxid.0).max()
