@@ -42,10 +42,13 @@ pub const RUN_ID_FIELD: &str = "roost_run_id";
 /// look like just another heartbeat, so its drain ends at the deadline.
 pub const BY_HEARTBEAT_FIELD: &str = "roost_by_heartbeat";
 
-/// The field that marks a Nacos provider that has registered as unhealthy, and has become healthy
-/// through a heartbeat. Only such a provider can mean a restart by registering as unhealthy. The
-/// record of its overdue drain has the field too.
-pub const WARMED_UP_FIELD: &str = "roost_warmed_up";
+/// The field that marks a Nacos provider that needs no heartbeat to become healthy. Any other one
+/// can mean a restart by registering as unhealthy, including one that an earlier version has
+/// registered. The record of an overdue drain has the field too.
+pub const STARTS_HEALTHY_FIELD: &str = "roost_starts_healthy";
+
+/// The field that marks any other Nacos provider that has registered as unhealthy during a drain.
+pub const WARMS_UP_AGAIN_FIELD: &str = "roost_warms_up_again";
 
 /// Returns the run ID in the `data` of a registration.
 pub fn read_run_id(data: &[u8]) -> Option<String> {

@@ -21,8 +21,8 @@ use crate::types::{PathError, ZnodePath, escape_name};
 pub use crate::policy::pointer_to;
 pub use backup::{BACKUP, LastBackup};
 pub use drains::{
-    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, RUN_ID_FIELD, WARMED_UP_FIELD,
-    read_run_id,
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, RUN_ID_FIELD,
+    STARTS_HEALTHY_FIELD, WARMS_UP_AGAIN_FIELD, read_run_id,
 };
 pub use effects::{EFFECTS, Effect, Patched, set_at_pointer};
 pub use incidents::{INCIDENTS, IncidentRecord, RETIRED, Remark};

@@ -264,7 +264,7 @@ table! {
         /// A drain continues if its ZooKeeper session registers a Curator instance with the same
         /// start time again, even without a reconnect.
         RepeatedRegistrations = 13,
-        /// The record of an overdue drain says whether its Nacos provider starts as unhealthy.
+        /// The record of an overdue drain says whether its Nacos provider starts as healthy.
         WarmUpsInDrains = 13,
         /// The leader announces the size of a snapshot that it sends.
         SnapshotSizes = 13,

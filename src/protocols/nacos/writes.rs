@@ -3,7 +3,7 @@
 
 use roost_cluster::node::{Consistency, Node};
 use roost_core::registry::{CheckedService, OUT_OF_SERVICE, STARTING, STATUS_DEFAULT};
-use roost_core::system::{Drain, WARMED_UP_FIELD};
+use roost_core::system::{Drain, STARTS_HEALTHY_FIELD, WARMS_UP_AGAIN_FIELD};
 use roost_core::tree::Tree;
 use roost_core::types::{Feature, Op, ZnodePath, Zxid};
 
@@ -112,7 +112,6 @@ fn startup_op(tree: &Tree, path: &ZnodePath) -> Option<Op> {
     }
 
     registered["status"] = STATUS_DEFAULT.into();
-    registered[WARMED_UP_FIELD] = true.into();
     tree.update_registered_op(path, &registered)
 }
 
@@ -169,16 +168,18 @@ pub(super) async fn register(
             registration.more.insert(ENABLED_FIELD.to_owned(), true.into());
         }
 
-        // A drained provider that registers as unhealthy is leaving, and stays drained. If it has
-        // also started that way, it may have restarted instead, so its drain ends at the deadline.
+        // A drained provider that registers as unhealthy is leaving, and stays drained. If it may
+        // also start that way, it may have restarted instead, so its drain ends at the deadline.
         (Some(STARTING), Liveness::Heartbeats) if is_drained(&tree, &path) => {
-            if has_mark(&tree, &path, WARMED_UP_FIELD) {
-                registration.more.insert(WARMED_UP_FIELD.to_owned(), true.into());
-            }
-
             // After the deadline, only the drain's record knows how the provider has started.
-            keeps_drain = tree.has(Feature::WarmUpsInDrains)
-                && !has_mark(&tree, &Drain::record_path(&path)?, WARMED_UP_FIELD);
+            let starts_healthy = has_mark(&tree, &path, STARTS_HEALTHY_FIELD)
+                || has_mark(&tree, &Drain::record_path(&path)?, STARTS_HEALTHY_FIELD);
+            let mark = if starts_healthy { STARTS_HEALTHY_FIELD } else { WARMS_UP_AGAIN_FIELD };
+            registration.more.insert(mark.to_owned(), true.into());
+            keeps_drain = starts_healthy && tree.has(Feature::WarmUpsInDrains);
+        }
+        (None | Some(STATUS_DEFAULT | OUT_OF_SERVICE), Liveness::Heartbeats) if is_ephemeral => {
+            registration.more.insert(STARTS_HEALTHY_FIELD.to_owned(), true.into());
         }
         _ => {}
     }

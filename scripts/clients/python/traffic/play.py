@@ -43,6 +43,7 @@ MAIN_OPENINGS = [
     "up drain leave",
     "up drain unhealthy",
     "up deadline unhealthy",
+    "unhealthy deadline unhealthy",
     "unhealthy beat drain unhealthy",
     "unhealthy beat deadline unhealthy",
     "unhealthy beat drain unhealthy deadline",

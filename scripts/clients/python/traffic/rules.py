@@ -25,7 +25,8 @@ IDENTIFIED = ("native", "e-java", "curatr", "spring", "d-app", "triple", "dubbo"
 def obstacles(way: str, history: list[tuple[str, int]]) -> set[str]:
     """Returns why an instance must get no traffic after the steps in `history`, each with its status."""
     found: set[str] = set()
-    state, is_overdue, is_set_up, has_warmed_up = "up", False, False, False
+    state, is_overdue, is_set_up = "up", False, False
+    starts_unhealthy = way == "nacos" and history[0][0] == "unhealthy"
 
     for step, status in history:
         state = step if step in STARTS else "up" if step in ("restart", "respawn") else state
@@ -42,7 +43,7 @@ def obstacles(way: str, history: list[tuple[str, int]]) -> set[str]:
             or (step == "leave" and way not in IDENTIFIED)
             or (is_registration and state == "up" and way in RESTART_BY_REGISTERING)
             or (is_registration and is_overdue and way in RESTART_AFTER_DEADLINE)
-            or (is_registration and is_overdue and has_warmed_up)
+            or (is_registration and is_overdue and starts_unhealthy)
             or (step in (*STARTS, "again") and way in RESTART_BY_RECREATING)
         ):
             found.discard("drain")
@@ -64,7 +65,6 @@ def obstacles(way: str, history: list[tuple[str, int]]) -> set[str]:
             found.discard("disabled")
         # In Nacos, a heartbeat says that the instance is healthy.
         if step == "beat" and way == "nacos":
-            has_warmed_up |= found == {"unhealthy"}
             found.discard("unhealthy")
 
         # Eureka's UP is an explicit override of one instance, which outranks that of the service.

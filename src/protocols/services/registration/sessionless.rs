@@ -12,7 +12,7 @@ use roost_cluster::node::{Consistency, Node};
 use roost_core::access::Right;
 use roost_core::api::Registration;
 use roost_core::registry::{
-    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, PERSISTENT, Protocol,
+    CheckRequest, CheckStatus, CheckedService, Health, HealthCheck, PERSISTENT, Protocol, STARTING,
     STATUS_DEFAULT,
 };
 use roost_core::tree::Tree;
@@ -184,12 +184,19 @@ async fn validate(
     let id = registration.id.as_deref().unwrap_or_default();
     let protocol = Protocol::detect(id, &registration.metadata);
 
+    // An earlier version's leader would keep a Nacos provider that restarts as unhealthy drained
+    // for good.
+    let status = registration.status.as_deref().unwrap_or(STATUS_DEFAULT);
+    let is_warm_up = protocol == Protocol::Nacos
+        && status == STARTING
+        && !node.local().has(Feature::WarmUpsInDrains);
+
     // Consul clients repeat their registrations routinely, and a Eureka client that is shutting
     // down registers once more to report that. So can a Nacos client.
     let may_be_restart = !is_connected
         && matches!(protocol, Protocol::Eureka | Protocol::Nacos)
         && !id.ends_with(PERSISTENT)
-        && registration.status.as_deref().is_none_or(|status| status == STATUS_DEFAULT);
+        && (status == STATUS_DEFAULT || is_warm_up);
 
     let checked = CheckedService::from_metadata(&registration.metadata);
     if let Some(checked) = &checked {

@@ -25,7 +25,8 @@ use roost_core::identity::permits;
 use roost_core::overrides::{self, InstanceLocation, is_registered, is_same_provider, read_drain};
 use roost_core::registry::{DUBBO_APPLICATION, PERSISTENT, Protocol, STARTING};
 use roost_core::system::{
-    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, WARMED_UP_FIELD, read_run_id,
+    BY_HEARTBEAT_FIELD, DRAINS, Drain, DrainedClient, DrainedRun, STARTS_HEALTHY_FIELD,
+    WARMS_UP_AGAIN_FIELD, read_run_id,
 };
 use roost_core::tree::{Guard, Tree, Znode, drained_client};
 use roost_core::types::{
@@ -404,8 +405,8 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
                 }
                 OverdueLifetime::Registration => (overdue.to_data(), CreateMode::Persistent),
                 OverdueLifetime::Session => (overdue.to_lasting_data(), CreateMode::Persistent),
-                OverdueLifetime::WarmedUpSession => {
-                    (warmed_up_data(&overdue), CreateMode::Persistent)
+                OverdueLifetime::HealthySession => {
+                    (healthy_session_data(&overdue), CreateMode::Persistent)
                 }
                 OverdueLifetime::Run(run) => (run.to_data(&overdue), CreateMode::Persistent),
             };
@@ -416,11 +417,11 @@ fn deadline_op(tree: &Tree, record: &ZnodePath, target: &ZnodePath, mut drain: D
     Op::Multi(ops)
 }
 
-/// Encodes the record of an `overdue` drain for [`OverdueLifetime::WarmedUpSession`].
-fn warmed_up_data(overdue: &Drain) -> Vec<u8> {
+/// Encodes the record of an `overdue` drain for [`OverdueLifetime::HealthySession`].
+fn healthy_session_data(overdue: &Drain) -> Vec<u8> {
     let mut fields: serde_json::Map<_, _> =
         serde_json::from_slice(&overdue.to_lasting_data()).unwrap_or_default();
-    fields.insert(WARMED_UP_FIELD.to_owned(), true.into());
+    fields.insert(STARTS_HEALTHY_FIELD.to_owned(), true.into());
     serde_json::Value::Object(fields).to_string().into_bytes()
 }
 
@@ -436,8 +437,8 @@ enum OverdueLifetime {
     Registration,
     /// For as long as the session, which belongs to a single run of the process.
     Session,
-    /// The same, for a Nacos provider with [`WARMED_UP_FIELD`].
-    WarmedUpSession,
+    /// The same, for a Nacos provider with [`STARTS_HEALTHY_FIELD`].
+    HealthySession,
     /// Until another run registers, or this one has been without a session for a long time.
     Run(DrainedRun),
 }
@@ -492,12 +493,14 @@ fn overdue_lifetime(
         Protocol::Nacos if path.name().ends_with(PERSISTENT) => false,
         Protocol::Nacos => {
             let registered = tree.registered(path)?;
-            if registered.get(WARMED_UP_FIELD).is_some() {
-                // A provider that is warming up again has probably restarted during the drain.
-                let is_same_run = registered["status"] != STARTING;
-                return is_same_run.then_some(OverdueLifetime::WarmedUpSession);
+            if registered.get(STARTS_HEALTHY_FIELD).is_some() {
+                return Some(OverdueLifetime::HealthySession);
             }
-            registered.get(BY_HEARTBEAT_FIELD).is_none()
+
+            // A provider that is warming up again has probably restarted during the drain.
+            let has_restarted =
+                registered.get(WARMS_UP_AGAIN_FIELD).is_some() && registered["status"] == STARTING;
+            !has_restarted && registered.get(BY_HEARTBEAT_FIELD).is_none()
         }
         Protocol::Eureka => true,
         // A new registration is an explicit request, and it ends the drain.
