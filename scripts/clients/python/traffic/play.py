@@ -51,6 +51,7 @@ MAIN_OPENINGS = [
     "disabled enable unhealthy up",
     "disabled enable unhealthy override",
     "disabled enable reconnect",
+    "disabled override enable unhealthy",
 ]
 # A leader applies overrides less often the more it has, so each batch of sequences gets a new cluster.
 BATCH_SIZE = 64

@@ -346,8 +346,8 @@ impl InstanceOverrides {
                 let znode = tree.get(path.as_str())?;
 
                 // A resumed override would outrank one that has taken the instance out since.
-                let is_blocked = change == StatusChange::Resume
-                    && !status_overrides(tree, path).is_ok_and(|others| others.is_empty());
+                let is_blocked =
+                    change == StatusChange::Resume && has_later_status(tree, path, &name);
                 let check = Op::Check { path: path.clone(), version: Some(znode.stat().version) };
                 (!is_blocked && is_current(znode.bytes()?)).then(|| vec![check, op])
             };
@@ -578,6 +578,25 @@ fn status_overrides(tree: &Tree, path: &ZnodePath) -> Result<Vec<String>, Servic
         names.push(name.to_string());
     }
     Ok(names)
+}
+
+/// Returns whether the status of the instance at `path` comes from an override that has been written
+/// after the override `name` was created. An operator who created `name` meant to outrank older ones.
+fn has_later_status(tree: &Tree, path: &ZnodePath, name: &str) -> bool {
+    let stat = |name: &str| Some(tree.get(override_path(name).ok()?.as_str())?.stat());
+    let data = tree.get(path.as_str()).and_then(|znode| znode.bytes());
+    let Some((claim, own)) = tree.layouts().claim(path.as_str(), data).zip(stat(name)) else {
+        return false;
+    };
+
+    let mut policies = tree.policies().matching(Kind::Overrides, path.as_str());
+    policies.any(|(other, policy)| {
+        let PolicySpec::Overrides(overrides) = &policy.terms else { return false };
+        policy.mode == Mode::Enforce
+            && overrides.status.is_some()
+            && overrides.target.selects(path.as_str(), &claim)
+            && stat(other).is_none_or(|other| other.mzxid > own.czxid)
+    })
 }
 
 /// Returns whether each `expected` value of the override `name` has been applied, or is superseded
