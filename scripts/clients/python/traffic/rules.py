@@ -30,6 +30,7 @@ def obstacles(way: str, history: list[tuple[str, int]]) -> set[str]:
 
     for step, status in history:
         state = step if step in STARTS else "up" if step in ("restart", "respawn") else state
+        was_down = "unhealthy" in found
         is_unknown = (step, status) == ("beat", 404)
         is_registration = step in (*STARTS, "again") or (step == "update" and way not in NACOS) or is_unknown
         if status >= 300 and not is_unknown:
@@ -67,10 +68,13 @@ def obstacles(way: str, history: list[tuple[str, int]]) -> set[str]:
         if step == "beat" and way == "nacos":
             found.discard("unhealthy")
 
-        # Eureka's UP is an explicit override of one instance, which outranks that of the service.
+        # Eureka's UP is an explicit override of one instance, which outranks that of the service. It exists only if
+        # the instance has needed it, and ends when that leaves, or recovers as up.
         if step == "enable" and way in EUREKA:
-            is_set_up = True
+            is_set_up = bool(found)
             found.discard("unhealthy")
+        if step in ("leave", "deadline") or (was_down and step in ("up", "restart")):
+            is_set_up = False
 
     return found - {"disabled", "override"} if is_set_up else found
 
