@@ -297,7 +297,7 @@ pub(crate) async fn set_user(
     if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<SetUser>,
 ) -> HttpResult {
-    let create_only = if_none_match.is_create_only()?;
+    let create_only = if_none_match.has_wildcard();
     validate_name(&name, "user")?;
     let caller = caller.with_reason(body.reason.as_deref())?;
 
@@ -493,7 +493,7 @@ pub(crate) async fn set_grant(
     if_none_match: IfNoneMatch,
     BodyRequest { server, caller, body }: BodyRequest<SetGrant>,
 ) -> HttpResult {
-    let create_only = if_none_match.is_create_only()?;
+    let create_only = if_none_match.has_wildcard();
     validate_name(&name, "grant")?;
     let caller = caller.with_reason(body.reason.as_deref())?;
 

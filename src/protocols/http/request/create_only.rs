@@ -21,7 +21,10 @@ pub(crate) fn accepting_methods(template: &str) -> &'static [Method] {
         | "/v1/policies/{kind}/{name}"
         | "/v1/services/{name}/consumers/{id}"
         | "/v1/services/{name}/metadata/{revision}" => const { &[Method::PUT] },
-        "/v1/multi" | "/v1/register" | "/v1/services/{name}/providers" => const { &[Method::POST] },
+        "/v1/multi"
+        | "/v1/register"
+        | "/v1/services/{name}/live"
+        | "/v1/services/{name}/providers" => const { &[Method::POST] },
         "/v1/znodes/{*path}" => const { &[Method::POST, Method::PUT] },
 
         // These either create something new, or only read.
@@ -30,7 +33,8 @@ pub(crate) fn accepting_methods(template: &str) -> &'static [Method] {
             const { &[Method::POST] }
         }
 
-        // A heartbeat changes no data, and rejecting it would cost the client its session.
+        // These change no data, and rejecting a heartbeat would cost the client its session.
+        "/v1/receipts" => const { &[Method::POST] },
         "/v1/sessions/{session}" => const { &[Method::PUT] },
         _ => &[],
     }

@@ -243,6 +243,12 @@ impl IfNoneMatch {
         self.0.is_some()
     }
 
+    /// Like [`is_create_only`](Self::is_create_only), for the writes that have always ignored
+    /// specific tags.
+    pub(crate) fn has_wildcard(&self) -> bool {
+        self.0.as_deref().is_some_and(|tags| tags.split(',').any(|tag| tag.trim() == "*"))
+    }
+
     /// Returns whether the write is create-only (`If-None-Match: *`). Fails if the header lists
     /// specific tags, which writes do not support.
     pub(crate) fn is_create_only(&self) -> Result<bool, ServiceError> {

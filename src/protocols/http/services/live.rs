@@ -34,7 +34,7 @@ use super::{ServiceUrl, check_fields};
 use crate::http::request::extract::{header, parse_body, parse_query};
 use crate::http::request::fields::{self, FieldError};
 use crate::http::watch::events::{EventSource, stream_events, write_event};
-use crate::http::{Caller, HttpResult, HttpServer, PathParam, RawData, ServiceError};
+use crate::http::{Caller, HttpResult, HttpServer, IfNoneMatch, PathParam, RawData, ServiceError};
 use crate::http_server::{Presence, SocketHandle, reserve_json_memory};
 use crate::services::auth::Token;
 use crate::services::registration::{
@@ -70,6 +70,7 @@ const CONFLICT_TIMEOUTS: u32 = 2;
     params(("timeout_ms" = Option<u32>, Query, description = "How long the registration outlives the request, in ms. Default: 15000"),
         ("Idempotency-Key" = Option<String>, Header, description = "A random string. Repeating the request with the same key resumes the registration, \
              on any node"),
+        ("If-None-Match" = Option<String>, Header, description = "`*`: succeed only if the instance does not exist"),
         ("Roost-Run-Id" = Option<String>, Header, description = "A random string that is new for each start of the process. A drain lasts until it changes"),
         ("Roost-Heartbeats" = Option<String>, Header, description = "With `client`, the response repeats this header and ends after `registered`. The client then renews the session itself, and can reuse the connection for that"),
         ("Roost-Local-Address" = Option<String>, Header, description = "The IP address of the client's end of its connection. It is the default for `host` if the request evidently came through a proxy"),
@@ -84,7 +85,7 @@ pub(crate) async fn register_live(
     (uri, headers): (Uri, HeaderMap),
     wire: Option<Extension<SocketHandle>>,
     presence: Option<Extension<Presence>>,
-    (mut caller, run_id): (Caller, RunId),
+    (mut caller, run_id, if_none_match): (Caller, RunId, IfNoneMatch),
     RawData(body): RawData,
 ) -> HttpResult {
     let (registration, timeout_ms) = {
@@ -93,7 +94,9 @@ pub(crate) async fn register_live(
     };
     check_fields(&server, &registration).await?;
     let registration = run_id.add_to(url.apply_to(registration)?);
+    let create_only = if_none_match.has_wildcard();
     let entry = NewRegistration::for_provider(server.node(), registration).await?;
+    let entry = entry.require_new(create_only);
     let timeout_ms = server.node().sessions().negotiate_timeout_ms(timeout_ms);
 
     let renews_itself = renews_itself(&headers)?;
@@ -125,7 +128,7 @@ pub(crate) async fn register_live(
     if !renews_itself {
         live.subscribe(since)?;
     }
-    live.start().await?;
+    live.start(create_only).await?;
     if renews_itself && !live.is_finished {
         live.subscribe(since)?;
     }
@@ -244,13 +247,17 @@ impl LiveRegistration {
     }
 
     /// Makes the first attempt to register. If an earlier run of the provider is still registered,
-    /// tells the client that it has to wait. Fails if the request is rejected.
-    async fn start(&mut self) -> Result<(), ServiceError> {
+    /// tells the client that it has to wait, unless the request is `create_only`. Fails if the
+    /// request is rejected.
+    async fn start(&mut self, create_only: bool) -> Result<(), ServiceError> {
         let registered = self.register().await;
         // Drop the key, or later attempts would just replay the result of this one.
         self.caller.idempotency_key = None;
 
         let Err(err) = registered else { return Ok(()) };
+        if err.has_code(Code::NodeExists) && create_only {
+            return Err(err.for_create_only(&self.entry.path));
+        }
         if err.has_code(Code::NodeExists) && self.report_waiting() {
             return Ok(());
         }

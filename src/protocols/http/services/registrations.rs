@@ -145,7 +145,7 @@ pub(crate) async fn register(
     run_id: RunId,
     BodyRequest { server, caller, body }: BodyRequest<Register>,
 ) -> HttpResult {
-    let create_only = if_none_match.is_create_only()?;
+    let create_only = if_none_match.has_wildcard();
 
     let mut entries = Vec::with_capacity(body.providers.len());
     let mut paths = BTreeSet::new();

@@ -48,12 +48,27 @@ async fn a_write_that_cannot_only_create_is_rejected() {
         ("POST /v1/multi", r#"{"ops":[{"op":"delete","path":"/a"}]}"#, 412),
         ("PUT /v1/key?store=etcd&key=k&revision=3", "2", 400),
         ("PUT /v1/mode", r#"{"mode":"strict","reason":"test"}"#, 400),
-        ("POST /v1/services/web/live?port=80", "", 400),
     ] {
         let response = api.send_streaming(request, &[CREATE_ONLY], body).await;
         assert_eq!(response.status(), status, "{request} {body}");
     }
     assert_eq!(api.node.local().zxid(), before);
+}
+
+#[tokio::test]
+async fn a_live_registration_can_be_create_only() {
+    let api = TestApi::new().await;
+    for status in [200, 412] {
+        let request = "POST /v1/services/web/live?host=10.0.0.1&port=80";
+        assert_eq!(api.send_streaming(request, &[CREATE_ONLY], "").await.status(), status);
+    }
+}
+
+#[tokio::test]
+async fn a_key_ignores_specific_tags() {
+    let api = TestApi::new().await;
+    let headers = [("if-none-match", "\"3\"")];
+    assert_eq!(api.send("PUT /v1/key?store=etcd&key=k", &headers, "1").await.status, 200);
 }
 
 #[tokio::test]

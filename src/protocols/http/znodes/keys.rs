@@ -463,7 +463,7 @@ pub(crate) async fn put_key(
     let name = key_name(store, namespace.as_deref(), &key, key_encoding)?;
     let caller = caller.with_reason(reason.as_deref())?;
 
-    let create_only = if_none_match.is_create_only()?;
+    let create_only = if_none_match.has_wildcard();
     if create_only && revision.is_some_and(|revision| revision != 0) {
         let message = "revision cannot be combined with If-None-Match: *, because one requires \
                        the key to exist and the other requires it not to";

@@ -190,7 +190,7 @@ pub(crate) async fn multi(
     BodyRequest { server, caller, body }: BodyRequest<MultiBody>,
 ) -> HttpResult {
     let changes_znode = |op: &OpBody| matches!(op, OpBody::Set { .. } | OpBody::Delete { .. });
-    if if_none_match.is_create_only()?
+    if if_none_match.has_wildcard()
         && let Some(index) = body.ops.iter().position(changes_znode)
     {
         let message = "If-None-Match: * only allows the ops create and check";
