@@ -1,21 +1,23 @@
 //! Executes the op of a transaction. Most of ZooKeeper's ops are here, and the others are passed on
 //! to their modules.
 
+use std::cmp::Ordering;
+use std::mem;
 use std::sync::Arc;
 
-use super::change::UpdatedZnode;
 use super::discovery::overriding::Incarnation;
 use super::mode::Settings;
-use super::permissions::acl_table;
 use super::sites::imports::check_not_imported;
-use super::znodes::znode::next_version;
-use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode};
+use super::store::acl_table;
+use super::store::change::UpdatedZnode;
+use super::store::znode::next_version;
+use super::{BUILT_IN, CONFIG, Lifetime, Tree, Znode, idempotency};
 use crate::identity::{normalize_acl, permits};
-use crate::limits::MULTI_OPS_MAX;
+use crate::limits::{ASSIGNED_NODE_ID_MAX, MULTI_OPS_MAX, NODE_ID_MAX};
 use crate::registry::{CheckedService, is_health_path};
 use crate::types::{
-    Acl, AclId, Code, Data, Event, EventKind, Failure, Feature, FeatureLevel, NodeId, Op, Perms,
-    Reply, SessionId, Txn, ZnodePath, Zxid,
+    Acl, AclId, Applied, Code, Data, Event, EventKind, Failure, Feature, FeatureLevel, NodeId, Op,
+    Origin, Outcome, Perms, Reply, SessionId, Txn, TxnTime, ZnodePath, Zxid,
 };
 
 /// The client on whose behalf an op runs.
@@ -35,6 +37,114 @@ impl<'a> OpClient<'a> {
 }
 
 impl Tree {
+    /// Applies one transaction from the log and returns its outcome. Takes O(log n) for each
+    /// changed znode.
+    ///
+    /// `time` is the time of the transaction's batch. The cluster clock never goes backwards, even
+    /// if `time` does. Transactions whose origin is node 0 skip the sequence check and are always
+    /// applied.
+    pub fn apply(&mut self, time: TxnTime, txn: &Txn) -> Outcome {
+        if let Some(outcome) = self.check_sequence(txn.origin) {
+            return outcome;
+        }
+
+        if (1..=self.node_id_max()).contains(&txn.origin.node) {
+            self.set_origin(txn.origin);
+        }
+
+        self.time.wall_ms = if self.has(Feature::TimestampsFollowClock) {
+            time.wall_ms
+        } else {
+            self.time.wall_ms.max(time.wall_ms)
+        };
+        self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
+
+        self.zxid = self.zxid.next();
+        Outcome::Applied(self.process_txn(txn))
+    }
+
+    /// Returns the highest node id from which transactions are accepted.
+    pub(super) fn node_id_max(&self) -> NodeId {
+        if self.has(Feature::AutomaticMembership) { ASSIGNED_NODE_ID_MAX } else { NODE_ID_MAX }
+    }
+
+    /// Checks the sequence number of `origin`. Returns `Duplicate` or `Gap` if the transaction must
+    /// be ignored, and `None` if it should be applied.
+    fn check_sequence(&self, origin: Origin) -> Option<Outcome> {
+        if !(1..=self.node_id_max()).contains(&origin.node) {
+            return None;
+        }
+        let expected = match self.origin_last(origin.node) {
+            None => 1,
+            Some((incarnation, last)) => match origin.incarnation.cmp(&incarnation) {
+                Ordering::Less => return Some(Outcome::Duplicate),
+                Ordering::Equal if origin.seq <= last => return Some(Outcome::Duplicate),
+                Ordering::Equal => last.saturating_add(1),
+                Ordering::Greater => 1,
+            },
+        };
+
+        if origin.seq != expected {
+            return Some(Outcome::Gap { expected });
+        }
+        None
+    }
+
+    /// Processes a transaction that has been assigned its zxid: deduplicates it by idempotency key,
+    /// validates it, executes it and stores the result.
+    fn process_txn(&mut self, txn: &Txn) -> Applied {
+        let zxid = self.zxid;
+        let key = txn.idempotency_key.as_deref();
+
+        if let Some((first_zxid, result)) = key.and_then(|key| self.first_result(txn.session, key))
+        {
+            debug_assert!(first_zxid < zxid, "a stored result must be from an earlier transaction");
+            return Applied { zxid: first_zxid, result: result.clone(), events: Vec::new() };
+        }
+        if let Err(failure) = self.check_request(txn) {
+            return Applied { zxid, result: Err(failure), events: Vec::new() };
+        }
+
+        // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
+        // the watch ring would retain the unused space.
+        self.events = Vec::with_capacity(1);
+        let result = self.check_not_recreated(txn).and_then(|()| self.execute(txn));
+
+        // `RaiseZxid` changes the zxid of its own transaction.
+        let zxid = self.zxid;
+        self.record_source(txn, &result);
+
+        // Apply the side effects of the op within the same transaction. The module documentation
+        // explains the order.
+        self.reconcile_liveness();
+        self.reconcile_session_ties();
+        self.reconcile_health();
+        self.reconcile_overrides();
+        self.reconcile_hidden_keys();
+        self.restrict_record_events();
+        debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
+
+        if let Some(key) = key {
+            let cluster_ms = self.has(Feature::Guards).then_some(self.time.cluster_ms);
+            self.rolling_hash += self.results.insert(zxid, cluster_ms, txn.session, key, &result);
+        }
+        Applied { zxid, result, events: mem::take(&mut self.events) }
+    }
+
+    /// Validates the transaction's envelope, but not its op.
+    ///
+    /// A failure here is not stored under the idempotency key, because the op was not attempted and
+    /// the same request may succeed over the right connection.
+    fn check_request(&self, txn: &Txn) -> Result<(), Failure> {
+        let is_valid_key = idempotency::is_valid(txn.idempotency_key.as_deref());
+        if txn.origin.node > self.node_id_max() || !is_valid_key {
+            return Err(Code::BadArguments.into());
+        }
+
+        self.check_not_late(txn)?;
+        Ok(self.check_session(txn.session, txn.owner)?)
+    }
+
     /// Executes the transaction's op atomically.
     pub(super) fn execute(&mut self, txn: &Txn) -> Result<Reply, Failure> {
         let client = OpClient::new(txn.session, &txn.authority);

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Tree;
-use super::digest::RecordHash;
+use super::store::digest::RecordHash;
 use crate::codec;
 use crate::limits::{IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_KEY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX};
 use crate::types::{Failure, Feature, Reply, SessionId, Zxid};

@@ -93,7 +93,6 @@
 //! - An access control list cannot contain unknown permissions.
 
 mod apply;
-mod change;
 mod consul;
 mod create;
 mod digest;
@@ -110,25 +109,24 @@ mod read;
 mod sessions;
 mod sites;
 mod snapshot;
+mod store;
 #[cfg(test)]
 pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod znodes;
 
-use std::cmp::Ordering;
+use std::fmt;
 use std::sync::Arc;
-use std::{fmt, mem};
 
 use imbl::{OrdMap, OrdSet};
 
 use crate::access::Access;
 use crate::identity::ClientNetwork;
-use crate::limits::{ASSIGNED_NODE_ID_MAX, NODE_ID_MAX, SESSIONS_MAX};
+use crate::limits::SESSIONS_MAX;
 use crate::policy::Policies;
 use crate::types::{
-    Acl, Applied, Code, Data, Event, Failure, Feature, FeatureLevel, NodeId, Origin, Outcome,
-    Perms, SessionId, Txn, TxnTime, ZnodePath, Zxid,
+    Acl, Data, Event, FeatureLevel, Origin, Perms, SessionId, TxnTime, ZnodePath, Zxid,
 };
 
 pub use crate::identity::permits;
@@ -152,26 +150,26 @@ pub use mode::ModeImpact;
 pub use permissions::past::{PastValue, Replay};
 pub use permissions::visibility::Visibility;
 pub use permissions::withheld::notified_until;
-#[cfg(any(test, feature = "testing"))]
-pub use read::looked_up;
 pub use sessions::Session;
 pub use snapshot::load::{Loader, SnapshotError};
 pub use snapshot::write::SnapshotWriter;
+#[cfg(any(test, feature = "testing"))]
+pub use store::looked_up;
+pub use store::znode::{Lifetime, Znode};
 pub use znodes::quota::{Quota, QuotaLimits};
 pub use znodes::size::WritePriority;
-pub use znodes::znode::{Lifetime, Znode};
 
 use consul::index::ConsulIndex;
-use digest::RecordHash;
 use etcd::keys::KeyIndex;
 use etcd::watch_history::WatchHistory;
 use idempotency::Results;
 use mode::Settings;
-use permissions::acl_table::{self, AclTable};
-use znodes::path_table::PathTable;
+use store::acl_table::{self, AclTable};
+use store::digest::RecordHash;
+use store::path_table::PathTable;
+use store::znode::DeletionTime;
 use znodes::quota::Quotas;
 use znodes::record_counts::RecordCounts;
-use znodes::znode::DeletionTime;
 
 /// The znodes that always exist and cannot be deleted, parents first.
 const BUILT_IN: [&str; 4] = ["/", "/zookeeper", CONFIG, "/zookeeper/quota"];
@@ -324,113 +322,5 @@ impl Tree {
             ephemerals: 0,
             events: Vec::new(),
         }
-    }
-
-    /// Applies one transaction from the log and returns its outcome. Takes O(log n) for each
-    /// changed znode.
-    ///
-    /// `time` is the time of the transaction's batch. The cluster clock never goes backwards, even
-    /// if `time` does. Transactions whose origin is node 0 skip the sequence check and are always
-    /// applied.
-    pub fn apply(&mut self, time: TxnTime, txn: &Txn) -> Outcome {
-        if let Some(outcome) = self.check_sequence(txn.origin) {
-            return outcome;
-        }
-
-        if (1..=self.node_id_max()).contains(&txn.origin.node) {
-            self.set_origin(txn.origin);
-        }
-
-        self.time.wall_ms = if self.has(Feature::TimestampsFollowClock) {
-            time.wall_ms
-        } else {
-            self.time.wall_ms.max(time.wall_ms)
-        };
-        self.time.cluster_ms = self.time.cluster_ms.max(time.cluster_ms);
-
-        self.zxid = self.zxid.next();
-        Outcome::Applied(self.process_txn(txn))
-    }
-
-    /// Returns the highest node id from which transactions are accepted.
-    fn node_id_max(&self) -> NodeId {
-        if self.has(Feature::AutomaticMembership) { ASSIGNED_NODE_ID_MAX } else { NODE_ID_MAX }
-    }
-
-    /// Checks the sequence number of `origin`. Returns `Duplicate` or `Gap` if the transaction must
-    /// be ignored, and `None` if it should be applied.
-    fn check_sequence(&self, origin: Origin) -> Option<Outcome> {
-        if !(1..=self.node_id_max()).contains(&origin.node) {
-            return None;
-        }
-        let expected = match self.origin_last(origin.node) {
-            None => 1,
-            Some((incarnation, last)) => match origin.incarnation.cmp(&incarnation) {
-                Ordering::Less => return Some(Outcome::Duplicate),
-                Ordering::Equal if origin.seq <= last => return Some(Outcome::Duplicate),
-                Ordering::Equal => last.saturating_add(1),
-                Ordering::Greater => 1,
-            },
-        };
-
-        if origin.seq != expected {
-            return Some(Outcome::Gap { expected });
-        }
-        None
-    }
-
-    /// Processes a transaction that has been assigned its zxid: deduplicates it by idempotency key,
-    /// validates it, executes it and stores the result.
-    fn process_txn(&mut self, txn: &Txn) -> Applied {
-        let zxid = self.zxid;
-        let key = txn.idempotency_key.as_deref();
-
-        if let Some((first_zxid, result)) = key.and_then(|key| self.first_result(txn.session, key))
-        {
-            debug_assert!(first_zxid < zxid, "a stored result must be from an earlier transaction");
-            return Applied { zxid: first_zxid, result: result.clone(), events: Vec::new() };
-        }
-        if let Err(failure) = self.check_request(txn) {
-            return Applied { zxid, result: Err(failure), events: Vec::new() };
-        }
-
-        // Most transactions produce one event. An empty `Vec` would grow to a capacity of four, and
-        // the watch ring would retain the unused space.
-        self.events = Vec::with_capacity(1);
-        let result = self.check_not_recreated(txn).and_then(|()| self.execute(txn));
-
-        // `RaiseZxid` changes the zxid of its own transaction.
-        let zxid = self.zxid;
-        self.record_source(txn, &result);
-
-        // Apply the side effects of the op within the same transaction. The module documentation
-        // explains the order.
-        self.reconcile_liveness();
-        self.reconcile_session_ties();
-        self.reconcile_health();
-        self.reconcile_overrides();
-        self.reconcile_hidden_keys();
-        self.restrict_record_events();
-        debug_assert_eq!(self.zxid, zxid, "a transaction must consume exactly one zxid");
-
-        if let Some(key) = key {
-            let cluster_ms = self.has(Feature::Guards).then_some(self.time.cluster_ms);
-            self.rolling_hash += self.results.insert(zxid, cluster_ms, txn.session, key, &result);
-        }
-        Applied { zxid, result, events: mem::take(&mut self.events) }
-    }
-
-    /// Validates the transaction's envelope, but not its op.
-    ///
-    /// A failure here is not stored under the idempotency key, because the op was not attempted and
-    /// the same request may succeed over the right connection.
-    fn check_request(&self, txn: &Txn) -> Result<(), Failure> {
-        let is_valid_key = idempotency::is_valid(txn.idempotency_key.as_deref());
-        if txn.origin.node > self.node_id_max() || !is_valid_key {
-            return Err(Code::BadArguments.into());
-        }
-
-        self.check_not_late(txn)?;
-        Ok(self.check_session(txn.session, txn.owner)?)
     }
 }

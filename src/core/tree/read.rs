@@ -1,6 +1,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+#[cfg(any(test, feature = "testing"))]
+use super::looked_up;
 use super::{BUILT_IN, Session, Tree, Znode};
 use crate::access::Right;
 use crate::identity::{mask_acl, permits};
@@ -299,39 +301,5 @@ impl Tree {
     /// Returns the highest id of a node that has submitted a transaction, or 0 if none has.
     pub fn highest_origin(&self) -> NodeId {
         self.origins.last().map_or(0, |origin| origin.node)
-    }
-}
-
-/// Counts znode lookups and the steps of walks, so that tests can check the cost of a request.
-#[cfg(any(test, feature = "testing"))]
-pub mod looked_up {
-    use std::cell::RefCell;
-    use std::sync::Arc;
-    use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-
-    thread_local! {
-        static COUNT: RefCell<Arc<AtomicU64>> = RefCell::default();
-    }
-
-    pub(super) fn count() {
-        COUNT.with_borrow(|count| count.fetch_add(1, Relaxed));
-    }
-
-    /// Returns the number of lookups that this thread has made.
-    pub fn total() -> u64 {
-        COUNT.with_borrow(|count| count.load(Relaxed))
-    }
-
-    /// Returns a function that makes another thread add its lookups to those of this one.
-    pub fn share() -> impl Fn() + Send + Sync {
-        let count = COUNT.with_borrow(Arc::clone);
-        move || COUNT.set(count.clone())
-    }
-
-    /// Runs `work`, and returns its result along with the number of lookups that it made.
-    pub fn during<T>(work: impl FnOnce() -> T) -> (T, u64) {
-        let before = total();
-        let result = work();
-        (result, total() - before)
     }
 }

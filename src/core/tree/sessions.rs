@@ -2,20 +2,13 @@ use core::net::IpAddr;
 
 use super::Tree;
 use super::snapshot::restore::AWAITING;
-use super::znodes::path_set::PathSet;
+use super::store::path_set::PathSet;
 use crate::identity::{ClientNetwork, client_address};
 use crate::limits::is_within_share;
 use crate::types::{
     Code, Failure, Feature, NodeId, Owner, Password, Reply, SESSION_COUNTER_BITS,
     SESSION_NODE_SHIFT, SessionId, Txn, ZnodePath,
 };
-
-/// A marker in the lease ids that the tree assigns, which ensures that their hex form contains a
-/// letter.
-///
-/// Election keys end with the lease id in hex, and go-zero instance keys end with it in decimal.
-/// The letter tells the two apart.
-const ASSIGNED_LEASE_MARKER: u64 = 0xa << SESSION_COUNTER_BITS;
 /// The maximum value of the session counter.
 pub(super) const SESSIONS_OPENED_MAX: u64 = (1 << SESSION_COUNTER_BITS) - 1;
 
@@ -101,33 +94,6 @@ impl Tree {
         Ok(self.add_session(session, timeout_ms, password, owner))
     }
 
-    /// See [`Op::Grant`](crate::types::Op::Grant).
-    pub(super) fn grant(
-        &mut self,
-        mut lease: SessionId,
-        timeout_ms: u32,
-        password: Password,
-    ) -> Result<Reply, Code> {
-        if !lease.is_none() && !lease.is_lease() {
-            return Err(Code::BadArguments);
-        }
-        if self.sessions.contains_key(&lease) {
-            return Err(Code::NodeExists);
-        }
-
-        let number = self.next_session_number()?;
-        if lease.is_none() {
-            lease = SessionId(ASSIGNED_LEASE_MARKER | number);
-            // Skip ids that clients have already chosen for their own leases.
-            while self.sessions.contains_key(&lease) {
-                lease = SessionId(ASSIGNED_LEASE_MARKER | self.next_session_number()?);
-            }
-        }
-
-        debug_assert!(lease.is_lease(), "{lease} must not look like the session of a node");
-        Ok(self.add_session(lease, timeout_ms, password, None))
-    }
-
     /// Advances the session counter to a range that other clusters do not use.
     ///
     /// A lease has no password, so a client that outlives its cluster could otherwise renew or
@@ -140,7 +106,7 @@ impl Tree {
 
     /// Allocates the number for a new session. Fails with `QuotaExceeded` if there are too many
     /// sessions or the counter is exhausted.
-    fn next_session_number(&mut self) -> Result<u64, Code> {
+    pub(super) fn next_session_number(&mut self) -> Result<u64, Code> {
         if self.sessions.len() >= self.sessions_max || self.sessions_opened >= SESSIONS_OPENED_MAX {
             return Err(Code::QuotaExceeded);
         }
@@ -149,7 +115,7 @@ impl Tree {
         Ok(self.sessions_opened)
     }
 
-    fn add_session(
+    pub(super) fn add_session(
         &mut self,
         session: SessionId,
         timeout_ms: u32,

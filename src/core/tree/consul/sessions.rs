@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::read::HELD;
 use crate::limits::CONSUL_LOCK_DELAY_MS_MAX;
 use crate::tree::apply::OpClient;
-use crate::tree::znodes::znode::DeletionTime;
+use crate::tree::store::znode::DeletionTime;
 use crate::tree::{Lifetime, Tree};
 use crate::types::{
     CONSUL_SESSIONS, Code, ConsulSession, CreateMode, Data, Feature, Password, Reply, SessionId,

@@ -57,21 +57,6 @@ pub struct EmptyFolder {
     pub since_ms: Option<u64>,
 }
 
-impl Znode {
-    /// If this znode is one of roost's folders, records that it has lost `child` at `now_ms`.
-    pub(in crate::tree) fn record_folder_use(&mut self, child: &Znode, now_ms: u64) {
-        let Lifetime::Folder { used_ms } = &mut self.lifetime else { return };
-
-        // Removing an empty folder is not a use. Otherwise, a namespace would be kept for a second
-        // retention time after its last service.
-        let child_used_ms = match child.lifetime {
-            Lifetime::Folder { used_ms } => used_ms,
-            _ => now_ms,
-        };
-        *used_ms = child_used_ms.max(*used_ms);
-    }
-}
-
 /// The policies that refer to specific folders.
 struct PolicyReferences<'a> {
     tree: &'a Tree,

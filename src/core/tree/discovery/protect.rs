@@ -18,8 +18,8 @@ use crate::limits::{EPHEMERALS_SEEN_MAX, SUSPECT_SERVICES_BYTES_MAX};
 use crate::policy::verdict::{Evidence, ExpiryDecision, ProtectionState, decide_expiry};
 use crate::registry::{Absence, Category, HEALTH, Health, LayoutKind, Retention, StoredEntry};
 use crate::system::{LOSSES, Loss, SUSPECTS, Suspect};
-use crate::tree::znodes::path_table::PathTable;
-use crate::tree::znodes::znode::DeletionTime;
+use crate::tree::store::path_table::PathTable;
+use crate::tree::store::znode::DeletionTime;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{Code, Data, Feature, Owner, Reply, SessionId, Silence, ZnodePath, Zxid};
 

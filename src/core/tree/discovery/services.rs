@@ -6,7 +6,7 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 
 use crate::registry::{self, Category, CheckedService, Health, LayoutKind, Layouts};
-use crate::tree::znodes::path_set::PathSet;
+use crate::tree::store::path_set::PathSet;
 use crate::tree::{PathTable, Tree, Znode};
 use crate::types::{KEYS, ZnodePath, Zxid, registering_owner};
 

@@ -11,8 +11,8 @@ use super::txn::{KeyBudget, key_value};
 use crate::identity::permits;
 use crate::limits::{DELETED_KEYS_BYTES_MAX, DELETED_KEYS_MAX};
 use crate::tree::apply::OpClient;
-use crate::tree::digest::{self, RecordHash};
-use crate::tree::{Lifetime, Tree, Znode, legacy};
+use crate::tree::store::digest::RecordHash;
+use crate::tree::{Lifetime, Tree, Znode, digest, legacy};
 use crate::types::{
     AclId, Code, Data, Event, EventKind, Feature, KEYS, KeyChange, KeyProjection, KeyQuery,
     KeyRange, KeyRequest, KeyTxn, KeyTxnReply, Perms, SessionId, Stat, ZnodePath, Zxid,

@@ -27,7 +27,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::limits::{WATCH_HISTORY_BYTES_MAX, WATCH_HISTORY_ENTRIES_MAX};
 use crate::registry::{Category, Layouts, parse_mapping};
-use crate::tree::digest::RecordHash;
+use crate::tree::store::digest::RecordHash;
 use crate::tree::{Tree, Znode};
 use crate::types::{Data, Feature, ZnodePath, Zxid, ensure};
 

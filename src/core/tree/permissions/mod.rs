@@ -1,6 +1,5 @@
 //! The access control lists of znodes, and what they let a client see, now and in the history.
 
-pub(super) mod acl_table;
 pub(super) mod changes;
 mod consumers;
 mod denial;

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::identity::{guest, matches_authority, may_subscribe_to_all, superuser};
 use crate::policy::{Pattern, policies_denying_subscribe};
 use crate::tree::Tree;
 use crate::types::AclId;
@@ -42,6 +43,27 @@ impl Tree {
             read_identities: self.read_identities(authority),
             denying: policies_denying_subscribe(self.policies(), authority).cloned().collect(),
         }
+    }
+
+    /// Returns those of a client's identities and networks that affect what it may read. Two
+    /// clients with the same result can read the same znodes.
+    ///
+    /// Takes O(identities · log lists + networks in lists).
+    pub fn read_identities(&self, authority: &[AclId]) -> BTreeSet<AclId> {
+        // The superuser can also read a list that names no reader.
+        if may_subscribe_to_all(authority) {
+            return BTreeSet::from([superuser()]);
+        }
+        let readers = &self.acls.readers;
+        if readers.is_empty() {
+            return BTreeSet::new();
+        }
+
+        let first = AclId::new("ip", "");
+        let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
+        let networks = networks.filter(|network| matches_authority(network, authority));
+        let identities = authority.iter().filter(|id| readers.contains_key(*id) || **id == guest());
+        identities.chain(networks).cloned().collect()
     }
 }
 

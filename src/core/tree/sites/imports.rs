@@ -12,7 +12,7 @@ use crate::system::{InstanceJson, LINK_SECRETS, copy_site, split_namespace};
 use crate::tree::apply::OpClient;
 use crate::tree::discovery::folders::FolderOwner;
 use crate::tree::discovery::overriding::Incarnation;
-use crate::tree::permissions::acl_table;
+use crate::tree::store::acl_table;
 use crate::tree::{Lifetime, Tree, Znode, legacy};
 use crate::types::{
     Acl, AclId, Code, Data, Feature, ImportChange, Readers, SessionId, ZnodePath, imported_from,

@@ -8,9 +8,9 @@ use crate::limits::{
     IDEMPOTENCY_BYTES_MAX, IDEMPOTENCY_RESULTS_MAX, LARGE_DATA_BYTES_MAX, SESSIONS_MAX, TTL_MS_MAX,
 };
 use crate::system::SUSPECTS;
-use crate::tree::permissions::acl_table;
 use crate::tree::sessions::SESSIONS_OPENED_MAX;
-use crate::tree::znodes::path_set::PathSet;
+use crate::tree::store::acl_table;
+use crate::tree::store::path_set::PathSet;
 use crate::tree::{BUILT_IN, Lifetime, Session, Tree, Znode, idempotency};
 use crate::types::{Digest, Failure, Feature, Origin, Reply, SessionId, ZnodePath, Zxid, ensure};
 

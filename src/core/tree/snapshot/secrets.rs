@@ -12,7 +12,7 @@ use std::collections::HashMap;
 
 use crate::tree::Tree;
 use crate::tree::etcd::watch_history::HistoryKind;
-use crate::tree::permissions::acl_table;
+use crate::tree::store::acl_table;
 use crate::types::{Acl, AclList, Password, SessionId, ZnodePath};
 
 /// The subtree that holds users and their credentials.

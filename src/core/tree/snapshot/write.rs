@@ -22,7 +22,7 @@ use crate::codec;
 use crate::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use crate::tree::etcd::watch_history::HistoryKind;
 use crate::tree::mode::Settings;
-use crate::tree::znodes::znode::Recorded;
+use crate::tree::store::znode::Recorded;
 use crate::tree::{ResultHorizon, Session, Tree, Znode};
 use crate::types::{
     Data, Digest, Failure, KeyState, NodeId, Origin, Owner, Password, Reply, Requirement,

@@ -1,7 +1,7 @@
 use std::mem::discriminant;
 
-use super::znode::DeletionTime;
 use crate::limits::REAPED_BYTES_MAX;
+use crate::tree::store::znode::DeletionTime;
 use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{CONSUL_KEYS, Feature, KEYS, Reply, ZnodePath};
 

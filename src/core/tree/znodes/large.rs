@@ -1,20 +1,9 @@
 //! The limit on a znode's data, and an index of the few znodes that may be close to a size limit,
 //! so that `roost doctor` does not have to visit all the others.
 
-use crate::limits::{DATA_BYTES_MAX, LARGE_DATA_BYTES_MAX, ZK_FRAME_BYTES_DEFAULT};
+use crate::limits::{DATA_BYTES_MAX, LARGE_DATA_BYTES_MAX};
 use crate::tree::{Tree, Znode};
 use crate::types::{Code, Data, Feature, ZnodePath};
-
-impl Znode {
-    /// Returns whether the znode has enough children for their names to fill a ZooKeeper response.
-    pub(crate) fn has_many_children(&self) -> bool {
-        self.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024
-    }
-
-    pub(in crate::tree) fn is_large(&self) -> bool {
-        self.data_len() >= DATA_BYTES_MAX / 2 || self.has_many_children()
-    }
-}
 
 impl Tree {
     /// Returns how many bytes of data a child of `parent` can hold.
@@ -68,6 +57,7 @@ impl Tree {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::limits::ZK_FRAME_BYTES_DEFAULT;
     use crate::tree::testing::{apply_op, path, put, via_snapshot};
     use crate::types::{Op, SessionId};
 

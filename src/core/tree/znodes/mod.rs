@@ -4,10 +4,7 @@
 mod counter;
 mod due;
 mod large;
-pub(super) mod path_set;
-pub(super) mod path_table;
 pub(super) mod quota;
 pub(super) mod record_counts;
 pub(super) mod size;
 mod writing;
-pub(super) mod znode;

@@ -7,6 +7,7 @@ use crate::codec;
 use crate::limits::{RESERVED_LOCK_BYTES_MAX, RESERVED_REGISTRATION_BYTES_MAX};
 use crate::registry::{CONSUL_NODES, EntryRole, ROOTS, StoredEntry};
 use crate::tree::Tree;
+use crate::tree::store::acl_table::acl_bytes;
 use crate::types::{
     Acl, ConsulOperation, ConsulVerb, CreateMode, ImportChange, KeyRequest, KeyTxn, Op, SessionId,
     ZnodePath,
@@ -14,8 +15,6 @@ use crate::types::{
 
 /// The memory that a znode or a session takes in addition to its path and data, in bytes.
 const RECORD_OVERHEAD_BYTES: u64 = 512;
-/// The memory that an entry of an access control list takes in addition to its strings, in bytes.
-const ACL_ENTRY_OVERHEAD_BYTES: usize = 192;
 /// An update that adds at most this many bytes may be the renewal of a lock, whose timestamp or
 /// counter has become longer.
 const RENEWAL_GROWTH_BYTES_MAX: u64 = 64;
@@ -48,13 +47,6 @@ struct RecordWrite<'a> {
 }
 
 type RecordVisitor<'a> = dyn FnMut(RecordWrite<'_>) + 'a;
-
-/// Returns the memory that an access control list takes. The index of readers copies its strings.
-pub(in crate::tree) fn acl_bytes(list: &[Acl]) -> u64 {
-    let entry_bytes =
-        |entry: &Acl| ACL_ENTRY_OVERHEAD_BYTES + 2 * (entry.id.scheme.len() + entry.id.id.len());
-    list.iter().map(entry_bytes).sum::<usize>() as u64
-}
 
 impl Tree {
     /// Returns the approximate memory for everything that clients can delete: znodes, their access

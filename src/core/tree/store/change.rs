@@ -3,24 +3,26 @@
 
 use std::sync::Arc;
 
-use super::permissions::acl_table;
-use super::znodes::znode::DeletionTime;
-use super::{Lifetime, Tree, Znode, digest};
+use super::acl_table;
+use super::digest;
+use super::znode::DeletionTime;
+use crate::tree::digest::hash_origin;
+use crate::tree::{Lifetime, Tree, Znode};
 use crate::types::{
     Acl, Data, Event, EventKind, KeyState, KeyTransition, Origin, SessionId, Stat, ZnodePath,
 };
 
 /// A znode before and after [`Tree::update_data`].
-pub(super) struct UpdatedZnode {
+pub(in crate::tree) struct UpdatedZnode {
     /// The path as the tree stores it.
-    pub(super) path: ZnodePath,
-    pub(super) before: Arc<Znode>,
-    pub(super) after: Arc<Znode>,
+    pub(in crate::tree) path: ZnodePath,
+    pub(in crate::tree) before: Arc<Znode>,
+    pub(in crate::tree) after: Arc<Znode>,
 }
 
 impl Tree {
     /// Creates a znode under an existing parent, emits its event and returns its stat.
-    pub(super) fn create_znode(
+    pub(in crate::tree) fn create_znode(
         &mut self,
         path: &ZnodePath,
         data: Option<Data>,
@@ -31,7 +33,7 @@ impl Tree {
     }
 
     /// Like [`Tree::create_znode`], for an etcd key that may start in a non-default state.
-    pub(super) fn create_znode_with_state(
+    pub(in crate::tree) fn create_znode_with_state(
         &mut self,
         path: &ZnodePath,
         data: Option<Data>,
@@ -59,7 +61,7 @@ impl Tree {
 
     /// Inserts a znode and links it to its parent, which must exist, and to its session. If
     /// `counted` is true, the parent's count of created children is incremented.
-    pub(super) fn link(&mut self, path: &ZnodePath, znode: Znode, counted: bool) {
+    pub(in crate::tree) fn link(&mut self, path: &ZnodePath, znode: Znode, counted: bool) {
         debug_assert!(!self.nodes.contains_key(path.as_str()), "the path is free");
 
         let zxid = znode.czxid;
@@ -80,7 +82,7 @@ impl Tree {
 
     /// Adds a new znode to the digest, the totals, the indexes and its session. The caller
     /// inserts it into the table.
-    pub(super) fn account_for_znode(&mut self, path: &ZnodePath, znode: &Znode) {
+    pub(in crate::tree) fn account_for_znode(&mut self, path: &ZnodePath, znode: &Znode) {
         self.rolling_hash += digest::hash_znode(path, znode);
         self.data_bytes += (path.as_str().len() + znode.data_len()) as u64;
         self.update_ownership(path, None, znode.ephemeral_owner());
@@ -94,7 +96,7 @@ impl Tree {
     }
 
     /// Removes a childless znode and emits its event. Returns false if the znode does not exist.
-    pub(super) fn unlink(&mut self, path: &ZnodePath) -> bool {
+    pub(in crate::tree) fn unlink(&mut self, path: &ZnodePath) -> bool {
         let Some(znode) = self.nodes.remove(path.as_str()) else { return false };
         debug_assert_eq!(znode.num_children(), 0, "only leaves are removed");
 
@@ -132,7 +134,7 @@ impl Tree {
 
     /// Removes znodes without emitting events. `paths` must be sorted and must include all of their
     /// children.
-    pub(super) fn unlink_all(&mut self, paths: Vec<ZnodePath>) {
+    pub(in crate::tree) fn unlink_all(&mut self, paths: Vec<ZnodePath>) {
         // Iterate in reverse to remove children before their parents.
         for path in paths.iter().rev() {
             self.unlink(path);
@@ -181,7 +183,7 @@ impl Tree {
 
     /// Applies `change` to a znode's metadata. `change` must not modify the data or the ephemeral
     /// owner.
-    pub(super) fn update(&mut self, path: &str, change: impl FnOnce(&mut Znode)) {
+    pub(in crate::tree) fn update(&mut self, path: &str, change: impl FnOnce(&mut Znode)) {
         let Some((path, slot)) = self.nodes.get_key_value_mut(path) else { return };
         let due_before = slot.due();
         let was_large = slot.is_large();
@@ -203,7 +205,7 @@ impl Tree {
 
     /// Replaces a znode's data and applies `change` to its other fields. Returns `None` if the
     /// znode does not exist.
-    pub(super) fn update_data(
+    pub(in crate::tree) fn update_data(
         &mut self,
         path: &str,
         data: Option<Data>,
@@ -271,10 +273,10 @@ impl Tree {
 
     /// Applies `change` to a session, keeping the digest and the per-network counts up to date.
     /// Does nothing if the session does not exist.
-    pub(super) fn update_session(
+    pub(in crate::tree) fn update_session(
         &mut self,
         id: SessionId,
-        change: impl FnOnce(&mut super::Session),
+        change: impl FnOnce(&mut crate::tree::Session),
     ) {
         let Some(slot) = self.sessions.get_mut(&id) else { return };
         let before = slot.source;
@@ -288,14 +290,14 @@ impl Tree {
     }
 
     /// Inserts a new session.
-    pub(super) fn put_session(&mut self, id: SessionId, session: super::Session) {
+    pub(in crate::tree) fn put_session(&mut self, id: SessionId, session: crate::tree::Session) {
         self.rolling_hash += digest::hash_session(id, &session);
         self.update_source_counts(None, session.source);
         self.sessions.insert(id, Arc::new(session));
     }
 
     /// Removes a session, whose ephemeral znodes must already be deleted.
-    pub(super) fn remove_session(&mut self, id: SessionId) {
+    pub(in crate::tree) fn remove_session(&mut self, id: SessionId) {
         if let Some(session) = self.sessions.remove(&id) {
             debug_assert_eq!(session.ephemerals.len(), 0, "ephemerals go before their session");
             self.rolling_hash -= digest::hash_session(id, &session);
@@ -304,23 +306,28 @@ impl Tree {
     }
 
     /// Records the origin of the latest transaction from a node.
-    pub(super) fn set_origin(&mut self, origin: Origin) {
+    pub(in crate::tree) fn set_origin(&mut self, origin: Origin) {
         match self.origins.binary_search_by_key(&origin.node, |known| known.node) {
             Ok(index) => {
                 debug_assert!(
                     origin > self.origins[index],
                     "an origin's position must only advance"
                 );
-                self.rolling_hash -= digest::hash_origin(self.origins[index]);
+                self.rolling_hash -= hash_origin(self.origins[index]);
                 self.origins[index] = origin;
             }
             Err(index) => self.origins.insert(index, origin),
         }
-        self.rolling_hash += digest::hash_origin(origin);
+        self.rolling_hash += hash_origin(origin);
     }
 
     /// Builds the event for a change to `znode`, whose parent must exist.
-    pub(super) fn build_event(&self, kind: EventKind, path: &ZnodePath, znode: &Znode) -> Event {
+    pub(in crate::tree) fn build_event(
+        &self,
+        kind: EventKind,
+        path: &ZnodePath,
+        znode: &Znode,
+    ) -> Event {
         let parent = path.parent_str().and_then(|parent| self.get(parent));
         Event {
             kind,
@@ -343,8 +350,8 @@ impl Tree {
 mod tests {
     use std::sync::Arc;
 
-    use super::super::permissions::acl_table;
-    use super::super::{Tree, Znode};
+    use crate::tree::store::acl_table;
+    use crate::tree::{Tree, Znode};
     use crate::types::{Acl, AclId, Perms, ZnodePath};
 
     #[test]

@@ -3,6 +3,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::path_set::PathSet;
+use crate::limits::{DATA_BYTES_MAX, ZK_FRAME_BYTES_DEFAULT};
 use crate::types::{AclList, Data, KeyState, SessionId, Stat, ZnodePath, Zxid};
 
 /// How long a znode lives.
@@ -215,6 +216,28 @@ impl Znode {
     pub(in crate::tree) fn child_state_mut(&mut self) -> &mut ChildState {
         let pzxid = self.czxid;
         self.child_state.get_or_insert_with(|| Box::new(ChildState::new(pzxid, 0)))
+    }
+
+    /// Returns whether the znode has enough children for their names to fill a ZooKeeper response.
+    pub(crate) fn has_many_children(&self) -> bool {
+        self.num_children() >= ZK_FRAME_BYTES_DEFAULT / 1_024
+    }
+
+    pub(in crate::tree) fn is_large(&self) -> bool {
+        self.data_len() >= DATA_BYTES_MAX / 2 || self.has_many_children()
+    }
+
+    /// If this znode is one of roost's folders, records that it has lost `child` at `now_ms`.
+    pub(in crate::tree) fn record_folder_use(&mut self, child: &Znode, now_ms: u64) {
+        let Lifetime::Folder { used_ms } = &mut self.lifetime else { return };
+
+        // Removing an empty folder is not a use. Otherwise, a namespace would be kept for a second
+        // retention time after its last service.
+        let child_used_ms = match child.lifetime {
+            Lifetime::Folder { used_ms } => used_ms,
+            _ => now_ms,
+        };
+        *used_ms = child_used_ms.max(*used_ms);
     }
 
     /// Returns when the znode can be deleted, or `None` if time alone will not make it due.

@@ -1,14 +1,14 @@
 //! Interns the access control lists of all znodes, so that each distinct list is stored once.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use crate::identity::{guest, matches_authority, may_subscribe_to_all, permits, superuser};
-use crate::tree::Tree;
-use crate::tree::znodes::size::acl_bytes;
+use crate::identity::permits;
 use crate::types::{Acl, AclId, AclList, Perms};
+
+/// The memory that an entry of an access control list takes in addition to its strings, in bytes.
+const ACL_ENTRY_OVERHEAD_BYTES: usize = 192;
 
 /// The access control lists in use, with reference counts.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +17,7 @@ pub(in crate::tree) struct AclTable {
     pub(in crate::tree) lists: OrdMap<AclList, u64>,
     /// The identities that have read access to a list that is not world-readable, with the number
     /// of entries that grant it.
-    readers: OrdMap<AclId, u64>,
+    pub(in crate::tree) readers: OrdMap<AclId, u64>,
     /// The approximate memory for the lists and their readers.
     pub(in crate::tree) bytes: u64,
 }
@@ -64,6 +64,13 @@ pub(in crate::tree) fn release(acls: &mut AclTable, list: &AclList) {
     }
 }
 
+/// Returns the memory that an access control list takes. The index of readers copies its strings.
+pub(in crate::tree) fn acl_bytes(list: &[Acl]) -> u64 {
+    let entry_bytes =
+        |entry: &Acl| ACL_ENTRY_OVERHEAD_BYTES + 2 * (entry.id.scheme.len() + entry.id.id.len());
+    list.iter().map(entry_bytes).sum::<usize>() as u64
+}
+
 /// Iterates over the identities to which `list` grants read access. Yields nothing if the list is
 /// world-readable.
 fn readers(list: &[Acl]) -> impl Iterator<Item = &AclId> {
@@ -72,32 +79,13 @@ fn readers(list: &[Acl]) -> impl Iterator<Item = &AclId> {
     grants.map(|rule| &rule.id)
 }
 
-impl Tree {
-    /// Returns those of a client's identities and networks that affect what it may read. Two
-    /// clients with the same result can read the same znodes.
-    ///
-    /// Takes O(identities · log lists + networks in lists).
-    pub fn read_identities(&self, authority: &[AclId]) -> BTreeSet<AclId> {
-        // The superuser can also read a list that names no reader.
-        if may_subscribe_to_all(authority) {
-            return BTreeSet::from([superuser()]);
-        }
-        let readers = &self.acls.readers;
-        if readers.is_empty() {
-            return BTreeSet::new();
-        }
-
-        let first = AclId::new("ip", "");
-        let networks = readers.range(first..).map(|(id, _)| id).take_while(|id| id.scheme == "ip");
-        let networks = networks.filter(|network| matches_authority(network, authority));
-        let identities = authority.iter().filter(|id| readers.contains_key(*id) || **id == guest());
-        identities.chain(networks).cloned().collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::identity::superuser;
+    use crate::tree::Tree;
 
     #[test]
     fn only_identities_that_affect_reading_distinguish_clients() {
